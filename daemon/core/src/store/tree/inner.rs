@@ -1,23 +1,34 @@
 //! Inner nodes: separators and children.
 
-use super::{Change, Context, Fences, Node, Record, Split, below, common, head};
+use super::{Context, Fences, Node, Split, below, common};
 
 /// Bytes of a head.
-const HEAD: usize = 4;
+const HEAD: usize = size_of::<u128>();
+
+/// As [`super::head`], of sixteen bytes.
+fn head(key: &[u8], skip: usize) -> u128 {
+    let rest = key.get(skip..).unwrap_or_default();
+    u128::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(|| {
+        let mut head = [0; HEAD];
+        head[..rest.len()].copy_from_slice(rest);
+        head
+    }))
+}
 
 /// An inner node. Child `i` holds the keys from separator `i - 1`, inclusive, to separator `i`, exclusive.
 #[derive(Debug)]
 pub(super) struct Inner {
-    /// How many bytes the separators have in common with each other and with every key that may come.
+    /// Bytes that heads leave out: the separators have them in common with each other and with every key that may come.
     prefix: usize,
     /// At the edges of the tree any key may come: the prefix that it has to be compared with first.
     guard: Option<Box<[u8]>>,
-    /// Four bytes of each separator after the prefix, and the next four: keys that count up differ late, and to look at the
-    /// separators themselves is to wait for memory.
-    heads: Vec<u32>,
-    seconds: Vec<u32>,
+    /// Sixteen bytes of each separator after the prefix: keys that count up differ late, and to look at the separators
+    /// themselves is to wait for memory.
+    heads: Vec<u128>,
     separators: Vec<Box<[u8]>>,
     children: Vec<Node>,
+    /// The child that was written to last, a mere guess at the next: keys often come in order, or again and again.
+    last: usize,
 }
 
 impl Inner {
@@ -26,9 +37,9 @@ impl Inner {
             prefix: 0,
             guard: None,
             heads: Vec::with_capacity(fanout),
-            seconds: Vec::with_capacity(fanout),
             separators: Vec::with_capacity(fanout),
             children: Vec::with_capacity(fanout + 1),
+            last: 0,
         }
     }
 
@@ -43,8 +54,8 @@ impl Inner {
 
     /// A node over these, of one kind, with the keys between them.
     pub(super) fn over(separators: Vec<Box<[u8]>>, children: Vec<Node>, fences: Fences<'_>) -> Self {
-        let [heads, seconds] = [(); 2].map(|()| Vec::with_capacity(separators.capacity()));
-        let mut inner = Self { prefix: 0, guard: None, heads, seconds, separators, children };
+        let heads = Vec::with_capacity(separators.capacity());
+        let mut inner = Self { prefix: 0, guard: None, heads, separators, children, last: 0 };
         inner.index(fences);
         inner
     }
@@ -69,6 +80,12 @@ impl Inner {
         &self.children[index]
     }
 
+    /// The child that `key` belongs to.
+    pub(super) fn child_for(&mut self, key: &[u8]) -> &mut Node {
+        self.last = self.find(key);
+        &mut self.children[self.last]
+    }
+
     /// The children, in the order of keys.
     pub(super) fn into_children(self) -> impl Iterator<Item = Node> {
         self.children.into_iter()
@@ -82,18 +99,16 @@ impl Inner {
     /// Computes prefix and heads anew, after any change of the separators or fences.
     fn index(&mut self, fences: Fences<'_>) {
         (self.prefix, self.guard) = match (fences, &*self.separators) {
+            // Heads hold all of them.
+            (_, all) if all.iter().all(|key| key.len() <= HEAD) => (0, None),
             ((Some(low), Some(high)), _) => (common(low, high), None),
-            (_, []) => (0, None),
-            (_, [first, .., last]) => {
-                let prefix = &first[..common(first, last)];
+            (_, all) => {
+                let prefix = &all[0][..common(&all[0], &all[all.len() - 1])];
                 (prefix.len(), Some(prefix.into()))
             }
-            (_, [only]) => (only.len(), Some(only.clone())),
         };
-        for (heads, skip) in [(&mut self.heads, self.prefix), (&mut self.seconds, self.prefix + HEAD)] {
-            heads.clear();
-            heads.extend(self.separators.iter().map(|key| head(key, skip)));
-        }
+        self.heads.clear();
+        self.heads.extend(self.separators.iter().map(|key| head(key, self.prefix)));
     }
 
     /// The child that `key` belongs to: as many as there are separators up to the key.
@@ -105,35 +120,30 @@ impl Inner {
                 core::cmp::Ordering::Equal => {}
             }
         }
-        let among = |heads: &[u32], skip| below(heads, |head| *head, head(key, skip));
-        let (start, end) = among(&self.heads, self.prefix);
-        if start == end {
-            return start;
+        let head = head(key, self.prefix);
+        // Both are asked at once: for keys in no order the processor guesses their outcome together, but not each one's.
+        if let Some((before, after)) = self.heads.split_at_checked(self.last)
+            && before.last().is_none_or(|low| *low < head) & after.first().is_none_or(|high| head < *high)
+        {
+            return self.last;
         }
-        let (low, high) = among(&self.seconds[start..end], self.prefix + HEAD);
-        start + low + self.separators[start..end][low..high].partition_point(|separator| &**separator <= key)
+        let (low, high) = below(&self.heads, |head| *head, &head);
+        low + self.separators[low..high].partition_point(|separator| &**separator <= key)
     }
 
-    /// Updates the record under `key` below here. Returns a new right neighbour if this node had to be cut.
-    pub(super) fn update<'v, R>(
-        &mut self,
-        key: &[u8],
-        fences: Fences<'_>,
-        context: &mut Context,
-        decide: impl FnOnce(Option<Record<'_>>) -> (Change<'v>, R),
-    ) -> (R, Option<Split>) {
+    /// Cuts or unites the nodes below here on the way to `key`. Returns a new right neighbour if this node had to be cut.
+    pub(super) fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, context: &Context) -> Option<Split> {
         let at = self.find(key);
         let below = Self::fences(&self.separators, at, at, fences);
-        let (answer, split) = self.children[at].update(key, below, context, decide);
-        if let Some((separator, right)) = split {
+        if let Some((separator, right)) = self.children[at].rebalance(key, below, context) {
             self.separators.insert(at, separator);
             self.children.insert(at + 1, right);
-            return (answer, self.split(fences, context.shape.fanout));
+            return self.split(fences, context.shape.fanout);
         }
         if context.shrunk && self.children[at].small(context.shape) {
             self.unite(at, fences, context);
         }
-        (answer, None)
+        None
     }
 
     /// The fences of the children from `first` to `last` together.

@@ -2,14 +2,14 @@
 //!
 //! The buffer is `[head; room] [place; room] record*`: for each record, in the order of keys, four bytes of its key
 //! and its place among the records, then the records themselves, in the order in which they came. Heads stand
-//! side by side so that a search compares all of them at once, in two or three cache lines that load together.
+//! side by side so that a search finds them in two or three cache lines that load together.
 
 mod filling;
 
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, LogIndex, Version};
 
-use super::{Change, Contents, Context, Fences, Record, below, common, head};
+use super::{Change, Contents, Context, Fences, Record, Shape, below, common, head};
 pub(super) use filling::Filling;
 
 /// Bytes of a head and a place.
@@ -97,6 +97,11 @@ impl Leaf {
         self.extent() - usize::from(self.garbage) + self.len() * SLOT + self.alone() * ALONE_WEIGHT
     }
 
+    /// Whether it should be united with a neighbour.
+    pub(super) fn small(&self, shape: Shape) -> bool {
+        self.weight() < shape.leaf / 4
+    }
+
     /// Where the place of a slot is in the buffer.
     fn place_at(&self, index: usize) -> usize {
         usize::from(self.room) * HEAD + index * PLACE
@@ -162,7 +167,7 @@ impl Leaf {
         }
         let head = head(key, usize::from(self.prefix));
         let heads = self.buffer[..self.len() * HEAD].as_chunks::<HEAD>().0;
-        let (mut low, mut high) = below(heads, |bytes| u32::from_le_bytes(*bytes), head);
+        let (mut low, mut high) = below(heads, |bytes| u32::from_le_bytes(*bytes), &head);
         while low < high {
             let middle = low.midpoint(high);
             let record = self.record(middle, home);
@@ -213,6 +218,8 @@ impl Leaf {
             Err(index) => (Err(index), None),
         };
         let old_size = old.as_ref().map_or(0, Record::size) as u64;
+        let plain = old.filter(|old| old.whole.is_none() && old.version.group == context.home);
+        let plain_len = plain.map(|old| old.value.len());
         let (change, answer) = decide(old);
         match (change, found) {
             (Change::Keep, _) | (Change::Remove, Err(_)) => {}
@@ -223,6 +230,11 @@ impl Leaf {
                 context.len -= 1;
                 context.bytes -= old_size;
                 context.shrunk = true;
+            }
+            (Change::Put(version, Contents::Copy(value)), Ok(index))
+                if plain_len == Some(value.len()) && version.group == context.home =>
+            {
+                self.overwrite(index, key, version.index, value);
             }
             (Change::Put(version, contents), found) => {
                 let new_size = contents.size(key) as u64;
@@ -280,6 +292,15 @@ impl Leaf {
         self.buffer.copy_within(records..old_len, records + slots * SLOT);
         self.buffer.copy_within(places..places_end, places + slots * HEAD);
         self.room += slots as u16;
+    }
+
+    /// Writes version and value over those of a packed record that is laid out alike.
+    fn overwrite(&mut self, index: usize, key: &[u8], at: LogIndex, value: &[u8]) {
+        assert!(at.0 & FOREIGN == 0, "log positions stay below 2^60");
+        let start = self.start() + usize::from(self.place(index));
+        let record = &mut self.buffer[start..][..HEADER + key.len() + value.len()];
+        record[..8].copy_from_slice(&at.0.to_le_bytes());
+        record[HEADER + key.len()..].copy_from_slice(value);
     }
 
     /// Puts a record in the place of another with the same key; where it lay, if it is not larger.

@@ -185,7 +185,7 @@ impl Tree {
         }
     }
 
-    /// Shows the record under `key` to `decide` and does what it says, in one descent.
+    /// Shows the record under `key` to `decide` and does what it says.
     pub(super) fn update<'v, R>(
         &mut self,
         key: &[u8],
@@ -193,14 +193,29 @@ impl Tree {
     ) -> R {
         let context = &mut self.context;
         context.shrunk = false;
-        let (answer, split) = self.root.update(key, (None, None), context, decide);
-        if let Some((separator, right)) = split {
-            let left = core::mem::replace(&mut self.root, Node::Leaf(Leaf::default()));
-            self.root = Node::Inner(Box::new(Inner::root(left, separator, right, context.shape.fanout)));
-        } else if context.shrunk {
-            self.root.collapse();
+        let mut node = &mut self.root;
+        let leaf = loop {
+            match node {
+                Node::Inner(inner) => node = inner.child_for(key),
+                Node::Leaf(leaf) => break leaf,
+            }
+        };
+        let answer = leaf.update(key, context, decide);
+        if leaf.weight() > context.shape.leaf || context.shrunk && leaf.small(context.shape) {
+            self.rebalance(key);
         }
         answer
+    }
+
+    /// Cuts or unites the nodes on the way to `key`. Few changes call for that, so it has a descent of its own.
+    fn rebalance(&mut self, key: &[u8]) {
+        let context = &self.context;
+        if let Some((separator, right)) = self.root.rebalance(key, (None, None), context) {
+            let left = core::mem::replace(&mut self.root, Node::Leaf(Leaf::default()));
+            self.root = Node::Inner(Box::new(Inner::root(left, separator, right, context.shape.fanout)));
+        } else {
+            self.root.collapse();
+        }
     }
 
     /// Sets the record under `key`.
@@ -225,19 +240,10 @@ impl Tree {
 }
 
 impl Node {
-    fn update<'v, R>(
-        &mut self,
-        key: &[u8],
-        fences: Fences<'_>,
-        context: &mut Context,
-        decide: impl FnOnce(Option<Record<'_>>) -> (Change<'v>, R),
-    ) -> (R, Option<Split>) {
+    fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, context: &Context) -> Option<Split> {
         match self {
-            Self::Leaf(leaf) => {
-                let answer = leaf.update(key, context, decide);
-                (answer, leaf.split(fences, context).map(|(key, right)| (key, Self::Leaf(right))))
-            }
-            Self::Inner(inner) => inner.update(key, fences, context, decide),
+            Self::Leaf(leaf) => leaf.split(fences, context).map(|(key, right)| (key, Self::Leaf(right))),
+            Self::Inner(inner) => inner.rebalance(key, fences, context),
         }
     }
 
@@ -253,7 +259,7 @@ impl Node {
     /// Whether the node is so small that it should be united with a neighbour.
     fn small(&self, shape: Shape) -> bool {
         match self {
-            Self::Leaf(leaf) => leaf.weight() < shape.leaf / 4,
+            Self::Leaf(leaf) => leaf.small(shape),
             Self::Inner(inner) => inner.len() <= shape.fanout / 4,
         }
     }
@@ -263,19 +269,26 @@ impl Node {
 /// `skip` bytes, the smaller never has the larger head.
 fn head(key: &[u8], skip: usize) -> u32 {
     let rest = key.get(skip..).unwrap_or_default();
-    match rest.first_chunk() {
-        Some(head) => u32::from_be_bytes(*head),
-        None => rest.iter().zip([24, 16, 8]).fold(0, |head, (byte, bits)| head | u32::from(*byte) << bits),
+    match (rest.first_chunk(), key.last_chunk()) {
+        (Some(head), _) => u32::from_be_bytes(*head),
+        (None, Some(end)) => u32::from_be_bytes(*end).unbounded_shl(32 - 8 * rest.len() as u32),
+        _ => rest.iter().zip([24, 16, 8]).fold(0, |head, (byte, bits)| head | u32::from(*byte) << bits),
     }
 }
 
 /// Where a key with this head may be among sorted heads: those before are below it, those from the second on above.
-/// All heads are looked at, without a branch, which is faster than a search for as few as a node has: several at once,
-/// since no sum is checked for an overflow that a node has no room for. Hardly ever are two the same.
-fn below<T>(heads: &[T], value: impl Fn(&T) -> u32, head: u32) -> (usize, usize) {
-    let low = heads.iter().fold(0u32, |low, other| low.wrapping_add(u32::from(value(other) < head))) as usize;
-    let same = heads[low..].iter().take_while(|other| value(other) == head).count();
-    (low, low + same)
+/// Looks at every eighth, and then at those between two of them: unlike in a binary search no load waits for another, so that
+/// a node which is not in the cache costs one miss.
+fn below<T, H: Ord>(heads: &[T], value: impl Fn(&T) -> H, head: &H) -> (usize, usize) {
+    let is_below = |other: &&T| value(other) < *head;
+    let (eights, rest) = heads.as_chunks::<8>();
+    let passed = eights.iter().map(|eight| &eight[7]).take_while(is_below).count();
+    let within = match eights.get(passed) {
+        Some(eight) => eight.iter().filter(is_below).count(),
+        None => rest.iter().take_while(is_below).count(),
+    };
+    let low = 8 * passed + within;
+    (low, low + heads[low..].iter().take_while(|other| value(other) == *head).count())
 }
 
 /// Length of the longest common prefix.

@@ -234,3 +234,34 @@ fn large_values_are_shared_and_not_copied() {
     assert_eq!(other.get(b"k").unwrap().share().as_ptr(), one.as_ptr());
     assert_eq!(other.get(b"k"), tree.get(b"k"));
 }
+
+/// Nodes with more than eight heads, keys that differ just within a head or just behind it, in runs and at random, and values
+/// that mostly fit where the last one lay.
+#[test]
+fn wide_nodes_find_keys_whose_heads_are_alike() {
+    for (seed, shape) in (0..).zip([Shape { leaf: 192, fanout: 40 }, Shape { leaf: 2048, fanout: 20 }]) {
+        let (mut tree, mut model, mut rng) = (Tree::new(HOME, shape), Model::new(), Rng::from_u64(seed));
+        let mut number = 0;
+        for index in 0..30_000 {
+            number = if rng.chance(0.8) { (number + 1) % 3000 } else { rng.below(3000) as u16 };
+            let family = usize::from(number / 300);
+            let key = [
+                vec![family as u8; 10 + family],
+                number.to_be_bytes().to_vec(),
+                vec![0; rng.below(2) as usize],
+            ]
+            .concat();
+            let version =
+                Version { group: if rng.chance(0.9) { HOME } else { GroupId(9) }, index: LogIndex(index) };
+            let value = vec![index as u8; if rng.chance(0.9) { 8 } else { 4 }];
+            let goes = rng.chance(if index < 20_000 { 0.1 } else { 0.9 });
+            run(
+                &mut tree,
+                &mut model,
+                &if goes { Step::Remove(key) } else { Step::Put(key, value, version) },
+            );
+        }
+        check(&tree, &model);
+        assert!(model.keys().all(|key| tree.get(key).is_some()));
+    }
+}
