@@ -1,6 +1,7 @@
 //! The log above the compacted prefix, with its chained hash and the weight of its entries.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
@@ -125,7 +126,8 @@ impl Log {
         if entry.kind == EntryKind::StopSign && self.len() >= self.base {
             self.stop = Some(self.len());
         }
-        let end_weight = self.weight_below(self.len()) + weight(&entry);
+        let end_weight =
+            self.records.back().map_or(self.start_weight, |last| last.end_weight) + weight(&entry);
         self.records.push_back(Record { entry, chain, end_weight });
     }
 
@@ -146,12 +148,18 @@ impl Log {
         *self = Self { start, start_chain: chain, start_weight, ..Self::new(self.base) };
     }
 
-    /// Drops the first entry, if there is one.
-    pub(super) fn compact_one(&mut self) {
-        let Some(record) = self.records.pop_front() else { return };
-        self.start += 1;
-        self.start_chain = record.chain;
-        self.start_weight = record.end_weight;
+    /// Drops the first entries, as long as `goes` says so of an entry's index and the weights below it and below the next.
+    pub(super) fn compact_while(&mut self, goes: impl Fn(LogIndex, Range<u64>) -> bool) {
+        let mut count = 0;
+        for record in &self.records {
+            if !goes(self.start, self.start_weight..record.end_weight) {
+                break;
+            }
+            (self.start, self.start_chain, self.start_weight) =
+                (self.start + 1, record.chain, record.end_weight);
+            count += 1;
+        }
+        self.records.drain(..count);
         if self.records.capacity() > RECORDS_KEPT && self.records.len() < self.records.capacity() / 4 {
             self.records.shrink_to(RECORDS_KEPT.max(self.records.len() * 2));
         }
@@ -221,7 +229,7 @@ mod tests {
     fn compaction_and_truncation_keep_chains_and_weights() {
         let whole = log_of(&[1, 2, 3, 4, 5, 6]);
         let mut log = log_of(&[1, 2, 3, 4, 5, 6]);
-        (0..2).for_each(|_| log.compact_one());
+        log.compact_while(|index, _| index < LogIndex(2));
         log.truncate(LogIndex(5));
         assert_eq!((log.start(), log.len()), (LogIndex(2), LogIndex(5)));
         for index in (2..=5).map(LogIndex) {
@@ -240,7 +248,7 @@ mod tests {
         let mut log = log_of(&[1, 2]);
         log.append(Entry { kind: EntryKind::StopSign, body: Bytes::new() });
         assert_eq!(log.stop(), Some(LogIndex(2)));
-        (0..3).for_each(|_| log.compact_one());
+        log.compact_while(|_, _| true);
         assert_eq!(log.stop(), Some(LogIndex(2)));
         let mut log = log_of(&[1, 2]);
         log.append(Entry { kind: EntryKind::StopSign, body: Bytes::new() });
@@ -269,7 +277,7 @@ mod tests {
     fn memory_of_a_burst_is_given_back() {
         let mut log = Log::new(LogIndex::ZERO);
         (0..100_000).for_each(|_| log.append(entry(0)));
-        (0..100_000).for_each(|_| log.compact_one());
+        log.compact_while(|_, _| true);
         assert!(log.records.capacity() <= 2 * RECORDS_KEPT);
     }
 }

@@ -117,16 +117,11 @@ impl Broadcast {
         let end = self.log.weight_below(self.applied);
         // The stop-sign stays, so that whoever gets a snapshot below it learns that the view has ended.
         let most_index = self.freezable();
-        while self.log.start() < most_index {
-            let start = self.log.start();
-            let (kept, left) = (end - self.log.weight_below(start), end - self.log.weight_below(start + 1));
-            let free = start < hold && left >= self.limits.tail_min;
-            if !free && kept <= most {
-                break;
-            }
-            self.log.compact_one();
-            self.counters.compacted += 1;
-        }
+        let (start, least) = (self.log.start(), self.limits.tail_min);
+        self.log.compact_while(|index, weights| {
+            index < most_index && (index < hold && end - weights.end >= least || end - weights.start > most)
+        });
+        self.counters.compacted += self.log.start() - start;
     }
 
     /// A snapshot above `from` that the log continues; if there is none, one is asked for.
