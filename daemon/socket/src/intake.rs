@@ -5,15 +5,16 @@ use std::net::SocketAddr;
 
 use quinn_udp::{RecvMeta, UdpSocketState};
 
-use crate::socket::{CALL, FEW, Socket, kernel};
+use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 
 /// Longest datagram in bytes that is taken in whole; links never send longer ones.
 const LONGEST: usize = 16 * 1024;
-/// From one datagram to the next in the buffer: some cache lines more than a power of two, as else all would begin in the same
-/// few places of the cache.
-const STRIDE: usize = LONGEST + 192;
+/// Most bytes of datagrams that the kernel hands over as one.
+const TRAIN: usize = 64 * 1024;
+/// Between two places of the buffer: some cache lines, as else all would begin in the same few places of the cache.
+const GAP: usize = 192;
 
-/// Datagrams that were received and not yet taken.
+/// Datagrams that were received and not yet taken. A socket is read by one of these, and by nothing else.
 #[derive(Debug)]
 pub struct Intake {
     /// None where the system does not offer it: then one at a time.
@@ -21,7 +22,12 @@ pub struct Intake {
     /// As long as the most that were asked for at a call: an idle daemon has little.
     buffer: Vec<u8>,
     meta: [RecvMeta; CALL],
+    /// Whether datagrams of one sender come as one, a train. That takes larger places, so it is asked for when the first full
+    /// datagram has come.
+    trains: Option<bool>,
+    /// The place of the next datagram, and how many bytes there are taken.
     next: usize,
+    taken: usize,
     count: usize,
     readable: bool,
 }
@@ -33,7 +39,9 @@ impl Default for Intake {
             kernel: kernel(),
             buffer: Vec::new(),
             meta: [RecvMeta::default(); CALL],
+            trains: None,
             next: 0,
+            taken: 0,
             count: 0,
             readable: true,
         }
@@ -62,9 +70,18 @@ impl Intake {
         if at == self.count {
             return None;
         }
-        self.next += 1;
-        let RecvMeta { len, addr, .. } = self.meta[at];
-        Some((&mut self.buffer[at * STRIDE..][..len], addr))
+        let RecvMeta { len, stride, addr, .. } = self.meta[at];
+        let (start, bytes) = (at * (self.place() + GAP) + self.taken, stride.min(len - self.taken));
+        self.taken += bytes;
+        if self.taken == len {
+            (self.next, self.taken) = (at + 1, 0);
+        }
+        Some((&mut self.buffer[start..][..bytes.min(LONGEST)], addr))
+    }
+
+    /// Bytes of each place in the buffer.
+    fn place(&self) -> usize {
+        if self.trains == Some(true) { TRAIN } else { LONGEST }
     }
 
     /// Reads more, if all are taken and there may be any. Returns how many came.
@@ -80,20 +97,24 @@ impl Intake {
             Some(_) if self.count < FEW => FEW,
             Some(_) => CALL,
         };
+        if self.trains.is_none() && self.meta[..self.count].iter().any(|meta| meta.len > FULL) {
+            self.trains = Some(self.kernel.is_some() && socket.receive_trains());
+        }
         (self.next, self.count) = (0, 0);
-        if self.buffer.len() < most * STRIDE {
-            self.buffer.resize(most * STRIDE, 0);
+        let bytes = self.place();
+        if self.buffer.len() < most * (bytes + GAP) {
+            self.buffer = vec![0; most * (bytes + GAP)];
         }
         let received = match &self.kernel {
             Some(kernel) => {
-                let mut places = self.buffer.chunks_exact_mut(STRIDE);
+                let mut places = self.buffer.chunks_exact_mut(bytes + GAP);
                 let mut places: [_; CALL] = std::array::from_fn(|_| {
-                    IoSliceMut::new(places.next().map_or(&mut [], |place| &mut place[..LONGEST]))
+                    IoSliceMut::new(places.next().map_or(&mut [], |place| &mut place[..bytes]))
                 });
                 socket.recv_several(kernel, &mut places[..most], &mut self.meta)
             }
             None => socket.recv(&mut self.buffer[..LONGEST]).map(|(len, addr)| {
-                (self.meta[0].len, self.meta[0].addr) = (len, addr);
+                (self.meta[0].len, self.meta[0].stride, self.meta[0].addr) = (len, len, addr);
                 1
             }),
         };
@@ -102,7 +123,9 @@ impl Intake {
                 self.count = count;
                 // Fewer than fit: the next one to come is told by an event.
                 self.readable = count == most;
-                Ok(count)
+                let datagrams =
+                    |meta: &RecvMeta| if meta.stride < meta.len { meta.len.div_ceil(meta.stride) } else { 1 };
+                Ok(self.meta[..count].iter().map(datagrams).sum())
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.readable = false;
@@ -141,5 +164,32 @@ mod tests {
                 assert!(intake.fill(&to).unwrap() == 0 && intake.take().is_none() && !intake.is_waiting());
             }
         }
+    }
+
+    #[test]
+    fn trains_are_taken_apart_before_and_after_the_kernel_hands_them_over_as_one() {
+        let (from, to) =
+            [(); 2].map(|()| Socket::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap()).into();
+        let (mut intake, mut outflow) = (Intake::default(), crate::Outflow::default());
+        let mut longest = 0;
+        for (full, count) in [(1400, 20), (1400, 50), (16_371, 5), (1201, 1)] {
+            let lens = std::iter::repeat_n(full, count).chain([77, 3]);
+            let datagrams: Vec<_> = lens.zip(0..).map(|(len, n)| vec![n; len]).collect();
+            let mut left = datagrams.iter();
+            outflow.send(&from, usize::MAX, |out| {
+                out.extend_from_slice(left.next()?);
+                to.local_addr().ok()
+            });
+            intake.set_readable();
+            let (mut counted, mut taken) = (0, Vec::new());
+            while intake.is_waiting() {
+                counted += intake.fill(&to).unwrap();
+                longest = longest.max(intake.meta[0].len);
+                taken.extend(intake.take().map(|(bytes, _)| bytes.to_vec()));
+            }
+            assert_eq!(counted, datagrams.len());
+            assert!(taken == datagrams, "{count} of {full} bytes");
+        }
+        assert_eq!(intake.trains, Some(longest > LONGEST), "they came as one if the kernel can do that");
     }
 }

@@ -7,4 +7,4 @@ mod socket;
 
 pub use intake::Intake;
 pub use outflow::{Departure, Outflow};
-pub use socket::{SOCKET_BUFFER, Socket};
+pub use socket::{SOCKET_BUFFER, Socket, keep_whole};

@@ -4,18 +4,16 @@
 use std::io;
 use std::net::SocketAddr;
 
+use haystack_wire::link::base_mtu;
 use quinn_udp::UdpSocketState;
 
-use crate::socket::{CALL, FEW, Socket, kernel};
+use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 
-/// Any path takes this many bytes, so that longer datagrams are full ones, after which more may follow to the same address.
-/// A shorter one ends what there was to say.
-const FULL: usize = 1200;
 /// Bytes of all datagrams that travel together: what fits into the largest one of UDP over either IP.
 const BYTES_MOST: usize = 65_487;
 
-/// Datagrams to one address that the kernel takes as one (UDP_SEGMENT, udp(7)). All have one length, only the last of several
-/// may be shorter; a long one that looks for the path's limit thus travels alone.
+/// Datagrams to one address that the kernel takes as one (UDP_SEGMENT, udp(7)). All have one length, only the last
+/// may be shorter; but not after a single one that may look for the path's limit, and be refused.
 #[derive(Clone, Copy, Debug)]
 struct Train {
     to: SocketAddr,
@@ -118,7 +116,8 @@ impl Outflow {
             let open = last.segment >= FULL
                 && before.is_multiple_of(last.segment)
                 && before + last.segment <= BYTES_MOST.min(last.segment * most);
-            if open && to == last.to && (len == last.segment || !last.is_single() && len < last.segment) {
+            let may_end = || !last.is_single() || last.segment <= base_mtu(to);
+            if open && to == last.to && (len == last.segment || len < last.segment && may_end()) {
                 last.end = end;
                 return;
             }
@@ -263,16 +262,19 @@ mod tests {
         couple(&mut outflow, &[0; 30], here);
         assert_eq!(outflow.trains.len(), 3, "short ones travel alone");
         couple(&mut outflow, &[0; 1400], here);
-        couple(&mut outflow, &[0; 1400], SocketAddr::from(([127, 0, 0, 1], 2)));
+        couple(&mut outflow, &[0; 1400], SocketAddr::from(([192, 0, 2, 1], 2)));
         assert_eq!(outflow.trains.len(), 5, "another address");
-        couple(&mut outflow, &[0; 1500], SocketAddr::from(([127, 0, 0, 1], 2)));
+        couple(&mut outflow, &[0; 1500], SocketAddr::from(([192, 0, 2, 1], 2)));
         assert_eq!(outflow.trains.len(), 6, "a longer one");
-        couple(&mut outflow, &[0; 1400], SocketAddr::from(([127, 0, 0, 1], 2)));
+        couple(&mut outflow, &[0; 1400], SocketAddr::from(([192, 0, 2, 1], 2)));
         assert_eq!(
             outflow.trains.len(),
             7,
             "a single one, which may look for the path's limit, is not followed by a shorter one"
         );
+        couple(&mut outflow, &[0; 1500], here);
+        couple(&mut outflow, &[0; 1400], here);
+        assert_eq!(outflow.trains.len(), 8, "unless the path surely takes it");
     }
 
     #[test]

@@ -6,6 +6,8 @@ use std::os::fd::AsFd;
 
 use haystack_wire::address::canonical;
 use mio::net::UdpSocket;
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::UdpGroSegment;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use rustix::net::addr::SocketAddrArg as _;
 use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
@@ -19,6 +21,10 @@ pub const SOCKET_BUFFER: usize = 8 * 1024 * 1024;
 pub(crate) const CALL: usize = 16;
 /// As many as come and go where one client waits for each answer.
 pub(crate) const FEW: usize = 4;
+
+/// Any path takes this many bytes, so that longer datagrams are full ones, after which more may follow to the same address.
+/// A shorter one ends what there was to say.
+pub(crate) const FULL: usize = 1200;
 
 /// The socket.
 #[derive(Debug)]
@@ -70,7 +76,7 @@ impl Socket {
     ///
     /// # Errors
     /// If there is none, or an earlier one met one.
-    pub fn recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+    pub(crate) fn recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         let (len, from) = self.inner.recv_from(buf)?;
         Ok((len, canonical(from)))
     }
@@ -81,6 +87,12 @@ impl Socket {
     /// If the kernel does not take it.
     pub fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         self.inner.send_to(datagram, self.spelled(to)).map(|_| ())
+    }
+
+    /// Lets the kernel hand over datagrams of one sender as one from now on (UDP_GRO, udp(7)); false if it cannot. Only
+    /// [`Socket::recv_several`] tells them apart.
+    pub(crate) fn receive_trains(&self) -> bool {
+        setsockopt(&self.inner, UdpGroSegment, &true).is_ok()
     }
 
     /// Receives datagrams, as many as there are and as fit, in one call.
@@ -192,7 +204,10 @@ fn enlarge(socket: &socket2::Socket) {
 
 /// Datagrams are never cut in pieces on their way: the links find out how long they may be (RFC 8899, section 3). The
 /// kernel's own guess, which a forged ICMP message can spoil, does not count.
-fn keep_whole(socket: &socket2::Socket, addr: SocketAddr) -> io::Result<()> {
+///
+/// # Errors
+/// If the system refuses it.
+pub fn keep_whole(socket: &socket2::Socket, addr: SocketAddr) -> io::Result<()> {
     if addr.is_ipv6() {
         sockopt::set_ipv6_mtu_discover(socket, Ipv6PathMtuDiscovery::PROBE)?;
     }
