@@ -11,6 +11,7 @@ pub mod ids;
 pub mod keys;
 pub mod link;
 pub mod message;
+pub mod queue;
 pub mod rng;
 pub mod seal;
 pub mod slot;

@@ -166,14 +166,14 @@ fn writes(bench: &mut Bench) {
         let write = Write::Cas { key: key(bench.random()), expect: Expect::Absent, value: Bytes::new() };
         bench.command(write)
     });
-    let (pending, mut spent) = (Pending::default(), Duration::ZERO);
+    let (mut pending, mut spent) = (Pending::default(), Duration::ZERO);
     for _ in 0..ROUND / TURN {
         bench.arena.reserve(ARENA);
         let keys: Vec<_> = (0..TURN).map(|_| bench.random()).collect();
         let commands: Vec<_> = keys.into_iter().map(|n| bench.put(n)).collect();
         let start = Instant::now();
         for command in &commands {
-            let _ = black_box(bench.store.admit(command, &pending));
+            let _ = black_box(bench.store.admit(command, &mut pending));
         }
         spent += start.elapsed();
     }

@@ -67,7 +67,7 @@ pub fn store(data: &[u8]) {
         }
         let body = if kind & 0x80 == 0 { made_up(kind, &mut reader) } else { raw(&mut reader) };
         let known = decode_whole::<Command>(&body, "command").is_ok();
-        let admitted = leader.admit(&body, &Pending::default());
+        let admitted = leader.admit(&body, &mut Pending::default());
         assert_eq!(admitted == Err(Refusal::Malformed), !known, "{body:?}");
         let outcome = leader.apply(index, &body);
         if let Ok(Admitted::Answer(answer)) = admitted {

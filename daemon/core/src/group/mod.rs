@@ -38,7 +38,7 @@ use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
 use crate::directory::placement::{directory_replicas, founding_map};
 use crate::election::{self, Election};
 use crate::mutation::Mutations;
-use crate::store::{Activity, Admission, Limits, Pending, Remains, Store};
+use crate::store::{Activity, Limits, Pending, Remains, Store};
 
 use changes::Wanted;
 use machine::Shape;
@@ -58,7 +58,6 @@ struct Waiting {
     index: LogIndex,
     origin: Origin,
     id: u64,
-    admission: Admission,
 }
 
 /// A replica of one group.
@@ -90,6 +89,7 @@ pub struct Group {
     machine: Machine,
     shape: Shape,
     waiting: VecDeque<Waiting>,
+    /// Has an entry for each that waits.
     pending: Pending,
     /// Only of the present leadership: what other leaders saw is not known here.
     activity: Activity,

@@ -7,6 +7,7 @@ use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::{PeerMessage, SnapshotId};
+use haystack_wire::queue::Queue as _;
 
 use super::machine::Applied;
 use super::{Group, Out, Sink};
@@ -195,11 +196,12 @@ impl Group {
             }
             applied => applied,
         };
-        let waiting = self.waiting.pop_front_if(|waiting| waiting.index == index);
-        if let Some(waiting) = &waiting {
-            self.pending.remove(&waiting.admission);
-        }
-        if let (Some(waiting), Applied::Outcome(outcome)) = (waiting, applied) {
+        let Some(waiting) = self.waiting.front().copied().filter(|waiting| waiting.index == index) else {
+            return;
+        };
+        self.waiting.pop_oldest();
+        self.pending.pop();
+        if let Applied::Outcome(outcome) = applied {
             self.reply(waiting.origin, waiting.id, outcome, sink);
         }
     }

@@ -81,7 +81,7 @@ impl Group {
         let Machine::Data(store) = &self.machine else {
             return self.refuse(origin, id, Refusal::Malformed, sink);
         };
-        let admission = match store.admit(&command, &self.pending) {
+        let admission = match store.admit(&command, &mut self.pending) {
             Ok(Admitted::Append(admission)) => admission,
             Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if std::mem::take(&mut self.forgets) => {
                 Admission::default()
@@ -100,8 +100,8 @@ impl Group {
                 if let Some(session) = admission.session {
                     self.activity.note(now, session);
                 }
-                self.pending.add(&admission);
-                self.waiting.push_back(Waiting { index, origin, id, admission });
+                self.pending.push(admission);
+                self.waiting.push_back(Waiting { index, origin, id });
                 Handled::Taken
             }
             Err(ProposeError::Overloaded) => self.refuse(origin, id, Refusal::Overloaded, sink),
@@ -189,7 +189,6 @@ impl Group {
         assert!(self.broadcast.applied() >= asked.at, "a decided prefix is applied at once");
         let at = self.broadcast.applied();
         let Machine::Data(store) = &self.machine else { return };
-        let mut outcomes = Vec::with_capacity(asked.reads.len());
         for read in asked.reads {
             let outcome = match read.what {
                 // A key of another group is not absent: it is not ours to say.
@@ -207,10 +206,7 @@ impl Group {
                     Outcome::Refused(Refusal::WrongGroup { slot, epoch: self.epoch })
                 }
             };
-            outcomes.push((read.origin, read.id, outcome));
-        }
-        for (origin, id, outcome) in outcomes {
-            self.reply(origin, id, outcome, sink);
+            self.reply(read.origin, read.id, outcome, sink);
         }
     }
 }

@@ -7,7 +7,7 @@ use haystack_wire::message::client::{
     BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Outcome, Refusal,
 };
 
-use super::pending::{Admission, Pending, User};
+use super::pending::{Admission, Pending};
 use super::sessions::{Session, Window, window};
 use super::tree::Record;
 use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
@@ -27,11 +27,18 @@ type Verdict = Result<Option<Outcome>, Refusal>;
 /// A write of a session that is known, or may be opened by an entry that is not applied yet.
 struct Asked<'s> {
     session: Option<&'s Session>,
-    /// Replies below this are surely forgotten when it is applied.
+    id: SessionId,
+    /// What it acknowledges, or the session has before.
     ack_below: u64,
-    /// What is under way of the session.
-    user: User,
     slot: Slot,
+}
+
+impl Asked<'_> {
+    /// Replies below this are surely forgotten when it is applied.
+    fn forgets_below(&self, pending: &mut Pending) -> u64 {
+        // If something of the session is under way, it may be the same operation: then this entry will do nothing.
+        if pending.index().user(self.id).entries == 0 { self.ack_below } else { 0 }
+    }
 }
 
 /// What a write may add to the state at most, beside a reply without a value.
@@ -60,7 +67,7 @@ impl Store {
     ///
     /// # Errors
     /// A refusal: the command must not be appended.
-    pub fn admit(&self, command: &Bytes, pending: &Pending) -> Result<Admitted, Refusal> {
+    pub fn admit(&self, command: &Bytes, pending: &mut Pending) -> Result<Admitted, Refusal> {
         if let Some(write) = BorrowedWrite::of(command) {
             return self.admit_write(&write, pending);
         }
@@ -96,7 +103,7 @@ impl Store {
         Ok(Admitted::Append(admission))
     }
 
-    fn admit_write(&self, write: &BorrowedWrite<'_>, pending: &Pending) -> Result<Admitted, Refusal> {
+    fn admit_write(&self, write: &BorrowedWrite<'_>, pending: &mut Pending) -> Result<Admitted, Refusal> {
         let BorrowedWrite { session: id, seq, ack_below, change } = *write;
         let session = match self.find_session(id) {
             Ok(session) => session,
@@ -121,13 +128,10 @@ impl Store {
         };
         self.check_sizes(key, value)?;
         let slot = self.owned_slot(key)?;
-        // If something of the session is under way, it may be the same operation: then this entry will do nothing.
-        let user = pending.user(id);
-        let ack_below = if user.entries == 0 { ack_below } else { 0 };
-        let asked = Asked { session, ack_below, user, slot };
+        let asked = Asked { session, id, ack_below, slot };
         let foreseen = self.foresee(&asked, change, pending);
         if foreseen.pins > 0 {
-            self.check_pins(&asked, foreseen.pins)?;
+            self.check_pins(&asked, foreseen.pins, pending)?;
         }
         let grown = self.check_memory(&asked, change, foreseen, pending)?;
         Ok(Admitted::Append(Admission {
@@ -172,15 +176,15 @@ impl Store {
     }
 
     /// What a write may add. Of a PUT that is not looked up: only near the limit it is worth it.
-    fn foresee(&self, asked: &Asked<'_>, change: BorrowedChange<'_>, pending: &Pending) -> Foreseen {
+    fn foresee(&self, asked: &Asked<'_>, change: BorrowedChange<'_>, pending: &mut Pending) -> Foreseen {
         match change {
             BorrowedChange::Delete { .. } => Foreseen { record: 0, pins: 0 },
             BorrowedChange::Put { key, value } => Foreseen { record: record_bytes(key, value), pins: 0 },
             BorrowedChange::Cas { key, expect, value } => {
                 let found = self.records.get(key);
                 let there = found.as_ref().map_or(0, |found| found.value.len() as u64);
-                let record = record_bytes(key, value).saturating_sub(self.bytes_under(key));
-                match pending.writes(asked.slot) {
+                let record = record_bytes(key, value).saturating_sub(bytes_of(found));
+                match pending.index().writes(asked.slot) {
                     // What will be there, nobody knows yet, but not how long it is at most.
                     Some(writes) => Foreseen { record, pins: there.max(writes.longest) },
                     None if is_as_expected(expect, found.as_ref()) => Foreseen { record, pins: 0 },
@@ -190,14 +194,10 @@ impl Store {
         }
     }
 
-    /// Bytes of the record under a key.
-    fn bytes_under(&self, key: &[u8]) -> u64 {
-        self.records.get(key).map_or(0, |record| record.size() as u64 + RECORD_OVERHEAD)
-    }
-
     /// One session may hold so much in replies, and a single value in any case.
-    fn check_pins(&self, asked: &Asked<'_>, pins: u64) -> Result<(), Refusal> {
-        let held = asked.session.map_or(0, |session| session.pinned_from(asked.ack_below)) + asked.user.pins;
+    fn check_pins(&self, asked: &Asked<'_>, pins: u64, pending: &mut Pending) -> Result<(), Refusal> {
+        let held = asked.session.map_or(0, |session| session.pinned_from(asked.forgets_below(pending)));
+        let held = held + pending.index().user(asked.id).pins;
         if held > 0 && held + pins > self.limits.pinned { Err(Refusal::Overloaded) } else { Ok(()) }
     }
 
@@ -208,7 +208,7 @@ impl Store {
         asked: &Asked<'_>,
         change: BorrowedChange<'_>,
         foreseen: Foreseen,
-        pending: &Pending,
+        pending: &mut Pending,
     ) -> Result<u64, Refusal> {
         let grown = foreseen.record.max(foreseen.pins);
         let used = self.bytes().saturating_add(pending.growth).saturating_add(REPLY_OVERHEAD);
@@ -216,10 +216,10 @@ impl Store {
             return Ok(grown);
         }
         let grown = match change {
-            BorrowedChange::Put { key, .. } => grown.saturating_sub(self.bytes_under(key)),
+            BorrowedChange::Put { key, .. } => grown.saturating_sub(bytes_of(self.records.get(key))),
             _ => grown,
         };
-        let freed = asked.session.map_or(0, |session| session.freed(asked.ack_below));
+        let freed = asked.session.map_or(0, |session| session.freed(asked.forgets_below(pending)));
         if grown > 0 && used.saturating_add(grown) > self.limits.memory.saturating_add(freed) {
             return Err(Refusal::Full);
         }
@@ -230,4 +230,9 @@ impl Store {
 /// Bytes of a record.
 fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64 + RECORD_OVERHEAD
+}
+
+/// Bytes of a record that may be there.
+fn bytes_of(found: Option<Record<'_>>) -> u64 {
+    found.map_or(0, |record| record_bytes(record.key, record.value))
 }

@@ -1,9 +1,10 @@
 //! What a leader has appended and not applied yet, as far as the limits need it.
 
 use core::hash::BuildHasherDefault;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use haystack_wire::ids::{SessionId, Slot};
+use haystack_wire::queue::Queue as _;
 
 use super::sessions::{BySession, PositionHasher};
 
@@ -25,12 +26,25 @@ pub struct Admission {
 }
 
 /// What the leader has appended and not applied yet: sums and bounds of [`Admission`]s.
+///
+/// Only a CAS, and a write near the memory limit, ask what is under way of a session or a slot. So entries are sorted by these
+/// when somebody asks, each once, and most never.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
     /// Bytes that the state may still grow by.
     pub growth: u64,
     /// Sessions that may still be opened.
     pub sessions: u64,
+    /// In the order of the log.
+    entries: VecDeque<Admission>,
+    /// How many of the first entries are in the index.
+    indexed: usize,
+    index: Index,
+}
+
+/// Entries by session and by slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Index {
     users: BySession<User>,
     slots: HashMap<Slot, Writes, BuildHasherDefault<PositionHasher>>,
 }
@@ -53,9 +67,36 @@ pub(super) struct Writes {
 
 impl Pending {
     /// Notes an entry that was appended.
-    pub fn add(&mut self, admission: &Admission) {
+    pub fn push(&mut self, admission: Admission) {
         self.growth += admission.growth;
         self.sessions += u64::from(admission.opens);
+        self.entries.push_back(admission);
+    }
+
+    /// Notes that the oldest was applied.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn pop(&mut self) {
+        let admission = self.entries.pop_oldest().expect("what is applied was appended");
+        self.growth -= admission.growth;
+        self.sessions -= u64::from(admission.opens);
+        if self.indexed > 0 {
+            self.indexed -= 1;
+            self.index.remove(&admission);
+        }
+    }
+
+    /// All entries by session and by slot.
+    pub(super) fn index(&mut self) -> &Index {
+        self.entries.range(self.indexed..).for_each(|admission| self.index.add(admission));
+        self.indexed = self.entries.len();
+        &self.index
+    }
+}
+
+impl Index {
+    fn add(&mut self, admission: &Admission) {
         if let Some(session) = admission.session {
             let user = self.users.entry(session).or_default();
             user.entries += 1;
@@ -68,13 +109,7 @@ impl Pending {
         }
     }
 
-    /// Notes that it was applied.
-    ///
-    /// # Panics
-    /// If it was never added.
-    pub fn remove(&mut self, admission: &Admission) {
-        self.growth -= admission.growth;
-        self.sessions -= u64::from(admission.opens);
+    fn remove(&mut self, admission: &Admission) {
         if let Some(session) = admission.session {
             let user = self.users.get_mut(&session).expect("the entry was added");
             user.entries -= 1;
@@ -99,5 +134,38 @@ impl Pending {
     /// Writes under way to keys of a slot, if there are any.
     pub(super) fn writes(&self, slot: Slot) -> Option<Writes> {
         self.slots.get(&slot).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::ids::{GroupId, LogIndex};
+    use haystack_wire::rng::Rng;
+
+    use super::*;
+
+    #[test]
+    fn the_index_has_what_is_under_way_however_seldom_it_is_asked() {
+        let (mut rng, mut pending) = (Rng::from_u64(1), Pending::default());
+        let id = |number| SessionId { group: GroupId(1), index: LogIndex(number) };
+        for _ in 0..10_000 {
+            let (session, slot, pins) = (id(rng.below(3)), Slot(rng.below(3) as u16), rng.below(100));
+            if pending.entries.len() as u64 > rng.below(20) {
+                pending.pop();
+            } else {
+                let (session, slot, sets) = (Some(session), Some(slot), Some(pins));
+                pending.push(Admission { session, slot, pins, sets, ..Admission::default() });
+            }
+            if rng.chance(0.1) {
+                let own = pending.entries.iter().filter(|entry| entry.session == Some(session));
+                let user =
+                    User { entries: own.clone().count() as u64, pins: own.map(|entry| entry.pins).sum() };
+                let there = pending.entries.iter().filter(|entry| entry.slot == Some(slot));
+                let longest = there.filter_map(|entry| entry.sets).max();
+                assert_eq!(pending.index().user(session), user);
+                let bound = pending.index().writes(slot).map(|writes| writes.longest);
+                assert!(bound >= longest && bound.is_some() == longest.is_some());
+            }
+        }
     }
 }

@@ -368,16 +368,12 @@ impl Open<'_> {
         session.pinned += pinned;
         *self.pinned += pinned;
         *self.replies += 1;
-        match session.place(reply.seq) {
-            Ok(_) => panic!("an operation is answered once"),
-            Err(at) => {
-                if session.replies.len() == session.replies.capacity() {
-                    // One outstanding operation is the common case: the window is not reserved in advance.
-                    let more = session.replies.len().clamp(2, 16);
-                    session.replies.reserve_exact(more);
-                }
-                session.replies.insert(at, reply);
-            }
+        let at = session.place(reply.seq).expect_err("an operation is answered once");
+        let replies = &mut session.replies;
+        if replies.len() == replies.capacity() {
+            // One outstanding operation is the common case: the window is not reserved in advance.
+            replies.reserve_exact(replies.len().clamp(2, 16));
         }
+        if at == replies.len() { replies.push(reply) } else { replies.insert(at, reply) }
     }
 }

@@ -5,7 +5,7 @@ use haystack_wire::message::client::Refusal;
 use super::*;
 
 fn admit(store: &Store, command: &Command) -> Result<Admitted, Refusal> {
-    store.admit(&body(command), &Pending::default())
+    store.admit(&body(command), &mut Pending::default())
 }
 
 /// What is appended; any other answer is none.
@@ -82,7 +82,7 @@ fn numbers_outside_the_window_are_refused() {
 fn what_means_nothing_or_is_not_for_clients_or_for_others_is_refused() {
     let log = Log::new();
     let garbage = Bytes::from_static(b"\xff\x00");
-    assert_eq!(log.store.admit(&garbage, &Pending::default()), Err(Refusal::Malformed));
+    assert_eq!(log.store.admit(&garbage, &mut Pending::default()), Err(Refusal::Malformed));
     let expire = Command::ExpireSessions { sessions: vec![id(0)] };
     assert_eq!(admit(&log.store, &expire), Err(Refusal::Forbidden));
     let other = key(false, 0);
@@ -147,22 +147,22 @@ fn what_is_pending_counts() {
     let memory = log.store.bytes() + 100;
     log.store.set_limits(Limits { memory, sessions: 3, ..Limits::default() });
     let mut pending = Pending::default();
-    let Ok(Admitted::Append(admission)) = log.store.admit(&command, &pending) else {
+    let Ok(Admitted::Append(admission)) = log.store.admit(&command, &mut pending) else {
         panic!("there is room")
     };
-    pending.add(&admission);
-    assert_eq!(log.store.admit(&command, &pending), Err(Refusal::Full));
-    pending.remove(&admission);
-    assert!(log.store.admit(&command, &pending).is_ok());
+    pending.push(admission);
+    assert_eq!(log.store.admit(&command, &mut pending), Err(Refusal::Full));
+    pending.pop();
+    assert!(log.store.admit(&command, &mut pending).is_ok());
 
     let open = body(&Command::OpenSession);
     for _ in 0..2 {
-        let Ok(Admitted::Append(admission)) = log.store.admit(&open, &pending) else {
+        let Ok(Admitted::Append(admission)) = log.store.admit(&open, &mut pending) else {
             panic!("there is room")
         };
-        pending.add(&admission);
+        pending.push(admission);
     }
-    assert_eq!(log.store.admit(&open, &pending), Err(Refusal::Overloaded));
+    assert_eq!(log.store.admit(&open, &mut pending), Err(Refusal::Overloaded));
 }
 
 #[test]
@@ -188,9 +188,9 @@ fn fill(store: &Store, mut commands: impl Iterator<Item = Command>) -> (Vec<Comm
     let (mut pending, mut taken) = (Pending::default(), Vec::new());
     loop {
         let command = commands.next().expect("the limit is reached before");
-        match store.admit(&body(&command), &pending) {
+        match store.admit(&body(&command), &mut pending) {
             Ok(Admitted::Append(admission)) => {
-                pending.add(&admission);
+                pending.push(admission);
                 taken.push(command);
             }
             Ok(Admitted::Answer(outcome)) => panic!("{outcome:?}"),

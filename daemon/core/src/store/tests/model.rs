@@ -373,18 +373,18 @@ fn run_limited(seed: u64, entries: u64) {
     let (mut appended, mut applied) = (0, 0);
     for _ in 0..entries {
         let bytes = generator.body(appended, &model);
-        if let Ok(Admitted::Append(admission)) = store.admit(&bytes, &pending) {
-            pending.add(&admission);
-            waiting.push_back((bytes, admission));
+        if let Ok(Admitted::Append(admission)) = store.admit(&bytes, &mut pending) {
+            pending.push(admission);
+            waiting.push_back(bytes);
             appended += 1;
         } else {
             generator.opened.retain(|id| id.index < LogIndex(appended));
         }
         while waiting.len() > rng.below(8) as usize {
-            let Some((bytes, admission)) = waiting.pop_front() else { break };
+            let Some(bytes) = waiting.pop_front() else { break };
             store.apply(LogIndex(applied), &bytes);
             model_apply(&mut model, applied, &bytes);
-            pending.remove(&admission);
+            pending.pop();
             applied += 1;
             let fixed = store.sessions() * SESSION_OVERHEAD + store.sessions.replies() * REPLY_OVERHEAD;
             assert!(store.bytes() <= memory + fixed, "{} bytes at {applied} of seed {seed}", store.bytes());

@@ -65,8 +65,8 @@ fn records_and_replies_go_with_their_slots_and_sessions_are_in_both_halves() {
         "the original reply, with the version that the old group gave"
     );
     assert_eq!(new.apply(&writes[0]), wrong(&stays));
-    let pending = Pending::default();
-    assert_eq!(new.store.admit(&body(&writes[1]), &pending), Ok(Admitted::Answer(told[1].clone())));
+    let mut pending = Pending::default();
+    assert_eq!(new.store.admit(&body(&writes[1]), &mut pending), Ok(Admitted::Answer(told[1].clone())));
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn each_half_ends_its_copy_of_a_session_for_itself() {
     assert_eq!((log.store.sessions(), new.store.sessions()), (0, 1));
     // Here nothing is known of what becomes of a write over there.
     let Outcome::Refused(wrong) = wrong(&moves) else { panic!("not refused") };
-    assert_eq!(log.store.admit(&body(&lost), &Pending::default()), Err(wrong.clone()));
+    assert_eq!(log.store.admit(&body(&lost), &mut Pending::default()), Err(wrong.clone()));
     assert_eq!(log.apply(&lost), Outcome::Refused(wrong.clone()));
     let fence = Command::Resolve { session: id(0), seq: 1, key: moves };
     assert_eq!(log.apply(&fence), Outcome::Refused(wrong));
@@ -130,7 +130,7 @@ fn a_session_that_the_old_group_opens_later_is_unknown_to_the_new_one() {
     let late = write(session.index.0, 1, 1, put(&half_key(true, 0), "m"));
     assert_eq!(new.apply(&late), Outcome::SessionExpired);
     assert_eq!(
-        new.store.admit(&body(&late), &Pending::default()),
+        new.store.admit(&body(&late), &mut Pending::default()),
         Ok(Admitted::Answer(Outcome::SessionExpired))
     );
 }
@@ -142,10 +142,10 @@ fn sessions_that_came_along_take_no_place_of_new_ones_and_are_found_idle() {
     log.store.set_limits(Limits { sessions: 1, ..Limits::default() });
     let mut new = divide(&mut log);
     let open = body(&Command::OpenSession);
-    assert_eq!(log.store.admit(&open, &Pending::default()), Err(Refusal::Overloaded));
-    assert!(new.store.admit(&open, &Pending::default()).is_ok());
+    assert_eq!(log.store.admit(&open, &mut Pending::default()), Err(Refusal::Overloaded));
+    assert!(new.store.admit(&open, &mut Pending::default()).is_ok());
     new.apply(&Command::OpenSession);
-    assert_eq!(new.store.admit(&open, &Pending::default()), Err(Refusal::Overloaded));
+    assert_eq!(new.store.admit(&open, &mut Pending::default()), Err(Refusal::Overloaded));
     let mut activity = Activity::new(Duration::from_secs(60));
     let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
     activity.idle(at(0), &new.store, 10);
