@@ -2,8 +2,6 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::codec::Encode;
-
 /// Bytes of the first chunk. Where nothing outlives the next message it is the only one, and stays in the processor's cache.
 const CHUNK_LEAST: usize = 1 << 10;
 /// Bytes of the longest chunks. Who keeps a message keeps its chunk.
@@ -13,7 +11,7 @@ const LONG: usize = CHUNK_MOST / 4;
 
 /// Where messages live until all who were handed them let go.
 #[derive(Debug, Default)]
-pub struct Arena {
+pub(crate) struct Arena {
     /// What is left of the last chunk.
     chunk: BytesMut,
     /// Bytes of that chunk.
@@ -22,28 +20,17 @@ pub struct Arena {
 
 impl Arena {
     /// A copy of `message`.
-    pub fn copy(&mut self, message: &[u8]) -> Bytes {
-        self.write(message.len(), |out| out.extend_from_slice(message))
-    }
-
-    /// The bytes of `value`.
-    pub fn encode(&mut self, value: &impl Encode) -> Bytes {
-        self.write(value.encoded_len(), |out| value.encode(out))
-    }
-
-    /// What `write` appends, about `len` bytes and hardly more.
-    pub fn write(&mut self, len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    pub(crate) fn copy(&mut self, message: &[u8]) -> Bytes {
+        let len = message.len();
         if len >= LONG {
-            let mut alone = BytesMut::with_capacity(len);
-            write(&mut alone);
-            return alone.freeze();
+            return Bytes::copy_from_slice(message);
         }
-        // Takes the same chunk again if nobody holds a part of it; else as much is under way that longer ones are better.
-        if !self.chunk.try_reclaim(len) {
+        // The chunk from its start if nobody holds a part of it, or its rest; else as much is under way that longer ones are better.
+        if !self.chunk.try_reclaim(self.size.max(len)) && self.chunk.capacity() < len {
             self.size = (2 * self.size).clamp(CHUNK_LEAST.max(len), CHUNK_MOST);
             self.chunk = BytesMut::with_capacity(self.size);
         }
-        write(&mut self.chunk);
+        self.chunk.extend_from_slice(message);
         self.chunk.split().freeze()
     }
 }

@@ -3,7 +3,8 @@
 //! Nothing here does I/O, reads a clock or draws global randomness: time, seed and bytes are arguments.
 
 pub mod address;
-pub mod arena;
+mod arena;
+pub mod batch;
 pub mod codec;
 pub mod datagram;
 pub mod frame;

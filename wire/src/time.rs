@@ -26,7 +26,7 @@ impl Instant {
 
     /// Time since `earlier`, zero if `earlier` is later.
     pub const fn saturating_since(self, earlier: Self) -> Duration {
-        Duration::from_nanos(self.0.saturating_sub(earlier.0))
+        span(self.0.saturating_sub(earlier.0))
     }
 }
 
@@ -47,10 +47,14 @@ pub fn earliest<const N: usize>(deadlines: [Option<Instant>; N]) -> Option<Insta
     (first < NEVER).then_some(first)
 }
 
+/// So many nanoseconds. What is asked for with each packet is below a second, and then takes no division.
+pub(crate) const fn span(nanos: u64) -> Duration {
+    if nanos < 1_000_000_000 { Duration::new(0, nanos as u32) } else { Duration::from_nanos(nanos) }
+}
+
 /// `Duration` in nanoseconds, saturating after 584 years: a peer may claim any.
 pub(crate) const fn nanos(duration: Duration) -> u64 {
-    let nanos = duration.as_nanos();
-    if nanos > u64::MAX as u128 { u64::MAX } else { nanos as u64 }
+    duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos() as u64)
 }
 
 impl Add<Duration> for Instant {

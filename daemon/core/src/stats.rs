@@ -47,9 +47,9 @@ impl Durations {
 
     /// Notes one more.
     pub fn note(&mut self, took: Duration) {
-        // All are looked at, which takes no longer than a search, and no guess at its way.
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let at: usize = Self::BOUNDS_US.iter().map(|bound| usize::from(nanos > bound * 1000)).sum();
+        // From the start: where there are many, they are short.
+        let at = Self::BOUNDS_US.iter().take_while(|bound| nanos > *bound * 1000).count();
         self.counts[at] += 1;
         self.sum = self.sum.saturating_add(took);
     }
@@ -73,6 +73,8 @@ counters! {
     drop_no_link,
     /// Answers that a client's full link refused; the client asks again.
     drop_reply,
+    /// Batches of clients that were not read to their end, since one datagram completed too many; the client asks again.
+    drop_batch,
     /// Gossip received while this process belongs to no cluster.
     drop_no_cluster,
     /// Requests received from clients.

@@ -3,6 +3,7 @@
 use core::fmt::Debug;
 
 use bytes::Bytes;
+use haystack_wire::batch;
 use haystack_wire::codec::{Decode, Encode, decode_whole, encode_whole};
 use haystack_wire::datagram::{
     ConnectionId, DropReason, HELLO_MIN_BYTES, LongKind, Parameters, Peeked, VERSION, peek,
@@ -21,17 +22,30 @@ pub fn peer(data: &[u8]) {
 
 /// What a daemon reads from a client.
 pub fn client(data: &[u8]) {
-    decodes::<ClientMessage>(data);
+    batched::<ClientMessage>(data);
 }
 
 /// What a client reads from a daemon.
 pub fn server(data: &[u8]) {
-    decodes::<ServerMessage>(data);
+    batched::<ServerMessage>(data);
 }
 
 /// What a group reads from its log.
 pub fn command(data: &[u8]) {
     decodes::<Command>(data);
+}
+
+/// As [`decodes`] for what may come in batches: these end, and a message means in one what it means alone.
+fn batched<T: Encode + Decode + PartialEq + Debug>(data: &[u8]) {
+    decodes::<T>(data);
+    let bytes = Bytes::copy_from_slice(data);
+    assert!(batch::messages::<T>(&bytes).nth(data.len().max(1)).is_none());
+    let Ok(alone) = decode_whole::<T>(&bytes, "message") else { return };
+    let twice = Bytes::from([&[0], data, data].concat());
+    assert_eq!(
+        batch::messages(&twice).map(|message| message.as_ref() == Ok(&alone)).collect::<Vec<_>>(),
+        [true; 2]
+    );
 }
 
 /// Bytes mean nothing, or something that is as long at most, as long as it says, and that means the same again.

@@ -8,6 +8,7 @@ use haystack_core::node::Node;
 use haystack_wire::Instant;
 use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
+use haystack_wire::link::Features;
 use haystack_wire::rng::Rng;
 
 use crate::actor::Actor;
@@ -33,6 +34,10 @@ impl World {
             let mut config = self.daemon_config(host);
             let later = self.dice.chance(self.scenario.later);
             config.links.versions.max += u8::from(later);
+            if self.scenario.later > 0 && !later {
+                // Where releases differ, the earlier one can do less.
+                config.links.features = Features::NONE;
+            }
             let identity = self.disks[host].begin(&config.name, &mut self.dice);
             let local = self.hosts[host].clock.at(now);
             let node = Node::new(config, identity, local, rng, self.log.clone());

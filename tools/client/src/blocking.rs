@@ -273,7 +273,7 @@ impl Connection {
     }
 
     /// Does many operations, as many at once as the limits allow, and returns how each ended, in their order. They are
-    /// *done* in no order.
+    /// sent in batches, many to a datagram, and *done* in no order, each by itself.
     ///
     /// # Errors
     /// [`Error::Io`] if the socket fails; what happened to an operation is in its own result.

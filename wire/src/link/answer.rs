@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use super::endpoint::{Endpoint, Timer};
 use super::half_open::HalfOpen;
-use super::handshake::{FEATURES, HELLO_PAUSE_MAX, Handshakes, missing, session_of};
+use super::handshake::{HELLO_PAUSE_MAX, Handshakes, missing, session_of};
 use super::path::{Agreed, Path, base_id, is_fresh};
 use super::{DownReason, LinkId};
 use crate::datagram::{ConnectionId, DropReason, LongHeader, LongKind, Parameters};
-use crate::keys::{ResetToken, Role};
+use crate::keys::Role;
 use crate::seal::{Association, Envelope, OpenedLong, Sealer};
 use crate::time::{Duration, Instant};
 
@@ -75,7 +75,7 @@ impl Endpoint {
             self.stats.half_open_full += 1;
             return;
         }
-        self.begin_half_open(now, from, header, version, random_a, parameters.reset_token);
+        self.begin_half_open(now, from, header, version, random_a, parameters);
     }
 
     /// Whoever holds the cluster key gets in where clients have filled the room for them.
@@ -90,7 +90,7 @@ impl Endpoint {
         header: &LongHeader,
         version: u8,
         random_a: [u8; 16],
-        reset_token: Option<ResetToken>,
+        parameters: &Parameters<'_>,
     ) {
         let remote = header.sender();
         let random_b = self.rng.bytes();
@@ -116,7 +116,8 @@ impl Endpoint {
             said: (header.process_random, header.counter),
             random_b,
             told,
-            reset_token,
+            reset_token: parameters.reset_token,
+            features: self.config.limits.features.shared(parameters.features),
             expires: now + HALF_OPEN_KEPT,
             tx,
             rx,
@@ -161,7 +162,7 @@ impl Endpoint {
         };
         let parameters = Parameters {
             versions: Some(self.config.limits.versions),
-            features: Some(FEATURES),
+            features: Some(self.config.limits.features.0),
             random: Some(half.random_b),
             reset_token: self.config.keys.reset_token(self.config.network, local_id),
             session: Some(half.told),
@@ -207,6 +208,7 @@ impl Endpoint {
             tx: half.tx,
             rx: half.rx,
             reset_token: half.reset_token,
+            features: half.features,
         };
         self.attach(now, id, Box::new(Path::new(now, agreed, self.config.limits.congestion)));
         self.satisfy(from, id);

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::endpoint::{Endpoint, Timer};
-use super::handshake::{FEATURES, HELLO_PAUSE, HELLO_PAUSE_MAX, Handshakes, missing, session_of};
+use super::handshake::{HELLO_PAUSE, HELLO_PAUSE_MAX, Handshakes, missing, session_of};
 use super::path::{Agreed, Path, base_id, fresh_id};
 use super::session::Party;
 use super::{DownReason, LinkId};
@@ -134,7 +134,7 @@ impl Endpoint {
         };
         let parameters = Parameters {
             versions: Some(self.config.limits.versions),
-            features: Some(FEATURES),
+            features: Some(self.config.limits.features.0),
             random: Some(call.random),
             cookie: (!call.cookie.is_empty()).then_some(&call.cookie),
             reset_token: self.config.keys.reset_token(self.config.network, call.local_id),
@@ -285,6 +285,7 @@ impl Endpoint {
             tx,
             rx,
             reset_token: parameters.reset_token,
+            features: self.config.limits.features.shared(parameters.features),
         };
         let mut path = Box::new(Path::new(now, agreed, self.config.limits.congestion));
         // The third leg, if there is nothing else to send.

@@ -54,6 +54,26 @@ impl fmt::Display for Congestion {
     }
 }
 
+/// What a process can do beyond its wire version, as bits. HELLO and WELCOME tell it, and what both ends can is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Features(pub(super) u64);
+
+impl Features {
+    /// Nothing.
+    pub const NONE: Self = Self(0);
+    /// It reads [batches](crate::batch).
+    pub const BATCHES: Self = Self(1);
+
+    /// Those of these that the other end has told of too.
+    pub(super) fn shared(self, told: Option<u64>) -> Self {
+        Self(self.0 & told.unwrap_or_default())
+    }
+
+    pub(super) const fn has(self, feature: Self) -> bool {
+        self.0 & feature.0 == feature.0
+    }
+}
+
 /// How far one class may go, per link and direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClassLimits {
@@ -108,6 +128,8 @@ pub struct Limits {
     pub congestion: Congestion,
     /// The wire versions that are spoken. Another range than [`VERSIONS`] is for tests: a process of a later release.
     pub versions: Versions,
+    /// What is offered beyond them. Less than the default is for tests: a process of an earlier release.
+    pub features: Features,
 }
 
 impl Default for Limits {
@@ -127,6 +149,7 @@ impl Default for Limits {
             datagrams: 64,
             congestion: Congestion::default(),
             versions: VERSIONS,
+            features: Features::BATCHES,
         }
     }
 }

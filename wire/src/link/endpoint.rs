@@ -3,9 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-use bytes::Bytes;
-
-use super::config::{DATAGRAM_MAX_BYTES, EndpointConfig};
+use super::config::EndpointConfig;
 use super::handshake::Handshakes;
 use super::incomplete::Incomplete;
 use super::life::PEERS_MORE;
@@ -15,12 +13,13 @@ use super::send::Run;
 use super::session::{Context, Ended, Heard};
 use super::stats::LinkStats;
 use super::table::{LINKS_MAX, Table};
-use super::{DownReason, LinkEvent, LinkId, Remote, SendError, Transmit};
+use super::{DownReason, LinkEvent, LinkId, Remote, Transmit};
 use crate::arena::Arena;
 use crate::datagram::{Peeked, peek};
 use crate::frame::{Class, Frame};
 use crate::ids::{LinkEnd, NodeId};
 use crate::keys::Role;
+use crate::queue::Queue as _;
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
 
@@ -135,68 +134,6 @@ impl Endpoint {
             }
         }
         self.end(now, link, DownReason::Gone);
-    }
-
-    /// Takes a message; nothing that was taken is dropped before the link ends.
-    ///
-    /// # Errors
-    /// If it was not taken. Nothing has happened then.
-    pub fn send(
-        &mut self,
-        _now: Instant,
-        link: LinkId,
-        class: Class,
-        message: Bytes,
-    ) -> Result<(), SendError> {
-        if message.len() > self.config.limits.classes[class.index()].message_bytes {
-            return Err(SendError::TooLong);
-        }
-        let found = self.table.get_mut(link).ok_or(SendError::Gone)?;
-        if !found.classes().contains(&class.index()) {
-            return Err(SendError::TooLong);
-        }
-        let len = if found.role == Role::Peer { 0 } else { message.len() };
-        let free = self.config.limits.unacknowledged_bytes - self.owed;
-        if len > 0 && found.unacknowledged() + len > free / 2 || !found.send[class.index()].push(message) {
-            self.stats.would_block += 1;
-            return Err(SendError::WouldBlock);
-        }
-        self.owed += len;
-        self.stats.messages_out += 1;
-        if !core::mem::replace(&mut found.queued, true) {
-            self.ready.push(link, found.of_client);
-        }
-        Ok(())
-    }
-
-    /// Takes a message that is sent once. Of too many that wait, the oldest is dropped.
-    ///
-    /// # Errors
-    /// If the link has ended, or the message is over [`DATAGRAM_MAX_BYTES`].
-    pub fn send_datagram(&mut self, _now: Instant, link: LinkId, message: Bytes) -> Result<(), SendError> {
-        if message.len() > DATAGRAM_MAX_BYTES {
-            return Err(SendError::TooLong);
-        }
-        let most = self.config.limits.datagrams;
-        let found = self.link_mut(link).ok_or(SendError::Gone)?;
-        if found.path.is_none() {
-            self.stats.fair_loss_dropped += 1;
-            return Ok(());
-        }
-        found.datagrams.push_back(message);
-        let full = found.datagrams.len() > most;
-        if full {
-            found.datagrams.pop_front();
-        }
-        self.stats.fair_loss_dropped += u64::from(full);
-        self.stats.fair_loss_out += 1;
-        self.enqueue(link);
-        Ok(())
-    }
-
-    /// Bytes that [`Endpoint::send`] would take now in one message, as far as the window goes.
-    pub fn capacity(&self, link: LinkId, class: Class) -> usize {
-        self.link(link).map_or(0, |link| link.send[class.index()].capacity())
     }
 
     /// Bytes of messages of a class that were taken and are not wholly acknowledged.
@@ -381,7 +318,7 @@ impl Endpoint {
 
     /// The next event.
     pub fn poll_event(&mut self) -> Option<LinkEvent> {
-        let event = self.events.pop_front()?;
+        let event = self.events.pop_oldest()?;
         self.gossip_waiting -= usize::from(matches!(event, LinkEvent::Gossip { .. }));
         if let LinkEvent::Deliver { link, class, message } = &event
             && let Some(found) = self.table.get_mut(*link)

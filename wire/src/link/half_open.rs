@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use super::config::Features;
 use crate::datagram::{ConnectionId, LongHeader};
 use crate::ids::LinkEnd;
 use crate::keys::{KeyId, ResetToken, Role};
@@ -25,6 +26,7 @@ pub(super) struct HalfOpen {
     /// The session that the WELCOME named, 0 for none.
     pub(super) told: u64,
     pub(super) reset_token: Option<ResetToken>,
+    pub(super) features: Features,
     pub(super) expires: Instant,
     pub(super) tx: Sealer,
     pub(super) rx: Sealer,

@@ -22,8 +22,6 @@ use crate::time::{Duration, Instant};
 pub(super) const HELLO_PAUSE: Duration = Duration::from_millis(100);
 /// Longest pause between two HELLOs (LINKS, handshake).
 pub(super) const HELLO_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// What HELLO and WELCOME offer beyond versions: nothing yet.
-pub(super) const FEATURES: u64 = 0;
 
 /// All that an endpoint knows of handshakes.
 #[derive(Debug)]

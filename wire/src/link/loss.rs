@@ -12,8 +12,9 @@ use core::ops::{Range, RangeInclusive};
 use std::collections::VecDeque;
 
 use super::ranges::RangeSet;
-use super::rtt::{GRANULARITY, Rtt};
+use super::rtt::Rtt;
 use super::send::Run;
+use crate::queue::Queue as _;
 use crate::time::{Duration, Instant};
 
 /// Reordering that is taken for granted, in packets (RFC 9002, section 6.1.1).
@@ -222,7 +223,7 @@ impl Sent {
             self.last_eliciting = now;
         }
         let first_run = self.runs_base + self.runs.len() as u64;
-        self.runs.extend(runs);
+        runs.iter().for_each(|run| self.runs.push_back(*run));
         self.packets.push_back(Packet {
             sent_at: now,
             bytes: packet.bytes as u32,
@@ -436,7 +437,10 @@ impl Sent {
 
     /// The probe timeout with its backoff.
     pub(super) fn backed_off(&self, rtt: &Rtt) -> Duration {
-        let base = rtt.probe_timeout().max(GRANULARITY);
+        let base = rtt.probe_timeout();
+        if self.timeouts == 0 {
+            return base;
+        }
         (base * (1u32 << self.timeouts.min(16))).min(BACKOFF_MAX.max(base))
     }
 
@@ -470,7 +474,7 @@ impl Sent {
     }
 
     fn pop_front(&mut self) {
-        if let Some(packet) = self.packets.pop_front() {
+        if let Some(packet) = self.packets.pop_oldest() {
             self.base += 1;
             self.cursor = self.cursor.max(self.base);
             self.runs.drain(..usize::from(packet.runs));

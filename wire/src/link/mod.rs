@@ -36,6 +36,7 @@
 //! Links between peers end only by [`Endpoint::gone`] or [`Endpoint::close`], or when the other end breaks the
 //! rules: a timeout would break PL1 between correct processes. Links of clients end after five idle minutes.
 
+mod accept;
 mod answer;
 mod assembly;
 mod call;
@@ -71,7 +72,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use thiserror::Error;
 
-pub use config::{ClassLimits, Congestion, DATAGRAM_MAX_BYTES, EndpointConfig, Limits, base_mtu};
+pub use config::{ClassLimits, Congestion, DATAGRAM_MAX_BYTES, EndpointConfig, Features, Limits, base_mtu};
 pub use endpoint::Endpoint;
 pub use gossip::GOSSIP_MAX_BYTES;
 pub use stats::{Counter, LinkStats};

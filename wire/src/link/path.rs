@@ -3,7 +3,7 @@
 use core::fmt;
 use std::net::SocketAddr;
 
-use super::config::Congestion;
+use super::config::{Congestion, Features};
 use super::congestion::{AckSample, Controller, Pacer, controller};
 use super::follow::Candidate;
 use super::loss::{Acked, Outgoing, Sent};
@@ -18,6 +18,8 @@ use crate::time::{Duration, Instant};
 
 /// Fair-loss messages that may leave in spite of a full congestion window, per second (LINKS, EPFD).
 const EXEMPT_PER_SECOND: u64 = 20;
+/// Bytes of a datagram that a batch leaves to header, tag, its frame, a usual acknowledgement and a credit.
+const BESIDE_BATCH: usize = 96;
 /// The lowest bit of a responder's connection id, as the initiator writes it, says whether the initiator
 /// begins a new session (1) or goes on with the one that the WELCOME named (0). Every datagram says it, so every
 /// datagram can stand for the third leg.
@@ -50,6 +52,7 @@ pub(super) struct Agreed {
     pub(super) tx: Sealer,
     pub(super) rx: Sealer,
     pub(super) reset_token: Option<ResetToken>,
+    pub(super) features: Features,
 }
 
 /// An association and the state of its path.
@@ -157,6 +160,11 @@ impl Path {
     pub(super) fn on_narrowed(&mut self, stats: &mut LinkStats) {
         stats.paths_narrowed += 1;
         self.congestion.set_packet(self.mtu.get());
+    }
+
+    /// Bytes up to which a batch grows: it is lost or arrives with one datagram. None if the other end knows no batches.
+    pub(super) fn batch_room(&self) -> usize {
+        if self.agreed.features.has(Features::BATCHES) { self.mtu.get() - BESIDE_BATCH } else { 0 }
     }
 
     /// Whether the congestion window has room.

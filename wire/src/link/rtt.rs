@@ -1,6 +1,6 @@
 //! Round-trip time (RFC 9002, section 5).
 
-use crate::time::{Duration, NAP, nanos};
+use crate::time::{Duration, NAP, nanos, span};
 
 /// Assumed before the first sample (LINKS, loss and rate).
 pub(super) const INITIAL_RTT: Duration = Duration::from_millis(100);
@@ -56,30 +56,30 @@ impl Rtt {
 
     /// The smoothed round trip, or [`INITIAL_RTT`].
     pub(super) const fn smoothed(&self) -> Duration {
-        Duration::from_nanos(self.smoothed)
+        span(self.smoothed)
     }
 
     /// How much round trips vary, or half of [`INITIAL_RTT`].
     pub(super) const fn variation(&self) -> Duration {
-        Duration::from_nanos(self.variation)
+        span(self.variation)
     }
 
     /// The shortest round trip seen.
     #[cfg(test)]
     pub(super) fn min(&self) -> Option<Duration> {
-        (self.min < u64::MAX).then(|| Duration::from_nanos(self.min))
+        (self.min < u64::MAX).then(|| span(self.min))
     }
 
     /// A packet this much older than one that arrived is lost (RFC 9002, section 6.1.2).
     pub(super) fn loss_delay(&self) -> Duration {
         let rtt = self.smoothed.max(self.latest);
-        Duration::from_nanos((rtt * 9 / 8).max(nanos(GRANULARITY)))
+        span((rtt * 9 / 8).max(nanos(GRANULARITY)))
     }
 
     /// The probe timeout before backoff (RFC 9002, section 6.2.1).
     pub(super) fn probe_timeout(&self) -> Duration {
         let variation = (self.variation * 4).max(nanos(GRANULARITY));
-        Duration::from_nanos(self.smoothed + variation + nanos(ACK_DELAY_MAX))
+        span(self.smoothed + variation + nanos(ACK_DELAY_MAX))
     }
 }
 

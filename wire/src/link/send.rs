@@ -1,6 +1,6 @@
 //! The sending half of one class: messages waiting, in flight, and to be sent again.
 //!
-//! A message is kept as the `Bytes` it was given until all of it is acknowledged, and copied once per transmission,
+//! A message is kept as it was given until all of it is acknowledged, and copied once per transmission,
 //! into the datagram. Exactness lives in the message sequence; packets only report which runs of
 //! messages they carried.
 
@@ -10,12 +10,19 @@ use bytes::Bytes;
 
 use super::config::{ClassLimits, Credit};
 use super::ranges::RangeSet;
+use crate::batch;
+use crate::codec::Encode;
 use crate::frame::{Class, Extent, Part, message_len, message_room, put_message};
+use crate::queue::Queue as _;
 
 /// A piece of a message is not worth a frame below this many bytes (judgement).
 const PIECE_MIN: usize = 64;
 /// Credit left over is not worth a piece of a message below this many bytes (judgement).
 const CREDIT_PIECE_MIN: u64 = 1024;
+/// Largest buffer that is kept for the next batch, in bytes: what one that fills the longest datagram may have grown to.
+const SPARE_MAX: usize = 32 << 10;
+/// It is used only while fewer messages than these are kept: else many short ones could hold a long buffer each.
+const SPARE_USERS: usize = 3;
 
 /// What one packet carried, so that an acknowledgement or a loss can be led back to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,9 +51,28 @@ pub(super) enum Filled {
     },
 }
 
+/// The bytes of a message.
+#[derive(Debug)]
+enum Body {
+    /// Perhaps with other links.
+    Shared(Bytes),
+    /// Written here: others may join it until it begins to leave.
+    Own(Vec<u8>),
+}
+
+impl core::ops::Deref for Body {
+    type Target = [u8];
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Shared(bytes) => bytes,
+            Self::Own(bytes) => bytes,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Message {
-    bytes: Bytes,
+    bytes: Body,
     /// CRC-32 of all of it, once a piece of it was sent.
     crc: Option<u32>,
     acked: bool,
@@ -75,6 +101,8 @@ pub(super) struct SendClass {
     pieces: BTreeMap<u64, RangeSet>,
     /// A message of this size was refused and the layer above waits for room.
     refused: Option<usize>,
+    /// The emptied buffer of a message that has arrived.
+    spare: Vec<u8>,
 }
 
 impl SendClass {
@@ -93,6 +121,7 @@ impl SendClass {
             resend: VecDeque::new(),
             pieces: BTreeMap::new(),
             refused: None,
+            spare: Vec::new(),
         }
     }
 
@@ -109,16 +138,50 @@ impl SendClass {
         self.queue.iter().filter(|message| !message.acked).count() as u64
     }
 
-    /// Takes a message, or notes that the layer above waits.
-    pub(super) fn push(&mut self, message: Bytes) -> bool {
-        if message.len() > self.capacity() || self.queue.len() >= self.limits.messages as usize {
-            self.refused = Some(self.refused.map_or(message.len(), |len| len.max(message.len())));
+    /// Messages that were ever taken; a batch is one.
+    pub(super) const fn taken(&self) -> u64 {
+        self.end
+    }
+
+    /// Whether a message of `len` bytes may be pushed; else notes that the layer above waits.
+    pub(super) fn admits(&mut self, len: usize) -> bool {
+        if len > self.capacity() || self.queue.len() >= self.limits.messages as usize {
+            self.refused = self.refused.max(Some(len));
             return false;
         }
-        self.buffered += message.len();
-        self.queue.push_back(Message { bytes: message, crc: None, acked: false });
-        self.end += 1;
         true
+    }
+
+    /// Takes a message that is admitted.
+    pub(super) fn push(&mut self, message: Bytes) {
+        self.push_body(Body::Shared(message));
+    }
+
+    /// Takes a message of `len` bytes that is admitted: into the last one, if nothing of that has left and both fit into a batch
+    /// of `room` bytes.
+    pub(super) fn push_batched(&mut self, message: &impl Encode, len: usize, room: usize) {
+        let (waits, more) = (self.end - self.next > u64::from(self.next_offset > 0), len + batch::OVERHEAD);
+        if waits
+            && self.buffered + more <= self.limits.bytes
+            && let Some(Message { bytes: Body::Own(last), crc: None, .. }) = self.queue.back_mut()
+            && last.len() + more <= room.min(self.limits.message_bytes)
+        {
+            let before = last.len();
+            batch::push(last, message);
+            self.buffered += last.len() - before;
+            return;
+        }
+        let mut bytes =
+            if self.queue.len() < SPARE_USERS { core::mem::take(&mut self.spare) } else { Vec::new() };
+        bytes.reserve_exact(len);
+        message.encode(&mut bytes);
+        self.push_body(Body::Own(bytes));
+    }
+
+    fn push_body(&mut self, bytes: Body) {
+        self.buffered += bytes.len();
+        self.queue.push_back(Message { bytes, crc: None, acked: false });
+        self.end += 1;
     }
 
     /// True once after a refusal, when there is room again; not for a trickle of it.
@@ -313,7 +376,7 @@ impl SendClass {
             Run::Credit { .. } => {}
         }
         while self.queue.front().is_some_and(|message| message.acked) {
-            self.queue.pop_front();
+            self.queue.pop_oldest();
             self.base += 1;
         }
     }
@@ -323,7 +386,12 @@ impl SendClass {
         if !message.acked {
             message.acked = true;
             self.buffered -= message.bytes.len();
-            message.bytes = Bytes::new();
+            if let Body::Own(mut bytes) = core::mem::replace(&mut message.bytes, Body::Own(Vec::new()))
+                && bytes.capacity() <= SPARE_MAX
+            {
+                bytes.clear();
+                self.spare = bytes;
+            }
             if message.crc.is_some() {
                 self.pieces.remove(&sequence);
             }
@@ -351,13 +419,15 @@ impl SendClass {
 
     pub(super) fn memory(&self) -> usize {
         let pieces: usize = self.pieces.values().map(|ranges| 64 + ranges.memory()).sum();
-        self.queue.capacity() * size_of::<Message>() + self.resend.capacity() * size_of::<Run>() + pieces
+        let queues = self.queue.capacity() * size_of::<Message>() + self.resend.capacity() * size_of::<Run>();
+        queues + pieces + self.spare.capacity()
     }
 
     /// Gives back memory that a busier time needed.
     pub(super) fn tidy(&mut self) {
         self.queue.shrink_to(0);
         self.resend.shrink_to(0);
+        self.spare = Vec::new();
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the parts of the system say to each other. Links carry one message per MSG frame.
+//! What the parts of the system say to each other. Links carry one message per MSG frame, or a [batch](crate::batch).
 
 pub mod admin;
 pub mod broadcast;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::batch;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, NodeId};
@@ -16,33 +17,59 @@ use super::orders::Asker;
 use super::{Node, relay};
 use crate::group::{Group, Handled, Origin};
 
+/// Most messages of clients that one datagram leads to: twice as many requests as the longest holds. A client could else send
+/// megabytes of batches but for their last bytes, then all of these at once, and so hold up a turn for seconds.
+pub(super) const MESSAGES_PER_DATAGRAM: usize = 4096;
+
 impl Node {
-    pub(super) fn on_client_message(&mut self, now: Instant, link: LinkId, rights: Rights, message: &Bytes) {
-        match decode_whole(message, "client message") {
-            Ok(ClientMessage::Request(request)) => {
+    /// What a client's link delivers: a message or a batch, of which `budget` more are read.
+    pub(super) fn on_client_bytes(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        rights: Rights,
+        bytes: &Bytes,
+        budget: &mut usize,
+    ) {
+        for message in batch::messages(bytes) {
+            if *budget == 0 {
+                self.stats.drop_batch += 1;
+                return;
+            }
+            *budget -= 1;
+            match &message {
+                Ok(message) => self.on_client_message(now, link, rights, message),
+                Err(_) if decode_whole::<PeerMessage>(bytes, "peer message").is_ok() => {
+                    self.stats.drop_not_a_peer += 1;
+                }
+                Err(_) => self.stats.drop_malformed += 1,
+            }
+        }
+    }
+
+    fn on_client_message(&mut self, now: Instant, link: LinkId, rights: Rights, message: &ClientMessage) {
+        match *message {
+            ClientMessage::Request(ref request) => {
                 self.stats.requests += 1;
-                self.on_request(now, Origin { link, token: None, since: now }, rights, &request);
+                self.on_request(now, Origin { link, token: None, since: now }, rights, request);
             }
-            Ok(ClientMessage::MapRequest { id, held }) => {
-                let map = self.map.clone().filter(|map| map.epoch > held);
-                self.send_server(now, link, &ServerMessage::Map { id, map });
+            ClientMessage::MapRequest { id, held } => {
+                let map = self.map.as_ref().filter(|map| map.epoch > held).cloned();
+                self.send_server(link, &ServerMessage::Map { id, map });
             }
-            Ok(ClientMessage::Admin { id, request: AdminRequest::Status }) => self.gather(now, link, id),
-            Ok(ClientMessage::Admin { id, request: AdminRequest::Order { .. } }) if !rights.admin => {
-                self.send_server(now, link, &ServerMessage::Admin { id, reply: forbidden() });
-            }
-            Ok(ClientMessage::Admin {
-                id,
-                request: request @ (AdminRequest::Order { .. } | AdminRequest::Plans | AdminRequest::Settings),
-            }) => self.on_order(now, Asker::Client { link, id }, &request),
-            Ok(ClientMessage::Admin { id, request }) => {
-                let reply = self.on_admin(now, rights, &request);
-                self.send_server(now, link, &ServerMessage::Admin { id, reply });
-            }
-            Err(_) if decode_whole::<PeerMessage>(message, "peer message").is_ok() => {
-                self.stats.drop_not_a_peer += 1;
-            }
-            Err(_) => self.stats.drop_malformed += 1,
+            ClientMessage::Admin { id, ref request } => match request {
+                AdminRequest::Status => self.gather(now, link, id),
+                AdminRequest::Order { .. } if !rights.admin => {
+                    self.send_server(link, &ServerMessage::Admin { id, reply: forbidden() });
+                }
+                AdminRequest::Order { .. } | AdminRequest::Plans | AdminRequest::Settings => {
+                    self.on_order(now, Asker::Client { link, id }, request);
+                }
+                _ => {
+                    let reply = self.on_admin(now, rights, request);
+                    self.send_server(link, &ServerMessage::Admin { id, reply });
+                }
+            },
         }
     }
 
@@ -136,13 +163,12 @@ impl Node {
     }
 
     pub(super) fn send_reply(&mut self, now: Instant, origin: Origin, reply: Reply) {
-        // A client may ask for gigabytes at once: what its link will not take is not even written down.
-        if reply.outcome.payload() > self.endpoint.capacity(origin.link, Class::Client) {
-            self.stats.drop_reply += 1;
-            return;
-        }
         match origin.token {
-            None => self.send_server(now, origin.link, &ServerMessage::Reply(reply)),
+            None => self.send_server(origin.link, &ServerMessage::Reply(reply)),
+            // A client may ask for gigabytes at once: what the link will not take is not even written down.
+            Some(_) if reply.outcome.payload() > self.endpoint.capacity(origin.link, Class::Client) => {
+                self.stats.drop_reply += 1;
+            }
             Some(token) => {
                 let bytes = self.outbox.encode(&PeerMessage::Forwarded { token, reply });
                 if self.endpoint.send(now, origin.link, Class::Client, bytes).is_err() {
@@ -172,12 +198,11 @@ impl Node {
             }
             return;
         }
-        self.send_server(now, LinkId(token.0), &ServerMessage::Reply(reply));
+        self.send_server(LinkId(token.0), &ServerMessage::Reply(reply));
     }
 
-    pub(super) fn send_server(&mut self, now: Instant, link: LinkId, message: &ServerMessage) {
-        let bytes = self.outbox.encode(message);
-        if self.endpoint.send(now, link, Class::Client, bytes).is_err() {
+    pub(super) fn send_server(&mut self, link: LinkId, message: &ServerMessage) {
+        if self.endpoint.send_batched(link, message).is_err() {
             self.stats.drop_reply += 1;
         }
     }

@@ -90,7 +90,7 @@ impl Node {
 
     fn answer_status(&mut self, now: Instant, link: LinkId, id: u64, reports: &Reports) {
         let reply = AdminReply::Status(Box::new(self.status_with(now, reports)));
-        self.send_server(now, link, &ServerMessage::Admin { id, reply });
+        self.send_server(link, &ServerMessage::Admin { id, reply });
     }
 
     /// How the replicas of this node stand.

@@ -38,6 +38,7 @@ use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::{PartitionMap, Standing};
 use haystack_wire::message::membership::Beacon;
 use haystack_wire::message::view::ViewStart;
+use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::nap;
 use slog::{Logger, info, o};
@@ -419,12 +420,13 @@ impl Node {
     }
 
     fn drain_links(&mut self, now: Instant) {
+        let mut budget = client::MESSAGES_PER_DATAGRAM;
         while let Some(event) = self.endpoint.poll_event() {
             match event {
                 LinkEvent::Up { link, remote, role, addr } => self.on_up(now, link, remote.node, role, addr),
                 LinkEvent::Down { link, remote, .. } => self.on_down(link, remote.node),
                 LinkEvent::Deliver { link, message, .. } | LinkEvent::Datagram { link, message } => {
-                    self.on_message(now, link, &message);
+                    self.on_message(now, link, &message, &mut budget);
                 }
                 LinkEvent::Writable { link, .. } => self.on_writable(now, link),
                 LinkEvent::Gossip { from, sender, message } => self.on_gossip(now, from, sender, &message),
@@ -436,13 +438,13 @@ impl Node {
         }
     }
 
-    fn on_message(&mut self, now: Instant, link: LinkId, message: &Bytes) {
+    fn on_message(&mut self, now: Instant, link: LinkId, message: &Bytes, budget: &mut usize) {
         match self.links.get(&link).copied() {
             Some(Remote { role: Role::Peer, node, .. }) => {
                 self.on_peer_message(now, link, node, message);
             }
             Some(Remote { role: Role::Client(rights), .. }) => {
-                self.on_client_message(now, link, rights, message);
+                self.on_client_bytes(now, link, rights, message, budget);
             }
             None => self.stats.drop_no_link += 1,
         }
@@ -549,7 +551,7 @@ impl Node {
     }
 
     fn drain_sink(&mut self, now: Instant) {
-        while let Some(out) = self.sink.pop_front() {
+        while let Some(out) = self.sink.pop_oldest() {
             match out {
                 Out::Broadcast { to, message } => {
                     self.outbox.broadcast(now, &to, &message, &mut self.endpoint, &mut self.stats);

@@ -229,7 +229,7 @@ impl Node {
 
     fn answer_order(&mut self, now: Instant, asker: Asker, reply: AdminReply) {
         match asker {
-            Asker::Client { link, id } => self.send_server(now, link, &ServerMessage::Admin { id, reply }),
+            Asker::Client { link, id } => self.send_server(link, &ServerMessage::Admin { id, reply }),
             Asker::Itself => self.on_leave_answered(reply),
             Asker::Peer { link, mark } => {
                 let bytes = self.outbox.encode(&PeerMessage::Ordered { mark, reply });

@@ -24,9 +24,6 @@ const MESSAGE_ROOM: usize = 8 << 10;
 /// chunk, so that chunks are small.
 const CHUNK: usize = 1 << 10;
 
-/// Messages of so many bytes are not copied together.
-const LONG: usize = 16 << 10;
-
 /// So many bytes of the broadcast on their way are overtaken by what elects a leader.
 const OVERTAKEN: usize = 16 << 10;
 
@@ -37,8 +34,6 @@ pub(super) struct Outbox {
     urgent: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
     /// Groups whose messages to a process were refused by a full link.
     blocked: BTreeMap<NodeId, BTreeSet<GroupId>>,
-    /// Where messages are written.
-    scratch: Vec<u8>,
     /// What is left of a chunk.
     chunk: BytesMut,
     /// Only in tests.
@@ -48,15 +43,16 @@ pub(super) struct Outbox {
 impl Outbox {
     /// The bytes of `message`.
     pub(super) fn encode<T: Encode>(&mut self, message: &T) -> Bytes {
-        self.scratch.clear();
-        message.encode(&mut self.scratch);
-        if self.scratch.len() >= LONG {
-            return Bytes::from(core::mem::take(&mut self.scratch));
+        let len = message.encoded_len();
+        if len >= CHUNK {
+            let mut alone = Vec::with_capacity(len);
+            message.encode(&mut alone);
+            return Bytes::from(alone);
         }
-        if self.chunk.capacity() < self.scratch.len() {
-            self.chunk.reserve(self.scratch.len().max(CHUNK));
+        if self.chunk.capacity() < len {
+            self.chunk.reserve(CHUNK);
         }
-        self.chunk.extend_from_slice(&self.scratch);
+        message.encode(&mut self.chunk);
         self.chunk.split().freeze()
     }
 

@@ -10,6 +10,7 @@ use super::*;
 use crate::directory::life::Life;
 use crate::directory::machine::DirectoryCommand;
 
+mod batches;
 mod cuts;
 mod endings;
 mod leaving;

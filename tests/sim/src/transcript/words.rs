@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use haystack_wire::batch;
 use haystack_wire::codec::{Decode, decode_whole};
 use haystack_wire::datagram::{CRC_BYTES, LongKind, Peeked, SHORT_HEADER_BYTES, peek};
 use haystack_wire::frame::{Frame, Part, decode_frames};
@@ -119,11 +120,16 @@ fn read<T: Decode>(payload: &[u8]) -> Option<T> {
     decode_whole(&Bytes::copy_from_slice(payload), "message").ok()
 }
 
+/// The messages of a batch in words, if they are of this kind.
+fn each<T: Decode>(payload: &[u8], words: fn(T) -> String) -> Option<Vec<String>> {
+    batch::messages(&Bytes::copy_from_slice(payload)).map(|message| message.ok().map(words)).collect()
+}
+
 fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Said> {
     let one = |topic, group, words| vec![Said { topic, group, words }];
     if !between_daemons {
-        let words = read(payload).map(asked).or_else(|| read(payload).map(answered));
-        return words.map(|words| one(Topic::Clients, None, words)).unwrap_or_default();
+        let words = each(payload, asked).or_else(|| each(payload, answered));
+        return words.into_iter().flatten().flat_map(|words| one(Topic::Clients, None, words)).collect();
     }
     let of_group = |topic, group, words: String| one(topic, Some(group), words);
     match read(payload) {

@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::codec::{decode_whole, encode_whole};
-use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyRing, Role, new_cluster_key};
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent};
@@ -89,22 +87,27 @@ fn serve(
         endpoint.handle_timeout(clock.now());
         while let Some(event) = endpoint.poll_event() {
             let LinkEvent::Deliver { link, message, .. } = event else { continue };
-            let answer = match decode_whole(&message, "ClientMessage").unwrap() {
-                ClientMessage::Request(request) => {
-                    let outcome = cluster.perform(&request);
-                    sessions.store(cluster.sessions(), Ordering::Relaxed);
-                    let is_open = matches!(&request.body, RequestBody::Command(bytes) if bytes.len() == 1);
-                    if silent.load(Ordering::Relaxed) && !is_open {
-                        continue;
+            for message in haystack_wire::batch::messages(&message) {
+                let answer = match message.unwrap() {
+                    ClientMessage::Request(request) => {
+                        let outcome = cluster.perform(&request);
+                        sessions.store(cluster.sessions(), Ordering::Relaxed);
+                        let is_open =
+                            matches!(&request.body, RequestBody::Command(bytes) if bytes.len() == 1);
+                        if silent.load(Ordering::Relaxed) && !is_open {
+                            continue;
+                        }
+                        ServerMessage::Reply(Reply { id: request.id, hint: None, outcome })
                     }
-                    ServerMessage::Reply(Reply { id: request.id, hint: None, outcome })
-                }
-                ClientMessage::MapRequest { id, .. } => ServerMessage::Map { id, map: cluster.map.clone() },
-                ClientMessage::Admin { id, request } => {
-                    ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) }
-                }
-            };
-            endpoint.send(clock.now(), link, Class::Client, encode_whole(&answer)).unwrap();
+                    ClientMessage::MapRequest { id, .. } => {
+                        ServerMessage::Map { id, map: cluster.map.clone() }
+                    }
+                    ClientMessage::Admin { id, request } => {
+                        ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) }
+                    }
+                };
+                endpoint.send_batched(link, &answer).unwrap();
+            }
         }
         while let Some(transmit) = endpoint.poll_transmit(clock.now(), &mut out) {
             socket.send_to(&out, transmit.to).unwrap();

@@ -3,12 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::arena::Arena;
-use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, HistoryId};
-use haystack_wire::link::{LinkId, SendError};
+use haystack_wire::link::{Endpoint, LinkId, SendError};
 use haystack_wire::message::ClientMessage;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Command, Refusal, Request, RequestBody, WriteRequest};
@@ -18,17 +15,17 @@ use haystack_wire::slot::slot_of;
 use super::operation::{AdminTarget, Operation, Work};
 use super::ops::{Bound, Key, Op, State};
 use super::servers::Suited;
-use super::{Answer, Client, Completion, MESSAGE_ROOM};
+use super::{Answer, Client, Completion};
 use crate::error::{Error, Usage, Wait};
 
-/// The message of an operation's next attempt; none if it lacks its number, which it got before.
-fn message_for(arena: &mut Arena, key: Key, op: &Op) -> Option<Bytes> {
+/// Sends an operation's next attempt; nothing if it lacks its number, which it got before.
+fn send(endpoint: &mut Endpoint, link: LinkId, key: Key, op: &Op) -> Result<(), SendError> {
     let (id, group, history) = (key.mark(op.attempts), op.group, op.history);
     let body = match &op.work {
         Work::User(Operation::Write(write)) => {
-            let (session, seq) = op.session?;
+            let Some((session, seq)) = op.session else { return Ok(()) };
             let request = WriteRequest { id, group, history, session, seq, ack_below: op.ack_below, write };
-            return Some(arena.write(op.bytes + MESSAGE_ROOM, |out| request.put_message(out)));
+            return endpoint.send_batched(link, &request);
         }
         Work::User(Operation::Get { key, stale }) => RequestBody::Get { key: key.clone(), stale: *stale },
         Work::User(Operation::Scan { slots, after, limit }) => {
@@ -36,18 +33,18 @@ fn message_for(arena: &mut Arena, key: Key, op: &Op) -> Option<Bytes> {
         }
         Work::User(Operation::Resolve(ticket)) => {
             let (session, seq, key) = (ticket.session, ticket.seq, ticket.key.clone());
-            RequestBody::Command(arena.encode(&Command::Resolve { session, seq, key }))
+            RequestBody::Command(RequestBody::command(&Command::Resolve { session, seq, key }))
         }
-        Work::Open => RequestBody::Command(arena.encode(&Command::OpenSession)),
+        Work::Open => RequestBody::Command(RequestBody::command(&Command::OpenSession)),
         Work::Close => {
-            let (session, ack_below) = op.session?;
-            RequestBody::Command(arena.encode(&Command::CloseSession { session, ack_below }))
+            let Some((session, ack_below)) = op.session else { return Ok(()) };
+            RequestBody::Command(RequestBody::command(&Command::CloseSession { session, ack_below }))
         }
         Work::Admin { request, .. } => {
-            return Some(arena.encode(&ClientMessage::Admin { id, request: request.clone() }));
+            return endpoint.send_batched(link, &ClientMessage::Admin { id, request: request.clone() });
         }
     };
-    Some(arena.encode(&ClientMessage::Request(Request { id, group, history, body })))
+    endpoint.send_batched(link, &ClientMessage::Request(Request { id, group, history, body }))
 }
 
 /// What leaves a queue early mostly stands at its front: deadlines are mostly in the order of submission.
@@ -166,12 +163,8 @@ impl Client {
         op.wake = now + op.retry;
         self.wheel.arm(key.place, op.wake.min(op.deadline));
         let is_blocked = self.servers.get(&link).is_some_and(|server| !server.blocked.is_empty());
-        let sent = if is_blocked {
-            Err(SendError::WouldBlock)
-        } else {
-            let message = message_for(&mut self.arena, key, op);
-            message.map_or(Ok(()), |message| self.endpoint.send(now, link, Class::Client, message))
-        };
+        let sent =
+            if is_blocked { Err(SendError::WouldBlock) } else { send(&mut self.endpoint, link, key, op) };
         match sent {
             Ok(()) => {
                 op.begin_attempt();
@@ -407,36 +400,37 @@ impl Client {
 
     /// Ends an operation and hands it back.
     pub(super) fn complete(&mut self, now: Instant, key: Key, outcome: Result<Answer, Error>) {
-        let Some(op) = self.discard(key) else { return };
-        self.unlist(key, op.state, op.group);
-        if matches!(op.work, Work::Close) {
+        // Read where it lies: it is long, and little of it is needed.
+        let Some(op) = self.ops.get(key) else { return };
+        let Op { state, group, session, attempts, bytes, .. } = *op;
+        let is_close = matches!(op.work, Work::Close);
+        let resolved = match &op.work {
+            Work::User(Operation::Resolve(ticket)) if outcome.is_ok() => Some((ticket.session, ticket.seq)),
+            _ => None,
+        };
+        self.discard(key);
+        self.unlist(key, state, group);
+        if is_close {
             // Nobody waits for it, and if it came to nothing, the session expires.
             self.closing -= 1;
             return;
         }
         let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
-        if let Work::User(Operation::Resolve(ticket)) = &op.work
-            && outcome.is_ok()
-            && let Some(window) = self.window(ticket.session)
+        if let Some((session, seq)) = resolved
+            && let Some(window) = self.window(session)
         {
-            window.finish(ticket.seq);
+            window.finish(seq);
         }
-        self.held_bytes -= op.bytes;
-        self.completions.push_back(Completion {
-            op: key.id(),
-            outcome,
-            attempts: op.attempts,
-            group: op.group,
-            session: op.session,
-        });
-        if let Some((session, seq)) = op.session {
+        self.held_bytes -= bytes;
+        self.completions.push_back(Completion { op: key.id(), outcome, attempts, group, session });
+        if let Some((session, seq)) = session {
             self.stats.unknown += u64::from(is_unknown);
             self.settle(now, session, seq, is_unknown);
         }
     }
 
-    /// Ends an operation without a word: the client's own, or one that is handed back next.
-    pub(super) fn discard(&mut self, key: Key) -> Option<Op> {
+    /// Ends an operation without a word: the client's own, or one that is handed back next. Gives its group.
+    pub(super) fn discard(&mut self, key: Key) -> Option<GroupId> {
         self.wheel.disarm(key.place);
         self.ops.remove(key)
     }

@@ -129,19 +129,19 @@ impl Client {
 
     /// A session was opened by the client's own operation.
     pub(super) fn on_opened(&mut self, now: Instant, key: Key, session: SessionId) {
-        let Some(op) = self.discard(key) else { return };
-        let Some(group) = self.groups.get_mut(&op.group) else { return };
+        let Some(id) = self.discard(key) else { return };
+        let Some(group) = self.groups.get_mut(&id) else { return };
         if matches!(group.session, Session::Opening(open) if open == key) {
             group.session = Session::Open(Window::new(session, now));
             self.stats.sessions += 1;
-            self.pump(now, op.group);
+            self.pump(now, id);
         }
     }
 
     /// A group will not open a session: nothing that waits for one was ever sent.
     pub(super) fn on_open_refused(&mut self, now: Instant, key: Key, refusal: &Refusal) {
-        let Some(op) = self.discard(key) else { return };
-        let Some(group) = self.groups.get_mut(&op.group) else { return };
+        let Some(id) = self.discard(key) else { return };
+        let Some(group) = self.groups.get_mut(&id) else { return };
         group.session = Session::None;
         for waiting in core::mem::take(&mut group.queue) {
             self.complete(now, waiting, Err(Error::Refused(refusal.clone())));

@@ -22,13 +22,13 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::arena::Arena;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId};
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent, LinkId, LinkStats, Transmit};
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::{COMMAND_LIMIT, Write};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::nap;
 
@@ -63,7 +63,7 @@ const MESSAGE_ROOM: usize = 256;
 ///   [`poll_wakeup`](Self::poll_wakeup), to sleep.
 ///
 /// After any number of commands and inputs the driver drains the outputs once: operations submitted together then
-/// share datagrams. Time never goes back.
+/// travel in [batches](haystack_wire::batch). Time never goes back.
 ///
 /// # What it promises
 ///
@@ -95,8 +95,6 @@ pub struct Client {
     closing: usize,
     /// Bytes of the caller's operations under way.
     held_bytes: usize,
-    /// What messages are written into; shared by many, so that none allocates for itself.
-    arena: Arena,
     /// Candidates of a choice; kept for its memory.
     scratch: Vec<LinkId>,
     answer_time: AnswerTime,
@@ -144,7 +142,6 @@ impl Client {
             held: 0,
             closing: 0,
             held_bytes: 0,
-            arena: Arena::default(),
             scratch: Vec::new(),
             answer_time: AnswerTime::default(),
             stats: Stats::default(),
@@ -178,7 +175,7 @@ impl Client {
 
     /// Takes the end of an operation.
     pub fn poll_completion(&mut self) -> Option<Completion> {
-        let completion = self.completions.pop_front()?;
+        let completion = self.completions.pop_oldest()?;
         self.held -= 1;
         Some(completion)
     }
@@ -204,6 +201,11 @@ impl Client {
     /// Takes the next datagram to send, whole in `buf`.
     pub fn poll_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         self.endpoint.poll_transmit(now, buf)
+    }
+
+    /// The same behind whatever is in `buf`.
+    pub fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
+        self.endpoint.append_transmit(now, buf)
     }
 
     /// When [`handle_timeout`](Self::handle_timeout) has something to do, unless something else happens first.

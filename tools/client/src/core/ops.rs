@@ -266,13 +266,14 @@ impl Ops {
         entry.op.as_ref().map(|_| Key { place, generation: entry.generation })
     }
 
-    /// Ends an operation; its marks mean nothing from now on.
-    pub(super) fn remove(&mut self, key: Key) -> Option<Op> {
-        self.get(key)?;
+    /// Ends an operation; its marks mean nothing from now on. Gives its group.
+    pub(super) fn remove(&mut self, key: Key) -> Option<GroupId> {
+        let group = self.get(key)?.group;
         let entry = &mut self.places[key.place as usize];
         entry.generation = (entry.generation + 1) & GENERATION_MASK;
         self.free.push(key.place);
-        entry.op.take()
+        entry.op = None;
+        Some(group)
     }
 
     /// All operations, by place.

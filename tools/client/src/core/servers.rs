@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::codec::decode_whole;
-use haystack_wire::frame::Class;
+use haystack_wire::batch;
 use haystack_wire::ids::{Epoch, HistoryId, NodeId};
 use haystack_wire::keys::Role;
 use haystack_wire::link::LinkId;
@@ -181,11 +180,13 @@ impl Client {
         server.suspect = None;
         server.detached = false;
         let node = server.node;
-        match decode_whole::<ServerMessage>(message, "ServerMessage") {
-            Ok(ServerMessage::Reply(reply)) => self.on_reply(now, link, node, reply),
-            Ok(ServerMessage::Map { map, .. }) => self.on_map(now, link, map),
-            Ok(ServerMessage::Admin { id, reply }) => self.on_admin(now, id, reply),
-            Err(_) => self.stats.malformed += 1,
+        for message in batch::messages(message) {
+            match message {
+                Ok(ServerMessage::Reply(reply)) => self.on_reply(now, link, node, reply),
+                Ok(ServerMessage::Map { map, .. }) => self.on_map(now, link, map),
+                Ok(ServerMessage::Admin { id, reply }) => self.on_admin(now, id, reply),
+                Err(_) => self.stats.malformed += 1,
+            }
         }
     }
 
@@ -210,8 +211,7 @@ impl Client {
         if matches!(server.asking, Asking::Asked(again) if again > now) {
             return;
         }
-        let message = self.arena.encode(&ClientMessage::MapRequest { id: 0, held });
-        server.asking = match self.endpoint.send(now, link, Class::Client, message) {
+        server.asking = match self.endpoint.send_batched(link, &ClientMessage::MapRequest { id: 0, held }) {
             Ok(()) => Asking::Asked(now + ASK_THE_DEAF_AGAIN),
             Err(_) => Asking::At(now + ASK_AGAIN),
         };

@@ -11,7 +11,7 @@ use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, DEFAULT_CLUSTER_NAME, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyRing, Role};
-use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent};
+use haystack_wire::link::{Endpoint, EndpointConfig, Features, Limits, LinkEvent};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::{ClientMessage, ServerMessage};
 use haystack_wire::rng::Rng;
@@ -69,7 +69,8 @@ fn serve<S: Script>(socket: &UdpSocket, node: NodeId, script: &Mutex<S>, stop: &
         network: NetworkId::of_cluster(DEFAULT_CLUSTER_NAME),
         keys: KeyRing::empty(),
         accepts: true,
-        limits: Default::default(),
+        // As a release that knows no batches: one that came would fail the test.
+        limits: Limits { features: Features::NONE, ..Limits::default() },
     };
     let mut endpoint = Endpoint::new(config, now(), Rng::from_u64(u64::from(node.0[0])));
     let (mut inbound, mut out) = (vec![0; 65_536], Vec::new());

@@ -358,7 +358,7 @@ fn what_was_to_be_sent_again_and_arrived_after_all_holds_nobody_back() {
         // Its packet is taken for lost, and then the acknowledgement comes.
         let send = &mut endpoint.link_mut(link).unwrap().send[stale.index()];
         let mut runs = Vec::new();
-        assert!(send.push(Bytes::from_static(b"late")));
+        send.push(Bytes::from_static(b"late"));
         send.fill(&mut Vec::new(), 1000, 1000, &mut runs);
         send.on_lost(&runs[0]);
         send.on_arrived(&runs[0]);

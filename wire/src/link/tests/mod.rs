@@ -1,5 +1,6 @@
 //! The links over a small network in virtual time.
 
+mod batches;
 mod bounds;
 mod clients;
 mod flow;

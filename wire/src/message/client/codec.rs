@@ -1,14 +1,14 @@
 //! Bytes of what clients and groups say to each other, and of commands.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use super::{
     COMMAND_LIMIT, Command, EXPIRE_LIMIT, Effect, Expect, KEY_LIMIT, Outcome, Pair, Refusal, Reply, Request,
     RequestBody, RouteHint, VALUE_LIMIT, Versioned, Write, WriteRequest,
 };
-use crate::codec::{Encode, encode_whole, put_varint};
+use crate::codec::{Encode, encode_whole, put_varint, varint_len};
+use crate::message::MESSAGE_LIMIT;
 use crate::message::format::{Amount, Blob, Counter, Flag, Many, Mark, Maybe, Plain, record, tagged};
-use crate::message::{ClientMessage, MESSAGE_LIMIT};
 
 /// A key.
 const KEY: Blob = Blob(KEY_LIMIT);
@@ -26,30 +26,38 @@ impl RequestBody {
     }
 }
 
-/// Appends all of a value but its last `cut` bytes.
-fn put_head(out: &mut BytesMut, value: &impl Encode, cut: usize) {
-    value.encode(out);
-    out.truncate(out.len() - cut);
+impl WriteRequest<'_> {
+    /// Tags of what it stands for: `ClientMessage::Request`, [`RequestBody::Command`], [`Command::Write`].
+    const TAGS: [u8; 3] = [1, 1, 2];
+
+    fn command_len(&self) -> usize {
+        let numbers = varint_len(self.seq) + varint_len(self.ack_below);
+        1 + self.session.encoded_len() + numbers + self.write.encoded_len()
+    }
 }
 
-impl WriteRequest<'_> {
-    /// Appends the message that a client sends. Its bytes are those of the [`Request`], but key and value are copied only once:
-    /// into it.
-    ///
-    /// The command is the last thing in the request, and the write in the command. What stands before them comes out of the
-    /// tables too: it is what is left of a request and a command without one.
-    pub fn put_message(&self, out: &mut BytesMut) {
-        let Self { id, group, history, session, seq, ack_below, write } = *self;
-        let no_write = Write::Delete { key: Bytes::new() };
-        let cut = no_write.encoded_len();
-        let command = Command::Write { session, seq, ack_below, write: no_write };
-        let no_command = RequestBody::Command(Bytes::new());
-        let request = Request { id, group, history, body: no_command };
-        // Of no command there is the length, a byte.
-        put_head(out, &ClientMessage::Request(request), 1);
-        put_varint(out, (command.encoded_len() - cut + write.encoded_len()) as u64);
-        put_head(out, &command, cut);
-        write.encode(out);
+/// The message that a client sends. Its bytes are those of the [`Request`] by the tables below, which a test holds, but key and
+/// value are copied only once: into it.
+impl Encode for WriteRequest<'_> {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        let ([request, command, write], len) = (Self::TAGS, self.command_len());
+        out.put_u8(request);
+        put_varint(out, self.id);
+        self.group.encode(out);
+        self.history.encode(out);
+        out.put_u8(command);
+        put_varint(out, len as u64);
+        out.put_u8(write);
+        self.session.encode(out);
+        put_varint(out, self.seq);
+        put_varint(out, self.ack_below);
+        self.write.encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        let command = self.command_len();
+        let request = 1 + varint_len(self.id) + self.group.encoded_len() + self.history.encoded_len();
+        request + 1 + varint_len(command as u64) + command
     }
 }
 

@@ -13,7 +13,7 @@ impl World {
     }
 
     /// A client calls a node.
-    fn call(&mut self, at: usize) {
+    pub(super) fn call(&mut self, at: usize) {
         let local = LinkEnd { node: NodeId([0xad; 16]), boot: Boot::default() };
         let config = EndpointConfig {
             local,
@@ -50,9 +50,11 @@ impl World {
                         }
                     }
                     LinkEvent::Deliver { message, .. } => {
-                        match haystack_wire::codec::decode_whole(&message, "answer").unwrap() {
-                            ServerMessage::Admin { id, reply } => drop(answers.insert(id, reply)),
-                            other => panic!("{other:?}"),
+                        for message in haystack_wire::batch::messages(&message) {
+                            match message.unwrap() {
+                                ServerMessage::Admin { id, reply } => drop(answers.insert(id, reply)),
+                                other => panic!("{other:?}"),
+                            }
                         }
                     }
                     _ => {}

@@ -265,8 +265,9 @@ impl World {
 
     fn serve(&mut self, index: usize) {
         while let Some(event) = self.daemons[index].endpoint.poll_event() {
-            if let LinkEvent::Deliver { link, message, .. } = event {
-                match decode_whole(&message, "ClientMessage").unwrap() {
+            let LinkEvent::Deliver { link, message, .. } = event else { continue };
+            for message in haystack_wire::batch::messages(&message) {
+                match message.unwrap() {
                     ClientMessage::Request(request) => {
                         self.daemons[index].seen.push(request.clone());
                         let daemon = &mut self.daemons[index];

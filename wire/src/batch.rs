@@ -1,0 +1,77 @@
+//! Batches: several requests, or several replies, in one message of a link.
+//!
+//! A link numbers, frames, keeps and acknowledges each message, which costs as much as a small operation itself. So what is said
+//! in one turn travels as one: a zero, which is no message's tag, and then the messages one after another. Each of them is an
+//! operation of its own, as if it had come alone. [`Endpoint::send_batched`](crate::link::Endpoint::send_batched) makes them.
+
+use bytes::Bytes;
+
+use crate::codec::{Decode, DecodeError, Encode, Reader};
+
+/// The first byte of a batch.
+const TAG: u8 = 0;
+
+/// Bytes that a batch takes beside its messages.
+pub(crate) const OVERHEAD: usize = size_of_val(&TAG);
+
+/// Adds a message to a batch, or to another message, which so becomes one.
+pub(crate) fn push(batch: &mut Vec<u8>, message: &impl Encode) {
+    if batch.first() != Some(&TAG) {
+        batch.insert(0, TAG);
+    }
+    message.encode(batch);
+}
+
+/// The messages of a batch, or the one that `bytes` are. Byte strings inside are slices of `bytes`. After an error nothing follows.
+pub fn messages<T: Decode>(bytes: &Bytes) -> impl Iterator<Item = Result<T, DecodeError>> {
+    let mut reader = Reader::shared(bytes);
+    let is_batch = bytes.first() == Some(&TAG) && reader.u8("batch").is_ok();
+    let mut is_over = false;
+    core::iter::from_fn(move || {
+        if is_over {
+            return None;
+        }
+        let mut message = T::decode(&mut reader);
+        if !is_batch && message.is_ok() && reader.remaining() > 0 {
+            message = Err(DecodeError::Trailing("message"));
+        }
+        is_over = message.is_err() || reader.remaining() == 0;
+        Some(message)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::encode_whole;
+    use crate::ids::Epoch;
+    use crate::message::ClientMessage;
+
+    const fn ask(id: u64) -> ClientMessage {
+        ClientMessage::MapRequest { id, held: Epoch(9) }
+    }
+
+    fn read(bytes: &[u8]) -> Vec<Option<ClientMessage>> {
+        messages(&Bytes::copy_from_slice(bytes)).map(Result::ok).collect()
+    }
+
+    #[test]
+    fn a_batch_is_a_zero_and_its_messages() {
+        let mut bytes = encode_whole(&ask(5)).to_vec();
+        assert_eq!(read(&bytes), [Some(ask(5))]);
+        push(&mut bytes, &ask(6));
+        push(&mut bytes, &ask(7));
+        assert_eq!(bytes, [0, 2, 5, 9, 2, 6, 9, 2, 7, 9]);
+        assert_eq!(read(&bytes), [5, 6, 7].map(|id| Some(ask(id))));
+    }
+
+    #[test]
+    fn nothing_is_read_after_what_has_no_meaning() {
+        assert_eq!(read(&[]), [None]);
+        assert_eq!(read(&[0]), [None], "an empty batch");
+        assert_eq!(read(&[0, 0, 2, 5, 9]), [None], "a batch in a batch");
+        assert_eq!(read(&[2, 5, 9, 2, 6, 9]), [None], "two without the tag");
+        assert_eq!(read(&[0, 2, 5, 9, 2, 6]), [Some(ask(5)), None], "cut short");
+        assert_eq!(read(&[0, 2, 5, 9, 99, 2, 6, 9]), [Some(ask(5)), None]);
+    }
+}

@@ -1,0 +1,107 @@
+//! Taking messages from the layer above, as far as the bounds allow.
+
+use bytes::Bytes;
+
+use super::config::DATAGRAM_MAX_BYTES;
+use super::path::Path;
+use super::session::Link;
+use super::{Endpoint, LinkId, SendError};
+use crate::codec::Encode;
+use crate::frame::Class;
+use crate::keys::Role;
+use crate::time::Instant;
+
+impl Endpoint {
+    /// Takes a message; nothing that was taken is dropped before the link ends.
+    ///
+    /// # Errors
+    /// If it was not taken. Nothing has happened then.
+    pub fn send(
+        &mut self,
+        _now: Instant,
+        link: LinkId,
+        class: Class,
+        message: Bytes,
+    ) -> Result<(), SendError> {
+        self.accept(link, class, message.len(), |link| link.send[class.index()].push(message))
+    }
+
+    /// As [`Endpoint::send`] on [`Class::Client`], for what clients and daemons say to each other. The message is written where
+    /// it waits, and only if it is taken. It joins those that have not left yet in a [batch](crate::batch), if the other end
+    /// reads such; it never waits for others.
+    ///
+    /// # Errors
+    /// If it was not taken. Nothing has happened then.
+    pub fn send_batched(&mut self, link: LinkId, message: &impl Encode) -> Result<(), SendError> {
+        let len = message.encoded_len();
+        self.accept(link, Class::Client, len, |link| {
+            let room = link.path.as_deref().map_or(0, Path::batch_room);
+            link.send[Class::Client.index()].push_batched(message, len, room);
+        })
+    }
+
+    /// Has `push` queue a message of `len` bytes, if there is room for it.
+    fn accept(
+        &mut self,
+        id: LinkId,
+        class: Class,
+        len: usize,
+        push: impl FnOnce(&mut Link),
+    ) -> Result<(), SendError> {
+        let at = class.index();
+        if len > self.config.limits.classes[at].message_bytes {
+            return Err(SendError::TooLong);
+        }
+        let link = self.table.get_mut(id).ok_or(SendError::Gone)?;
+        if !link.classes().contains(&at) {
+            return Err(SendError::TooLong);
+        }
+        // A client has this class only.
+        let (owes, before) = (link.role != Role::Peer, link.send[at].unacknowledged());
+        let free = self.config.limits.unacknowledged_bytes - self.owed;
+        if owes && len > 0 && before + len > free / 2 || !link.send[at].admits(len) {
+            self.stats.would_block += 1;
+            return Err(SendError::WouldBlock);
+        }
+        let messages = link.send[at].taken();
+        push(link);
+        if owes {
+            self.owed += link.send[at].unacknowledged() - before;
+        }
+        self.stats.messages_out += link.send[at].taken() - messages;
+        if !core::mem::replace(&mut link.queued, true) {
+            self.ready.push(id, link.of_client);
+        }
+        Ok(())
+    }
+
+    /// Takes a message that is sent once. Of too many that wait, the oldest is dropped.
+    ///
+    /// # Errors
+    /// If the link has ended, or the message is over [`DATAGRAM_MAX_BYTES`].
+    pub fn send_datagram(&mut self, _now: Instant, link: LinkId, message: Bytes) -> Result<(), SendError> {
+        if message.len() > DATAGRAM_MAX_BYTES {
+            return Err(SendError::TooLong);
+        }
+        let most = self.config.limits.datagrams;
+        let found = self.link_mut(link).ok_or(SendError::Gone)?;
+        if found.path.is_none() {
+            self.stats.fair_loss_dropped += 1;
+            return Ok(());
+        }
+        found.datagrams.push_back(message);
+        let full = found.datagrams.len() > most;
+        if full {
+            found.datagrams.pop_front();
+        }
+        self.stats.fair_loss_dropped += u64::from(full);
+        self.stats.fair_loss_out += 1;
+        self.enqueue(link);
+        Ok(())
+    }
+
+    /// Bytes that [`Endpoint::send`] would take now in one message, as far as the window goes.
+    pub fn capacity(&self, link: LinkId, class: Class) -> usize {
+        self.link(link).map_or(0, |link| link.send[class.index()].capacity())
+    }
+}

@@ -1,0 +1,96 @@
+//! Messages that join others which wait.
+
+use super::super::*;
+use super::net::*;
+use crate::batch;
+use crate::ids::{GroupId, HistoryId};
+use crate::message::ClientMessage;
+use crate::message::client::{Request, RequestBody};
+
+/// A daemon and its client with these limits, whose deliveries are left for [`fetch`].
+fn pair(seed: u64, daemon: Limits, client: Limits) -> Net {
+    let mut net = Net::new(seed, true);
+    net.add(Setup { limits: daemon, ..net.peer() });
+    net.add(Setup { limits: client, ..net.client() });
+    net.connect(1, 0);
+    net.run(2 * SECOND);
+    net.hosts.iter_mut().for_each(|host| host.fetching = false);
+    net
+}
+
+fn say(net: &mut Net, from: usize, id: u64, len: usize) -> Result<(), SendError> {
+    let body = RequestBody::Command(vec![id as u8; len].into());
+    let message = ClientMessage::Request(Request { id, group: GroupId(1), history: HistoryId(0), body });
+    let link = net.link(from, 1 - from).unwrap();
+    net.hosts[from].endpoint.send_batched(link, &message)
+}
+
+/// The ids in each message that was delivered.
+fn fetch(net: &mut Net, at: usize) -> Vec<Vec<u64>> {
+    let id = |message| match message {
+        Ok(ClientMessage::Request(Request { id, body: RequestBody::Command(bytes), .. })) => {
+            assert!(bytes.iter().all(|byte| *byte == id as u8));
+            id
+        }
+        other => panic!("{other:?}"),
+    };
+    let events = std::iter::from_fn(|| net.hosts[at].endpoint.poll_event());
+    let ids = events.filter_map(|event| match event {
+        LinkEvent::Deliver { message, .. } => Some(batch::messages(&message).map(id).collect()),
+        _ => None,
+    });
+    ids.collect()
+}
+
+#[test]
+fn a_batch_takes_what_fits_a_datagram_until_it_leaves() {
+    let mut net = pair(1, Limits::default(), Limits::default());
+    (0..4).for_each(|id| say(&mut net, 1, id, 300).unwrap());
+    net.flush();
+    say(&mut net, 1, 4, 1).unwrap();
+    net.run(SECOND);
+    assert_eq!(fetch(&mut net, 0), [vec![0, 1, 2], vec![3], vec![4]]);
+}
+
+#[test]
+fn there_are_no_batches_unless_both_ends_know_them() {
+    let (new, old) = (Limits::default(), Limits { features: Features::NONE, ..Limits::default() });
+    for (daemon, client, messages) in [(new, new, 1), (new, old, 3), (old, new, 3)] {
+        let mut net = pair(2, daemon, client);
+        for from in [0, 1] {
+            (0..3).for_each(|id| say(&mut net, from, id, 10).unwrap());
+            net.run(SECOND);
+            assert_eq!(fetch(&mut net, 1 - from).len(), messages);
+        }
+    }
+}
+
+#[test]
+fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
+    for seed in 0..10 {
+        let most = 200_000;
+        let mut net =
+            pair(seed, Limits { unacknowledged_bytes: most, ..Limits::default() }, Limits::default());
+        net.faults = Faults { loss: 0.2, duplication: 0.1, delay: 2 * MS, jitter: 5 * MS, ..net.faults };
+        let (mut taken, mut got) = (Vec::new(), Vec::new());
+        for id in 0..3000 {
+            // Few at first, so that the last one is often half on its way; then more than the link takes.
+            let longest = if net.rng.chance(0.1) { 3000 } else { 200 };
+            let len = net.rng.below(longest) as usize;
+            taken.extend(say(&mut net, 0, id, len).map(|()| id));
+            assert!(net.hosts[0].endpoint.owed <= most / 2);
+            if id < 2000 && net.rng.chance(0.2) {
+                net.run(6 * MS);
+                got.extend(fetch(&mut net, 1));
+            }
+        }
+        net.faults.loss = 0.0;
+        net.run(20 * SECOND);
+        got.extend(fetch(&mut net, 1));
+        assert!(got.len() < taken.len() && taken.len() < 3000, "some are batched, some refused");
+        let mut got = got.concat();
+        got.sort_unstable();
+        assert!(got == taken, "seed {seed}");
+        assert_eq!(net.hosts[0].endpoint.owed, 0);
+    }
+}
