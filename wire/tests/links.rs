@@ -14,7 +14,7 @@ fn by(congestion: Congestion) -> Limits {
 
 /// Fills lines that lose so much, and compares with the least goodput in Mbit/s and the most bytes on the line for one.
 fn hold(congestion: Congestion, bounds: [(f64, f64, f64); 4]) {
-    let measured = bounds.map(|(loss, ..)| measure(Line::long(loss), [by(congestion)], TIME)[0]);
+    let measured = bounds.map(|(loss, ..)| measure(Line::long(loss), [by(congestion)], TIME)[0].clone());
     println!("{measured:#?}");
     for ((loss, least, most), measured) in bounds.into_iter().zip(measured) {
         assert!(measured.goodput >= least, "{measured:?} at a loss of {loss}, and not {least} Mbit/s");
@@ -37,7 +37,7 @@ fn the_model_does_not_yield_to_losses_by_chance() {
 fn class_1_leaves_within_two_milliseconds_beside_a_saturating_class_3() {
     for congestion in [Congestion::Cubic, Congestion::Model] {
         let [measured] = measure(Line::long(0.0), [by(congestion)], TIME / 4);
-        assert!(measured.held <= Duration::from_millis(2), "{measured:?}");
+        assert!(measured.held.percentile(95) <= Duration::from_millis(2), "{measured:?}");
     }
 }
 
@@ -47,7 +47,7 @@ fn the_model_keeps_no_queue_that_class_1_would_wait_in() {
     // At 1 Mbit/s a packet alone takes 12 ms.
     for (line, most) in [(Line::long(0.0), 15), (slow, 50)] {
         let [measured] = measure(line, [by(Congestion::Model)], TIME);
-        assert!(measured.late <= Duration::from_millis(most), "{measured:?} on {line:?}");
+        assert!(measured.late.percentile(95) <= Duration::from_millis(most), "{measured:?} on {line:?}");
         assert!(measured.goodput * 1e6 >= line.rate as f64 * 8.0 * 0.8, "{measured:?} on {line:?}");
     }
 }
@@ -65,7 +65,7 @@ fn links_share_a_line() {
     share([Congestion::Cubic, Congestion::Model], 15.0);
     share([Congestion::Cubic; 2], 30.0);
     let two = share([Congestion::Model; 2], 30.0);
-    assert!(two.iter().all(|link| link.late <= Duration::from_millis(20)), "{two:#?}");
+    assert!(two.iter().all(|link| link.late.percentile(95) <= Duration::from_millis(20)), "{two:#?}");
     share([Congestion::Model; 4], 10.0);
 }
 

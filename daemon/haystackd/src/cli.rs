@@ -65,6 +65,9 @@ pub(crate) struct Dev {
     /// File with a cluster key, to have everything sealed
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
+    /// Milliseconds for which a leader answers reads alone, as for `run`
+    #[structopt(long, value_name = "MILLISECONDS")]
+    pub(crate) read_lease: Option<u32>,
     /// Microseconds to look for more before sleeping, as for `run`
     #[structopt(long, value_name = "MICROSECONDS")]
     pub(crate) busy_poll: Option<u32>,

@@ -35,10 +35,15 @@ const MEMORY_KEYS: u64 = 1_000_000;
 const PATIENCE: Duration = Duration::from_secs(600);
 /// Microseconds for which daemons look for more before they sleep, where that is measured.
 const BUSY_POLL: &str = "100";
+/// Milliseconds of a leader's lease, where that is measured.
+const READ_LEASE: &str = "500";
 /// Partitions where they are several: as many as `tools/dev` has. Else there is one, with one leader, as others have it.
 const PARTITIONS: &str = "8";
 /// Each measurement is made in so many parts, in turns with those that it is compared with.
 const TURNS: u32 = 20;
+/// Each part runs for so long before it counts. Systems put work off, etcd its commits for 100 ms: without this they would do it
+/// in the time of the next one.
+const WARM_UP: Duration = Duration::from_millis(100);
 /// Those of what goes one way begin with new processes, which takes a while.
 const BULK_TURNS: u32 = 3;
 /// Most cores that are measured on.
@@ -81,6 +86,8 @@ struct Regime {
     /// One client beside those that write, and one beside those that read.
     floor: [Measured; 2],
     floor_batched: Measured,
+    /// One client that reads from a leader with a lease, and one bare round trip.
+    leased: [Measured; 2],
     /// Bytes per second that go one way, bare.
     floor_bulk: f64,
     ours: Figures,
@@ -139,6 +146,7 @@ fn ours(cluster: &Cluster, what: &str, shape: &Shape, mix: (u32, u32, u32)) -> L
         operations: shape.operations,
         mix,
         duration: shape.duration,
+        warm_up: shape.warm_up,
         client: Config::new(cluster.addresses().to_vec()),
     }
 }
@@ -181,6 +189,7 @@ impl Bench {
         let (memory, parts) = if memory { self.memory()? } else { Default::default() };
         let mut memory = memory.into_iter();
         let [floor_bulk, bulk] = self.bulk()?;
+        let leased = self.leased()?;
         let one = Cluster::start(&["--partitions", "1"])?;
         let several = Cluster::start(&["--partitions", PARTITIONS])?;
         let polling = (cores > 1).then(|| Cluster::start(&["--partitions", "1", "--busy-poll", BUSY_POLL]));
@@ -246,7 +255,18 @@ impl Bench {
             others.iter().map(|(other, running)| (*other, running.as_ref().and_then(|_| figures.next())));
         let floor = exactly(floor)?;
         let (others, failed) = (others.collect(), self.failed.take());
-        Ok(Regime { cores, floor, floor_batched, floor_bulk, ours, others, parts, failed })
+        Ok(Regime { cores, floor, floor_batched, leased, floor_bulk, ours, others, parts, failed })
+    }
+
+    /// Reads that the leader answers alone, beside their floor.
+    fn leased(&self) -> Result<[Measured; 2], String> {
+        let cluster = Cluster::start(&["--partitions", "1", "--read-lease", READ_LEASE])?;
+        // So that there is something to read.
+        let all = Shape { operations: KEYS, duration: PATIENCE, ..self.shape((4, 64), Operation::Put) };
+        self.whole(cluster.load("keys", &all, &self.over))?;
+        let echo = Relay::sink(self.port).map_err(|error| error.to_string())?;
+        let ours = self.load(&cluster, "GET, 1 client, leased", (1, 1), Operation::Get);
+        exactly(self.in_turns(&[ours, self.floor("floor, one round trip", &echo, 1)])?)
     }
 
     /// The other systems, on ports of their own.
@@ -291,8 +311,8 @@ impl Bench {
 
     fn floor<'a>(&'a self, name: &'a str, relay: &'a Relay, clients: usize) -> Run<'a> {
         Box::new(move |duration| {
-            let measured =
-                floor::run(name, relay, clients, REQUEST, duration).map_err(|error| error.to_string())?;
+            let measured = floor::run(name, relay, clients, REQUEST, WARM_UP, duration)
+                .map_err(|error| error.to_string())?;
             // What the kernel lost there was sent again.
             Ok(Measured { failed: 0, ..measured })
         })
@@ -316,7 +336,13 @@ impl Bench {
     fn fill(&self, system: &dyn System) -> Result<Memory, String> {
         let idle = system.resident()?;
         let shape = self.shape((4, 64), Operation::Put);
-        let shape = Shape { keys: MEMORY_KEYS, operations: MEMORY_KEYS, duration: PATIENCE, ..shape };
+        let shape = Shape {
+            keys: MEMORY_KEYS,
+            operations: MEMORY_KEYS,
+            duration: PATIENCE,
+            warm_up: Duration::ZERO,
+            ..shape
+        };
         let measured = self.whole(system.load("1M x 100 B", &shape, &self.over))?;
         eprintln!("{}", measured.line());
         self.failed.set(self.failed.get() + measured.failed);
@@ -325,7 +351,16 @@ impl Bench {
 
     const fn shape(&self, (connections, outstanding): (usize, usize), operation: Operation) -> Shape {
         let (operations, duration) = (u64::MAX, self.duration);
-        Shape { connections, outstanding, operation, value: VALUE, keys: KEYS, operations, duration }
+        Shape {
+            connections,
+            outstanding,
+            operation,
+            value: VALUE,
+            keys: KEYS,
+            operations,
+            duration,
+            warm_up: WARM_UP,
+        }
     }
 
     /// What goes one way between two processes, in bytes per second: bare, and over a link.
@@ -335,7 +370,7 @@ impl Bench {
         let (mut bare, mut link) = (0.0, 0.0);
         for _ in 0..BULK_TURNS {
             let sink = Relay::sink(self.port).map_err(|error| error.to_string())?;
-            let run = floor::run("floor, one way", &sink, under_way, bytes, duration);
+            let run = floor::run("floor, one way", &sink, under_way, bytes, Duration::ZERO, duration);
             bare += self.whole(run.map_err(|error| error.to_string()))?.rate() * bytes as f64;
             drop(sink);
             link += stream::measure(self.port, duration).map_err(|error| error.to_string())?;

@@ -9,7 +9,7 @@ use mio::{Events, Interest, Poll, Token};
 
 use crate::process::Process;
 use crate::relay::{self, MARK};
-use crate::report::Measured;
+use crate::report::{Measured, Stopwatch};
 
 /// A request that was not answered for so long was lost by the kernel, and is sent again.
 const LOST: Duration = Duration::from_millis(200);
@@ -34,7 +34,7 @@ impl Relay {
         Self { processes, leader: address(port) }.begin()
     }
 
-    /// Starts a lone process that acknowledges whatever comes: the floor of what is sent one way.
+    /// Starts a lone process that acknowledges whatever comes: the floor of what is sent one way, and of one round trip.
     ///
     /// # Errors
     /// If it cannot be started or does not answer.
@@ -82,7 +82,7 @@ struct Client {
     sent: Instant,
 }
 
-/// Runs `clients` closed-loop clients, one request of `bytes` each under way, for `duration`.
+/// Runs `clients` closed-loop clients, one request of `bytes` each under way, for `duration` after `warm_up`.
 ///
 /// # Errors
 /// If the sockets fail.
@@ -92,6 +92,7 @@ pub(crate) fn run(
     relay: &Relay,
     clients: usize,
     bytes: usize,
+    warm_up: Duration,
     duration: Duration,
 ) -> io::Result<Measured> {
     let mut poll = Poll::new()?;
@@ -104,7 +105,7 @@ pub(crate) fn run(
     let mut request = vec![0x61; bytes.max(MARK)];
     let mut buf = [0; 2_048];
     let mut measured = Measured::new(name);
-    let begin = Instant::now();
+    let mut watch = Stopwatch::start(warm_up);
     let mut send = |client: &mut Client| {
         client.number += 1;
         client.sent = Instant::now();
@@ -115,7 +116,7 @@ pub(crate) fn run(
         send(client)?;
     }
     let mut events = Events::with_capacity(1_024);
-    while begin.elapsed() < duration {
+    while watch.read(&mut measured) < duration {
         poll.poll(&mut events, Some(LOST))?;
         if events.is_empty() {
             for client in all.iter_mut().filter(|client| client.sent.elapsed() >= LOST) {
@@ -135,6 +136,6 @@ pub(crate) fn run(
             }
         }
     }
-    measured.took = begin.elapsed();
+    measured.took = watch.read(&mut measured);
     Ok(measured)
 }

@@ -12,16 +12,20 @@ const LOSSES: [u32; 4] = [0, 1, 5, 20];
 /// Prints a table for documents.
 pub(crate) fn run(duration: Duration) {
     println!(
-        "| loss, both ways | congestion | goodput, Mbit/s | bytes on the line for one | class 1 held back, p95 | late, p95 |"
+        "| loss, both ways | congestion | goodput, Mbit/s | bytes on the line for one | class 1 held back, p99 | late, p95 | late, p99 |"
     );
-    println!("|---|---|---|---|---|---|");
+    println!("|---|---|---|---|---|---|---|");
     for loss in LOSSES {
         for congestion in [Congestion::Cubic, Congestion::Model] {
             let limits = Limits { congestion, ..Limits::default() };
             let [measured] = measure(Line::long(f64::from(loss) / 100.0), [limits], duration);
             println!(
-                "| {loss} % | {congestion} | {:.2} | {:.2} | {:.1?} | {:.1?} |",
-                measured.goodput, measured.cost, measured.held, measured.late
+                "| {loss} % | {congestion} | {:.2} | {:.2} | {:.1?} | {:.1?} | {:.1?} |",
+                measured.goodput,
+                measured.cost,
+                measured.held.percentile(99),
+                measured.late.percentile(95),
+                measured.late.percentile(99)
             );
         }
     }

@@ -1,6 +1,6 @@
 //! Closed-loop load: every connection keeps so many operations under way, each on a socket of its own.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -12,11 +12,12 @@ use haystack_client::core::{Answer, Client, Config, OpId, Operation};
 use haystack_wire::Instant;
 use haystack_wire::message::client::{Effect, Expect};
 use haystack_wire::rng::Rng;
+use haystack_wire::slot::slot_of;
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::relay;
-use crate::report::Measured;
+use crate::report::{Measured, Stopwatch};
 
 /// An operation without an answer for so long has failed.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -31,7 +32,9 @@ const ENTERING: usize = 64;
 /// Bytes of a key.
 const KEY: usize = 16;
 /// Bytes of memory that keys and values are written into before more is asked for.
-const PIECE: usize = 64 << 10;
+const PIECE: usize = 4 << 10;
+/// Bytes of datagrams from which on they are sent without waiting for the end of the turn.
+const GATHERED: usize = 8 << 10;
 /// How often the live line is written.
 const LIVE: Duration = Duration::from_millis(500);
 
@@ -54,6 +57,8 @@ pub(crate) struct Load {
     pub(crate) mix: (u32, u32, u32),
     /// How long.
     pub(crate) duration: Duration,
+    /// How long it runs before that without being counted.
+    pub(crate) warm_up: Duration,
     /// How to reach the cluster.
     pub(crate) client: Config,
 }
@@ -63,36 +68,130 @@ struct Member {
     socket: UdpSocket,
     /// What is under way, when each operation was sent, and in which of the places it is: nearly in the order of the answers.
     sent: VecDeque<(OpId, Instant, usize)>,
-    /// Each place has a key that it alone writes by CAS: what that holds.
-    owned: Vec<Option<Bytes>>,
+    /// Each place has a key that it alone writes by CAS: that, and what it holds.
+    owned: Vec<(Bytes, Option<Bytes>)>,
     /// Whether something may have arrived that nobody waits for.
     unread: bool,
-    /// A datagram that the kernel had no room for.
-    blocked: Option<(SocketAddr, Vec<u8>)>,
+}
+
+/// Datagrams of several connections, one after another.
+#[derive(Default)]
+struct Mail {
+    bytes: Vec<u8>,
+    /// The connection, the other end, and where it lies among the bytes.
+    letters: Vec<(usize, SocketAddr, Range<usize>)>,
+}
+
+impl Mail {
+    fn note(&mut self, member: usize, other: SocketAddr, start: usize) {
+        self.letters.push((member, other, start..self.bytes.len()));
+    }
+
+    fn push(&mut self, member: usize, other: SocketAddr, datagram: &[u8]) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(datagram);
+        self.note(member, other, start);
+    }
 }
 
 impl Member {
-    /// Takes in what came, but asks for no more once nothing is awaited: what comes later is told by an event. Whatever else
-    /// is there is read with the next answer, or before a timer is obeyed.
-    fn receive(&mut self, inbound: &mut [u8], now: &dyn Fn() -> Instant) -> Result<(), String> {
-        while let Some((len, from)) =
-            relay::receive(&self.socket, inbound).map_err(|error| format!("receiving: {error}"))?
-        {
-            self.client.handle_datagram(now(), from, &mut inbound[..len]);
-            if !self.client.is_awaiting() {
-                self.unread = true;
-                return Ok(());
-            }
+    fn read(&self, buf: &mut [u8]) -> Result<Option<(usize, SocketAddr)>, String> {
+        relay::receive(&self.socket, buf).map_err(|error| format!("receiving: {error}"))
+    }
+
+    /// Takes in all that came, and gives a time after that.
+    fn drain(&mut self, buf: &mut [u8], now: &dyn Fn() -> Instant) -> Result<Instant, String> {
+        while let Some((len, from)) = self.read(buf)? {
+            self.client.handle_datagram(now(), from, &mut buf[..len]);
         }
         self.unread = false;
+        Ok(now())
+    }
+
+    /// Notes the operations that have ended, and begins another in the place of each.
+    fn go_on(
+        &mut self,
+        source: &mut Source<'_>,
+        measured: &mut Measured,
+        now: Instant,
+    ) -> Result<(), String> {
+        while let Some(completion) = self.client.poll_completion() {
+            let is_it = |(op, ..): &(OpId, _, _)| *op == completion.op;
+            let first = self.sent.pop_front_if(|first| is_it(first));
+            let Some((_, sent, slot)) = first.or_else(|| self.sent.remove(self.sent.iter().position(is_it)?))
+            else {
+                continue;
+            };
+            match completion.outcome {
+                Ok(Answer::Applied { effect: Effect::Mismatch { actual }, .. }) => {
+                    measured.failed += 1;
+                    self.owned[slot].1 = actual.map(|actual| actual.value);
+                }
+                Ok(_) => measured.record(now.saturating_since(sent)),
+                Err(_) => measured.failed += 1,
+            }
+            self.submit(source, slot, now)?;
+        }
+        Ok(())
+    }
+
+    fn submit(&mut self, source: &mut Source<'_>, slot: usize, now: Instant) -> Result<(), String> {
+        let operation = source.next(&mut self.owned[slot]);
+        let op = self.client.submit(now, operation, now + PATIENCE).map_err(|error| error.to_string())?;
+        self.sent.push_back((op, now, slot));
         Ok(())
     }
 }
 
+/// Where operations come from.
+struct Source<'l> {
+    load: &'l Load,
+    rng: Rng,
+    counter: u64,
+    /// Many keys and values share a piece of memory.
+    piece: BytesMut,
+}
+
+impl Source<'_> {
+    /// The next operation of a place, which owns a key.
+    fn next(&mut self, (own, held): &mut (Bytes, Option<Bytes>)) -> Operation {
+        let (get, put, cas) = self.load.mix;
+        let all = get + put + cas;
+        let pick = if [get, put, cas].contains(&all) { 0 } else { self.rng.below(all.into()) as u32 };
+        self.counter += 1;
+        if self.piece.capacity() < KEY + self.load.value {
+            self.piece.reserve(PIECE.max(KEY + self.load.value));
+        }
+        if pick < get {
+            Operation::get(self.key())
+        } else if pick < get + put {
+            Operation::put(self.key(), self.value())
+        } else {
+            let value = self.value();
+            let expect = held.replace(value.clone()).map_or(Expect::Absent, Expect::Value);
+            Operation::cas(own.clone(), expect, value)
+        }
+    }
+
+    fn key(&mut self) -> Bytes {
+        self.piece.extend_from_slice(&numbered(self.counter % self.load.keys.max(1)));
+        self.piece.split().freeze()
+    }
+
+    fn value(&mut self) -> Bytes {
+        self.piece.extend_from_slice(&self.counter.to_be_bytes());
+        self.piece.resize(self.load.value, b'v');
+        self.piece.split().freeze()
+    }
+}
+
 /// The key with a number of up to eight digits.
-fn numbered(mut number: u64) -> [u8; KEY] {
+pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
     let mut key = *b"bench-k-00000000";
     for digit in key.iter_mut().rev().take(8) {
+        if number == 0 {
+            break;
+        }
         *digit += (number % 10) as u8;
         number /= 10;
     }
@@ -118,7 +217,7 @@ pub(crate) fn run_until(load: &Load, over: &AtomicBool) -> Result<Measured, Stri
     let mut fleet = Fleet::new(load, now())?;
     fleet.connect(over, &now)?;
     let measured = fleet.measure(load, over, &now);
-    fleet.leave(&now)?;
+    fleet.leave(now());
     measured
 }
 
@@ -127,14 +226,10 @@ struct Fleet {
     members: Vec<Member>,
     rng: Rng,
     inbound: Vec<u8>,
-    outbound: Vec<u8>,
-    value: BytesMut,
-    counter: u64,
-    /// Drawn, so that what is compared and swapped is there in no other run.
-    number: u32,
+    arrived: Mail,
+    /// Between turns, what the kernel had no room for.
+    leaving: Mail,
     events: Events,
-    /// Connections that may have something to send or to say, perhaps more than once.
-    busy: Vec<usize>,
     /// How often all look at their timers, and when they did last.
     timers: Duration,
     looked: Instant,
@@ -146,6 +241,8 @@ impl Fleet {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(|error| format!("drawing a seed: {error}"))?;
         let mut rng = Rng::from_seed(seed);
+        // Drawn, so that what is compared and swapped is there in no other run.
+        let number = u32::from_be_bytes(rng.bytes());
         let mut members = Vec::with_capacity(load.connections);
         for token in 0..load.connections {
             let any = match load.client.addresses.first() {
@@ -159,28 +256,24 @@ impl Fleet {
                 .map_err(|error| format!("watching a socket: {error}"))?;
             let client =
                 Client::new(load.client.clone(), now, rng.fork()).map_err(|error| error.to_string())?;
+            let own = |slot| Bytes::from(format!("bench-cas-{number:08x}-{token:03}-{slot:03}"));
             members.push(Member {
                 client,
                 socket,
                 sent: VecDeque::new(),
                 unread: false,
-                owned: vec![None; load.outstanding],
-                blocked: None,
+                owned: (0..load.outstanding).map(|slot| (own(slot), None)).collect(),
             });
         }
-        let number = u32::from_be_bytes(rng.bytes());
         let is_paced = load.value * load.outstanding > PACED_BYTES;
         Ok(Self {
             poll,
             members,
             rng,
             inbound: vec![0; 65_536],
-            outbound: Vec::with_capacity(65_536),
-            value: BytesMut::new(),
-            counter: 0,
-            number,
+            arrived: Mail::default(),
+            leaving: Mail::default(),
             events: Events::with_capacity(1_024),
-            busy: Vec::new(),
             timers: if is_paced { PACED_TIMERS } else { TIMERS },
             looked: now,
         })
@@ -189,49 +282,61 @@ impl Fleet {
     /// Lets every connection write once to every partition, so that links, map and sessions are there before
     /// anything is measured.
     fn connect(&mut self, over: &AtomicBool, now: &dyn Fn() -> Instant) -> Result<(), String> {
+        let key = |number: u32| Bytes::from(format!("bench-warm-{number}"));
+        self.enter(0..1, &[key(0)], over, now)?;
+        let Some(map) = self.members[0].client.map() else { return Ok(()) };
+        let mut groups = BTreeSet::new();
+        let keys = (0..).map(key).filter(|key| groups.insert(map.group_of(slot_of(key))));
+        let keys: Vec<Bytes> = keys.take(map.partitions.len()).collect();
         for first in (0..self.members.len()).step_by(ENTERING) {
             let last = self.members.len().min(first + ENTERING);
-            self.enter(first..last, over, now)?;
+            // No more at once than will be under way: else all would have buffers for a load that is not theirs.
+            for keys in keys.chunks(self.members[0].owned.len()) {
+                self.enter(first..last, keys, over, now)?;
+            }
         }
         Ok(())
     }
 
+    /// Has some connections write these keys, and waits for that.
     fn enter(
         &mut self,
         members: Range<usize>,
+        keys: &[Bytes],
         over: &AtomicBool,
         now: &dyn Fn() -> Instant,
     ) -> Result<(), String> {
-        let mut waiting = 0;
-        self.busy.extend(members.clone());
-        for member in members.clone() {
-            for key in 0..64_u32 {
-                let operation =
-                    Operation::put(format!("bench-warm-{member}-{key}").into_bytes(), Bytes::new());
-                let at = now();
-                let submitted = self.members[member].client.submit(at, operation, at + PATIENCE);
-                submitted.map_err(|error| error.to_string())?;
-                waiting += 1;
+        let (mut waiting, at) = (members.len() * keys.len(), now());
+        for member in members {
+            for key in keys {
+                let operation = Operation::put(key.clone(), Bytes::new());
+                self.members[member]
+                    .client
+                    .submit(at, operation, at + PATIENCE)
+                    .map_err(|error| error.to_string())?;
             }
+            self.collect(member, at);
         }
         let mut failed = None;
         while waiting > 0 && !over.load(Ordering::Relaxed) {
-            self.turn(now)?;
-            for member in &mut self.members[members.clone()] {
+            self.turn(now, |member, _| {
                 while let Some(completion) = member.client.poll_completion() {
                     waiting -= 1;
-                    failed = completion.outcome.err().or(failed);
+                    failed = completion.outcome.err().or(failed.take());
                 }
-            }
+                Ok(())
+            })?;
         }
         failed.map_or(Ok(()), |error| Err(format!("the cluster does not serve: {error}")))
     }
 
     /// Ends the links: daemons would ask for a while what became of those who are gone, while others are measured.
-    fn leave(&mut self, now: &dyn Fn() -> Instant) -> Result<(), String> {
-        self.members.iter_mut().for_each(|member| member.client.close(now()));
-        self.busy.extend(0..self.members.len());
-        self.flush(now)
+    fn leave(&mut self, now: Instant) {
+        for member in 0..self.members.len() {
+            self.members[member].client.close(now);
+            self.collect(member, now);
+        }
+        self.send();
     }
 
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
@@ -243,37 +348,21 @@ impl Fleet {
     ) -> Result<Measured, String> {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
-        let (begin, mut shown) = (Wall::now(), Wall::now());
+        let (mut watch, mut shown) = (Stopwatch::start(load.warm_up), Wall::now());
+        let mut source = Source { load, rng: self.rng.fork(), counter: 0, piece: BytesMut::new() };
         for member in 0..self.members.len() {
-            for slot in 0..load.outstanding {
-                self.submit(load, member, slot, now())?;
-            }
+            (0..load.outstanding)
+                .try_for_each(|slot| self.members[member].submit(&mut source, slot, now()))?;
+            self.collect(member, now());
         }
-        let ends = |measured: &Measured| begin.elapsed() >= load.duration || measured.done >= load.operations;
-        while !ends(&measured) && !over.load(Ordering::Relaxed) {
-            self.turn(now)?;
-            for at in 0..self.busy.len() {
-                let (member, at) = (self.busy[at], now());
-                while let Some(completion) = self.members[member].client.poll_completion() {
-                    let under_way = &mut self.members[member].sent;
-                    let place = under_way.iter().position(|(op, ..)| *op == completion.op);
-                    let Some((_, sent, slot)) = place.and_then(|place| under_way.remove(place)) else {
-                        continue;
-                    };
-                    match completion.outcome {
-                        Ok(Answer::Applied { effect: Effect::Mismatch { actual }, .. }) => {
-                            measured.failed += 1;
-                            self.members[member].owned[slot] = actual.map(|actual| actual.value);
-                        }
-                        Ok(_) => measured.record(at.saturating_since(sent)),
-                        Err(_) => measured.failed += 1,
-                    }
-                    self.submit(load, member, slot, at)?;
-                }
-            }
+        while watch.read(&mut measured) < load.duration
+            && measured.done < load.operations
+            && !over.load(Ordering::Relaxed)
+        {
+            self.turn(now, |member, at| member.go_on(&mut source, &mut measured, at))?;
             if live && shown.elapsed() >= LIVE {
                 shown = Wall::now();
-                measured.took = begin.elapsed();
+                measured.took = watch.read(&mut measured);
                 eprint!("\r{}", measured.line());
                 // A terminal that went away ends nothing.
                 let _ = io::stderr().flush();
@@ -281,114 +370,88 @@ impl Fleet {
         }
         // After a line that changed.
         let shown = !measured.took.is_zero();
-        measured.took = begin.elapsed();
+        measured.took = watch.read(&mut measured);
         if shown {
             eprintln!();
         }
         Ok(measured)
     }
 
-    fn submit(&mut self, load: &Load, member: usize, slot: usize, now: Instant) -> Result<(), String> {
-        let (get, put, cas) = load.mix;
-        let pick = self.rng.below(u64::from(get + put + cas).max(1)) as u32;
-        self.counter += 1;
-        let counter = self.counter;
-        // Many share a piece of memory.
-        if self.value.capacity() < KEY + load.value {
-            self.value.reserve(PIECE.max(KEY + load.value));
-        }
-        let mut key = || {
-            self.value.extend_from_slice(&numbered(counter % load.keys.max(1)));
-            self.value.split().freeze()
-        };
-        let operation = if pick < get {
-            Operation::get(key())
-        } else {
-            let key = if pick < get + put {
-                key()
-            } else {
-                Bytes::from(format!("bench-cas-{:08x}-{member:03}-{slot:03}", self.number))
-            };
-            self.value.resize(load.value, b'v');
-            let number = counter.to_be_bytes();
-            let mark = number.len().min(load.value);
-            self.value[..mark].copy_from_slice(&number[..mark]);
-            let value = self.value.split().freeze();
-            if pick < get + put {
-                Operation::put(key, value)
-            } else {
-                let owned = &mut self.members[member].owned[slot];
-                let expect = owned.replace(value.clone()).map_or(Expect::Absent, Expect::Value);
-                Operation::cas(key, expect, value)
-            }
-        };
-        if self.busy.last() != Some(&member) {
-            self.busy.push(member);
-        }
-        let member = &mut self.members[member];
-        let op = member.client.submit(now, operation, now + PATIENCE).map_err(|error| error.to_string())?;
-        member.sent.push_back((op, now, slot));
-        Ok(())
-    }
-
-    /// Sends what there is to send, waits, takes in what came.
-    fn turn(&mut self, now: &dyn Fn() -> Instant) -> Result<(), String> {
-        self.flush(now)?;
+    /// Sends, waits and reads; then each connection that was spoken to takes that in and does what `go_on` says. As in a daemon,
+    /// calls of the system stay among themselves: each drives the program out of the processor's caches.
+    fn turn(
+        &mut self,
+        now: &dyn Fn() -> Instant,
+        mut go_on: impl FnMut(&mut Member, Instant) -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.send();
         match self.poll.poll(&mut self.events, Some(self.timers)) {
             Err(error) if error.kind() != ErrorKind::Interrupted => return Err(format!("waiting: {error}")),
             _ => {}
         }
-        for event in &self.events {
-            let at = event.token().0;
-            let member = &mut self.members[at];
-            member.receive(&mut self.inbound, now)?;
-            self.busy.push(at);
-        }
-        if now().saturating_since(self.looked) >= self.timers {
-            for member in &mut self.members {
-                if member.client.poll_timeout().is_some_and(|due| due <= now()) {
-                    if member.unread {
-                        member.receive(&mut self.inbound, now)?;
-                    }
-                    member.client.handle_timeout(now());
-                }
+        let mut arrived = std::mem::take(&mut self.arrived);
+        for place in self.events.iter().map(|event| event.token().0) {
+            if let Some((len, from)) = self.members[place].read(&mut self.inbound)? {
+                arrived.push(place, from, &self.inbound[..len]);
             }
-            self.looked = now();
-            self.busy.extend(0..self.members.len());
         }
+        for (place, from, datagram) in arrived.letters.drain(..) {
+            let (member, mut at) = (&mut self.members[place], now());
+            member.client.handle_datagram(at, from, &mut arrived.bytes[datagram]);
+            // No more is asked for once nothing is awaited: what comes later is told by an event. Whatever else is there is read
+            // with the next answer, or before a timer is obeyed.
+            member.unread = true;
+            if member.client.is_awaiting() {
+                at = member.drain(&mut self.inbound, now)?;
+            }
+            go_on(member, at)?;
+            self.collect(place, at);
+        }
+        arrived.bytes.clear();
+        self.arrived = arrived;
+        let looks = now();
+        if looks.saturating_since(self.looked) < self.timers {
+            return Ok(());
+        }
+        for place in 0..self.members.len() {
+            let member = &mut self.members[place];
+            if member.client.poll_timeout().is_some_and(|due| due <= looks) {
+                let at = if member.unread { member.drain(&mut self.inbound, now)? } else { now() };
+                member.client.handle_timeout(at);
+                go_on(member, at)?;
+                self.collect(place, at);
+            }
+        }
+        self.looked = now();
         Ok(())
     }
 
-    fn flush(&mut self, now: &dyn Fn() -> Instant) -> Result<(), String> {
-        // None, but where the kernel has no room.
-        let mut stuck = Vec::new();
-        let mut busy = std::mem::take(&mut self.busy);
-        for at in busy.drain(..) {
-            let member = &mut self.members[at];
-            loop {
-                let to = match member.blocked.take() {
-                    Some((to, datagram)) => {
-                        self.outbound = datagram;
-                        to
-                    }
-                    None => match member.client.poll_transmit(now(), &mut self.outbound) {
-                        Some(transmit) => transmit.to,
-                        None => break,
-                    },
-                };
-                match member.socket.send_to(&self.outbound, to) {
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                        member.blocked = Some((to, std::mem::take(&mut self.outbound)));
-                        stuck.push(at);
-                        break;
-                    }
-                    // Refused or unreachable is lost on the way, which the links repair.
-                    Ok(_) | Err(_) => {}
-                }
+    /// Takes what a connection has to send, and sends if that makes it much.
+    fn collect(&mut self, member: usize, now: Instant) {
+        loop {
+            let (client, start) = (&mut self.members[member].client, self.leaving.bytes.len());
+            let Some(transmit) = client.append_transmit(now, &mut self.leaving.bytes) else { break };
+            self.leaving.note(member, transmit.to, start);
+        }
+        if self.leaving.bytes.len() >= GATHERED {
+            self.send();
+        }
+    }
+
+    /// Sends what was collected, as far as the kernel has room.
+    fn send(&mut self) {
+        let mut stuck = Mail::default();
+        for (member, to, datagram) in self.leaving.letters.drain(..) {
+            let datagram = &self.leaving.bytes[datagram];
+            // Refused or unreachable is lost on the way, which the links repair.
+            let sent = self.members[member].socket.send_to(datagram, to);
+            if sent.is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+                stuck.push(member, to, datagram);
             }
         }
-        busy.append(&mut stuck);
-        self.busy = busy;
-        Ok(())
+        self.leaving.bytes.clear();
+        if !stuck.letters.is_empty() {
+            self.leaving = stuck;
+        }
     }
 }

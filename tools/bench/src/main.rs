@@ -278,6 +278,7 @@ fn load(options: &LoadOptions) -> Result<(), String> {
         keys: options.keys,
         operations: u64::MAX,
         mix: (options.get, options.put, options.cas),
+        warm_up: Duration::ZERO,
         duration: Duration::from_secs_f64(options.duration),
         client,
     })?;
@@ -289,7 +290,7 @@ fn floor(options: &FloorOptions) -> Result<(), String> {
     let relay = floor::Relay::start(options.port, options.batch).map_err(|error| error.to_string())?;
     let name = if options.batch { "floor, replica leg batched" } else { "floor" };
     let duration = Duration::from_secs_f64(options.duration);
-    let measured = floor::run(name, &relay, options.connections, options.bytes, duration);
+    let measured = floor::run(name, &relay, options.connections, options.bytes, Duration::ZERO, duration);
     println!("{}", measured.map_err(|error| error.to_string())?.line());
     Ok(())
 }

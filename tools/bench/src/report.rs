@@ -1,11 +1,39 @@
 //! Latencies and throughput of one run, and how they are printed.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
 /// Longest latency that is told apart, in nanoseconds: a minute.
 const LONGEST: u64 = 60_000_000_000;
+
+/// The time of a run, of which a first part does not count.
+pub(crate) struct Stopwatch {
+    begin: Instant,
+    /// Zero once it is over.
+    warm_up: Duration,
+}
+
+#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
+impl Stopwatch {
+    pub(crate) fn start(warm_up: Duration) -> Self {
+        Self { begin: Instant::now(), warm_up }
+    }
+
+    /// The time that counts so far. Where that begins, the answers that `measured` has are forgotten; its failures stay.
+    pub(crate) fn read(&mut self, measured: &mut Measured) -> Duration {
+        let elapsed = self.begin.elapsed();
+        if self.warm_up.is_zero() {
+            return elapsed;
+        }
+        if elapsed >= self.warm_up {
+            *self = Self::start(Duration::ZERO);
+            measured.done = 0;
+            measured.latency.reset();
+        }
+        Duration::ZERO
+    }
+}
 
 /// What one run measured.
 #[derive(Debug)]

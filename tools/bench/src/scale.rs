@@ -67,6 +67,7 @@ fn put(cluster: &Cluster, clients: usize, value: usize, duration: Duration) -> R
         operations: u64::MAX,
         mix: (0, 1, 0),
         duration,
+        warm_up: Duration::ZERO,
         client: Config::new(cluster.addresses().to_vec()),
     })?;
     eprintln!("{}", measured.line());

@@ -117,6 +117,7 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
         operations,
         mix: (0, 1, 0),
         duration,
+        warm_up: Duration::ZERO,
         client: Config::new(cluster.addresses().to_vec()),
     };
     let print = |measured: Measured| {

@@ -62,16 +62,38 @@ impl Line {
 }
 
 /// What a link made of it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Measured {
     /// Message bytes delivered, in Mbit/s.
     pub(crate) goodput: f64,
     /// Bytes that the sender put on the line for each of them.
     pub(crate) cost: f64,
-    /// How much later than if it had left at once a message of class 1 arrives beside class 3: 19 of 20 are faster.
-    pub(crate) held: Duration,
+    /// How much later than if it had left at once a message of class 1 arrives beside class 3.
+    pub(crate) held: Delays,
     /// How much later than over an empty line, likewise: what is held back, and what waits for the line before it.
-    pub(crate) late: Duration,
+    pub(crate) late: Delays,
+}
+
+/// How long each of some messages took.
+#[derive(Clone)]
+pub(crate) struct Delays(Vec<Duration>);
+
+impl Delays {
+    fn new(mut all: Vec<Duration>) -> Self {
+        all.sort_unstable();
+        Self(all)
+    }
+
+    /// So many of a hundred are faster than this.
+    pub(crate) fn percentile(&self, hundredths: usize) -> Duration {
+        self.0.get(self.0.len() * hundredths / 100).copied().unwrap_or(Duration::MAX)
+    }
+}
+
+impl std::fmt::Debug for Delays {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "p95 {:.1?}, p99 {:.1?}", self.percentile(95), self.percentile(99))
+    }
 }
 
 /// One way over the line.
@@ -144,11 +166,6 @@ pub(crate) const fn address(side: usize) -> SocketAddr {
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(10, 0, 0, side as u8 + 1)), 7400)
 }
 
-fn percentile(mut all: Vec<Duration>) -> Duration {
-    all.sort_unstable();
-    all.get(all.len() * 19 / 20).copied().unwrap_or(Duration::MAX)
-}
-
 /// Fills the line with messages of class 3 for so long, from the first datagram on, with some of class 1 beside them; one
 /// link for each of the limits, all at once.
 pub(crate) fn measure<const LINKS: usize>(
@@ -179,8 +196,8 @@ pub(crate) fn measure<const LINKS: usize>(
         Measured {
             goodput: pair.delivered as f64 * 8.0 / 1e6 / duration.as_secs_f64(),
             cost: pair.sent as f64 / pair.delivered.max(1) as f64,
-            held: percentile(pair.held),
-            late: percentile(pair.late),
+            held: Delays::new(pair.held),
+            late: Delays::new(pair.late),
         }
     })
 }

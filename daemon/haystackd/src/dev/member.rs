@@ -72,6 +72,7 @@ pub(super) fn settings(
         replicas: Some(options.replicas.unwrap_or_else(|| DEV_REPLICAS.min(all.len() as u32))),
         key_file: options.key_file.clone(),
         state_dir: Some(state.join(name)),
+        read_lease: options.read_lease,
         busy_poll: options.busy_poll,
         log_level: Some(options.log_level.clone()),
         log_format: Some(options.log_format.clone()),
@@ -97,6 +98,7 @@ impl Member {
         flag(&mut command, "--replicas", settings.replicas.map(|count| count.to_string()));
         flag(&mut command, "--key-file", settings.key_file.as_deref());
         flag(&mut command, "--state-dir", settings.state_dir.as_deref());
+        flag(&mut command, "--read-lease", settings.read_lease.map(|millis| millis.to_string()));
         flag(&mut command, "--busy-poll", settings.busy_poll.map(|micros| micros.to_string()));
         flag(&mut command, "--log-level", settings.log_level.as_deref());
         flag(&mut command, "--log-format", settings.log_format.as_deref());

@@ -97,6 +97,9 @@ fn rows(regime: &Regime) {
     latency("PUT p50, 1 client", "1.15", p50(floor), &|of| p50(&of.put));
     latency("PUT p99, 1 client", "1.25", p99(floor), &|of| p99(&of.put));
     latency("GET p50, 1 client", "1.2", p50(beside_get), &|of| p50(&of.get));
+    let [leased, round_trip] = &regime.leased;
+    let ours_alone = |of: &Figures| p50(leased).filter(|_| std::ptr::eq(of, &regime.ours));
+    latency("GET p50, 1 client, `read_lease`", "1.25", p50(round_trip), &ours_alone);
     if regime.ours.polling.is_some() {
         let polling = |of: &Figures, at: usize, usual: &Measured| {
             p50(of.polling.as_ref().map_or(usual, |polling| &polling[at]))

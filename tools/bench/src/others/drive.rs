@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::report::Measured;
+use crate::load::numbered;
+use crate::report::{Measured, Stopwatch};
 
 /// Nothing heard for so long means that the system has stopped.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -58,6 +59,8 @@ pub(crate) struct Shape {
     pub(crate) operations: u64,
     /// How long.
     pub(crate) duration: Duration,
+    /// How long it runs before that without being counted.
+    pub(crate) warm_up: Duration,
 }
 
 struct Connection<D> {
@@ -78,10 +81,10 @@ impl<D: Dialect> Connection<D> {
         let number = counter.to_be_bytes();
         let mark = number.len().min(value.len());
         value[..mark].copy_from_slice(&number[..mark]);
-        let key = format!("bench-k-{:08}", *counter % shape.keys.max(1));
+        let key = numbered(*counter % shape.keys.max(1));
         self.sent.insert(self.asked, Instant::now());
         self.asked += 1;
-        self.dialect.ask(shape.operation, key.as_bytes(), value, &mut self.out);
+        self.dialect.ask(shape.operation, &key, value, &mut self.out);
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -122,7 +125,6 @@ impl<D: Dialect> Connection<D> {
 ///
 /// # Errors
 /// If the system cannot be reached, or fails an operation.
-#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run<D: Dialect>(
     name: &str,
     addr: SocketAddr,
@@ -153,16 +155,16 @@ pub(crate) fn run<D: Dialect>(
     }
     let mut measured = Measured::new(name);
     // What it takes to connect is no part of it: it begins when each connection has had an answer.
-    let (mut strangers, mut begin) = (all.len(), Instant::now());
+    let (mut strangers, mut watch) = (all.len(), Stopwatch::start(shape.warm_up));
     for connection in &mut all {
         (0..shape.outstanding).for_each(|_| connection.ask(shape, &mut counter, &mut value));
         connection.flush().map_err(told)?;
     }
     let (mut events, mut piece, mut done) = (Events::with_capacity(1_024), vec![0; PIECE], Vec::new());
     loop {
-        let is_over = begin.elapsed() >= shape.duration || measured.done >= shape.operations;
+        let is_over = watch.read(&mut measured) >= shape.duration || measured.done >= shape.operations;
         if strangers == 0 && is_over && measured.took.is_zero() {
-            measured.took = begin.elapsed();
+            measured.took = watch.read(&mut measured);
         }
         // Answers that are due are waited for, and do not count: others would be measured while the system works on them.
         let is_ending = !measured.took.is_zero();
@@ -188,7 +190,7 @@ pub(crate) fn run<D: Dialect>(
                 if !std::mem::replace(&mut connection.heard, true) {
                     strangers -= 1;
                     if strangers == 0 {
-                        (measured, begin) = (Measured::new(name), Instant::now());
+                        (measured, watch) = (Measured::new(name), Stopwatch::start(shape.warm_up));
                     }
                 }
             }
