@@ -2,6 +2,7 @@
 
 mod admin;
 mod init;
+mod key;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ pub(crate) use admin::{
     Set, SetCommand, Split, TransferLeader,
 };
 pub(crate) use init::Init;
+pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
 
 /// Reads and writes a stormy-haystack cluster, and administers it
 #[derive(Debug, StructOpt)]
@@ -123,7 +125,7 @@ pub(crate) enum Command {
     Recover(Recover),
     /// Writes the configuration and the keys of a new cluster, or what a daemon needs to join one
     Init(Init),
-    /// Makes keys that seal a cluster
+    /// Makes and changes keys that seal a cluster
     Key(Key),
     /// Founds the cluster anew after all its daemons were lost
     Found(Found),
@@ -287,28 +289,6 @@ pub(crate) struct Key {
     pub(crate) command: KeyCommand,
 }
 
-/// Makes keys that seal a cluster
-#[derive(Debug, StructOpt)]
-pub(crate) enum KeyCommand {
-    /// Makes a new cluster key, for the `key_file` of every daemon
-    New(Plain),
-    /// Derives a client key from the cluster key
-    Client(KeyClient),
-}
-
-/// Arguments of `key client`.
-#[derive(Debug, StructOpt)]
-pub(crate) struct KeyClient {
-    /// The file with the cluster key
-    #[structopt(long, value_name = "FILE", parse(from_os_str))]
-    pub(crate) from: PathBuf,
-    /// Some of `r` (read), `w` (write), `a` (administer)
-    #[structopt(long, value_name = "RIGHTS", parse(try_from_str = rights))]
-    pub(crate) rights: Rights,
-    #[structopt(flatten)]
-    options: Options,
-}
-
 /// Arguments of `found`.
 #[derive(Debug, StructOpt)]
 #[structopt(
@@ -384,7 +364,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// What may be meant by what starts with a dash.
-const FLAGS: [&str; 24] = [
+const FLAGS: [&str; 25] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -401,6 +381,7 @@ const FLAGS: [&str; 24] = [
     "--expect",
     "--version",
     "--rights",
+    "--ring",
     "--yes",
     "--abandon-old-data",
     "--plan",
@@ -481,10 +462,7 @@ impl Command {
             | Self::Found(Found { options, .. }) => options.clone(),
             Self::Set(set) => set.all_options(),
             Self::Config(config) => config.all_options(),
-            Self::Key(Key { options, command }) => match command {
-                KeyCommand::New(Plain { options: inner })
-                | KeyCommand::Client(KeyClient { options: inner, .. }) => inner.clone().over(options.clone()),
-            },
+            Self::Key(Key { options, command }) => command.options().clone().over(options.clone()),
         }
     }
 }

@@ -99,6 +99,14 @@ impl Context {
 /// # Errors
 /// A usage failure that names the file and the cure.
 pub(crate) fn read_keys(file: &Path) -> Result<KeyRing, Failure> {
+    read_key_file(file).map(|(keys, _)| keys)
+}
+
+/// The same, with the file's text.
+///
+/// # Errors
+/// As [`read_keys`].
+pub(crate) fn read_key_file(file: &Path) -> Result<(KeyRing, String), Failure> {
     let broken = |problem: String| Failure::usage(format!("key file {}: {problem}", file.display()));
     let text = fs::read_to_string(file).map_err(|error| broken(error.to_string()))?;
     let keys = KeyRing::from_file_text(&text).map_err(|error| broken(error.to_string()))?;
@@ -107,7 +115,7 @@ pub(crate) fn read_keys(file: &Path) -> Result<KeyRing, Failure> {
     if mode & 0o007 != 0 {
         say(&format!("warning: everybody on this host may use {0}: chmod o= {0}", file.display()));
     }
-    Ok(keys)
+    Ok((keys, text))
 }
 
 /// Says something to people, on standard error. Not `eprintln!`, which would turn a closed one into a crash.

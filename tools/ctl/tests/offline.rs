@@ -201,3 +201,39 @@ fn the_environment_names_daemons_and_key_where_the_command_line_does_not() {
     let key = write(&dir.path().join("key"), &String::from_utf8(ctl(&["key", "new"]).stdout).unwrap());
     assert!(said(&run(&["get", "k", "--timeout", "0.1", "--key-file", &key])).contains(NOBODY));
 }
+
+#[test]
+fn a_key_file_goes_to_another_key_in_three_steps_and_in_no_other_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let made = |name: &str, args: &[&str]| {
+        let line = String::from_utf8(ctl(args).stdout).unwrap();
+        (write(&dir.path().join(name), &line), line)
+    };
+    let [(old, a), (new, b), (third, _)] = ["old", "new", "third"].map(|name| made(name, &["key", "new"]));
+    let (client, _) = made("client", &["key", "client", "--from", &old, "--rights", "r"]);
+    let ring = write(&dir.path().join("ring"), &format!("# ours\n{a}"));
+    fs::set_permissions(&ring, PermissionsExt::from_mode(0o640)).unwrap();
+    let link = dir.path().join("link");
+    std::os::unix::fs::symlink(&ring, &link).unwrap();
+    let (ab, ba) = (format!("{a}{b}"), format!("{b}{a}"));
+    for (step, key, status, holds) in [
+        ("use", &new, 3, &a),
+        ("add", &client, 2, &a),
+        ("add", &new, 0, &ab),
+        ("add", &new, 0, &ab),
+        ("add", &third, 3, &ab),
+        ("use", &ring, 2, &ab),
+        ("remove", &old, 3, &ab),
+        ("use", &new, 0, &ba),
+        ("use", &new, 0, &ba),
+        ("remove", &old, 0, &b),
+        ("remove", &old, 0, &b),
+        ("remove", &new, 3, &b),
+    ] {
+        let output = ctl(&["key", step, key, "--ring", link.to_str().unwrap()]);
+        assert_eq!(output.status.code(), Some(status), "{step} {key}: {}", said(&output));
+        assert_eq!(fs::read_to_string(&ring).unwrap(), format!("# ours\n{holds}"), "{step} {key}");
+    }
+    assert_eq!(fs::metadata(&ring).unwrap().permissions().mode() & 0o777, 0o640);
+    assert_eq!(ctl(&["key", "add", &new, "--ring", &client]).status.code(), Some(2));
+}

@@ -175,7 +175,7 @@ fn every_word_that_may_be_meant_exists() {
         other => panic!("{line}: {other:?}"),
     };
     let tool = help("haystackctl --help");
-    let mut all = tool.clone() + &help("haystackctl key client --help");
+    let mut all = tool.clone() + &help("haystackctl key client --help") + &help("haystackctl key add --help");
     for command in COMMANDS {
         assert!(tool.contains(&format!("\n    {command} ")), "{command}: {tool}");
         all += &help(&format!("haystackctl {command} --help"));

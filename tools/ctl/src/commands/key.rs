@@ -1,4 +1,6 @@
-//! `key new` and `key client`: made here, no daemon is asked.
+//! `key`: all is done here, no daemon is asked.
+
+mod ring;
 
 use std::io::IsTerminal as _;
 
@@ -9,8 +11,9 @@ use crate::cli::{KeyClient, KeyCommand};
 use crate::context::{Context, read_keys, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
+use ring::Step;
 
-/// Makes a key.
+/// Makes a key, or changes a key file.
 ///
 /// # Errors
 /// If the cluster key is of no use, or the system gives no random bytes.
@@ -18,6 +21,9 @@ pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failu
     let text = match command {
         KeyCommand::New(_) => new_cluster_key(random()?),
         KeyCommand::Client(asked) => client_key(asked)?,
+        KeyCommand::Add(asked) => return ring::change(Step::Add, asked, context),
+        KeyCommand::Use(asked) => return ring::change(Step::Use, asked, context),
+        KeyCommand::Remove(asked) => return ring::change(Step::Remove, asked, context),
     };
     if context.json {
         output::json(&json!({ "key": text.trim_end() }))?;

@@ -1,0 +1,102 @@
+//! `key add`, `key use` and `key remove`: the steps from one cluster key to another, in a daemon's key file. Each may be repeated.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::Path;
+
+use haystack_wire::keys::{KeyId, KeyRing};
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use crate::cli::KeyChange;
+use crate::context::{Context, read_key_file, say};
+use crate::failure::{Exit, Failure};
+use crate::output;
+
+/// What becomes of a key.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    Add,
+    Use,
+    Remove,
+}
+
+/// Takes a step, and says how the file stands then.
+///
+/// # Errors
+/// If a file cannot be used, or it is not this step's turn. Nothing has changed then.
+pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result<Exit, Failure> {
+    let about = |file: &Path, exit, problem: &str| {
+        Failure::new(exit, format!("key file {}: {problem}", file.display()))
+    };
+    let ((_, given), (_, text)) = (read_key_file(&asked.key)?, read_key_file(&asked.ring)?);
+    let given: Vec<&str> = given.lines().collect();
+    let [(line, key)] = keys(&given)[..] else {
+        return Err(about(
+            &asked.key,
+            Exit::Usage,
+            "name a file with one cluster key, as `key new` makes it",
+        ));
+    };
+    let mut lines: Vec<&str> = text.lines().collect();
+    let before = keys(&lines);
+    let refused = |problem| Err(about(&asked.ring, Exit::Refused, problem));
+    match (step, before.iter().position(|(_, id)| *id == key)) {
+        _ if before.is_empty() => {
+            return Err(about(
+                &asked.ring,
+                Exit::Usage,
+                "it holds a client key: --ring names the daemon's `key_file`",
+            ));
+        }
+        (Step::Add, Some(_)) | (Step::Use, Some(0)) | (Step::Remove, None) => {}
+        (Step::Add, None) if before.len() > 1 => {
+            return refused("it holds two keys already: end that change with `key remove` first");
+        }
+        (Step::Add, None) => lines.push(given[line]),
+        (Step::Use, None) => return refused("this key is not in it: `key add` it on all hosts first"),
+        (Step::Use, Some(at)) => lines.swap(before[0].0, before[at].0),
+        (Step::Remove, Some(0)) => {
+            return refused("this key is spoken: `key use` another on all hosts first");
+        }
+        (Step::Remove, Some(at)) => _ = lines.remove(before[at].0),
+    }
+    let after = keys(&lines);
+    let changed = after != before;
+    if changed {
+        let written = replace(&asked.ring, &(lines.join("\n") + "\n"));
+        written
+            .map_err(|error| about(&asked.ring, Exit::Usage, &format!("it cannot be replaced: {error}")))?;
+    }
+    let hears: Vec<String> = after.iter().map(|(_, id)| id.to_string()).collect();
+    if context.json {
+        output::json(&json!({ "changed": changed, "speaks": hears[0], "hears": hears }))?;
+    } else {
+        let how = if changed { "" } else { ", as before" };
+        output::line(&format!("speaks {}, hears {}{how}", hears[0], hears.join(" ")))?;
+        say(
+            "this counts after `systemctl reload haystackd`. Finish the step on all hosts before the next one",
+        );
+    }
+    Ok(Exit::Done)
+}
+
+/// Which of the lines are cluster keys, and their ids.
+fn keys(lines: &[&str]) -> Vec<(usize, KeyId)> {
+    let id = |line| KeyRing::from_file_text(line).ok()?.cluster_keys().next();
+    lines.iter().enumerate().filter_map(|(at, line)| Some((at, id(line)?))).collect()
+}
+
+/// Gives a file another text, all or nothing. Owner, group and mode stay: the daemon reads it by them.
+fn replace(file: &Path, text: &str) -> io::Result<()> {
+    let file = fs::canonicalize(file)?;
+    let (old, directory) = (fs::metadata(&file)?, file.parent().unwrap_or(&file));
+    let mut new = NamedTempFile::new_in(directory)?;
+    fchown(&new, Some(old.uid()), Some(old.gid()))?;
+    new.as_file().set_permissions(old.permissions())?;
+    new.write_all(text.as_bytes())?;
+    new.as_file().sync_all()?;
+    new.persist(&file)?;
+    File::open(directory)?.sync_all()
+}
