@@ -14,9 +14,17 @@ const TAG: u8 = 0;
 /// Bytes that a batch takes beside its messages.
 pub(crate) const OVERHEAD: usize = size_of_val(&TAG);
 
+/// Longest batch in bytes, more than a datagram holds. Whoever keeps one of its messages keeps all of it.
+pub const LIMIT: usize = 16 << 10;
+
+/// Whether these bytes say that they are a batch.
+pub fn is_batch(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&TAG)
+}
+
 /// Adds a message to a batch, or to another message, which so becomes one.
 pub(crate) fn push(batch: &mut Vec<u8>, message: &impl Encode) {
-    if batch.first() != Some(&TAG) {
+    if !is_batch(batch) {
         batch.insert(0, TAG);
     }
     message.encode(batch);
@@ -25,7 +33,8 @@ pub(crate) fn push(batch: &mut Vec<u8>, message: &impl Encode) {
 /// The messages of a batch, or the one that `bytes` are. Byte strings inside are slices of `bytes`. After an error nothing follows.
 pub fn messages<T: Decode>(bytes: &Bytes) -> impl Iterator<Item = Result<T, DecodeError>> {
     let mut reader = Reader::shared(bytes);
-    let is_batch = bytes.first() == Some(&TAG) && reader.u8("batch").is_ok();
+    // Of one that is too long the tag stays, and means nothing.
+    let is_batch = is_batch(bytes) && bytes.len() <= LIMIT && reader.u8("batch").is_ok();
     let mut is_over = false;
     core::iter::from_fn(move || {
         if is_over {
@@ -68,6 +77,7 @@ mod tests {
     #[test]
     fn nothing_is_read_after_what_has_no_meaning() {
         assert_eq!(read(&[]), [None]);
+        assert_eq!(read(&[vec![0], [2, 5, 9].repeat(LIMIT / 3 + 1)].concat()), [None], "too long");
         assert_eq!(read(&[0]), [None], "an empty batch");
         assert_eq!(read(&[0, 0, 2, 5, 9]), [None], "a batch in a batch");
         assert_eq!(read(&[2, 5, 9, 2, 6, 9]), [None], "two without the tag");

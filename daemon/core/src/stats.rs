@@ -73,8 +73,8 @@ counters! {
     drop_no_link,
     /// Answers that a client's full link refused; the client asks again.
     drop_reply,
-    /// Batches of clients that were not read to their end, since one datagram completed too many; the client asks again.
-    drop_batch,
+    /// Messages of clients beyond what one turn does for them; the client asks again.
+    drop_excess,
     /// Gossip received while this process belongs to no cluster.
     drop_no_cluster,
     /// Requests received from clients.

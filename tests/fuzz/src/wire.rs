@@ -41,6 +41,9 @@ fn batched<T: Encode + Decode + PartialEq + Debug>(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     assert!(batch::messages::<T>(&bytes).nth(data.len().max(1)).is_none());
     let Ok(alone) = decode_whole::<T>(&bytes, "message") else { return };
+    if 2 * data.len() >= batch::LIMIT {
+        return;
+    }
     let twice = Bytes::from([&[0], data, data].concat());
     assert_eq!(
         batch::messages(&twice).map(|message| message.as_ref() == Ok(&alone)).collect::<Vec<_>>(),

@@ -26,7 +26,7 @@ impl Endpoint {
         self.accept(link, class, message.len(), |link| link.send[class.index()].push(message))
     }
 
-    /// As [`Endpoint::send`] on [`Class::Client`], for what clients and daemons say to each other. The message is written where
+    /// As [`Endpoint::send`] on [`Class::Client`], for a client's requests and all that it is told. The message is written where
     /// it waits, and only if it is taken. It joins those that have not left yet in a [batch](crate::batch), if the other end
     /// reads such; it never waits for others.
     ///

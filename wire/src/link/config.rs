@@ -112,7 +112,7 @@ pub struct Limits {
     /// time goes on, so that one message after another is completed; a client that needs more than 5 s for that loses its link.
     pub assembly_bytes: usize,
     /// Bytes of messages to clients that these have not acknowledged, of all together. Each may hold half of what is free at
-    /// most: so there is always some for those who hold little.
+    /// most: so there is always some for those who hold little. The buffers of batches may be twice as long as these.
     pub unacknowledged_bytes: usize,
     /// Links at most, and 2,048 more of peers. Over it, processes that are not known yet are not answered.
     pub links: usize,

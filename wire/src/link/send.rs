@@ -19,8 +19,8 @@ use crate::queue::Queue as _;
 const PIECE_MIN: usize = 64;
 /// Credit left over is not worth a piece of a message below this many bytes (judgement).
 const CREDIT_PIECE_MIN: u64 = 1024;
-/// Largest buffer that is kept for the next batch, in bytes: what one that fills the longest datagram may have grown to.
-const SPARE_MAX: usize = 32 << 10;
+/// Largest buffer that is kept for the next batch, in bytes: what the longest may have grown to.
+const SPARE_MAX: usize = 2 * batch::LIMIT;
 /// It is used only while fewer messages than these are kept: else many short ones could hold a long buffer each.
 const SPARE_USERS: usize = 3;
 
@@ -164,7 +164,7 @@ impl SendClass {
         if waits
             && self.buffered + more <= self.limits.bytes
             && let Some(Message { bytes: Body::Own(last), crc: None, .. }) = self.queue.back_mut()
-            && last.len() + more <= room.min(self.limits.message_bytes)
+            && last.len() + more <= room.min(self.limits.message_bytes).min(batch::LIMIT)
         {
             let before = last.len();
             batch::push(last, message);

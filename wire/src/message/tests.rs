@@ -131,9 +131,8 @@ proptest! {
             let (session, seq, ack_below) = (*session, *seq, *ack_below);
             let borrowed = WriteRequest { id, group, history, session, seq, ack_below, write };
             let mut out = BytesMut::new();
-            let before = out.len();
- borrowed.encode(&mut out);
- prop_assert_eq!(borrowed.encoded_len(), out.len() - before);
+            borrowed.encode(&mut out);
+            prop_assert_eq!(borrowed.encoded_len(), out.len());
             let body = RequestBody::Command(RequestBody::command(&command));
             let message = ClientMessage::Request(Request { id, group, history, body });
             prop_assert_eq!(out.freeze(), encode_whole(&message));

@@ -17,27 +17,20 @@ use super::orders::Asker;
 use super::{Node, relay};
 use crate::group::{Group, Handled, Origin};
 
-/// Most messages of clients that one datagram leads to: twice as many requests as the longest holds. A client could else send
-/// megabytes of batches but for their last bytes, then all of these at once, and so hold up a turn for seconds.
-pub(super) const MESSAGES_PER_DATAGRAM: usize = 4096;
-
 impl Node {
-    /// What a client's link delivers: a message or a batch, of which `budget` more are read.
-    pub(super) fn on_client_bytes(
-        &mut self,
-        now: Instant,
-        link: LinkId,
-        rights: Rights,
-        bytes: &Bytes,
-        budget: &mut usize,
-    ) {
+    /// What a client's link delivers: a message, or a batch of requests.
+    pub(super) fn on_client_bytes(&mut self, now: Instant, link: LinkId, rights: Rights, bytes: &Bytes) {
+        let is_batch = batch::is_batch(bytes);
+        if is_batch && !self.allowance.take_batch(bytes.len()) {
+            self.stats.drop_excess += 1;
+            return;
+        }
         for message in batch::messages(bytes) {
-            if *budget == 0 {
-                self.stats.drop_batch += 1;
-                return;
-            }
-            *budget -= 1;
             match &message {
+                Ok(ClientMessage::MapRequest { .. } | ClientMessage::Admin { .. }) if is_batch => {
+                    self.stats.drop_malformed += 1;
+                    return;
+                }
                 Ok(message) => self.on_client_message(now, link, rights, message),
                 Err(_) if decode_whole::<PeerMessage>(bytes, "peer message").is_ok() => {
                     self.stats.drop_not_a_peer += 1;
@@ -52,6 +45,10 @@ impl Node {
             ClientMessage::Request(ref request) => {
                 self.stats.requests += 1;
                 self.on_request(now, Origin { link, token: None, since: now }, rights, request);
+            }
+            ClientMessage::MapRequest { .. } if !self.allowance.take_map() => self.stats.drop_excess += 1,
+            ClientMessage::Admin { .. } if !self.allowance.take_admin_request() => {
+                self.stats.drop_excess += 1
             }
             ClientMessage::MapRequest { id, held } => {
                 let map = self.map.as_ref().filter(|map| map.epoch > held).cloned();

@@ -1,5 +1,6 @@
 //! The whole node: links, founding and groups, composed.
 
+mod allowance;
 mod buggify;
 mod client;
 mod copying;
@@ -51,6 +52,7 @@ use crate::group::{Group, Out, Sink};
 use crate::membership::detector::{Detector, DetectorTiming};
 use crate::membership::swim::{Conflict, Swim};
 use crate::stats::Stats;
+use allowance::Allowance;
 use buggify::Gremlin;
 pub use buggify::{Buggify, Mischief};
 use copying::Copying;
@@ -131,6 +133,7 @@ pub struct Node {
     routes: BTreeMap<GroupId, NodeId>,
     relays: relay::Relays,
     orders: orders::Orders,
+    allowance: Allowance,
     sink: Sink,
     outbox: Outbox,
     /// Groups that may have something to flush.
@@ -204,6 +207,7 @@ impl Node {
             routes: BTreeMap::new(),
             relays: relay::Relays::default(),
             orders: orders::Orders::default(),
+            allowance: Allowance::default(),
             sink: Sink::new(),
             outbox,
             dirty: BTreeSet::new(),
@@ -283,6 +287,7 @@ impl Node {
 
     /// Takes one datagram in. It is opened in place.
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
+        self.allowance.on_arrived(datagram.len());
         self.endpoint.handle_datagram(now, from, datagram);
         self.drain_links(now);
     }
@@ -402,6 +407,7 @@ impl Node {
 
     /// Everything that this turn produced goes into the links, as few messages as possible.
     fn flush(&mut self, now: Instant) {
+        self.allowance.end_turn();
         loop {
             while let Some(id) = self.dirty.pop_first() {
                 if let Some(group) = self.groups.get_mut(&id) {
@@ -420,13 +426,12 @@ impl Node {
     }
 
     fn drain_links(&mut self, now: Instant) {
-        let mut budget = client::MESSAGES_PER_DATAGRAM;
         while let Some(event) = self.endpoint.poll_event() {
             match event {
                 LinkEvent::Up { link, remote, role, addr } => self.on_up(now, link, remote.node, role, addr),
                 LinkEvent::Down { link, remote, .. } => self.on_down(link, remote.node),
                 LinkEvent::Deliver { link, message, .. } | LinkEvent::Datagram { link, message } => {
-                    self.on_message(now, link, &message, &mut budget);
+                    self.on_message(now, link, &message);
                 }
                 LinkEvent::Writable { link, .. } => self.on_writable(now, link),
                 LinkEvent::Gossip { from, sender, message } => self.on_gossip(now, from, sender, &message),
@@ -438,13 +443,13 @@ impl Node {
         }
     }
 
-    fn on_message(&mut self, now: Instant, link: LinkId, message: &Bytes, budget: &mut usize) {
+    fn on_message(&mut self, now: Instant, link: LinkId, message: &Bytes) {
         match self.links.get(&link).copied() {
             Some(Remote { role: Role::Peer, node, .. }) => {
                 self.on_peer_message(now, link, node, message);
             }
             Some(Remote { role: Role::Client(rights), .. }) => {
-                self.on_client_bytes(now, link, rights, message, budget);
+                self.on_client_bytes(now, link, rights, message);
             }
             None => self.stats.drop_no_link += 1,
         }

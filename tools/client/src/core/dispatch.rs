@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::codec::encode_whole;
+use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, HistoryId};
 use haystack_wire::link::{Endpoint, LinkId, SendError};
 use haystack_wire::message::ClientMessage;
@@ -19,7 +21,7 @@ use super::{Answer, Client, Completion};
 use crate::error::{Error, Usage, Wait};
 
 /// Sends an operation's next attempt; nothing if it lacks its number, which it got before.
-fn send(endpoint: &mut Endpoint, link: LinkId, key: Key, op: &Op) -> Result<(), SendError> {
+fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &Op) -> Result<(), SendError> {
     let (id, group, history) = (key.mark(op.attempts), op.group, op.history);
     let body = match &op.work {
         Work::User(Operation::Write(write)) => {
@@ -41,7 +43,8 @@ fn send(endpoint: &mut Endpoint, link: LinkId, key: Key, op: &Op) -> Result<(), 
             RequestBody::Command(RequestBody::command(&Command::CloseSession { session, ack_below }))
         }
         Work::Admin { request, .. } => {
-            return endpoint.send_batched(link, &ClientMessage::Admin { id, request: request.clone() });
+            let message = encode_whole(&ClientMessage::Admin { id, request: request.clone() });
+            return endpoint.send(now, link, Class::Client, message);
         }
     };
     endpoint.send_batched(link, &ClientMessage::Request(Request { id, group, history, body }))
@@ -163,8 +166,11 @@ impl Client {
         op.wake = now + op.retry;
         self.wheel.arm(key.place, op.wake.min(op.deadline));
         let is_blocked = self.servers.get(&link).is_some_and(|server| !server.blocked.is_empty());
-        let sent =
-            if is_blocked { Err(SendError::WouldBlock) } else { send(&mut self.endpoint, link, key, op) };
+        let sent = if is_blocked {
+            Err(SendError::WouldBlock)
+        } else {
+            send(&mut self.endpoint, now, link, key, op)
+        };
         match sent {
             Ok(()) => {
                 op.begin_attempt();

@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::batch;
+use haystack_wire::codec::encode_whole;
+use haystack_wire::frame::Class;
 use haystack_wire::ids::{Epoch, HistoryId, NodeId};
 use haystack_wire::keys::Role;
 use haystack_wire::link::LinkId;
@@ -211,7 +213,8 @@ impl Client {
         if matches!(server.asking, Asking::Asked(again) if again > now) {
             return;
         }
-        server.asking = match self.endpoint.send_batched(link, &ClientMessage::MapRequest { id: 0, held }) {
+        let message = encode_whole(&ClientMessage::MapRequest { id: 0, held });
+        server.asking = match self.endpoint.send(now, link, Class::Client, message) {
             Ok(()) => Asking::Asked(now + ASK_THE_DEAF_AGAIN),
             Err(_) => Asking::At(now + ASK_AGAIN),
         };

@@ -94,3 +94,18 @@ fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
         assert_eq!(net.hosts[0].endpoint.owed, 0);
     }
 }
+
+#[test]
+fn batches_made_for_a_wider_path_arrive_in_pieces() {
+    let mut net = pair(3, Limits::default(), Limits::default());
+    net.longest = 1472;
+    say(&mut net, 1, 0, 200_000).unwrap();
+    net.run(5 * SECOND);
+    assert_eq!(fetch(&mut net, 0), [[0]]);
+    (0..400).for_each(|id| say(&mut net, 1, id, 320).unwrap());
+    net.longest = 1200;
+    net.run(20 * SECOND);
+    let mut got = fetch(&mut net, 0);
+    got.sort_unstable();
+    assert_eq!((got.len(), got.concat()), (100, (0..400).collect()));
+}

@@ -6,13 +6,10 @@ use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::{ClientMessage, ServerMessage};
 
 use super::*;
-use crate::node::client::MESSAGES_PER_DATAGRAM;
+use crate::node::allowance::{ADMIN_REQUESTS, AHEAD_BYTES};
 
-/// Sends a node a batch of so many reads, and `more` bytes at its end. Gives those that are answered, and the node's counters.
-fn answered(count: u64, more: &[u8]) -> (Vec<u64>, Stats) {
-    let mut world = World::founders(1, 1, 1);
-    world.call(0);
-    world.pass(Duration::from_secs(3));
+/// A batch of so many reads, with `more` bytes at its end.
+fn reads(count: u64, more: &[u8]) -> Bytes {
     let mut bytes = vec![0];
     for id in 0..count {
         let body = RequestBody::Get { key: Bytes::new(), stale: true };
@@ -20,9 +17,17 @@ fn answered(count: u64, more: &[u8]) -> (Vec<u64>, Stats) {
         bytes.extend(encode_whole(&ClientMessage::Request(request)));
     }
     bytes.extend(more);
+    bytes.into()
+}
+
+/// Sends a node such a batch. Gives the reads that are answered, and the node's counters.
+fn answered(count: u64, more: &[u8]) -> (Vec<u64>, Stats) {
+    let mut world = World::founders(1, 1, 1);
+    world.call(0);
+    world.pass(Duration::from_secs(3));
     let desk = world.desk.as_mut().unwrap();
     let Some(LinkEvent::Up { link, .. }) = desk.poll_event() else { panic!("no link") };
-    desk.send(world.now, link, Class::Client, bytes.into()).unwrap();
+    desk.send(world.now, link, Class::Client, reads(count, more)).unwrap();
     world.pass(Duration::from_secs(3));
     let mut ids = Vec::new();
     while let Some(LinkEvent::Deliver { message, .. }) = world.desk.as_mut().unwrap().poll_event() {
@@ -44,9 +49,43 @@ fn requests_of_a_batch_are_answered_up_to_the_first_without_meaning() {
 }
 
 #[test]
-fn the_last_piece_of_a_huge_batch_leads_to_bounded_work() {
-    let most = MESSAGES_PER_DATAGRAM as u64;
-    let (ids, stats) = answered(3 * most, &[]);
-    assert_eq!((stats.requests, stats.drop_batch), (most, 1));
-    assert!(ids.into_iter().eq(0..most));
+fn a_batch_holds_nothing_but_requests() {
+    let status = encode_whole(&ClientMessage::Admin { id: 7, request: AdminRequest::Status });
+    let (ids, stats) = answered(1, &status);
+    assert_eq!((ids, stats.drop_malformed), (vec![0], 1));
+}
+
+/// A request that waits, or lies in the log, would keep all of it in memory.
+#[test]
+fn nothing_is_taken_of_a_batch_that_is_too_long() {
+    let (ids, stats) = answered(1, &[99; batch::LIMIT]);
+    assert_eq!((ids, stats.requests, stats.drop_malformed), (vec![], 0, 1));
+}
+
+/// The counters after two turns, in each of which 500 datagrams of so many bytes make a link deliver `message`.
+fn flooded(datagram: usize, message: &Bytes) -> Stats {
+    let mut world = World::founders(1, 1, 1);
+    for _ in 0..2 {
+        world.pass(Duration::from_secs(1));
+        let node = world.nodes[0].as_mut().unwrap();
+        for _ in 0..500 {
+            node.handle_datagram(world.now, addr(DESK), &mut vec![0; datagram]);
+            node.on_client_bytes(world.now, LinkId(u64::MAX), Rights::ALL, message);
+        }
+    }
+    *world.node(0).stats()
+}
+
+#[test]
+fn a_turn_reads_little_more_of_batches_than_has_arrived_in_it() {
+    let batch = reads(100, &[]);
+    assert_eq!(flooded(batch.len(), &batch).drop_excess, 0);
+    let read = (AHEAD_BYTES + 499 * 30) / batch.len();
+    assert_eq!(flooded(30, &batch).requests, 2 * 100 * read as u64, "where only last pieces come");
+}
+
+#[test]
+fn a_turn_does_only_so_much_for_administrators() {
+    let status = encode_whole(&ClientMessage::Admin { id: 7, request: AdminRequest::Status });
+    assert_eq!(flooded(1000, &status).drop_excess, 2 * (500 - ADMIN_REQUESTS) as u64);
 }
