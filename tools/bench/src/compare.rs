@@ -143,6 +143,7 @@ fn ours(cluster: &Cluster, what: &str, shape: &Shape, mix: (u32, u32, u32)) -> L
         outstanding: shape.outstanding,
         value: shape.value,
         keys: shape.keys,
+        random: false,
         operations: shape.operations,
         mix,
         duration: shape.duration,

@@ -115,7 +115,7 @@ pub(crate) fn run(
     for client in &mut all {
         send(client)?;
     }
-    let mut events = Events::with_capacity(1_024);
+    let (mut events, mut answered) = (Events::with_capacity(1_024), Vec::new());
     while watch.read(&mut measured) < duration {
         poll.poll(&mut events, Some(LOST))?;
         if events.is_empty() {
@@ -130,11 +130,13 @@ pub(crate) fn run(
                 if buf[..len].first_chunk::<MARK>() == Some(&client.number.to_be_bytes()) {
                     measured.record(client.sent.elapsed());
                     // What comes from now on is told by another event.
-                    send(client)?;
+                    answered.push(event.token().0);
                     break;
                 }
             }
         }
+        // After all have read, as with ours.
+        answered.drain(..).try_for_each(|client| send(&mut all[client]))?;
     }
     measured.took = watch.read(&mut measured);
     Ok(measured)

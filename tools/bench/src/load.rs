@@ -51,6 +51,8 @@ pub(crate) struct Load {
     pub(crate) value: usize,
     /// Different keys.
     pub(crate) keys: u64,
+    /// Whether they are drawn; else they come in order, round and round.
+    pub(crate) random: bool,
     /// Operations after which it ends, even before its time.
     pub(crate) operations: u64,
     /// Shares of get, put and cas, which add up to anything above 0.
@@ -174,7 +176,9 @@ impl Source<'_> {
     }
 
     fn key(&mut self) -> Bytes {
-        self.piece.extend_from_slice(&numbered(self.counter % self.load.keys.max(1)));
+        let keys = self.load.keys.max(1);
+        let number = if self.load.random { self.rng.below(keys) } else { self.counter % keys };
+        self.piece.extend_from_slice(&numbered(number));
         self.piece.split().freeze()
     }
 

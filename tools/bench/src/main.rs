@@ -81,6 +81,9 @@ struct LoadOptions {
     /// Different keys, up to 100,000,000
     #[structopt(long, default_value = "10000")]
     keys: u64,
+    /// Draws keys at random, instead of taking them in order
+    #[structopt(long)]
+    random: bool,
     /// Share of gets
     #[structopt(long, default_value = "0")]
     get: u32,
@@ -276,6 +279,7 @@ fn load(options: &LoadOptions) -> Result<(), String> {
         outstanding: options.outstanding,
         value: options.value,
         keys: options.keys,
+        random: options.random,
         operations: u64::MAX,
         mix: (options.get, options.put, options.cas),
         warm_up: Duration::ZERO,

@@ -98,3 +98,19 @@ impl Measured {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_of_the_warm_up_are_forgotten_once_and_failures_never() {
+        let (mut watch, mut measured) = (Stopwatch::start(Duration::from_nanos(1)), Measured::new(""));
+        measured.record(Duration::from_secs(1));
+        measured.failed = 1;
+        while watch.read(&mut measured).is_zero() {}
+        measured.record(Duration::from_micros(1));
+        watch.read(&mut measured);
+        assert_eq!((measured.done, measured.failed, measured.latency.max()), (1, 1, 1000));
+    }
+}

@@ -64,6 +64,7 @@ fn put(cluster: &Cluster, clients: usize, value: usize, duration: Duration) -> R
         outstanding: 1,
         value,
         keys: (STORED / value).min(10_000) as u64,
+        random: false,
         operations: u64::MAX,
         mix: (0, 1, 0),
         duration,

@@ -114,6 +114,7 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
         outstanding: shape.1,
         value: transfer.value,
         keys,
+        random: false,
         operations,
         mix: (0, 1, 0),
         duration,

@@ -194,7 +194,8 @@ pub(crate) fn run<D: Dialect>(
                     }
                 }
             }
-            connection.flush().map_err(told)?;
         }
+        // After all have read, as with ours.
+        events.iter().try_for_each(|event| all[event.token().0].flush()).map_err(told)?;
     }
 }
