@@ -30,8 +30,6 @@ const GROUP: usize = 4;
 const ALONE_WEIGHT: usize = 64;
 /// Buffers have few sizes, so that the allocator finds use for what another leaf gave back.
 const STEP: usize = 256;
-/// What the allocator adds to a buffer (glibc: a header of 8 bytes, and sizes in multiples of 16).
-const ALLOCATOR: usize = 16;
 /// More garbage than this part of the records is cleared away when room is needed or records go.
 const GARBAGE: usize = 8;
 
@@ -411,14 +409,19 @@ impl Leaf {
         context.scratch = scratch;
     }
 
-    /// Cuts an overfull leaf in two and returns the right one with the least key that belongs there.
-    pub(super) fn split(&mut self, fences: Fences<'_>, context: &Context) -> Option<(Box<[u8]>, Self)> {
+    /// Cuts a leaf in two that `key` has made overfull, and returns the right one with the least key that belongs there.
+    pub(super) fn split(
+        &mut self,
+        key: &[u8],
+        fences: Fences<'_>,
+        context: &Context,
+    ) -> Option<(Box<[u8]>, Self)> {
         let (shape, home, len) = (context.shape, context.home, self.len());
         if self.weight() <= shape.leaf || len < 2 {
             return None;
         }
         // At the end of the tree keys mostly come in order: a full leaf is left behind there.
-        let cut = if fences.1.is_none() { len - 1 } else { self.middle(home) };
+        let cut = if fences.1.is_none() { len - 1 } else { self.middle(key, context) };
         let mut old = core::mem::take(self);
         let (last, first) = (old.record(cut - 1, home), old.record(cut, home));
         // The shortest key that tells the two halves apart.
@@ -429,16 +432,22 @@ impl Leaf {
         Some((separator, right))
     }
 
-    /// The slot at which the weight is about halved, neither the first nor beyond the last.
-    fn middle(&self, home: GroupId) -> usize {
-        let half = self.weight() / 2;
-        let mut sum = 0;
-        let cut = (0..self.len()).position(|index| {
-            let place = self.place(index);
+    /// The slot at which the weight is about halved, neither the first nor beyond the last. Where keys come in order, the half
+    /// that `key` is not in stays as it is for good: so it gets no more than half a leaf, which is one of the allocator's sizes. A
+    /// record more would take a quarter more memory.
+    fn middle(&self, key: &[u8], context: &Context) -> usize {
+        let (len, home, mut sum) = (self.len(), context.home, 0);
+        let fits = |index: &usize| {
+            let place = self.place(*index);
             sum += SLOT + if place & ALONE == 0 { self.packed_len(place, home) } else { ALONE_WEIGHT };
-            sum > half
-        });
-        cut.unwrap_or_default().clamp(1, self.len() - 1)
+            sum <= context.shape.leaf / 2
+        };
+        let cut = if key < self.record(len / 2, home).key {
+            len - (0..len).rev().take_while(fits).count()
+        } else {
+            (0..len).take_while(fits).count()
+        };
+        cut.clamp(1, len - 1)
     }
 
     /// Unites a leaf with its right neighbour; the fences are those of both together.
@@ -487,7 +496,7 @@ fn whole_of(key: &[u8], value: &[u8]) -> Bytes {
 
 /// The size of a buffer for so many bytes.
 const fn room_for(bytes: usize) -> usize {
-    (bytes + ALLOCATOR).next_multiple_of(STEP) - ALLOCATOR
+    bytes.next_multiple_of(STEP)
 }
 
 /// A place as a slot keeps it.

@@ -242,7 +242,7 @@ impl Tree {
 impl Node {
     fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, context: &Context) -> Option<Split> {
         match self {
-            Self::Leaf(leaf) => leaf.split(fences, context).map(|(key, right)| (key, Self::Leaf(right))),
+            Self::Leaf(leaf) => leaf.split(key, fences, context).map(|(key, right)| (key, Self::Leaf(right))),
             Self::Inner(inner) => inner.rebalance(key, fences, context),
         }
     }

@@ -265,3 +265,25 @@ fn wide_nodes_find_keys_whose_heads_are_alike() {
         assert!(model.keys().all(|key| tree.get(key).is_some()));
     }
 }
+
+/// Between 4 and 8 KiB the daemon's allocator has a size for each KiB, and fewer above.
+#[test]
+fn keys_that_come_in_order_leave_leaves_that_fill_the_sizes_of_the_allocator() {
+    fn taken(node: &Node) -> usize {
+        match node {
+            Node::Leaf(leaf) => leaf.footprint().next_multiple_of(1024),
+            Node::Inner(inner) => inner.children().map(taken).sum(),
+        }
+    }
+    let (count, version) = (10_000, Version { group: HOME, index: LogIndex(1) });
+    for (other, rising) in [(b"a", true), (b"z", true), (b"a", false), (b"z", false)] {
+        let mut tree = Tree::new(HOME, Shape::DEFAULT);
+        tree.put(other, version, Contents::Copy(&[]));
+        for number in 0..count {
+            let key = format!("k{:015}", if rising { number } else { count - number });
+            tree.put(key.as_bytes(), version, Contents::Copy(&[7; 100]));
+        }
+        let each = taken(&tree.root) / count;
+        assert!(each <= 140, "{each} bytes for 116, beside {other:?}, rising: {rising}");
+    }
+}
