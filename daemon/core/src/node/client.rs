@@ -46,8 +46,8 @@ impl Node {
                 self.stats.requests += 1;
                 self.on_request(now, Origin { link, token: None, since: now }, rights, request);
             }
-            ClientMessage::MapRequest { .. } if !self.allowance.take_map() => self.stats.drop_excess += 1,
-            ClientMessage::Admin { .. } if !self.allowance.take_admin_request() => {
+            // Who may administer is trusted, and does not say an order twice.
+            _ if !(rights.admin && is_order(message) || self.allowance.take_question()) => {
                 self.stats.drop_excess += 1
             }
             ClientMessage::MapRequest { id, held } => {
@@ -252,6 +252,15 @@ impl Node {
             )
         })
     }
+}
+
+/// Whether a message is to change the cluster.
+const fn is_order(message: &ClientMessage) -> bool {
+    let ClientMessage::Admin { request, .. } = message else { return false };
+    matches!(
+        request,
+        AdminRequest::Order { .. } | AdminRequest::AbandonOldData | AdminRequest::Recover { .. }
+    )
 }
 
 fn forbidden() -> AdminReply {

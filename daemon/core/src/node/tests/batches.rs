@@ -6,7 +6,7 @@ use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::{ClientMessage, ServerMessage};
 
 use super::*;
-use crate::node::allowance::{ADMIN_REQUESTS, AHEAD_BYTES};
+use crate::node::allowance::{AHEAD_BYTES, QUESTIONS};
 
 /// A batch of so many reads, with `more` bytes at its end.
 fn reads(count: u64, more: &[u8]) -> Bytes {
@@ -85,7 +85,17 @@ fn a_turn_reads_little_more_of_batches_than_has_arrived_in_it() {
 }
 
 #[test]
-fn a_turn_does_only_so_much_for_administrators() {
-    let status = encode_whole(&ClientMessage::Admin { id: 7, request: AdminRequest::Status });
-    assert_eq!(flooded(1000, &status).drop_excess, 2 * (500 - ADMIN_REQUESTS) as u64);
+fn a_flood_of_questions_is_cut_short_and_keeps_out_no_order_and_no_other_datagram() {
+    let mut world = World::founders(1, 1, 1);
+    world.pass(Duration::from_secs(1));
+    let (now, node) = (world.now, world.nodes[0].as_mut().unwrap());
+    let is_taken = |node: &mut Node, request| {
+        let (before, message) = (node.stats.drop_excess, ClientMessage::Admin { id: 7, request });
+        node.on_client_bytes(now, LinkId(u64::MAX), Rights::ALL, &encode_whole(&message));
+        node.stats.drop_excess == before
+    };
+    assert_eq!((0..1000).filter(|_| is_taken(node, AdminRequest::Status)).count(), QUESTIONS);
+    assert!(is_taken(node, AdminRequest::AbandonOldData));
+    node.handle_datagram(now, addr(DESK), &mut [0; 30]);
+    assert_eq!([(); 2].map(|()| is_taken(node, AdminRequest::Status)), [true, false]);
 }
