@@ -357,7 +357,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
     let usage = message.lines().find_map(|line| line.trim().strip_prefix("haystackctl "));
     match usage.and_then(|usage| usage.split(' ').next()) {
         Some("config") => &["get", "set"],
-        Some("key") => &["new", "client"],
+        Some("key") => &["new", "client", "add", "use", "remove"],
         Some("set") => &["replicas"],
         _ => &COMMANDS,
     }

@@ -226,6 +226,7 @@ fn a_key_file_goes_to_another_key_in_three_steps_and_in_no_other_order() {
         ("remove", &old, 3, &ab),
         ("use", &new, 0, &ba),
         ("use", &new, 0, &ba),
+        ("remove", &third, 3, &ba),
         ("remove", &old, 0, &b),
         ("remove", &old, 0, &b),
         ("remove", &new, 3, &b),

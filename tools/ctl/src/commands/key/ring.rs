@@ -25,7 +25,7 @@ pub(super) enum Step {
 /// Takes a step, and says how the file stands then.
 ///
 /// # Errors
-/// If a file cannot be used, or it is not this step's turn. Nothing has changed then.
+/// If a file cannot be used, or it is not this step's turn.
 pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result<Exit, Failure> {
     let about = |file: &Path, exit, problem: &str| {
         Failure::new(exit, format!("key file {}: {problem}", file.display()))
@@ -50,6 +50,9 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
                 "it holds a client key: --ring names the daemon's `key_file`",
             ));
         }
+        (Step::Remove, None) if before.len() > 1 => {
+            return refused("neither of its two keys is this one: name the file with the key that is to go");
+        }
         (Step::Add, Some(_)) | (Step::Use, Some(0)) | (Step::Remove, None) => {}
         (Step::Add, None) if before.len() > 1 => {
             return refused("it holds two keys already: end that change with `key remove` first");
@@ -66,8 +69,7 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
     let changed = after != before;
     if changed {
         let written = replace(&asked.ring, &(lines.join("\n") + "\n"));
-        written
-            .map_err(|error| about(&asked.ring, Exit::Usage, &format!("it cannot be replaced: {error}")))?;
+        written.map_err(|error| about(&asked.ring, Exit::Usage, &format!("writing it anew: {error}")))?;
     }
     let hears: Vec<String> = after.iter().map(|(_, id)| id.to_string()).collect();
     if context.json {
