@@ -36,8 +36,11 @@ fn the_model_does_not_yield_to_losses_by_chance() {
 #[test]
 fn class_1_leaves_within_two_milliseconds_beside_a_saturating_class_3() {
     for congestion in [Congestion::Cubic, Congestion::Model] {
-        let [measured] = measure(Line::long(0.0), [by(congestion)], TIME / 4);
-        assert!(measured.held.percentile(95) <= Duration::from_millis(2), "{measured:?}");
+        // A few are later while the link begins, which in a short run is more than one in a hundred.
+        for (time, percentile) in [(TIME / 4, 95), (TIME, 99)] {
+            let [measured] = measure(Line::long(0.0), [by(congestion)], time);
+            assert!(measured.held.percentile(percentile) <= Duration::from_millis(2), "{measured:?}");
+        }
     }
 }
 
