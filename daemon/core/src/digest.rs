@@ -11,12 +11,12 @@ const STOP_SIGN: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Chain of a log that ends in `entry`, given the chain of everything before: XXH3-64 of the body, seeded with
 /// `before`. It is a check against our own mistakes and stray bits, not against an attacker.
-pub fn chain(before: u64, entry: &Entry) -> u64 {
+pub fn chain(before: u64, entry: &Entry<impl AsRef<[u8]>>) -> u64 {
     let seed = match entry.kind {
         EntryKind::Command => before,
         EntryKind::StopSign => before ^ STOP_SIGN,
     };
-    xxh3_64_with_seed(&entry.body, seed)
+    xxh3_64_with_seed(entry.body.as_ref(), seed)
 }
 
 #[cfg(test)]

@@ -220,7 +220,7 @@ fn contents(group: &Group, key: &Bytes) -> Vec<Option<Bytes>> {
     let log = group.broadcast();
     let mut contents = vec![store.get(key).map(|found| found.value)];
     for entry in (log.applied().0..log.len().0).filter_map(|index| log.entry(LogIndex(index))) {
-        match decode_whole::<Command>(&entry.body, "command") {
+        match decode_whole::<Command>(&entry.copied().body, "command") {
             Ok(Command::Write { write: Write::Delete { key: written }, .. }) if written == *key => {
                 contents.push(None);
             }

@@ -1,36 +1,12 @@
 //! Uniform total order broadcast: Sequence Paxos, re-specified so that safety never depends on the links.
 //! Every message may be lost, repeated, late or reordered.
 
-use bytes::{BufMut, Bytes};
+mod entries;
 
-use super::format::{Amount, Fixed, Many, Maybe, Plain, tagged};
-use super::{MESSAGE_LIMIT, MESSAGE_ROOM, SnapshotId};
-use crate::codec::{Decode, DecodeError, Encode, Reader, put_varint, varint_len};
+use super::SnapshotId;
+use super::format::{Amount, Fixed, Maybe, Plain, tagged};
 use crate::ids::{Ballot, LogIndex};
-
-/// Longest body of an entry: a message that carries nothing else fits the links' limit.
-pub const ENTRY_LIMIT: usize = MESSAGE_LIMIT - MESSAGE_ROOM;
-/// Most entries of one message. A message of 256 KiB, the most that carries more than one entry, holds no more
-/// than this, because a command takes at least one byte and its head another.
-pub const ENTRIES_LIMIT: usize = 128 * 1024;
-
-/// What an entry is, where the broadcast itself has to know.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EntryKind {
-    /// A command of the group's state machine.
-    Command,
-    /// The last entry of a view.
-    StopSign,
-}
-
-/// An entry of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// What it is.
-    pub kind: EntryKind,
-    /// Its meaning to the state machine.
-    pub body: Bytes,
-}
+pub use entries::{ENTRIES_LIMIT, ENTRY_LIMIT, Entries, Entry, EntryKind};
 
 /// Messages of one view of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +52,7 @@ pub enum BroadcastMessage {
         /// Chained hash of the log below `from`.
         chain: u64,
         /// The entries.
-        entries: Vec<Entry>,
+        entries: Entries,
     },
     /// A piece of what makes a follower's log equal to the leader's at `end`.
     Sync {
@@ -93,7 +69,7 @@ pub enum BroadcastMessage {
         /// Chained hash of the leader's log below `first`.
         chain: u64,
         /// The entries of this piece.
-        entries: Vec<Entry>,
+        entries: Entries,
         /// The leader's decided index.
         decided: LogIndex,
     },
@@ -106,7 +82,7 @@ pub enum BroadcastMessage {
         /// Chained hash of the leader's log below `first`.
         chain: u64,
         /// The entries.
-        entries: Vec<Entry>,
+        entries: Entries,
         /// The leader's decided index.
         decided: LogIndex,
     },
@@ -136,64 +112,11 @@ pub enum BroadcastMessage {
     },
 }
 
-/// An entry starts with one varint: its length above these bits, its kind in them.
-const KIND_BITS: u32 = 3;
-
-impl EntryKind {
-    const fn code(self) -> u64 {
-        match self {
-            Self::Command => 1,
-            Self::StopSign => 2,
-        }
-    }
-
-    const fn from_code(code: u64) -> Option<Self> {
-        match code {
-            1 => Some(Self::Command),
-            2 => Some(Self::StopSign),
-            _ => None,
-        }
-    }
-}
-
-impl Entry {
-    const fn head(&self) -> u64 {
-        ((self.body.len() as u64) << KIND_BITS) | self.kind.code()
-    }
-}
-
-impl Encode for Entry {
-    fn encode<B: BufMut>(&self, out: &mut B) {
-        assert!(self.body.len() <= ENTRY_LIMIT, "entry of {} bytes", self.body.len());
-        put_varint(out, self.head());
-        out.put_slice(&self.body);
-    }
-
-    fn encoded_len(&self) -> usize {
-        varint_len(self.head()) + self.body.len()
-    }
-}
-
-impl Decode for Entry {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let head = reader.varint("Entry.kind")?;
-        let kind =
-            EntryKind::from_code(head & ((1 << KIND_BITS) - 1)).ok_or(DecodeError::Invalid("Entry.kind"))?;
-        let len = usize::try_from(head >> KIND_BITS).unwrap_or(usize::MAX);
-        if len > ENTRY_LIMIT {
-            return Err(DecodeError::TooLong("Entry.body"));
-        }
-        Ok(Self { kind, body: reader.take_bytes(len, "Entry.body")? })
-    }
-}
-
-const ENTRIES: Many<Plain> = Many::of(ENTRIES_LIMIT, 1, Plain);
-
 tagged!(BroadcastMessage {
     1 => Prepare { ballot: Plain, decided: Plain, accepted_round: Plain, len: Plain },
     2 => Promise { ballot: Plain, accepted_round: Plain, len: Plain, decided: Plain },
     3 => Pull { ballot: Plain, from: Plain },
-    4 => PullReply { ballot: Plain, from: Plain, snapshot: Maybe(Plain), chain: Fixed, entries: ENTRIES },
+    4 => PullReply { ballot: Plain, from: Plain, snapshot: Maybe(Plain), chain: Fixed, entries: Plain },
     5 => Sync {
         ballot: Plain,
         from: Plain,
@@ -202,9 +125,9 @@ tagged!(BroadcastMessage {
         first: Plain,
         chain: Fixed,
         decided: Plain,
-        entries: ENTRIES,
+        entries: Plain,
     },
-    6 => Accept { ballot: Plain, first: Plain, chain: Fixed, decided: Plain, entries: ENTRIES },
+    6 => Accept { ballot: Plain, first: Plain, chain: Fixed, decided: Plain, entries: Plain },
     7 => Accepted { ballot: Plain, len: Plain, missing: Maybe(Plain), credit: Amount },
     8 => Nack { promised: Plain },
     9 => Decided { ballot: Plain, decided: Plain },

@@ -211,7 +211,7 @@ fn bodies_of_entries_are_slices_of_the_message() {
     let PeerMessage::Broadcast { message, .. } = read(&bytes).unwrap() else { panic!("not a broadcast") };
     let super::broadcast::BroadcastMessage::Accept { entries, .. } = message else { panic!("not an Accept") };
     let whole = bytes.as_ptr_range();
-    for entry in entries {
+    for entry in entries.iter() {
         assert!(whole.contains(&entry.body.as_ptr()));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex};
 use haystack_wire::message::SnapshotId;
-use haystack_wire::message::broadcast::{BroadcastMessage, Entry};
+use haystack_wire::message::broadcast::{BroadcastMessage, Entries};
 
 use super::follower::Follower;
 use super::leader::flight;
@@ -33,7 +33,7 @@ pub(super) struct Piece {
     pub(super) first: LogIndex,
     pub(super) snapshot: Option<SnapshotId>,
     pub(super) chain: u64,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Entries,
 }
 
 /// A replica that asks for promises, or adopts.
@@ -263,7 +263,7 @@ impl Broadcast {
         }
         adoption.heard = now;
         let before = adoption.staged.next();
-        let fit = adoption.staged.take(piece.first, piece.chain, piece.entries, self.limits.stage);
+        let fit = adoption.staged.take(piece.first, piece.chain, &piece.entries, self.limits.stage);
         match fit {
             Fit::Extended => {
                 self.progress_at = now;
@@ -306,7 +306,7 @@ impl Broadcast {
         let phase = std::mem::replace(&mut candidate.phase, Phase::Gathering { until: None });
         let ballot = candidate.ballot;
         let Phase::Adopting(Adoption { staged, promised, .. }) = phase else { return false };
-        self.counters.adopted_entries += u64::from(!staged.entries.is_empty());
+        self.counters.adopted_entries += u64::from(staged.next() > staged.base);
         self.counters.adopted_snapshot += u64::from(staged.snapshot.is_some());
         self.commit(staged, ballot);
         self.become_leader(now, promised.accepted_round);
@@ -440,9 +440,9 @@ impl Broadcast {
         let Phase::Adopting(Adoption { staged, .. }) = &candidate.phase else { return };
         if mutated!(self, AdoptUnstaged) && staged.snapshot.is_none() && staged.next() > before {
             let skip = usize::try_from(before - staged.base).unwrap_or(usize::MAX);
-            let new: Vec<_> = staged.entries.iter().skip(skip).cloned().collect();
+            let staged = staged.clone();
             self.truncate(before.min(self.len()));
-            new.into_iter().for_each(|entry| self.log.append_chained(entry));
+            staged.append_to(&mut self.log, skip);
         }
     }
 }

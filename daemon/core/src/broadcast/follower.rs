@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::SnapshotId;
-use haystack_wire::message::broadcast::{BroadcastMessage, Entry};
+use haystack_wire::message::broadcast::{BroadcastMessage, Entries};
 
-use super::log::{Chained, weight};
+use super::log::weight;
 use super::staged::{Fit, Staged};
 use super::types::Observed;
 use super::{Broadcast, Part};
@@ -19,7 +19,7 @@ use crate::mutation::mutated;
 pub(super) struct AcceptPiece {
     pub(super) first: LogIndex,
     pub(super) chain: u64,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Entries,
 }
 
 impl AcceptPiece {
@@ -28,7 +28,7 @@ impl AcceptPiece {
     }
 
     fn weight(&self) -> u64 {
-        self.entries.iter().map(weight).sum()
+        self.entries.iter().map(|entry| weight(&entry)).sum()
     }
 }
 
@@ -40,7 +40,7 @@ pub(super) struct SyncPiece {
     pub(super) snapshot: Option<SnapshotId>,
     pub(super) first: LogIndex,
     pub(super) chain: u64,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Entries,
     pub(super) decided: LogIndex,
 }
 
@@ -216,24 +216,22 @@ impl Broadcast {
     }
 
     /// Appends what is new of `piece`, which touches the log; what it repeats must be byte-equal.
-    fn append(&mut self, AcceptPiece { first, chain, entries }: AcceptPiece) {
+    fn append(&mut self, AcceptPiece { first, chain, mut entries }: AcceptPiece) {
         if mutated!(self, OverlapTruncates) && first < self.len() {
             self.truncate(first.max(self.decided));
         }
         let len = self.log.len();
         self.counters.overlapped += u64::from(first < len && !entries.is_empty());
         self.assert_chain(first, chain);
-        let mut running = chain;
-        let mut position = first;
-        for entry in entries {
-            position += 1;
-            running = digest::chain(running, &entry);
-            if position <= len {
-                self.assert_chain(position, running);
-            } else {
-                self.log.append_chained(Chained { entry, chain: running });
+        if first < len {
+            let (known, mut running) = ((len - first).min(entries.len() as u64), chain);
+            for (count, entry) in (1..=known).zip(entries.iter()) {
+                running = digest::chain(running, &entry);
+                self.assert_chain(first + count, running);
             }
+            entries = entries.slice(known as usize..entries.len());
         }
+        self.log.extend(&entries, |before, entry| digest::chain(before, &entry));
     }
 
     /// Rule 5's assertion: one ballot has one log.
@@ -321,7 +319,7 @@ impl Broadcast {
             (staged, LogIndex::ZERO)
         });
         *known = (*known).max(decided);
-        match staged.take(first, chain, entries, self.limits.stage) {
+        match staged.take(first, chain, &entries, self.limits.stage) {
             Fit::Extended => {}
             Fit::Repeated => self.counters.drop_repeated += 1,
             Fit::Gap => self.counters.drop_piece_gap += 1,

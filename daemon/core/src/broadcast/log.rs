@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::broadcast::{Entry, EntryKind};
+use haystack_wire::message::broadcast::{Entries, Entry, EntryKind};
 
+use super::pages::{Pages, Place};
 use super::types::ENTRY_OVERHEAD;
 use crate::digest;
 
@@ -13,34 +14,33 @@ use crate::digest;
 const RECORDS_KEPT: usize = 1024;
 
 /// What `entry` weighs, in bytes (see [`super::Limits`]).
-pub(super) fn weight(entry: &Entry) -> u64 {
-    entry.body.len() as u64 + ENTRY_OVERHEAD
-}
-
-/// An entry with the chain of the log up to and with it.
-#[derive(Clone, Debug)]
-pub(super) struct Chained {
-    pub(super) entry: Entry,
-    pub(super) chain: u64,
+pub(super) fn weight(entry: &Entry<impl AsRef<[u8]>>) -> u64 {
+    entry.body.as_ref().len() as u64 + ENTRY_OVERHEAD
 }
 
 #[derive(Debug)]
 struct Record {
-    entry: Entry,
+    place: Place,
+    /// Bytes there before the body.
+    head: u8,
+    kind: EntryKind,
     /// Chain of the log up to and with this entry.
     chain: u64,
     /// Weight of the log up to and with this entry, since the log's beginning as this replica saw it.
     end_weight: u64,
 }
 
-/// Entries `start..len`. Bodies are shared slices of whatever buffer they arrived in: a short tail can pin the
-/// receive buffers it lies in, at most those filled while the tail's entries arrived.
+/// Entries `start..len`.
 #[derive(Debug)]
 pub(super) struct Log {
     start: LogIndex,
     start_chain: u64,
     start_weight: u64,
     records: VecDeque<Record>,
+    pages: Pages,
+    /// Chain and weight of all of it.
+    end_chain: u64,
+    end_weight: u64,
     /// Where the view's own entries begin. Stop-signs below are those of the views before.
     base: LogIndex,
     /// Where the view's last entry is, if this log has one.
@@ -49,12 +49,15 @@ pub(super) struct Log {
 
 impl Log {
     /// An empty log of a view whose own entries begin at `base`.
-    pub(super) const fn new(base: LogIndex) -> Self {
+    pub(super) fn new(base: LogIndex) -> Self {
         Self {
             start: LogIndex::ZERO,
             start_chain: digest::EMPTY,
             start_weight: 0,
             records: VecDeque::new(),
+            pages: Pages::default(),
+            end_chain: digest::EMPTY,
+            end_weight: 0,
             base,
             stop: None,
         }
@@ -89,8 +92,9 @@ impl Log {
         self.records.get(usize::try_from(offset).ok()?)
     }
 
-    pub(super) fn entry(&self, index: LogIndex) -> Option<&Entry> {
-        self.record(index).map(|record| &record.entry)
+    pub(super) fn entry(&self, index: LogIndex) -> Option<Entry<&[u8]>> {
+        let record = self.record(index)?;
+        Some(Entry { kind: record.kind, body: &self.pages.get(record.place)[usize::from(record.head)..] })
     }
 
     /// Chain of the entries below `index`, for `start <= index <= len`.
@@ -103,12 +107,14 @@ impl Log {
 
     /// Weight of the entries below `index`, up to a constant; `index` is clamped to what is here.
     pub(super) fn weight_below(&self, index: LogIndex) -> u64 {
-        match index.saturating_since(self.start) {
-            0 => self.start_weight,
-            _ => self
-                .record(LogIndex(index.0.min(self.len().0) - 1))
-                .map_or(self.start_weight, |record| record.end_weight),
-        }
+        let Some(last) = index.saturating_since(self.start).checked_sub(1) else { return self.start_weight };
+        let last = usize::try_from(last).ok().and_then(|last| self.records.get(last));
+        last.map_or(self.end_weight, |record| record.end_weight)
+    }
+
+    /// Weight of the entries from `index` on.
+    pub(super) fn weight_from(&self, index: LogIndex) -> u64 {
+        self.end_weight - self.weight_below(index)
     }
 
     /// Weight of the entries in `from..to`, 0 if there are none.
@@ -116,23 +122,31 @@ impl Log {
         self.weight_below(to).saturating_sub(self.weight_below(from))
     }
 
-    pub(super) fn append(&mut self, entry: Entry) {
-        let chain = digest::chain(self.end_chain(), &entry);
-        self.append_chained(Chained { entry, chain });
+    pub(super) fn append(&mut self, entry: Entry<impl AsRef<[u8]>>) {
+        let place = self.pages.push(&entry);
+        self.note(&entry, place, digest::chain(self.end_chain, &entry));
     }
 
-    pub(super) fn append_chained(&mut self, Chained { entry, chain }: Chained) {
+    /// Appends entries. `chain` is [`digest::chain`], or knows what that gives.
+    pub(super) fn extend(&mut self, entries: &Entries, mut chain: impl FnMut(u64, Entry<&[u8]>) -> u64) {
+        if entries.is_empty() {
+            return;
+        }
+        let all = self.pages.keep(entries.bytes());
+        for (entry, range) in entries.placed() {
+            self.note(&entry, all.part(range), chain(self.end_chain, entry));
+        }
+    }
+
+    /// Appends an entry that lies at `place`.
+    fn note(&mut self, entry: &Entry<impl AsRef<[u8]>>, place: Place, chain: u64) {
         assert!(self.stop.is_none(), "nothing follows a stop-sign (rule 9)");
         if entry.kind == EntryKind::StopSign && self.len() >= self.base {
             self.stop = Some(self.len());
         }
-        let end_weight =
-            self.records.back().map_or(self.start_weight, |last| last.end_weight) + weight(&entry);
-        self.records.push_back(Record { entry, chain, end_weight });
-    }
-
-    pub(super) fn end_chain(&self) -> u64 {
-        self.records.back().map_or(self.start_chain, |record| record.chain)
+        (self.end_chain, self.end_weight) = (chain, self.end_weight + weight(entry));
+        let head = (place.range().len() - entry.body.as_ref().len()) as u8;
+        self.records.push_back(Record { place, head, kind: entry.kind, chain, end_weight: self.end_weight });
     }
 
     /// Drops everything from `index` on. The caller has made sure that none of it is decided.
@@ -140,26 +154,54 @@ impl Log {
         assert!(index >= self.start, "a log is never cut below what it has compacted");
         self.records.truncate(usize::try_from(index - self.start).expect("an index within memory"));
         self.stop = self.stop.filter(|stop| *stop < index);
+        (self.end_chain, self.end_weight) = match self.records.back() {
+            Some(last) => {
+                self.pages.end_at(last.place);
+                (last.chain, last.end_weight)
+            }
+            None => {
+                self.pages = Pages::default();
+                (self.start_chain, self.start_weight)
+            }
+        };
     }
 
     /// Forgets everything: the log goes on behind a snapshot.
     pub(super) fn reset(&mut self, start: LogIndex, chain: u64) {
-        let start_weight = self.start_weight;
-        *self = Self { start, start_chain: chain, start_weight, ..Self::new(self.base) };
+        let (start_weight, end_weight) = (self.start_weight, self.start_weight);
+        *self = Self {
+            start,
+            start_chain: chain,
+            end_chain: chain,
+            start_weight,
+            end_weight,
+            ..Self::new(self.base)
+        };
     }
 
-    /// Drops the first entries, as long as `goes` says so of an entry's index and the weights below it and below the next.
+    /// Drops the first entries, as long as `goes` says so of an entry's index and the weights below it and below the next. It must
+    /// not say so of any behind one that stays.
     pub(super) fn compact_while(&mut self, goes: impl Fn(LogIndex, Range<u64>) -> bool) {
-        let mut count = 0;
-        for record in &self.records {
-            if !goes(self.start, self.start_weight..record.end_weight) {
-                break;
-            }
-            (self.start, self.start_chain, self.start_weight) =
-                (self.start + 1, record.chain, record.end_weight);
-            count += 1;
+        let goes = |count: usize| {
+            let index = self.start + (count as u64 - 1);
+            self.record(index).is_some_and(|record| goes(index, self.weight_below(index)..record.end_weight))
+        };
+        // Exponential search: one goes, or hundreds, which are in no cache any more.
+        let (mut count, mut step) = (0, 1);
+        while goes(count + step) {
+            (count, step) = (count + step, count + step);
         }
-        self.records.drain(..count);
+        while step > 1 {
+            step /= 2;
+            count += if goes(count + step) { step } else { 0 };
+        }
+        let Some(last) = self.records.drain(..count).next_back() else { return };
+        (self.start, self.start_chain, self.start_weight) =
+            (self.start + count as u64, last.chain, last.end_weight);
+        match self.records.front() {
+            Some(first) => self.pages.start_at(first.place),
+            None => self.pages = Pages::default(),
+        }
         if self.records.capacity() > RECORDS_KEPT && self.records.len() < self.records.capacity() / 4 {
             self.records.shrink_to(RECORDS_KEPT.max(self.records.len() * 2));
         }
@@ -186,16 +228,25 @@ impl Log {
     }
 
     /// The entries of `from..to`, all of them here.
-    pub(super) fn slice(&self, from: LogIndex, to: LogIndex) -> Vec<Entry> {
+    pub(super) fn slice(&self, from: LogIndex, to: LogIndex) -> Entries {
         assert!(self.start <= from && from <= to && to <= self.len(), "only what is here can be sent");
         let offset = |index: LogIndex| usize::try_from(index - self.start).expect("an index within memory");
-        self.records.range(offset(from)..offset(to)).map(|record| record.entry.clone()).collect()
+        let (from, to) = (offset(from), offset(to));
+        if from == to {
+            return Entries::default();
+        }
+        Entries::from_encoded(
+            to - from,
+            self.pages.span(self.records[from].place, self.records[to - 1].place),
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use haystack_wire::codec::{decode_whole, encode_whole};
+    use haystack_wire::rng::Rng;
 
     use super::*;
 
@@ -240,7 +291,7 @@ mod tests {
         assert_eq!(log.chain(LogIndex(6)), None);
         assert_eq!(log.entry(LogIndex(1)), None);
         log.append(entry(6));
-        assert_eq!(log.end_chain(), whole.end_chain());
+        assert_eq!(log.end_chain, whole.end_chain);
     }
 
     #[test]
@@ -266,9 +317,9 @@ mod tests {
         assert_eq!(log.stop(), None);
         let mut other = Log::new(LogIndex(2));
         for index in 0..3 {
-            other.append(log.entry(LogIndex(index)).unwrap().clone());
+            other.append(log.entry(LogIndex(index)).unwrap());
         }
-        assert_eq!((other.stop(), other.end_chain()), (None, log.end_chain()));
+        assert_eq!((other.stop(), other.end_chain), (None, log.end_chain));
         other.append(stop());
         assert_eq!(other.stop(), Some(LogIndex(3)));
     }
@@ -279,5 +330,65 @@ mod tests {
         (0..100_000).for_each(|_| log.append(entry(0)));
         log.compact_while(|_, _| true);
         assert!(log.records.capacity() <= 2 * RECORDS_KEPT);
+    }
+
+    #[test]
+    fn short_entries_keep_nothing_of_the_buffer_that_they_came_in() {
+        let buffer = encode_whole(&Entries::from_iter([entry(10), entry(10_000)]));
+        let mut log = Log::new(LogIndex::ZERO);
+        log.append(Entry { kind: EntryKind::Command, body: buffer.slice(..10) });
+        log.extend(&decode_whole(&buffer, "entries").unwrap(), |_, _| 0);
+        assert!(log.len() == LogIndex(3) && buffer.is_unique());
+    }
+
+    #[test]
+    fn a_log_holds_what_a_list_would_in_little_more_than_its_weight() {
+        let mut rng = Rng::from_u64(1);
+        let mut log = Log { pages: Pages::old(), ..Log::new(LogIndex::ZERO) };
+        // From the log's start on.
+        let (mut list, mut chain) = (Vec::<Entry>::new(), digest::EMPTY);
+        let draw = |rng: &mut Rng| {
+            let most = [1, 20, 200, 200, 6000, 20_000][rng.below(6) as usize];
+            let body = Bytes::from(rng.bytes::<1>().repeat(rng.below(most) as usize));
+            Entry { kind: EntryKind::Command, body }
+        };
+        for round in 0..3000 {
+            let some = rng.below(list.len() as u64 + 1);
+            let at = log.start() + some;
+            match rng.below(if round < 100 { 18 } else { 20 }) {
+                0..12 => {
+                    list.push(draw(&mut rng));
+                    log.append(list[list.len() - 1].clone());
+                }
+                12..18 => {
+                    let more: Vec<Entry> = (0..rng.below(9)).map(|_| draw(&mut rng)).collect();
+                    log.extend(&more.iter().cloned().collect(), |before, entry| {
+                        digest::chain(before, &entry)
+                    });
+                    list.extend(more);
+                }
+                18 => {
+                    log.truncate(at);
+                    list.truncate(some as usize);
+                }
+                _ => {
+                    log.compact_while(|index, _| index < at);
+                    chain = list.drain(..some as usize).as_slice().iter().fold(chain, digest::chain);
+                }
+            }
+            let to = rng.below(list.len() as u64 + 1);
+            let from = rng.below(to + 1);
+            let expected: Entries = list[from as usize..to as usize].iter().cloned().collect();
+            assert!(log.slice(log.start() + from, log.start() + to) == expected, "in round {round}");
+            assert!(log.slice(log.start(), log.len()).slice(from as usize..to as usize) == expected);
+            assert!(log.entry(log.start() + from).map(Entry::copied).as_ref() == list.get(from as usize));
+            assert_eq!(log.end_chain, list.iter().fold(chain, digest::chain));
+            let held = log.weight_from(log.start());
+            assert_eq!(held, list.iter().map(weight).sum::<u64>());
+            assert!(
+                log.pages.footprint() as u64 <= held + (64 << 10),
+                "only the pages at its ends have more"
+            );
+        }
     }
 }

@@ -47,6 +47,7 @@ mod follower;
 mod leader;
 mod lent;
 mod log;
+mod pages;
 mod retry;
 mod snapshot;
 mod staged;
@@ -255,13 +256,13 @@ impl Broadcast {
     }
 
     /// The entry at `index`, if the log still holds it. Everything in `applied..decided` is there.
-    pub fn entry(&self, index: LogIndex) -> Option<&Entry> {
+    pub fn entry(&self, index: LogIndex) -> Option<Entry<&[u8]>> {
         self.log.entry(index)
     }
 
     /// Bytes of the entries that the log still holds, as [`Limits`] count them.
     pub fn log_bytes(&self) -> u64 {
-        self.log.weight_between(self.log.start(), self.log.len())
+        self.log.weight_from(self.log.start())
     }
 
     /// Chained hash of the entries below `index`, for `compacted() <= index <= len()`.
@@ -278,12 +279,12 @@ impl Broadcast {
     ///
     /// # Errors
     /// If this replica may not propose, or too much is in flight.
-    pub fn propose(&mut self, entry: Entry) -> Result<LogIndex, ProposeError> {
+    pub fn propose(&mut self, entry: Entry<impl AsRef<[u8]>>) -> Result<LogIndex, ProposeError> {
         let Part::Leader(_) = &self.part else { return Err(ProposeError::NotLeader) };
         if self.stopped() && !mutated!(self, AppendPastStop) {
             return Err(ProposeError::Stopped);
         }
-        let waiting = self.log.weight_between(self.decided, self.len());
+        let waiting = self.log.weight_from(self.decided);
         // Nothing else would ever end a view that is always busy.
         let ends = entry.kind == EntryKind::StopSign;
         if waiting > 0 && waiting + log::weight(&entry) > self.limits.inflight && !ends {
@@ -452,7 +453,7 @@ impl Broadcast {
 
     /// Rule 4's one step: truncate, install, append, and enter `round`.
     fn commit(&mut self, staged: Staged, round: Ballot) {
-        let Staged { snapshot, base, entries, end, .. } = staged;
+        let Staged { snapshot, base, end, .. } = staged;
         if let Some(snapshot) = snapshot {
             assert!(snapshot.index > self.decided, "a snapshot never takes the state back");
             assert!(
@@ -467,7 +468,7 @@ impl Broadcast {
             );
             self.truncate(base);
         }
-        entries.into_iter().for_each(|entry| self.log.append_chained(entry));
+        staged.append_to(&mut self.log, 0);
         assert!(self.len() == end, "a Sync and an adoption are taken whole or not at all (rules 2 and 4)");
         self.accepted_round = round;
     }

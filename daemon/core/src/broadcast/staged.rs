@@ -2,9 +2,9 @@
 
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::SnapshotId;
-use haystack_wire::message::broadcast::Entry;
+use haystack_wire::message::broadcast::Entries;
 
-use super::log::{Chained, weight};
+use super::log::{Log, weight};
 use crate::digest;
 
 /// How a piece fitted.
@@ -21,7 +21,7 @@ pub(super) enum Fit {
 }
 
 /// A log from `base` to `end`, perhaps on a snapshot, of which `base..next` is here.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Staged {
     /// Stands for everything below `base`.
     pub(super) snapshot: Option<SnapshotId>,
@@ -29,8 +29,9 @@ pub(super) struct Staged {
     pub(super) base: LogIndex,
     /// Length of the log once it is whole.
     pub(super) end: LogIndex,
-    /// The entries `base..next`.
-    pub(super) entries: Vec<Chained>,
+    /// The entries `base..next` as they came, and the chain up to and with each.
+    pieces: Vec<Entries>,
+    chains: Vec<u64>,
     chain: u64,
     weight: u64,
 }
@@ -38,7 +39,7 @@ pub(super) struct Staged {
 impl Staged {
     /// Continues the own log at `base`, where it has `chain`.
     pub(super) const fn on_log(base: LogIndex, chain: u64, end: LogIndex) -> Self {
-        Self { snapshot: None, base, end, entries: Vec::new(), chain, weight: 0 }
+        Self { snapshot: None, base, end, pieces: Vec::new(), chains: Vec::new(), chain, weight: 0 }
     }
 
     /// Stands on a snapshot.
@@ -47,7 +48,8 @@ impl Staged {
             snapshot: Some(snapshot),
             base: snapshot.index,
             end,
-            entries: Vec::new(),
+            pieces: Vec::new(),
+            chains: Vec::new(),
             chain: snapshot.chain,
             weight: 0,
         }
@@ -55,7 +57,7 @@ impl Staged {
 
     /// The first position that is not here.
     pub(super) fn next(&self) -> LogIndex {
-        self.base + self.entries.len() as u64
+        self.base + self.chains.len() as u64
     }
 
     /// Whether all entries are here, and the snapshot, if there is one, is the `fetched` one.
@@ -67,7 +69,7 @@ impl Staged {
     ///
     /// # Panics
     /// If what is here already differs: one source in one ballot has one log.
-    pub(super) fn take(&mut self, first: LogIndex, chain: u64, entries: Vec<Entry>, most: u64) -> Fit {
+    pub(super) fn take(&mut self, first: LogIndex, chain: u64, entries: &Entries, most: u64) -> Fit {
         let next = self.next();
         if first > next {
             return Fit::Gap;
@@ -77,17 +79,19 @@ impl Staged {
         }
         let mut running = chain;
         let mut position = first;
-        for entry in entries {
+        let mut is_full = false;
+        for entry in entries.iter() {
             if position == next {
                 assert_eq!(running, self.chain, "one source in one ballot has one log (rules 2 and 4)");
             }
             let chain = digest::chain(running, &entry);
             if position >= next && position < self.end {
-                if self.weight + weight(&entry) > most && !self.entries.is_empty() {
-                    return Fit::Full;
+                is_full = self.weight + weight(&entry) > most && !self.chains.is_empty();
+                if is_full {
+                    break;
                 }
                 self.weight += weight(&entry);
-                self.entries.push(Chained { entry, chain });
+                self.chains.push(chain);
                 self.chain = chain;
             }
             running = chain;
@@ -96,14 +100,28 @@ impl Staged {
         if position == next {
             assert_eq!(running, self.chain, "one source in one ballot has one log (rules 2 and 4)");
         }
-        if self.next() > next { Fit::Extended } else { Fit::Repeated }
+        if self.next() == next {
+            return if is_full { Fit::Full } else { Fit::Repeated };
+        }
+        self.pieces.push(entries.slice((next - first) as usize..(self.next() - first) as usize));
+        if is_full { Fit::Full } else { Fit::Extended }
+    }
+
+    /// Appends to `log` the entries that are here, but for the first `skip`.
+    pub(super) fn append_to(&self, log: &mut Log, mut skip: usize) {
+        let mut chains = self.chains.iter().skip(skip);
+        for piece in &self.pieces {
+            let new = piece.slice(skip.min(piece.len())..piece.len());
+            skip = skip.saturating_sub(piece.len());
+            log.extend(&new, |_, _| *chains.next().expect("each entry has its chain"));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use haystack_wire::message::broadcast::EntryKind;
+    use haystack_wire::message::broadcast::{Entry, EntryKind};
 
     use super::*;
 
@@ -120,7 +138,7 @@ mod tests {
         let mut staged = Staged::on_log(LogIndex(2), chain_of([0, 1]), LogIndex(6));
         let mut take = |first: u8, values: &[u8], most| {
             let entries = values.iter().map(|value| entry(*value)).collect();
-            let fit = staged.take(LogIndex(u64::from(first)), chain_of(0..first), entries, most);
+            let fit = staged.take(LogIndex(u64::from(first)), chain_of(0..first), &entries, most);
             (fit, staged.next().0)
         };
         assert_eq!(take(3, &[3], 1000), (Fit::Gap, 2));
@@ -137,14 +155,14 @@ mod tests {
     #[should_panic(expected = "one source in one ballot has one log")]
     fn another_log_is_no_continuation() {
         let mut staged = Staged::on_log(LogIndex(1), chain_of([0]), LogIndex(6));
-        staged.take(LogIndex(1), chain_of([9]), vec![entry(1)], 1000);
+        staged.take(LogIndex(1), chain_of([9]), &Entries::from_iter([entry(1)]), 1000);
     }
 
     #[test]
     fn a_snapshot_counts_once_it_is_at_hand() {
         let id = SnapshotId { index: LogIndex(3), digest: 7, chain: chain_of([0, 1, 2]) };
         let mut staged = Staged::on_snapshot(id, LogIndex(4));
-        assert_eq!(staged.take(LogIndex(3), id.chain, vec![entry(3)], 1000), Fit::Extended);
+        assert_eq!(staged.take(LogIndex(3), id.chain, &Entries::from_iter([entry(3)]), 1000), Fit::Extended);
         assert!(!staged.is_whole(None));
         assert!(!staged.is_whole(Some(SnapshotId { digest: 8, ..id })));
         assert!(staged.is_whole(Some(id)));

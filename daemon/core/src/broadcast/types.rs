@@ -9,8 +9,8 @@ use thiserror::Error;
 
 use crate::mutation::Mutations;
 
-/// What an entry weighs beside its body, in bytes: its record in memory, which is more than its framing on the
-/// wire. All byte limits below count weights, so one measure bounds both.
+/// What an entry weighs beside its body, in bytes: no less than its framing and its record in memory
+/// together. All byte limits below count weights, so one measure bounds both.
 pub const ENTRY_OVERHEAD: u64 = 64;
 
 /// Bytes of a class 1 message that are not entries: ballots, indexes, chains, a snapshot id, rounded up.
@@ -27,9 +27,7 @@ pub struct Limits {
     pub gap: u64,
     /// Weight of proposed and not yet decided entries before `propose` says Overloaded.
     pub inflight: u64,
-    /// Weight of applied entries that every replica keeps, for followers that missed a little. Entries are slices
-    /// of the buffers they arrived in, so the tail of an idle group can pin those: at most what was received while
-    /// its entries arrived.
+    /// Weight of applied entries that every replica keeps, for followers that missed a little.
     pub tail_min: u64,
     /// Weight of applied entries that a leader keeps for a follower that lags and is heard from.
     pub tail_lagging: u64,

@@ -86,10 +86,11 @@ impl Machine {
     }
 
     /// Applies the entry at `index`.
-    pub fn apply(&mut self, index: LogIndex, body: &Bytes) -> Applied {
+    pub fn apply(&mut self, index: LogIndex, body: &[u8]) -> Applied {
         match self {
             Self::Directory { machine, .. } => {
-                Applied::Directory { body: body.clone(), effect: machine.execute(body) }
+                let body = Bytes::copy_from_slice(body);
+                Applied::Directory { effect: machine.execute(&body), body }
             }
             Self::Data(store) => Applied::Outcome(store.apply(index, body)),
         }

@@ -161,18 +161,18 @@ impl Group {
                 unreachable!("decided entries stay until they are applied");
             };
             let applied = match entry.kind {
-                EntryKind::Command => self.machine.apply(index, &entry.body),
+                EntryKind::Command => self.machine.apply(index, entry.body),
                 EntryKind::StopSign => Applied::Nothing,
             };
             if self.observe {
                 let chain = self.broadcast.chain(index + 1).unwrap_or_default();
                 let digest = self.machine.digest();
-                let (kind, body) = (entry.kind, entry.body.clone());
+                let Entry { kind, body } = entry.copied();
                 sink.push_back(Out::Applied { group: self.id, index, kind, chain, digest, body });
             }
             // The end of an earlier view, which was passed without a part in it.
             let sign = (entry.kind == EntryKind::StopSign && index < self.broadcast.view_start())
-                .then(|| decode_whole(&entry.body, "stop-sign").ok())
+                .then(|| decode_whole(&entry.copied().body, "stop-sign").ok())
                 .flatten();
             self.answer(index, applied, sink);
             if let Some(sign) = sign {

@@ -59,7 +59,7 @@ impl Group {
             Role::Leader { ready: true, .. } => {}
         }
         match &request.body {
-            RequestBody::Command(command) => self.on_command(now, origin, id, command.clone(), sink),
+            RequestBody::Command(command) => self.on_command(now, origin, id, command, sink),
             RequestBody::Get { key, .. } => {
                 self.on_read(now, origin, id, reads::What::Get(key.clone()), sink)
             }
@@ -75,13 +75,13 @@ impl Group {
         now: Instant,
         origin: Origin,
         id: u64,
-        command: Bytes,
+        command: &Bytes,
         sink: &mut Sink,
     ) -> Handled {
         let Machine::Data(store) = &self.machine else {
             return self.refuse(origin, id, Refusal::Malformed, sink);
         };
-        let admission = match store.admit(&command, &mut self.pending) {
+        let admission = match store.admit(command, &mut self.pending) {
             Ok(Admitted::Append(admission)) => admission,
             Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if std::mem::take(&mut self.forgets) => {
                 Admission::default()

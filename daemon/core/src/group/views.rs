@@ -137,7 +137,7 @@ impl Group {
     /// The stop-sign that ends the own log, if there is one.
     pub(super) fn stop_sign(&self) -> Option<(LogIndex, StopSign)> {
         let stop = self.broadcast.stop_index()?;
-        let entry = self.broadcast.entry(stop)?;
+        let entry = self.broadcast.entry(stop)?.copied();
         Some((stop, decode_whole(&entry.body, "stop-sign").ok()?))
     }
 

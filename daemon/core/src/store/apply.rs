@@ -22,13 +22,13 @@ impl Store {
     ///
     /// # Panics
     /// If an entry at or after `index` was applied before: applying twice is the bug this store exists to prevent.
-    pub fn apply(&mut self, index: LogIndex, body: &Bytes) -> Outcome {
+    pub fn apply(&mut self, index: LogIndex, body: &[u8]) -> Outcome {
         assert!(index >= self.applied, "entry {index} comes after {} was applied", self.applied);
         self.applied = index + 1;
         self.stats.entries += 1;
         let outcome = match BorrowedWrite::of(body) {
             Some(write) => self.write(index, &write),
-            None => self.apply_rare(index, body),
+            None => self.apply_rare(index, &Bytes::copy_from_slice(body)),
         };
         self.end_overrun();
         outcome

@@ -193,7 +193,7 @@ impl Seen {
         }
         if let Some(stop) = broadcast.stop_index().filter(|stop| self.stop != Some(*stop))
             && let Some(entry) = broadcast.entry(stop)
-            && let Ok(sign) = decode_whole::<StopSign>(&entry.body, "stop-sign")
+            && let Ok(sign) = decode_whole::<StopSign>(&entry.copied().body, "stop-sign")
         {
             self.stop = Some(stop);
             let new = canons.views_mut(id).ends(crate::run::time(), view, stop, sign);

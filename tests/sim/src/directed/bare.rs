@@ -81,7 +81,7 @@ impl Bare {
     fn apply(&mut self, replica: usize, upto: LogIndex) -> Check {
         let core = &mut self.replicas[replica];
         for index in core.applied().0..upto.0 {
-            let applied = core.entry(LogIndex(index)).cloned();
+            let applied = core.entry(LogIndex(index)).map(Entry::copied);
             let Some(applied) = applied else { continue };
             match self.canon.get(index as usize) {
                 Some(first) => {

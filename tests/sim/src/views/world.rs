@@ -346,7 +346,7 @@ impl World {
         let Some(group) = &self.hosts[at].group else { return Ok(()) };
         let (view, decided) = (group.view(), group.broadcast().decided() > stop);
         let Some(entry) = group.broadcast().entry(stop) else { return Ok(()) };
-        let Ok(sign) = decode_whole::<StopSign>(&entry.body, "stop-sign") else { return Ok(()) };
+        let Ok(sign) = decode_whole::<StopSign>(&entry.copied().body, "stop-sign") else { return Ok(()) };
         let next = sign.replicas;
         let key = (view, stop, next.clone());
         if !self.tally.endings.contains_key(&key) {

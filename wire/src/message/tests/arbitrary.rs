@@ -17,7 +17,7 @@ use crate::message::admin::{
     AdminReply, AdminRequest, ClusterEvent, EventRecord, GroupStatus, NodeStatus, ReplicaReport,
     ReplicaStatus, SlotRange, Status,
 };
-use crate::message::broadcast::{BroadcastMessage, Entry, EntryKind};
+use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
 use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LEASE_MOST};
@@ -131,8 +131,8 @@ fn entry() -> impl Strategy<Value = Entry> {
         .prop_map(|(kind, body)| Entry { kind, body })
 }
 
-fn entries() -> BoxedStrategy<Vec<Entry>> {
-    vec(entry(), 0..6).boxed()
+fn entries() -> BoxedStrategy<Entries> {
+    vec(entry(), 0..6).prop_map(Entries::from_iter).boxed()
 }
 
 fn broadcast() -> BoxedStrategy<BroadcastMessage> {

@@ -15,7 +15,7 @@ use super::read;
 use crate::codec::{Encode, encode_whole};
 use crate::ids::*;
 use crate::message::admin::{AdminReply, AdminRequest, ClusterEvent, EventRecord, ReplicaReport, SlotRange};
-use crate::message::broadcast::{BroadcastMessage, Entry, EntryKind};
+use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
 use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody};
@@ -106,17 +106,17 @@ pub(super) fn accept(entries: Vec<Entry>) -> PeerMessage {
         ballot: BALLOT,
         first: LogIndex(100),
         chain: CHAIN,
-        entries,
+        entries: Entries::from_iter(entries),
         decided: LogIndex(99),
     };
     PeerMessage::Broadcast { group: GROUP, view: VIEW, message }
 }
 
-fn entries() -> Vec<Entry> {
-    vec![
+fn entries() -> Entries {
+    Entries::from_iter([
         Entry { kind: EntryKind::Command, body: text("hay") },
         Entry { kind: EntryKind::StopSign, body: text("0123456789") },
-    ]
+    ])
 }
 
 fn broadcasts() -> Vec<(BroadcastMessage, &'static str)> {
@@ -132,7 +132,7 @@ fn broadcasts() -> Vec<(BroadcastMessage, &'static str)> {
             "04 412c 07 aa*16 4064 00 c4*8 02 19 'hay' 4052 '0123456789'",
         ),
         (
-            PullReply { ballot, from: len, snapshot: Some(SNAPSHOT), chain, entries: vec![] },
+            PullReply { ballot, from: len, snapshot: Some(SNAPSHOT), chain, entries: Entries::default() },
             "04 412c 07 aa*16 4064 01 43e8 d1*16 c1*8 c4*8 00",
         ),
         (

@@ -158,7 +158,7 @@ fn rule_9_nothing_follows_a_stop_sign() {
     else {
         unreachable!("a Sync was asked for")
     };
-    let entries = vec![stop()];
+    let entries = [stop()].into_iter().collect();
     heir.hear(1, Message::Sync { ballot: one, from, end: at(1), snapshot, first, chain, entries, decided });
     heir.lead(2);
     heir.hear(1, promise(ballot(2, 0), NEVER, 0, 0));

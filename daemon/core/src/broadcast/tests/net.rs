@@ -123,7 +123,7 @@ pub(super) fn entry(value: u64) -> Entry {
     Entry { kind, body: Bytes::from(body) }
 }
 
-pub(super) fn value(entry: &Entry) -> u64 {
+pub(super) fn value(entry: Entry<&[u8]>) -> u64 {
     u64::from_be_bytes(entry.body[..8].try_into().expect("entries of this test begin with their value"))
 }
 

@@ -97,7 +97,7 @@ fn rule_2_no_more_is_pulled_while_only_the_snapshot_is_missing() {
         from: at(3),
         snapshot: Some(id),
         chain,
-        entries: vec![entry(4)],
+        entries: [entry(4)].into_iter().collect(),
     };
     assert!(solo.hear(2, reply).is_empty());
     assert_eq!(solo.core.role(), Role::Leader { ballot: ballot(9, 0), ready: false });

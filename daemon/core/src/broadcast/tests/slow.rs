@@ -150,7 +150,7 @@ fn the_late_answer_of_a_slow_source_is_taken() {
     assert_eq!(sent_to(1, &solo.hear(1, promise(mine, ballot(2, 2), 1, 0))), [0], "it pulls");
     solo.wait(Limits::default().stall);
     assert!(matches!(solo.core.role(), Role::Leader { ready: false, .. }));
-    let entries = vec![entry(1)];
+    let entries = [entry(1)].into_iter().collect();
     let chain = crate::digest::EMPTY;
     solo.hear(1, Message::PullReply { ballot: mine, from: at(0), snapshot: None, chain, entries });
     assert_eq!(solo.core.len(), at(1));

@@ -1,0 +1,173 @@
+//! The bytes of a log's entries, in memory that is the log's own.
+//!
+//! Short messages arrive in buffers that they share with those of all other groups. An entry that stayed there would keep such a
+//! buffer, and the tail of a quiet group beside a busy one a thousand times its weight.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use haystack_wire::codec::Encode;
+
+/// Bytes of the first page: a daemon may have hundreds of groups that hardly write. Each is twice as long as the one before.
+const PAGE_LEAST: usize = 256;
+/// Bytes of a page at most, but for one that is filled at once. Messages so long arrive in memory of their own.
+const PAGE: usize = 16 << 10;
+
+/// Where something lies.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    /// Counted round: far fewer are there at one time.
+    page: u32,
+    start: u32,
+    end: u32,
+}
+
+impl Place {
+    /// Some of its bytes.
+    pub(super) const fn part(self, range: Range<usize>) -> Self {
+        Self { start: self.start + range.start as u32, end: self.start + range.end as u32, ..self }
+    }
+
+    /// Within its page.
+    pub(super) const fn range(self) -> Range<usize> {
+        self.start as usize..self.end as usize
+    }
+}
+
+#[derive(Debug)]
+enum Page {
+    /// Written little by little.
+    Packed(Vec<u8>),
+    /// Filled at once, and handed out without a copy.
+    Whole(Bytes),
+}
+
+impl Page {
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Packed(bytes) => bytes,
+            Self::Whole(bytes) => bytes,
+        }
+    }
+}
+
+/// Bytes in the order in which they came, without a gap. What came at once lies in one page.
+#[derive(Debug, Default)]
+pub(super) struct Pages {
+    pages: VecDeque<Page>,
+    /// The number of the first one.
+    first: u32,
+}
+
+impl Pages {
+    /// Appends the bytes of `value`.
+    pub(super) fn push(&mut self, value: &impl Encode) -> Place {
+        self.write(value.encoded_len(), |page| value.encode(page))
+    }
+
+    /// Appends bytes that have arrived; many of them stay where they are.
+    pub(super) fn keep(&mut self, bytes: &Bytes) -> Place {
+        if bytes.len() >= PAGE {
+            return self.turn(Page::Whole(bytes.clone()));
+        }
+        self.write(bytes.len(), |page| page.extend_from_slice(bytes))
+    }
+
+    /// Has `fill` append `len` bytes to a page with room for them.
+    fn write(&mut self, len: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Place {
+        let number = self.last();
+        if let Some(Page::Packed(page)) = self.pages.back_mut()
+            && len <= page.capacity() - page.len()
+        {
+            let start = page.len() as u32;
+            fill(page);
+            return Place { page: number, start, end: page.len() as u32 };
+        }
+        // A second one of the kind might leave half of a page unused.
+        let is_long = len > PAGE / 4;
+        let before = self.pages.back().map_or(0, |page| page.bytes().len());
+        let room = if is_long { len } else { (2 * before).clamp(PAGE_LEAST.max(len), PAGE) };
+        let mut page = Vec::with_capacity(room);
+        fill(&mut page);
+        self.turn(if is_long { Page::Whole(page.into()) } else { Page::Packed(page) })
+    }
+
+    /// Goes on with another page, and gives the place of what is in it.
+    fn turn(&mut self, page: Page) -> Place {
+        if let Some(Page::Packed(last)) = self.pages.back_mut() {
+            last.shrink_to_fit();
+        }
+        let end = page.bytes().len() as u32;
+        self.pages.push_back(page);
+        Place { page: self.last(), start: 0, end }
+    }
+
+    /// The number of the last page.
+    fn last(&self) -> u32 {
+        self.first.wrapping_add(self.pages.len() as u32).wrapping_sub(1)
+    }
+
+    /// How many pages come before that of `place`.
+    const fn before(&self, place: Place) -> usize {
+        place.page.wrapping_sub(self.first) as usize
+    }
+
+    pub(super) fn get(&self, place: Place) -> &[u8] {
+        &self.pages[self.before(place)].bytes()[place.range()]
+    }
+
+    /// Everything from the start of `first` to the end of `last`.
+    pub(super) fn span(&self, first: Place, last: Place) -> Bytes {
+        let (from, to) = (self.before(first), self.before(last));
+        if let (true, Page::Whole(page)) = (from == to, &self.pages[from]) {
+            return page.slice(first.range().start..last.range().end);
+        }
+        let parts = (from..to + 1).map(|at| {
+            let page = self.pages[at].bytes();
+            let page = if at == to { &page[..last.range().end] } else { page };
+            if at == from { &page[first.range().start..] } else { page }
+        });
+        let mut bytes = Vec::with_capacity(parts.clone().map(<[u8]>::len).sum());
+        parts.for_each(|part| bytes.extend_from_slice(part));
+        bytes.into()
+    }
+
+    /// Drops the pages before that of `place`.
+    pub(super) fn start_at(&mut self, place: Place) {
+        if place.page != self.first {
+            self.pages.drain(..self.before(place));
+            self.first = place.page;
+            if self.pages.len() < self.pages.capacity() / 8 {
+                self.pages.shrink_to(2 * self.pages.len());
+            }
+        }
+    }
+
+    /// Drops everything behind `place`.
+    pub(super) fn end_at(&mut self, place: Place) {
+        let at = self.before(place);
+        self.pages.truncate(at + 1);
+        match &mut self.pages[at] {
+            Page::Packed(page) => page.truncate(place.range().end),
+            Page::Whole(page) => page.truncate(place.range().end),
+        }
+    }
+}
+
+#[cfg(test)]
+impl Pages {
+    /// None yet, and their numbers soon begin again.
+    pub(super) fn old() -> Self {
+        Self { first: u32::MAX - 20, ..Self::default() }
+    }
+
+    /// Bytes that the pages have room for.
+    pub(super) fn footprint(&self) -> usize {
+        let room = |page: &Page| match page {
+            Page::Packed(bytes) => bytes.capacity(),
+            Page::Whole(bytes) => bytes.len(),
+        };
+        self.pages.iter().map(room).sum()
+    }
+}

@@ -1,0 +1,176 @@
+//! Entries of a log. They have one form, on the wire and in memory, so that many pass from one to the other in a single copy.
+
+use core::fmt;
+use core::ops::Range;
+
+use bytes::{BufMut, Bytes};
+
+use crate::codec::{Decode, DecodeError, Encode, Reader, put_varint, varint_len};
+use crate::message::{MESSAGE_LIMIT, MESSAGE_ROOM};
+
+/// Longest body of an entry: a message that carries nothing else fits the links' limit.
+pub const ENTRY_LIMIT: usize = MESSAGE_LIMIT - MESSAGE_ROOM;
+/// Most entries of one message. A message of 256 KiB, the most that carries more than one entry, holds no more
+/// than this, because a command takes at least one byte and its head another.
+pub const ENTRIES_LIMIT: usize = 128 * 1024;
+
+/// An entry starts with one varint: its length above these bits, its kind in them.
+const KIND_BITS: u32 = 3;
+
+/// What an entry is, where the broadcast itself has to know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EntryKind {
+    /// A command of the group's state machine.
+    Command = 1,
+    /// The last entry of a view.
+    StopSign = 2,
+}
+
+/// An entry of the log, with a body of its own or a borrowed one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry<Body = Bytes> {
+    /// What it is.
+    pub kind: EntryKind,
+    /// Its meaning to the state machine.
+    pub body: Body,
+}
+
+impl<Body: AsRef<[u8]>> Entry<Body> {
+    fn head(&self) -> u64 {
+        ((self.body.as_ref().len() as u64) << KIND_BITS) | self.kind as u64
+    }
+}
+
+impl<Body: AsRef<[u8]>> Encode for Entry<Body> {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        let body = self.body.as_ref();
+        assert!(body.len() <= ENTRY_LIMIT, "entry of {} bytes", body.len());
+        put_varint(out, self.head());
+        out.put_slice(body);
+    }
+
+    fn encoded_len(&self) -> usize {
+        varint_len(self.head()) + self.body.as_ref().len()
+    }
+}
+
+impl<'a> Entry<&'a [u8]> {
+    fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
+        let head = reader.varint("Entry.kind")?;
+        let kind = match head & ((1 << KIND_BITS) - 1) {
+            1 => EntryKind::Command,
+            2 => EntryKind::StopSign,
+            _ => return Err(DecodeError::Invalid("Entry.kind")),
+        };
+        let len = usize::try_from(head >> KIND_BITS).unwrap_or(usize::MAX);
+        if len > ENTRY_LIMIT {
+            return Err(DecodeError::TooLong("Entry.body"));
+        }
+        Ok(Self { kind, body: reader.take(len, "Entry.body")? })
+    }
+
+    /// The same with a body of its own.
+    pub fn copied(self) -> Entry {
+        Entry { kind: self.kind, body: Bytes::copy_from_slice(self.body) }
+    }
+}
+
+/// Entries that follow each other, encoded.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Entries {
+    count: usize,
+    bytes: Bytes,
+}
+
+impl Entries {
+    /// The `count` entries that were encoded into `bytes`. Nothing is checked: bytes from outside are [decoded](Decode).
+    pub const fn from_encoded(count: usize, bytes: Bytes) -> Self {
+        Self { count, bytes }
+    }
+
+    /// How many there are.
+    pub const fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Whether there are none.
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// All of them, one after another.
+    pub const fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// The entries.
+    pub fn iter(&self) -> impl Iterator<Item = Entry<&[u8]>> {
+        self.placed().map(|(entry, _)| entry)
+    }
+
+    /// The entries, each with where it lies in [`bytes`](Self::bytes).
+    ///
+    /// # Panics
+    /// If [`from_encoded`](Self::from_encoded) was given anything else.
+    pub fn placed(&self) -> impl Iterator<Item = (Entry<&[u8]>, Range<usize>)> {
+        let (mut reader, len, mut end) = (Reader::new(&self.bytes), self.bytes.len(), 0);
+        (0..self.count).map(move |_| {
+            let entry = Entry::read(&mut reader).expect("entries are checked where they arrive");
+            let start = core::mem::replace(&mut end, len - reader.remaining());
+            (entry, start..end)
+        })
+    }
+
+    /// Some of the entries, counted from 0, in the same memory.
+    ///
+    /// # Panics
+    /// If there are no such.
+    #[must_use]
+    pub fn slice(&self, range: Range<usize>) -> Self {
+        let start_of = |nth| match nth == self.count {
+            true => self.bytes.len(),
+            false => self.placed().nth(nth).expect("one of these entries").1.start,
+        };
+        Self { count: range.len(), bytes: self.bytes.slice(start_of(range.start)..start_of(range.end)) }
+    }
+}
+
+impl<Body: AsRef<[u8]>> FromIterator<Entry<Body>> for Entries {
+    fn from_iter<I: IntoIterator<Item = Entry<Body>>>(entries: I) -> Self {
+        let (mut count, mut bytes) = (0, Vec::new());
+        for entry in entries {
+            entry.encode(&mut bytes);
+            count += 1;
+        }
+        Self { count, bytes: bytes.into() }
+    }
+}
+
+impl fmt::Debug for Entries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter().map(Entry::copied)).finish()
+    }
+}
+
+impl Encode for Entries {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        assert!(self.count <= ENTRIES_LIMIT, "{} entries in one message", self.count);
+        put_varint(out, self.count as u64);
+        out.put_slice(&self.bytes);
+    }
+
+    fn encoded_len(&self) -> usize {
+        varint_len(self.count as u64) + self.bytes.len()
+    }
+}
+
+impl Decode for Entries {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let count = reader.size(ENTRIES_LIMIT, "Entries")?;
+        let mut ahead = Reader::new(reader.rest());
+        for _ in 0..count {
+            Entry::read(&mut ahead)?;
+        }
+        Ok(Self { count, bytes: reader.take_bytes(reader.remaining() - ahead.remaining(), "Entries")? })
+    }
+}
