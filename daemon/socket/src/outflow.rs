@@ -125,10 +125,14 @@ impl Outflow {
         self.trains.push(Train { to, segment: len, start, end });
     }
 
-    /// Whether there is as much as should leave at once.
+    /// Whether there is as much as should leave at once. There is room for two trains: a leader tells two followers the same, and
+    /// a train that is cut passes the kernel twice.
     fn is_full(&self) -> bool {
         self.trains.last().is_some_and(|last| {
-            self.trains.len() >= CALL && last.segment < FULL || self.bytes.len() + last.segment > BYTES_MOST
+            let next_end = last.end + last.segment;
+            self.trains.len() >= CALL && last.segment < FULL
+                || next_end - last.start > BYTES_MOST
+                || next_end > 2 * BYTES_MOST
         })
     }
 
@@ -275,6 +279,17 @@ mod tests {
         couple(&mut outflow, &[0; 1500], here);
         couple(&mut outflow, &[0; 1400], here);
         assert_eq!(outflow.trains.len(), 8, "unless the path surely takes it");
+    }
+
+    #[test]
+    fn a_second_train_is_not_cut_short_by_the_first() {
+        let mut outflow = Outflow::default();
+        for port in [1, 1, 1, 2, 2, 2] {
+            couple(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], port)));
+            assert!(!outflow.is_full());
+        }
+        couple(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], 2)));
+        assert_eq!(outflow.is_full(), outflow.offload.is_some(), "it can take no more");
     }
 
     #[test]
