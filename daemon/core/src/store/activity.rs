@@ -19,6 +19,8 @@ use super::sessions::BySession;
 pub struct Activity {
     idle: Duration,
     last: BySession<Instant>,
+    /// The latest of them, which all writes of a batch repeat.
+    latest: Option<(SessionId, Instant)>,
     /// Sessions up to here were looked at in this round.
     swept: Option<SessionId>,
 }
@@ -26,12 +28,14 @@ pub struct Activity {
 impl Activity {
     /// A leader's view in which a session is idle after a time without use.
     pub fn new(idle: Duration) -> Self {
-        Self { idle, last: BySession::default(), swept: None }
+        Self { idle, last: BySession::default(), latest: None, swept: None }
     }
 
     /// Notes that a session was used. Must be a session of the store, or the note stays until the round ends.
     pub fn note(&mut self, now: Instant, session: SessionId) {
-        self.last.insert(session, now);
+        if self.latest.replace((session, now)) != Some((session, now)) {
+            self.last.insert(session, now);
+        }
     }
 
     /// Looks at up to `budget` sessions, going round, and returns those of them that are idle, which are forgotten
@@ -41,6 +45,7 @@ impl Activity {
     pub fn idle(&mut self, now: Instant, store: &Store, budget: usize) -> Vec<SessionId> {
         let mut idle = Vec::new();
         let mut seen = 0;
+        self.latest = None;
         for id in store.session_ids(self.swept).take(budget) {
             seen += 1;
             self.swept = Some(id);

@@ -352,11 +352,12 @@ impl Open<'_> {
         }
         session.ack_below = ack_below;
         let old = session.replies.partition_point(|reply| reply.seq < ack_below);
-        for reply in session.replies.drain(..old) {
-            let pinned = reply.answer.pinned();
+        let going = session.replies.drain(..old);
+        *self.replies -= old as u64;
+        if session.pinned > 0 {
+            let pinned: u64 = going.map(|reply| reply.answer.pinned()).sum();
             session.pinned -= pinned;
             *self.pinned -= pinned;
-            *self.replies -= 1;
         }
     }
 
@@ -365,8 +366,10 @@ impl Open<'_> {
         let session = &mut *self.session;
         assert_eq!(window(session.ack_below, reply.seq), Window::Inside, "replies are of the window");
         let pinned = reply.answer.pinned();
-        session.pinned += pinned;
-        *self.pinned += pinned;
+        if pinned > 0 {
+            session.pinned += pinned;
+            *self.pinned += pinned;
+        }
         *self.replies += 1;
         let at = session.place(reply.seq).expect_err("an operation is answered once");
         let replies = &mut session.replies;
