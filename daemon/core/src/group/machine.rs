@@ -4,11 +4,10 @@ use bytes::{Bytes, BytesMut};
 use haystack_wire::ids::{GroupId, LogIndex};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::Outcome;
 use haystack_wire::message::snapshot::Part;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::directory::machine::{DirectoryMachine, Effect};
+use crate::directory::machine::DirectoryMachine;
 use crate::store::{Chunk, FrozenId, Limits, Remains, Restore, Store};
 
 /// Largest state of a directory: a map of 1,024 groups and nodes takes less than a tenth of it (judgement).
@@ -63,37 +62,10 @@ pub(super) enum Collected {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unusable;
 
-/// What applying an entry came to.
-#[derive(Debug)]
-pub enum Applied {
-    /// Nothing that anybody waits for.
-    Nothing,
-    /// What a command of the directory came to.
-    Directory {
-        /// The command.
-        body: Bytes,
-        /// What came of it.
-        effect: Effect,
-    },
-    /// An answer to whoever proposed the entry.
-    Outcome(Outcome),
-}
-
 impl Machine {
     /// An empty directory.
     pub fn directory() -> Self {
         Self::Directory { machine: DirectoryMachine::default(), frozen: None }
-    }
-
-    /// Applies the entry at `index`.
-    pub fn apply(&mut self, index: LogIndex, body: &[u8]) -> Applied {
-        match self {
-            Self::Directory { machine, .. } => {
-                let body = Bytes::copy_from_slice(body);
-                Applied::Directory { effect: machine.execute(&body), body }
-            }
-            Self::Data(store) => Applied::Outcome(store.apply(index, body)),
-        }
     }
 
     /// Freezes the state, at which everything below `index` is applied, or names the one that is frozen already.

@@ -41,8 +41,8 @@ use crate::mutation::Mutations;
 use crate::store::{Activity, Limits, Pending, Remains, Store};
 
 use changes::Wanted;
+pub use machine::Machine;
 use machine::Shape;
-pub use machine::{Applied, Machine};
 use reads::Reads;
 use transfer::Transfer;
 pub use types::{Handled, Heard, Origin, Out, Sink};

@@ -4,12 +4,12 @@ use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId};
 use haystack_wire::message::broadcast::{Entry, EntryKind};
-use haystack_wire::message::client::Refusal;
+use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::{PeerMessage, SnapshotId};
 use haystack_wire::queue::Queue as _;
 
-use super::machine::Applied;
+use super::machine::Machine;
 use super::{Group, Out, Sink};
 use crate::directory::machine::DirectoryCommand;
 use crate::mutation::mutated;
@@ -160,23 +160,28 @@ impl Group {
             let Some(entry) = self.broadcast.entry(index) else {
                 unreachable!("decided entries stay until they are applied");
             };
-            let applied = match entry.kind {
-                EntryKind::Command => self.machine.apply(index, entry.body),
-                EntryKind::StopSign => Applied::Nothing,
-            };
-            if self.observe {
-                let chain = self.broadcast.chain(index + 1).unwrap_or_default();
-                let digest = self.machine.digest();
-                let Entry { kind, body } = entry.copied();
-                sink.push_back(Out::Applied { group: self.id, index, kind, chain, digest, body });
-            }
-            // The end of an earlier view, which was passed without a part in it.
-            let sign = (entry.kind == EntryKind::StopSign && index < self.broadcast.view_start())
-                .then(|| decode_whole(&entry.copied().body, "stop-sign").ok())
-                .flatten();
-            self.answer(index, applied, sink);
-            if let Some(sign) = sign {
-                self.divide(index, &sign, sink);
+            match (entry.kind, &mut self.machine) {
+                (EntryKind::Command, Machine::Data(store)) => {
+                    let outcome = store.apply(index, entry.body);
+                    self.show_applied(index, sink);
+                    self.answer(index, outcome, sink);
+                }
+                (EntryKind::Command, Machine::Directory { machine, .. }) => {
+                    let body = entry.copied().body;
+                    let effect = machine.execute(&body);
+                    self.show_applied(index, sink);
+                    sink.extend(effect.map.then_some(Out::Map));
+                    sink.push_back(Out::Directory { index, body, effect });
+                }
+                (EntryKind::StopSign, _) => {
+                    self.show_applied(index, sink);
+                    // The end of an earlier view, which was passed without a part in it.
+                    if index < self.broadcast.view_start()
+                        && let Ok(sign) = decode_whole(&entry.copied().body, "stop-sign")
+                    {
+                        self.divide(index, &sign, sink);
+                    }
+                }
             }
             index += 1;
         }
@@ -185,25 +190,25 @@ impl Group {
         self.broadcast.applied_to(upto);
     }
 
+    /// Shows an observer the entry that was just applied, and what the state is now.
+    fn show_applied(&self, index: LogIndex, sink: &mut Sink) {
+        if self.observe
+            && let Some(Entry { kind, body }) = self.broadcast.entry(index).map(Entry::copied)
+        {
+            let (chain, digest) =
+                (self.broadcast.chain(index + 1).unwrap_or_default(), self.machine.digest());
+            sink.push_back(Out::Applied { group: self.id, index, kind, chain, digest, body });
+        }
+    }
+
     /// Tells whoever proposed the entry at `index` what came of it.
-    fn answer(&mut self, index: LogIndex, applied: Applied, sink: &mut Sink) {
-        let applied = match applied {
-            Applied::Directory { body, effect } => {
-                if effect.map {
-                    sink.push_back(Out::Map);
-                }
-                return sink.push_back(Out::Directory { index, body, effect });
-            }
-            applied => applied,
-        };
+    fn answer(&mut self, index: LogIndex, outcome: Outcome, sink: &mut Sink) {
         let Some(waiting) = self.waiting.front().copied().filter(|waiting| waiting.index == index) else {
             return;
         };
         self.waiting.pop_oldest();
         self.pending.pop();
-        if let Applied::Outcome(outcome) = applied {
-            self.reply(waiting.origin, waiting.id, outcome, sink);
-        }
+        self.reply(waiting.origin, waiting.id, outcome, sink);
     }
 
     /// The leader of a directory without a map proposes the first one, once it knows that none is on its way.

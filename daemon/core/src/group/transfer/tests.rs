@@ -25,6 +25,11 @@ fn shape() -> Shape {
     Shape { group: GROUP, slots: Some(slots), limits: Limits::default() }
 }
 
+fn apply(machine: &mut Machine, at: u64, command: &Command) {
+    let Machine::Data(store) = machine else { panic!("not a partition") };
+    store.apply(LogIndex(at), &RequestBody::command(command));
+}
+
 /// Applies writes of 100 B at the positions from `first` on.
 fn write(machine: &mut Machine, first: u64, count: u64) {
     let session = SessionId { group: GROUP, index: LogIndex(0) };
@@ -32,13 +37,13 @@ fn write(machine: &mut Machine, first: u64, count: u64) {
         let key = Bytes::from(format!("key-{:08}", at * 7_919 % 20_011));
         let write = Write::Put { key, value: Bytes::from(vec![at as u8; 100]) };
         let command = Command::Write { session, seq: at, ack_below: at, write };
-        machine.apply(LogIndex(at), &RequestBody::command(&command));
+        apply(machine, at, &command);
     }
 }
 
 fn machine(count: u64) -> Machine {
     let mut machine = shape().machine();
-    machine.apply(LogIndex(0), &RequestBody::command(&Command::OpenSession));
+    apply(&mut machine, 0, &Command::OpenSession);
     write(&mut machine, 1, count);
     machine
 }
