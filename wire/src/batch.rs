@@ -30,23 +30,39 @@ pub(crate) fn push(batch: &mut Vec<u8>, message: &impl Encode) {
     message.encode(batch);
 }
 
-/// The messages of a batch, or the one that `bytes` are. Byte strings inside are slices of `bytes`. After an error nothing follows.
-pub fn messages<T: Decode>(bytes: &Bytes) -> impl Iterator<Item = Result<T, DecodeError>> {
+/// Hands `take` the messages of a batch, or the one that `bytes` are. Byte strings inside are slices of `bytes`.
+///
+/// # Errors
+/// At the first that has no meaning, to the codec or to `take`. Nothing is read behind it.
+pub fn read<T: Decode>(
+    bytes: &Bytes,
+    mut take: impl FnMut(&mut T) -> Result<(), DecodeError>,
+) -> Result<(), DecodeError> {
     let mut reader = Reader::shared(bytes);
     // Of one that is too long the tag stays, and means nothing.
     let is_batch = is_batch(bytes) && bytes.len() <= LIMIT && reader.u8("batch").is_ok();
-    let mut is_over = false;
-    core::iter::from_fn(move || {
-        if is_over {
-            return None;
-        }
+    loop {
+        // Lent where it is: to move what was just written field by field takes as long as to decode it.
         let mut message = T::decode(&mut reader);
-        if !is_batch && message.is_ok() && reader.remaining() > 0 {
-            message = Err(DecodeError::Trailing("message"));
+        let message = message.as_mut().map_err(|error| *error)?;
+        if !is_batch {
+            reader.finish("message")?;
         }
-        is_over = message.is_err() || reader.remaining() == 0;
-        Some(message)
-    })
+        take(message)?;
+        if reader.remaining() == 0 {
+            return Ok(());
+        }
+    }
+}
+
+/// The same as a list, in which an error is the last.
+pub fn messages<T: Decode + Clone>(bytes: &Bytes) -> impl Iterator<Item = Result<T, DecodeError>> {
+    let mut all = Vec::new();
+    let end = read(bytes, |message: &mut T| {
+        all.push(Ok(message.clone()));
+        Ok(())
+    });
+    all.into_iter().chain(end.err().map(Err))
 }
 
 #[cfg(test)]

@@ -198,11 +198,11 @@ impl<'a> Reader<'a> {
     /// If the input is too short.
     pub fn varint(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         let first = *self.rest.first().ok_or(DecodeError::Truncated(field))?;
-        Ok(match first >> 6 {
-            0 => u64::from(self.u8(field)?),
-            1 => u64::from(self.u16(field)? & 0x3fff),
-            2 => u64::from(self.u32(field)? & 0x3fff_ffff),
-            _ => self.u64(field)? & VARINT_MAX,
+        Ok(match first {
+            ..0x40 => u64::from(self.u8(field)?),
+            0x40..0x80 => u64::from(self.u16(field)? & 0x3fff),
+            0x80..0xc0 => u64::from(self.u32(field)? & 0x3fff_ffff),
+            0xc0.. => self.u64(field)? & VARINT_MAX,
         })
     }
 

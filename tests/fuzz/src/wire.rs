@@ -36,7 +36,7 @@ pub fn command(data: &[u8]) {
 }
 
 /// As [`decodes`] for what may come in batches: these end, and a message means in one what it means alone.
-fn batched<T: Encode + Decode + PartialEq + Debug>(data: &[u8]) {
+fn batched<T: Clone + Encode + Decode + PartialEq + Debug>(data: &[u8]) {
     decodes::<T>(data);
     let bytes = Bytes::copy_from_slice(data);
     assert!(batch::messages::<T>(&bytes).nth(data.len().max(1)).is_none());

@@ -235,6 +235,21 @@ tagged!(ServerMessage {
     3 => Admin { id: Mark, reply: Plain },
 });
 
+/// [`ServerMessage::Reply`] of a reply that stays where it is.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplyMessage<'a>(pub &'a Reply);
+
+impl Encode for ReplyMessage<'_> {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        out.put_u8(1);
+        self.0.encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        1 + self.0.encoded_len()
+    }
+}
+
 record!(SnapshotId { index: Plain, digest: Fixed, chain: Fixed });
 
 impl Encode for ForwardToken {

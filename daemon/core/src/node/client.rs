@@ -3,19 +3,19 @@
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::batch;
-use haystack_wire::codec::decode_whole;
+use haystack_wire::codec::{DecodeError, decode_whole};
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Rights;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody, RouteHint};
-use haystack_wire::message::{ClientMessage, ForwardToken, PeerMessage, ServerMessage};
+use haystack_wire::message::{ClientMessage, ForwardToken, PeerMessage, ReplyMessage, ServerMessage};
 use slog::warn;
 
 use super::orders::Asker;
 use super::{Node, relay};
-use crate::group::{Group, Handled, Origin};
+use crate::group::{Group, Handled, Origin, Out};
 
 impl Node {
     /// What a client's link delivers: a message, or a batch of requests.
@@ -25,18 +25,19 @@ impl Node {
             self.stats.drop_excess += 1;
             return;
         }
-        for message in batch::messages(bytes) {
-            match &message {
-                Ok(ClientMessage::MapRequest { .. } | ClientMessage::Admin { .. }) if is_batch => {
-                    self.stats.drop_malformed += 1;
-                    return;
-                }
-                Ok(message) => self.on_client_message(now, link, rights, message),
-                Err(_) if decode_whole::<PeerMessage>(bytes, "peer message").is_ok() => {
-                    self.stats.drop_not_a_peer += 1;
-                }
-                Err(_) => self.stats.drop_malformed += 1,
+        let read = batch::read(bytes, |message| {
+            if is_batch && !matches!(message, ClientMessage::Request(_)) {
+                return Err(DecodeError::Invalid("batch"));
             }
+            self.on_client_message(now, link, rights, message);
+            Ok(())
+        });
+        match read {
+            Ok(()) => {}
+            Err(_) if decode_whole::<PeerMessage>(bytes, "peer message").is_ok() => {
+                self.stats.drop_not_a_peer += 1
+            }
+            Err(_) => self.stats.drop_malformed += 1,
         }
     }
 
@@ -89,6 +90,7 @@ impl Node {
                     }
                 };
                 match handled {
+                    Handled::Taken if self.sink.is_empty() => return,
                     Handled::Taken => {
                         self.drain_sink(now);
                         return;
@@ -157,6 +159,22 @@ impl Node {
         self.endpoint.send(now, link, Class::Client, bytes).map_err(|_| Refusal::Overloaded)?;
         self.stats.forwarded += 1;
         Ok(())
+    }
+
+    /// Sends the replies to this node's own clients that are first in the sink, from where they lie: they come by the hundred.
+    pub(super) fn send_replies(&mut self, now: Instant) {
+        let mut sent = 0;
+        for out in &self.sink {
+            let Out::Reply { origin: Origin { link, token: None, since }, reply } = out else { break };
+            self.served.note(now.saturating_since(*since), &reply.outcome);
+            if self.endpoint.send_batched(*link, &ReplyMessage(reply)).is_err() {
+                self.stats.drop_reply += 1;
+            }
+            sent += 1;
+        }
+        if sent > 0 {
+            self.sink.drain(..sent);
+        }
     }
 
     pub(super) fn send_reply(&mut self, now: Instant, origin: Origin, reply: Reply) {

@@ -556,7 +556,9 @@ impl Node {
     }
 
     fn drain_sink(&mut self, now: Instant) {
-        while let Some(out) = self.sink.pop_oldest() {
+        loop {
+            self.send_replies(now);
+            let Some(out) = self.sink.pop_oldest() else { return };
             match out {
                 Out::Broadcast { to, message } => {
                     self.outbox.broadcast(now, &to, &message, &mut self.endpoint, &mut self.stats);

@@ -116,12 +116,12 @@ fn frame(frame: &Frame<'_>) -> String {
     }
 }
 
-fn read<T: Decode>(payload: &[u8]) -> Option<T> {
+fn read<T: Clone + Decode>(payload: &[u8]) -> Option<T> {
     decode_whole(&Bytes::copy_from_slice(payload), "message").ok()
 }
 
 /// The messages of a batch in words, if they are of this kind.
-fn each<T: Decode>(payload: &[u8], words: fn(T) -> String) -> Option<Vec<String>> {
+fn each<T: Clone + Decode>(payload: &[u8], words: fn(T) -> String) -> Option<Vec<String>> {
     batch::messages(&Bytes::copy_from_slice(payload)).map(|message| message.ok().map(words)).collect()
 }
 

@@ -18,7 +18,7 @@ use crate::error::Error;
 const JUMPS: u32 = 3;
 
 impl Client {
-    pub(super) fn on_reply(&mut self, now: Instant, link: LinkId, node: NodeId, reply: Reply) {
+    pub(super) fn on_reply(&mut self, now: Instant, link: LinkId, node: NodeId, reply: &mut Reply) {
         let (key, attempt) = Key::of_mark(reply.id);
         if let Some(hint) = reply.hint {
             self.note_hint(now, link, hint);
@@ -27,10 +27,10 @@ impl Client {
             self.stats.late += 1;
             return;
         };
-        if let Outcome::Refused(refusal) = reply.outcome {
+        if let Outcome::Refused(refusal) = &reply.outcome {
             // The first answer to an attempt is the only one that says what became of it.
             if op.end_attempt(attempt) {
-                self.on_refused(now, link, key, attempt, refusal);
+                self.on_refused(now, link, key, attempt, refusal.clone());
             } else {
                 self.stats.late += 1;
             }
@@ -44,16 +44,16 @@ impl Client {
         if let Some(sent) = op.sent(attempt) {
             self.answer_time.sample(now - sent);
         }
-        self.on_outcome(now, key, attempt, reply.outcome);
+        self.on_outcome(now, key, attempt, &mut reply.outcome);
     }
 
-    fn on_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: Outcome) {
+    fn on_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
         let Some(op) = self.ops.get_mut(key) else { return };
         let answer = match (&op.work, outcome) {
-            (Work::Open, Outcome::Opened { session }) => return self.on_opened(now, key, session),
+            (Work::Open, Outcome::Opened { session }) => return self.on_opened(now, key, *session),
             (Work::Close, Outcome::SessionExpired) => Ok(Answer::Expired),
             (Work::User(Operation::Write(_) | Operation::Resolve(_)), Outcome::Applied { at, effect }) => {
-                Ok(Answer::Applied { at, effect })
+                Ok(Answer::Applied { at: *at, effect: effect.clone() })
             }
             (Work::User(Operation::Resolve(_)), Outcome::NeverApplies) => Ok(Answer::NeverApplies),
             (Work::User(Operation::Write(_)), Outcome::NeverApplies) => Err(Error::NeverApplied),
@@ -69,13 +69,13 @@ impl Client {
                 return self.on_session_expired(now, key);
             }
             (Work::User(Operation::Get { .. }), Outcome::Read { at, found }) => {
-                Ok(Answer::Read { at, found })
+                Ok(Answer::Read { at: *at, found: found.take() })
             }
             (Work::User(Operation::Get { stale: true, .. }), Outcome::Stale { view, at, age_ms, found }) => {
-                Ok(Answer::Stale { view, at, age_ms, found })
+                Ok(Answer::Stale { view: *view, at: *at, age_ms: *age_ms, found: found.take() })
             }
             (Work::User(Operation::Scan { .. }), Outcome::Page { at, pairs, more }) => {
-                Ok(Answer::Page { at, pairs, more })
+                Ok(Answer::Page { at: *at, pairs: core::mem::take(pairs), more: *more })
             }
             // No answer to what was asked. The attempt stays open, the next one may do better.
             _ => {

@@ -63,6 +63,18 @@ const PAUSE_LEAST: Duration = Duration::from_millis(1);
 /// dead leader say nothing either, and with 100 ms each this covers an election (CONSENSUS: four timeouts of 200 ms).
 const EAGER_RETRIES: u32 = 10;
 
+/// Where an attempt goes. Writes that are submitted to a group one after another all take the same one, so that it is looked for once.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Way {
+    link: LinkId,
+    /// How long a first attempt waits for its answer.
+    retry: Duration,
+    /// Whether others wait for room on the link.
+    is_blocked: bool,
+    /// [`Client::changes`] when it was found.
+    pub(super) changes: u64,
+}
+
 /// The partition that an operation is for.
 pub(super) fn partition_for<'m>(map: &'m PartitionMap, op: &Op) -> Option<&'m Partition> {
     match (op.work.key(), op.scanned()) {
@@ -157,15 +169,25 @@ impl Client {
 
     /// Sends an operation to the daemon that suits best.
     pub(super) fn attempt(&mut self, now: Instant, key: Key) {
+        let way = self.find_way(now, key);
+        self.attempt_by(now, key, way);
+    }
+
+    pub(super) fn find_way(&mut self, now: Instant, key: Key) -> Option<Way> {
+        let link = self.choose(now, key)?;
+        let is_blocked = self.servers.get(&link).is_some_and(|server| !server.blocked.is_empty());
+        Some(Way { link, retry: self.usual_retry(link), is_blocked, changes: self.changes })
+    }
+
+    /// Sends an operation this way, or lets it wait for one.
+    pub(super) fn attempt_by(&mut self, now: Instant, key: Key, way: Option<Way>) {
         self.bind(key);
-        let Some(link) = self.choose(now, key) else { return self.park(now, key) };
-        let usual = self.usual_retry(link);
+        let Some(Way { link, retry: usual, is_blocked, .. }) = way else { return self.park(now, key) };
         let Some(op) = self.ops.get_mut(key) else { return };
         // Silence may have made it longer.
         op.retry = if op.attempts > 0 { op.retry.max(usual) } else { usual };
         op.wake = now + op.retry;
         self.wheel.arm(key.place, op.wake.min(op.deadline));
-        let is_blocked = self.servers.get(&link).is_some_and(|server| !server.blocked.is_empty());
         let sent = if is_blocked {
             Err(SendError::WouldBlock)
         } else {
@@ -182,6 +204,7 @@ impl Client {
             Err(SendError::WouldBlock) => {
                 op.state = State::Blocked(link);
                 self.stats.blocked += 1;
+                self.changes += 1;
                 if let Some(server) = self.servers.get_mut(&link) {
                     server.blocked.push_back(key);
                 }

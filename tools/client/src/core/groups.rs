@@ -7,6 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, SessionId};
 
 use super::Client;
+use super::dispatch::Way;
 use super::operation::Work;
 use super::ops::{Key, Op, State};
 use super::window::Window;
@@ -21,6 +22,8 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 pub(super) struct Group {
     /// Who answered last as its leader, or is said to lead.
     pub(super) leader: Option<NodeId>,
+    /// Of the write that was submitted last.
+    way: Option<Way>,
     pub(super) session: Session,
     /// Writes that wait for a session or a place in its window, in the order of submission.
     pub(super) queue: VecDeque<Key>,
@@ -50,7 +53,13 @@ impl Client {
         {
             op.session = Some((session, seq.seq));
             op.ack_below = seq.ack_below;
-            return self.attempt(now, key);
+            let known = group.way.filter(|way| way.changes == self.changes);
+            let way = known.or_else(|| self.find_way(now, key));
+            // Not in the midst of an input, which goes on changing things; and not for a caller that does one thing at a time.
+            if known.is_none() && self.is_submitting && self.held > 1 {
+                self.groups.entry(id).or_default().way = way;
+            }
+            return self.attempt_by(now, key, way);
         }
         let Some(op) = self.ops.get_mut(key) else { return };
         op.state = State::Queued;

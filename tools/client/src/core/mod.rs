@@ -98,6 +98,10 @@ pub struct Client {
     /// Candidates of a choice; kept for its memory.
     scratch: Vec<LinkId>,
     answer_time: AnswerTime,
+    /// Whether an operation of the caller is being begun.
+    is_submitting: bool,
+    /// Counts whatever may change where operations go, or how long they wait: see [`Way`](dispatch::Way).
+    changes: u64,
     stats: Stats,
 }
 
@@ -144,6 +148,8 @@ impl Client {
             held_bytes: 0,
             scratch: Vec::new(),
             answer_time: AnswerTime::default(),
+            is_submitting: false,
+            changes: 0,
             stats: Stats::default(),
         })
     }
@@ -245,6 +251,7 @@ impl Client {
 
     /// Ends all links politely; the driver sends what that leaves to send. What is under way gets no answer any more.
     pub fn close(&mut self, now: Instant) {
+        self.changes += 1;
         for link in self.servers.keys() {
             self.endpoint.close(now, *link);
         }
@@ -344,15 +351,18 @@ impl Client {
         self.stats.submitted += 1;
         let is_late = op.deadline <= now;
         let key = self.ops.insert(op);
+        self.is_submitting = true;
         if is_late {
             self.expire(now, key)
         } else {
             self.route(now, key)
         }
+        self.is_submitting = false;
         Ok(key.id())
     }
 
     fn handle_events(&mut self, now: Instant) {
+        self.changes += 1;
         while let Some(event) = self.endpoint.poll_event() {
             match event {
                 LinkEvent::Up { link, remote, role, addr } => self.on_up(now, link, remote.node, role, addr),

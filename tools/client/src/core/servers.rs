@@ -182,14 +182,15 @@ impl Client {
         server.suspect = None;
         server.detached = false;
         let node = server.node;
-        for message in batch::messages(message) {
+        let read = batch::read(message, |message| {
             match message {
-                Ok(ServerMessage::Reply(reply)) => self.on_reply(now, link, node, reply),
-                Ok(ServerMessage::Map { map, .. }) => self.on_map(now, link, map),
-                Ok(ServerMessage::Admin { id, reply }) => self.on_admin(now, id, reply),
-                Err(_) => self.stats.malformed += 1,
+                ServerMessage::Reply(reply) => self.on_reply(now, link, node, reply),
+                ServerMessage::Map { map, .. } => self.on_map(now, link, map.take()),
+                ServerMessage::Admin { id, reply } => self.on_admin(now, *id, reply.clone()),
             }
-        }
+            Ok(())
+        });
+        self.stats.malformed += u64::from(read.is_err());
     }
 
     /// Notes that an attempt on a link, sent at `since`, has no answer.

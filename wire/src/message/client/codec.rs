@@ -39,6 +39,7 @@ impl WriteRequest<'_> {
 /// The message that a client sends. Its bytes are those of the [`Request`] by the tables below, which a test holds, but key and
 /// value are copied only once: into it.
 impl Encode for WriteRequest<'_> {
+    #[inline]
     fn encode<B: BufMut>(&self, out: &mut B) {
         let ([request, command, write], len) = (Self::TAGS, self.command_len());
         out.put_u8(request);
