@@ -34,7 +34,7 @@ const KEY: usize = 16;
 /// Bytes of memory that keys and values are written into before more is asked for.
 const PIECE: usize = 4 << 10;
 /// Bytes of datagrams from which on they are sent without waiting for the end of the turn.
-const GATHERED: usize = 8 << 10;
+const GATHERED: usize = 64 << 10;
 /// How often the live line is written.
 const LIVE: Duration = Duration::from_millis(500);
 
@@ -152,6 +152,8 @@ struct Source<'l> {
     counter: u64,
     /// Many keys and values share a piece of memory.
     piece: BytesMut,
+    /// What every PUT writes.
+    usual: Bytes,
 }
 
 impl Source<'_> {
@@ -161,13 +163,10 @@ impl Source<'_> {
         let all = get + put + cas;
         let pick = if [get, put, cas].contains(&all) { 0 } else { self.rng.below(all.into()) as u32 };
         self.counter += 1;
-        if self.piece.capacity() < KEY + self.load.value {
-            self.piece.reserve(PIECE.max(KEY + self.load.value));
-        }
         if pick < get {
             Operation::get(self.key())
         } else if pick < get + put {
-            Operation::put(self.key(), self.value())
+            Operation::put(self.key(), self.usual.clone())
         } else {
             let value = self.value();
             let expect = held.replace(value.clone()).map_or(Expect::Absent, Expect::Value);
@@ -178,11 +177,20 @@ impl Source<'_> {
     fn key(&mut self) -> Bytes {
         let keys = self.load.keys.max(1);
         let number = if self.load.random { self.rng.below(keys) } else { self.counter % keys };
+        self.reserve(KEY);
         self.piece.extend_from_slice(&numbered(number));
         self.piece.split().freeze()
     }
 
+    fn reserve(&mut self, bytes: usize) {
+        if self.piece.capacity() < bytes {
+            self.piece.reserve(PIECE.max(bytes));
+        }
+    }
+
+    /// A value unlike those before.
     fn value(&mut self) -> Bytes {
+        self.reserve(self.load.value);
         self.piece.extend_from_slice(&self.counter.to_be_bytes());
         self.piece.resize(self.load.value, b'v');
         self.piece.split().freeze()
@@ -191,15 +199,16 @@ impl Source<'_> {
 
 /// The key with a number of up to eight digits.
 pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
-    let mut key = *b"bench-k-00000000";
-    for digit in key.iter_mut().rev().take(8) {
+    // As a number: bytes that are written one by one stall whoever reads them together.
+    let mut digits = u64::from_be_bytes(*b"00000000");
+    for place in 0..8 {
         if number == 0 {
             break;
         }
-        *digit += (number % 10) as u8;
+        digits |= (number % 10) << (8 * place);
         number /= 10;
     }
-    key
+    (u128::from_be_bytes(*b"bench-k-00000000") | u128::from(digits)).to_be_bytes()
 }
 
 /// Runs the load to its end.
@@ -353,7 +362,8 @@ impl Fleet {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
         let (mut watch, mut shown) = (Stopwatch::start(load.warm_up), Wall::now());
-        let mut source = Source { load, rng: self.rng.fork(), counter: 0, piece: BytesMut::new() };
+        let usual = vec![b'v'; load.value].into();
+        let mut source = Source { load, rng: self.rng.fork(), counter: 0, piece: BytesMut::new(), usual };
         for member in 0..self.members.len() {
             (0..load.outstanding)
                 .try_for_each(|slot| self.members[member].submit(&mut source, slot, now()))?;

@@ -16,6 +16,8 @@ use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::rng::Rng;
 use slog::{Logger, o};
 
+use crate::load::numbered;
+
 /// Daemons.
 const NODES: usize = 3;
 /// The way of a datagram, and what passes between two turns of a timer.
@@ -127,7 +129,7 @@ impl World {
         while done < operations {
             for (client, free) in self.clients.iter_mut().zip(&mut free) {
                 while *free > 0 && begun < operations {
-                    let key = Bytes::from(format!("bench-k-{:08}", begun % 10_000));
+                    let key = Bytes::copy_from_slice(&numbered(begun % 10_000));
                     let operation =
                         if path.get { Operation::get(key) } else { Operation::put(key, value.clone()) };
                     client

@@ -1,6 +1,6 @@
 //! Closed-loop load on a system that speaks over TCP, in the pattern of [`mod@crate::load`].
 
-use std::collections::HashMap;
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,7 +67,8 @@ struct Connection<D> {
     stream: TcpStream,
     dialect: D,
     asked: u64,
-    sent: HashMap<u64, Instant>,
+    /// What is under way, and since when: nearly in the order of the answers.
+    sent: VecDeque<(u64, Instant)>,
     out: Vec<u8>,
     inbound: Vec<u8>,
     /// Whether it had an answer.
@@ -75,14 +76,13 @@ struct Connection<D> {
 }
 
 impl<D: Dialect> Connection<D> {
-    #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-    fn ask(&mut self, shape: &Shape, counter: &mut u64, value: &mut [u8]) {
+    fn ask(&mut self, now: Instant, shape: &Shape, counter: &mut u64, value: &mut [u8]) {
         *counter += 1;
         let number = counter.to_be_bytes();
         let mark = number.len().min(value.len());
         value[..mark].copy_from_slice(&number[..mark]);
         let key = numbered(*counter % shape.keys.max(1));
-        self.sent.insert(self.asked, Instant::now());
+        self.sent.push_back((self.asked, now));
         self.asked += 1;
         self.dialect.ask(shape.operation, &key, value, &mut self.out);
     }
@@ -125,6 +125,7 @@ impl<D: Dialect> Connection<D> {
 ///
 /// # Errors
 /// If the system cannot be reached, or fails an operation.
+#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run<D: Dialect>(
     name: &str,
     addr: SocketAddr,
@@ -147,7 +148,7 @@ pub(crate) fn run<D: Dialect>(
             stream,
             dialect: dialect(),
             asked: 0,
-            sent: HashMap::new(),
+            sent: VecDeque::new(),
             out,
             inbound,
             heard: false,
@@ -157,7 +158,7 @@ pub(crate) fn run<D: Dialect>(
     // What it takes to connect is no part of it: it begins when each connection has had an answer.
     let (mut strangers, mut watch) = (all.len(), Stopwatch::start(shape.warm_up));
     for connection in &mut all {
-        (0..shape.outstanding).for_each(|_| connection.ask(shape, &mut counter, &mut value));
+        (0..shape.outstanding).for_each(|_| connection.ask(Instant::now(), shape, &mut counter, &mut value));
         connection.flush().map_err(told)?;
     }
     let (mut events, mut piece, mut done) = (Events::with_capacity(1_024), vec![0; PIECE], Vec::new());
@@ -180,13 +181,16 @@ pub(crate) fn run<D: Dialect>(
         for event in &events {
             let connection = &mut all[event.token().0];
             connection.hear(&mut piece, &mut done).map_err(|why| format!("{name}: {why}"))?;
+            let now = Instant::now();
             for number in done.drain(..) {
-                let sent = connection.sent.remove(&number).ok_or("an answer that nobody asked for")?;
+                let at = connection.sent.iter().position(|(asked, _)| *asked == number);
+                let (_, sent) =
+                    at.and_then(|at| connection.sent.remove(at)).ok_or("an answer that nobody asked for")?;
                 if is_ending {
                     continue;
                 }
-                measured.record(sent.elapsed());
-                connection.ask(shape, &mut counter, &mut value);
+                measured.record(now - sent);
+                connection.ask(now, shape, &mut counter, &mut value);
                 if !std::mem::replace(&mut connection.heard, true) {
                     strangers -= 1;
                     if strangers == 0 {
