@@ -1,5 +1,15 @@
 //! What the parts cost by themselves, in batches as a busy wake-up has them:
-//! `cargo bench --locked --workspace --bench parts`. What a message costs on a link, `haystack-bench links` tells.
+//! `cargo bench --locked --workspace --bench parts`.
+
+#[expect(
+    dead_code,
+    reason = "of what `haystack-bench links` measures with, only two ends of a link are needed"
+)]
+#[path = "../../../wire/tests/bottleneck/mod.rs"]
+mod bottleneck;
+#[expect(dead_code, reason = "likewise")]
+#[path = "../src/messages.rs"]
+mod messages;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -12,6 +22,7 @@ use haystack_core::store::{Limits, Store};
 use haystack_wire::Instant;
 use haystack_wire::codec::{Encode, decode_whole};
 use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, SessionId, Slot};
+use haystack_wire::keys::{KeyRing, new_cluster_key};
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{Command, RequestBody, Write};
 use haystack_wire::rng::Rng;
@@ -50,6 +61,15 @@ fn codec_decode(bencher: Bencher<'_, '_>) {
             let _ = divan::black_box(decode_whole::<Command>(divan::black_box(&bytes), "a command"));
         }
     });
+}
+
+/// Both ends, with the acknowledgement.
+#[divan::bench(args = ["plain", "sealed"])]
+fn link(bencher: Bencher<'_, '_>, kind: &str) {
+    let sealed = || KeyRing::from_file_text(&new_cluster_key([7; 32])).expect("a new key is good");
+    let mut ends = messages::Ends::new(&if kind == "sealed" { sealed() } else { KeyRing::empty() });
+    let message = RequestBody::command(&put(1, 1));
+    bencher.counter(ItemsCount::new(BATCH)).bench_local(|| ends.send(BATCH, &message));
 }
 
 /// Three replicas of a group.

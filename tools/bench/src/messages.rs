@@ -23,7 +23,7 @@ const RUNS: usize = 999;
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Two ends with nothing between them.
-struct Ends {
+pub(crate) struct Ends {
     endpoints: [Endpoint; 2],
     link: LinkId,
     now: Instant,
@@ -31,7 +31,7 @@ struct Ends {
 }
 
 impl Ends {
-    fn new(keys: &KeyRing) -> Self {
+    pub(crate) fn new(keys: &KeyRing) -> Self {
         let endpoints = endpoints(Limits::default(), keys, &mut Rng::from_u64(1));
         let mut ends = Self { endpoints, link: LinkId(0), now: Instant::ZERO, datagram: Vec::new() };
         ends.endpoints[0].connect(ends.now, address(1));
@@ -74,7 +74,7 @@ impl Ends {
     }
 
     /// Sends so many messages at once, and returns how many bytes the first datagram had.
-    fn send(&mut self, count: usize, message: &Bytes) -> usize {
+    pub(crate) fn send(&mut self, count: usize, message: &Bytes) -> usize {
         for _ in 0..count {
             let taken = self.endpoints[0].send(self.now, self.link, Class::Client, message.clone());
             taken.expect("the window has room for what is sent at once");

@@ -14,7 +14,7 @@ use super::broadcast::{Entry, EntryKind};
 use super::client::{
     BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Expect, Request, RequestBody, Write, WriteRequest,
 };
-use super::{ClientMessage, PeerMessage, ServerMessage};
+use super::{ClientMessage, PeerMessage, ReplyMessage, ServerMessage};
 use crate::codec::{Decode, DecodeError, Encode, decode_whole, encode_whole};
 
 /// The same cases in every run, and no files left behind.
@@ -137,6 +137,13 @@ proptest! {
             let message = ClientMessage::Request(Request { id, group, history, body });
             prop_assert_eq!(out.freeze(), encode_whole(&message));
         }
+    }
+
+    #[test]
+    fn borrowed_replies_have_the_bytes_of_their_message(reply in arbitrary::reply()) {
+        let bytes = encode_whole(&ReplyMessage(&reply));
+        prop_assert_eq!(ReplyMessage(&reply).encoded_len(), bytes.len());
+        prop_assert_eq!(bytes, encode_whole(&ServerMessage::Reply(reply)));
     }
 
     #[test]

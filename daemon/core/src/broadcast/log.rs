@@ -99,6 +99,9 @@ impl Log {
 
     /// Chain of the entries below `index`, for `start <= index <= len`.
     pub(super) fn chain(&self, index: LogIndex) -> Option<u64> {
+        if index == self.len() {
+            return Some(self.end_chain);
+        }
         if index == self.start {
             return Some(self.start_chain);
         }

@@ -97,6 +97,10 @@ impl Broadcast {
     }
 
     fn compact(&mut self) {
+        // Many at a time: to look at the oldest entry is to wait for memory.
+        if self.log_bytes() < self.limits.tail_min.saturating_add(self.limits.tail_min / 16) {
+            return;
+        }
         let now = self.clock;
         let mut hold = self.snapshots.hold();
         let mut most = if hold.is_some() { self.limits.tail_transfer } else { self.limits.tail_min };

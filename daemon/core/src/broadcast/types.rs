@@ -27,7 +27,7 @@ pub struct Limits {
     pub gap: u64,
     /// Weight of proposed and not yet decided entries before `propose` says Overloaded.
     pub inflight: u64,
-    /// Weight of applied entries that every replica keeps, for followers that missed a little.
+    /// Weight of applied entries that every replica keeps, for followers that missed a little; up to a sixteenth more.
     pub tail_min: u64,
     /// Weight of applied entries that a leader keeps for a follower that lags and is heard from.
     pub tail_lagging: u64,

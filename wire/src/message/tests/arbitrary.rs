@@ -397,7 +397,7 @@ fn outcome() -> BoxedStrategy<Outcome> {
     .boxed()
 }
 
-fn reply() -> BoxedStrategy<Reply> {
+pub(super) fn reply() -> BoxedStrategy<Reply> {
     let hint = (epoch(), group(), option::of(node())).prop_map(|(epoch, group, leader)| RouteHint {
         epoch,
         group,

@@ -41,6 +41,21 @@ fn a_daemon_that_does_not_forward_costs_one_more_hop_and_no_pause() {
 }
 
 #[test]
+fn a_burst_does_not_go_the_way_of_the_one_before_once_another_leads() {
+    let mut world = World::new(2, 3, 1);
+    world.cluster().forwards = false;
+    written(world.call(Operation::put("a", "1"), 5000));
+    let attempts = |world: &mut World| {
+        let burst = ["a", "b", "c", "d"].map(|key| world.submit(Operation::put(key, "2"), 5000));
+        burst.map(|op| world.complete(op).attempts)
+    };
+    assert_eq!(attempts(&mut world), [1; 4]);
+    world.cluster().group(1).leader = Some(1);
+    assert_eq!(attempts(&mut world), [2; 4]);
+    assert_eq!(attempts(&mut world), [1; 4]);
+}
+
+#[test]
 fn daemons_that_point_at_each_other_are_not_asked_in_a_tight_loop() {
     let mut world = World::new(3, 2, 1);
     world.daemons[0].habit = Act::PointTo(1);
