@@ -7,7 +7,12 @@ const CHUNK_LEAST: usize = 1 << 10;
 /// Bytes of the longest chunks. Who keeps a message keeps its chunk.
 const CHUNK_MOST: usize = 64 << 10;
 /// Messages from so many bytes on have memory of their own, so that they keep no others.
-const LONG: usize = CHUNK_MOST / 4;
+pub const LONG: usize = CHUNK_MOST / 4;
+
+/// Bytes of a message, fit to be kept for long: short ones are copied, so that they keep no chunk.
+pub fn detached(bytes: &Bytes) -> Bytes {
+    if bytes.len() < LONG { Bytes::copy_from_slice(bytes) } else { bytes.clone() }
+}
 
 /// Where messages live until all who were handed them let go.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 //! Nothing here does I/O, reads a clock or draws global randomness: time, seed and bytes are arguments.
 
 pub mod address;
-mod arena;
+pub mod arena;
 pub mod batch;
 pub mod codec;
 pub mod datagram;

@@ -32,7 +32,7 @@ pub enum CasOutcome {
 pub struct Page {
     /// The page shows the state in which everything below was applied.
     pub at: LogIndex,
-    /// The pairs, in the order of keys.
+    /// The pairs, in the order of keys. They share the memory that the page arrived in: copy one that is kept for long.
     pub pairs: Vec<Pair>,
     /// Whether keys are left after the last one.
     pub more: bool,

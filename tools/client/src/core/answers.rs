@@ -1,10 +1,11 @@
 //! The way back: what daemons answer, and what that says about an operation.
 
 use haystack_wire::Instant;
+use haystack_wire::arena;
 use haystack_wire::ids::{Epoch, HistoryId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::AdminReply;
-use haystack_wire::message::client::{Outcome, Refusal, Reply, RouteHint};
+use haystack_wire::message::client::{Effect, Outcome, Refusal, Reply, RouteHint, Versioned};
 
 use super::dispatch::partition_for;
 use super::operation::{Operation, Work};
@@ -16,6 +17,18 @@ use crate::error::Error;
 /// Attempts that may follow a refusal at once, without a rest: enough to find a leader by hints, too few to keep two
 /// daemons busy that point at each other.
 const JUMPS: u32 = 3;
+
+/// Callers keep values for as long as they like, and are not to keep what arrived beside them.
+fn detached(found: &Versioned) -> Versioned {
+    Versioned { value: arena::detached(&found.value), version: found.version }
+}
+
+fn detached_effect(effect: &Effect) -> Effect {
+    match effect {
+        Effect::Mismatch { actual } => Effect::Mismatch { actual: actual.as_ref().map(detached) },
+        other => other.clone(),
+    }
+}
 
 impl Client {
     pub(super) fn on_reply(&mut self, now: Instant, link: LinkId, node: NodeId, reply: &mut Reply) {
@@ -53,7 +66,7 @@ impl Client {
             (Work::Open, Outcome::Opened { session }) => return self.on_opened(now, key, *session),
             (Work::Close, Outcome::SessionExpired) => Ok(Answer::Expired),
             (Work::User(Operation::Write(_) | Operation::Resolve(_)), Outcome::Applied { at, effect }) => {
-                Ok(Answer::Applied { at: *at, effect: effect.clone() })
+                Ok(Answer::Applied { at: *at, effect: detached_effect(effect) })
             }
             (Work::User(Operation::Resolve(_)), Outcome::NeverApplies) => Ok(Answer::NeverApplies),
             (Work::User(Operation::Write(_)), Outcome::NeverApplies) => Err(Error::NeverApplied),
@@ -69,10 +82,15 @@ impl Client {
                 return self.on_session_expired(now, key);
             }
             (Work::User(Operation::Get { .. }), Outcome::Read { at, found }) => {
-                Ok(Answer::Read { at: *at, found: found.take() })
+                Ok(Answer::Read { at: *at, found: found.as_ref().map(detached) })
             }
             (Work::User(Operation::Get { stale: true, .. }), Outcome::Stale { view, at, age_ms, found }) => {
-                Ok(Answer::Stale { view: *view, at: *at, age_ms: *age_ms, found: found.take() })
+                Ok(Answer::Stale {
+                    view: *view,
+                    at: *at,
+                    age_ms: *age_ms,
+                    found: found.as_ref().map(detached),
+                })
             }
             (Work::User(Operation::Scan { .. }), Outcome::Page { at, pairs, more }) => {
                 Ok(Answer::Page { at: *at, pairs: core::mem::take(pairs), more: *more })

@@ -71,8 +71,8 @@ pub(super) struct Way {
     retry: Duration,
     /// Whether others wait for room on the link.
     is_blocked: bool,
-    /// [`Client::changes`] when it was found.
-    pub(super) changes: u64,
+    /// [`Client::generation`] when it was found.
+    pub(super) generation: u64,
 }
 
 /// The partition that an operation is for.
@@ -176,7 +176,7 @@ impl Client {
     pub(super) fn find_way(&mut self, now: Instant, key: Key) -> Option<Way> {
         let link = self.choose(now, key)?;
         let is_blocked = self.servers.get(&link).is_some_and(|server| !server.blocked.is_empty());
-        Some(Way { link, retry: self.usual_retry(link), is_blocked, changes: self.changes })
+        Some(Way { link, retry: self.usual_retry(link), is_blocked, generation: self.generation })
     }
 
     /// Sends an operation this way, or lets it wait for one.
@@ -204,7 +204,7 @@ impl Client {
             Err(SendError::WouldBlock) => {
                 op.state = State::Blocked(link);
                 self.stats.blocked += 1;
-                self.changes += 1;
+                self.generation += 1;
                 if let Some(server) = self.servers.get_mut(&link) {
                     server.blocked.push_back(key);
                 }

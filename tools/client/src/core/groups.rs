@@ -53,7 +53,7 @@ impl Client {
         {
             op.session = Some((session, seq.seq));
             op.ack_below = seq.ack_below;
-            let known = group.way.filter(|way| way.changes == self.changes);
+            let known = group.way.filter(|way| way.generation == self.generation);
             let way = known.or_else(|| self.find_way(now, key));
             // Not in the midst of an input, which goes on changing things; and not for a caller that does one thing at a time.
             if known.is_none() && self.is_submitting && self.held > 1 {

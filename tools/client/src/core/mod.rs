@@ -101,7 +101,7 @@ pub struct Client {
     /// Whether an operation of the caller is being begun.
     is_submitting: bool,
     /// Counts whatever may change where operations go, or how long they wait: see [`Way`](dispatch::Way).
-    changes: u64,
+    generation: u64,
     stats: Stats,
 }
 
@@ -149,7 +149,7 @@ impl Client {
             scratch: Vec::new(),
             answer_time: AnswerTime::default(),
             is_submitting: false,
-            changes: 0,
+            generation: 0,
             stats: Stats::default(),
         })
     }
@@ -251,7 +251,7 @@ impl Client {
 
     /// Ends all links politely; the driver sends what that leaves to send. What is under way gets no answer any more.
     pub fn close(&mut self, now: Instant) {
-        self.changes += 1;
+        self.generation += 1;
         for link in self.servers.keys() {
             self.endpoint.close(now, *link);
         }
@@ -362,7 +362,7 @@ impl Client {
     }
 
     fn handle_events(&mut self, now: Instant) {
-        self.changes += 1;
+        self.generation += 1;
         while let Some(event) = self.endpoint.poll_event() {
             match event {
                 LinkEvent::Up { link, remote, role, addr } => self.on_up(now, link, remote.node, role, addr),

@@ -117,7 +117,7 @@ pub enum Answer {
     Page {
         /// The position of the read.
         at: LogIndex,
-        /// The pairs, in the order of keys.
+        /// The pairs, in the order of keys. They share the memory that the page arrived in: copy one that is kept for long.
         pairs: Vec<Pair>,
         /// Whether keys are left after the last one.
         more: bool,

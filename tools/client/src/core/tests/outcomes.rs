@@ -367,3 +367,15 @@ fn bytes_under_way_are_bounded_but_one_large_operation_passes() {
     world.run(200);
     world.client.submit(world.now, large, deadline).unwrap();
 }
+
+#[test]
+fn a_short_value_keeps_nothing_that_arrived_beside_it() {
+    let mut world = World::new(1, 3, 1);
+    world.call(Operation::put("a", "1"), 5000).unwrap();
+    assert!(value(world.call(Operation::get("a"), 5000)).unwrap().is_unique());
+    let answer = world.call(Operation::cas("a", Expect::Absent, "2"), 5000);
+    let Ok(Answer::Applied { effect: Effect::Mismatch { actual: Some(actual) }, .. }) = answer else {
+        panic!("{answer:?}")
+    };
+    assert!(actual.value.is_unique());
+}
