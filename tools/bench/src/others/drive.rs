@@ -76,11 +76,8 @@ struct Connection<D> {
 }
 
 impl<D: Dialect> Connection<D> {
-    fn ask(&mut self, now: Instant, shape: &Shape, counter: &mut u64, value: &mut [u8]) {
+    fn ask(&mut self, now: Instant, shape: &Shape, counter: &mut u64, value: &[u8]) {
         *counter += 1;
-        let number = counter.to_be_bytes();
-        let mark = number.len().min(value.len());
-        value[..mark].copy_from_slice(&number[..mark]);
         let key = numbered(*counter % shape.keys.max(1));
         self.sent.push_back((self.asked, now));
         self.asked += 1;
@@ -135,7 +132,7 @@ pub(crate) fn run<D: Dialect>(
 ) -> Result<Measured, String> {
     let told = |error: io::Error| format!("{name}: {error}");
     let mut poll = Poll::new().map_err(told)?;
-    let (mut counter, mut value) = (0, vec![b'v'; shape.value]);
+    let (mut counter, value) = (0, vec![b'v'; shape.value]);
     let mut all = Vec::with_capacity(shape.connections);
     for token in 0..shape.connections {
         let stream = std::net::TcpStream::connect(addr).map_err(told)?;
@@ -158,7 +155,7 @@ pub(crate) fn run<D: Dialect>(
     // What it takes to connect is no part of it: it begins when each connection has had an answer.
     let (mut strangers, mut watch) = (all.len(), Stopwatch::start(shape.warm_up));
     for connection in &mut all {
-        (0..shape.outstanding).for_each(|_| connection.ask(Instant::now(), shape, &mut counter, &mut value));
+        (0..shape.outstanding).for_each(|_| connection.ask(Instant::now(), shape, &mut counter, &value));
         connection.flush().map_err(told)?;
     }
     let (mut events, mut piece, mut done) = (Events::with_capacity(1_024), vec![0; PIECE], Vec::new());
@@ -190,7 +187,7 @@ pub(crate) fn run<D: Dialect>(
                     continue;
                 }
                 measured.record(now - sent);
-                connection.ask(now, shape, &mut counter, &mut value);
+                connection.ask(now, shape, &mut counter, &value);
                 if !std::mem::replace(&mut connection.heard, true) {
                     strangers -= 1;
                     if strangers == 0 {
