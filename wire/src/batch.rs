@@ -55,7 +55,7 @@ pub fn read<T: Decode>(
     }
 }
 
-/// The same as a list, in which an error is the last.
+/// What [`read`] reads, and its error at last: for whoever looks at traffic, where speed is no matter.
 pub fn messages<T: Decode + Clone>(bytes: &Bytes) -> impl Iterator<Item = Result<T, DecodeError>> {
     let mut all = Vec::new();
     let end = read(bytes, |message: &mut T| {
@@ -99,5 +99,15 @@ mod tests {
         assert_eq!(read(&[2, 5, 9, 2, 6, 9]), [None], "two without the tag");
         assert_eq!(read(&[0, 2, 5, 9, 2, 6]), [Some(ask(5)), None], "cut short");
         assert_eq!(read(&[0, 2, 5, 9, 99, 2, 6, 9]), [Some(ask(5)), None]);
+    }
+
+    #[test]
+    fn nothing_is_read_after_what_is_not_taken() {
+        let (mut offered, no) = (0, Err(DecodeError::Invalid("here")));
+        let end = super::read(&Bytes::from_static(&[0, 2, 5, 9, 2, 6, 9]), |_: &mut ClientMessage| {
+            offered += 1;
+            no
+        });
+        assert_eq!((offered, end), (1, no));
     }
 }

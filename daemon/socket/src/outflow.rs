@@ -290,6 +290,8 @@ mod tests {
         }
         couple(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], 2)));
         assert_eq!(outflow.is_full(), outflow.offload.is_some(), "it can take no more");
+        couple(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], 3)));
+        assert!(outflow.is_full(), "there is no room for a third");
     }
 
     #[test]

@@ -39,7 +39,12 @@ pub fn command(data: &[u8]) {
 fn batched<T: Clone + Encode + Decode + PartialEq + Debug>(data: &[u8]) {
     decodes::<T>(data);
     let bytes = Bytes::copy_from_slice(data);
-    assert!(batch::messages::<T>(&bytes).nth(data.len().max(1)).is_none());
+    let mut count = 0;
+    let _ = batch::read(&bytes, |_: &mut T| {
+        count += 1;
+        assert!(count <= data.len());
+        Ok(())
+    });
     let Ok(alone) = decode_whole::<T>(&bytes, "message") else { return };
     if 2 * data.len() >= batch::LIMIT {
         return;

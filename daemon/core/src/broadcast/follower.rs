@@ -199,6 +199,7 @@ impl Broadcast {
             if piece.entries.is_empty() {
                 return;
             }
+            let piece = AcceptPiece { entries: piece.entries.detached(), ..piece };
             if follower.buffer(piece, self.limits.gap) {
                 self.counters.gap_buffered += 1;
             } else {

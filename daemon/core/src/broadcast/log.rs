@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn a_log_holds_what_a_list_would_in_little_more_than_its_weight() {
         let mut rng = Rng::from_u64(1);
-        let mut log = Log { pages: Pages::old(), ..Log::new(LogIndex::ZERO) };
+        let mut log = Log { pages: Pages::about_to_wrap(), ..Log::new(LogIndex::ZERO) };
         // From the log's start on.
         let (mut list, mut chain) = (Vec::<Entry>::new(), digest::EMPTY);
         let draw = |rng: &mut Rng| {

@@ -7,11 +7,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use haystack_wire::arena;
 use haystack_wire::codec::Encode;
 
 /// Bytes of the first page: a daemon may have hundreds of groups that hardly write. Each is twice as long as the one before.
 const PAGE_LEAST: usize = 256;
-/// Bytes of a page at most, but for one that is filled at once. Messages so long arrive in memory of their own.
+/// Bytes of a page at most, but for one that is filled at once.
 const PAGE: usize = 16 << 10;
 
 /// Where something lies.
@@ -68,7 +69,7 @@ impl Pages {
 
     /// Appends bytes that have arrived; many of them stay where they are.
     pub(super) fn keep(&mut self, bytes: &Bytes) -> Place {
-        if bytes.len() >= PAGE {
+        if bytes.len() >= arena::LONG {
             return self.turn(Page::Whole(bytes.clone()));
         }
         self.write(bytes.len(), |page| page.extend_from_slice(bytes))
@@ -148,9 +149,10 @@ impl Pages {
     pub(super) fn end_at(&mut self, place: Place) {
         let at = self.before(place);
         self.pages.truncate(at + 1);
-        match &mut self.pages[at] {
-            Page::Packed(page) => page.truncate(place.range().end),
-            Page::Whole(page) => page.truncate(place.range().end),
+        let page = self.pages[at].bytes();
+        if place.range().end < page.len() {
+            // A copy, or a little would keep the memory of all.
+            self.pages[at] = Page::Packed(page[..place.range().end].to_vec());
         }
     }
 }
@@ -158,7 +160,7 @@ impl Pages {
 #[cfg(test)]
 impl Pages {
     /// None yet, and their numbers soon begin again.
-    pub(super) fn old() -> Self {
+    pub(super) fn about_to_wrap() -> Self {
         Self { first: u32::MAX - 20, ..Self::default() }
     }
 

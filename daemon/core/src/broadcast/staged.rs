@@ -103,7 +103,7 @@ impl Staged {
         if self.next() == next {
             return if is_full { Fit::Full } else { Fit::Repeated };
         }
-        self.pieces.push(entries.slice((next - first) as usize..(self.next() - first) as usize));
+        self.pieces.push(entries.slice((next - first) as usize..(self.next() - first) as usize).detached());
         if is_full { Fit::Full } else { Fit::Extended }
     }
 
@@ -166,5 +166,22 @@ mod tests {
         assert!(!staged.is_whole(None));
         assert!(!staged.is_whole(Some(SnapshotId { digest: 8, ..id })));
         assert!(staged.is_whole(Some(id)));
+    }
+
+    #[test]
+    fn the_log_gets_each_entry_once_of_pieces_that_overlap_overflow_and_go_too_far() {
+        let of = |values: core::ops::Range<u8>| values.map(entry).collect::<Entries>();
+        let mut staged = Staged::on_log(LogIndex::ZERO, digest::EMPTY, LogIndex(8));
+        let five = 5 * weight(&entry(0));
+        assert_eq!(staged.take(LogIndex(0), chain_of(0..0), &of(0..3), five), Fit::Extended);
+        assert_eq!(staged.take(LogIndex(1), chain_of(0..1), &of(1..7), five), Fit::Full);
+        assert_eq!(staged.take(LogIndex(4), chain_of(0..4), &of(4..10), u64::MAX), Fit::Extended);
+        for skip in 0..=8 {
+            let mut log = Log::new(LogIndex::ZERO);
+            (0..skip).for_each(|value| log.append(entry(value)));
+            staged.append_to(&mut log, skip.into());
+            assert_eq!(log.slice(LogIndex::ZERO, log.len()), of(0..8));
+            assert!((0..=8).all(|len| log.chain(LogIndex(len.into())) == Some(chain_of(0..len))));
+        }
     }
 }

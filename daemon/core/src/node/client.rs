@@ -162,7 +162,7 @@ impl Node {
     }
 
     /// Sends the replies to this node's own clients that are first in the sink, from where they lie: they come by the hundred.
-    pub(super) fn send_replies(&mut self, now: Instant) {
+    pub(super) fn drain_replies(&mut self, now: Instant) {
         let mut sent = 0;
         for out in &self.sink {
             let Out::Reply { origin: Origin { link, token: None, since }, reply } = out else { break };

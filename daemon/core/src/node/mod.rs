@@ -557,7 +557,7 @@ impl Node {
 
     fn drain_sink(&mut self, now: Instant) {
         loop {
-            self.send_replies(now);
+            self.drain_replies(now);
             let Some(out) = self.sink.pop_oldest() else { return };
             match out {
                 Out::Broadcast { to, message } => {

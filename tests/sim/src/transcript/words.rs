@@ -116,7 +116,7 @@ fn frame(frame: &Frame<'_>) -> String {
     }
 }
 
-fn read<T: Clone + Decode>(payload: &[u8]) -> Option<T> {
+fn read<T: Decode>(payload: &[u8]) -> Option<T> {
     decode_whole(&Bytes::copy_from_slice(payload), "message").ok()
 }
 

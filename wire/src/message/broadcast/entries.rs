@@ -5,6 +5,7 @@ use core::ops::Range;
 
 use bytes::{BufMut, Bytes};
 
+use crate::arena;
 use crate::codec::{Decode, DecodeError, Encode, Reader, put_varint, varint_len};
 use crate::message::{MESSAGE_LIMIT, MESSAGE_ROOM};
 
@@ -119,6 +120,12 @@ impl Entries {
             let start = core::mem::replace(&mut end, len - reader.remaining());
             (entry, start..end)
         })
+    }
+
+    /// The same, [fit to be kept](arena::detached).
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        Self { count: self.count, bytes: arena::detached(&self.bytes) }
     }
 
     /// Some of the entries, counted from 0, in the same memory.

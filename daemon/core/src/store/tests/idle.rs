@@ -56,3 +56,12 @@ fn notes_of_sessions_that_are_gone_do_not_pile_up() {
     log.apply(&Command::OpenSession);
     assert!(activity.noted() <= 2, "{}", activity.noted());
 }
+
+#[test]
+fn a_note_that_was_forgotten_is_taken_again() {
+    let (log, mut activity) = (Log::new(), Activity::new(IDLE));
+    for _ in 0..2 {
+        activity.note(at(0), id(0));
+        assert_eq!(activity.idle(at(61), &log.store, 10), vec![id(0)]);
+    }
+}

@@ -62,7 +62,7 @@ pub(super) struct Leaf {
     /// How many bytes after the slots belong to no record.
     garbage: u16,
     /// The slot after the one that was written to last, a mere guess at the next: keys often come in order.
-    next: u16,
+    guess: u16,
 }
 
 /// Bytes that a record takes if it is packed.
@@ -167,7 +167,7 @@ impl Leaf {
         }
         let head = head(key, usize::from(self.prefix));
         let heads = self.buffer[..self.len() * HEAD].as_chunks::<HEAD>().0;
-        let guess = usize::from(self.next);
+        let guess = usize::from(self.guess);
         if heads.get(guess) == Some(&head.to_le_bytes())
             && let record = self.record(guess, home)
             && record.key == key
@@ -228,7 +228,7 @@ impl Leaf {
         let plain = old.filter(|old| old.whole.is_none() && old.version.group == context.home);
         let plain_len = plain.map(|old| old.value.len());
         let (change, answer) = decide(old);
-        self.next = found.map_or(0, |index| index as u16 + 1);
+        self.guess = found.map_or(0, |index| index as u16 + 1);
         match (change, found) {
             (Change::Keep, _) | (Change::Remove, Err(_)) => {}
             (Change::Remove, Ok(index)) => {

@@ -80,7 +80,7 @@ impl Filling {
             fenced: false,
             prefix: 0,
             garbage: 0,
-            next: 0,
+            guess: 0,
         };
         leaf.index(fences, home);
         self.records.clear();
