@@ -39,8 +39,10 @@ const BUSY_POLL: &str = "100";
 const READ_LEASE: &str = "500";
 /// Partitions where they are several: as many as `tools/dev` has. Else there is one, with one leader, as others have it.
 const PARTITIONS: &str = "8";
-/// Each measurement is made in so many parts, in turns with those that it is compared with.
+/// Each measurement is made in so many parts at least, in turns with those that it is compared with.
 const TURNS: u32 = 20;
+/// A longer one has more parts and not longer ones: only so do ratios become steadier.
+const TURN: Duration = Duration::from_millis(100);
 /// Each part runs for so long before it counts. Systems put work off, etcd its commits for 100 ms: without this they would do it
 /// in the time of the next one.
 const WARM_UP: Duration = Duration::from_millis(100);
@@ -281,11 +283,12 @@ impl Bench {
     fn in_turns(&self, runs: &[Run<'_>]) -> Result<Vec<Measured>, String> {
         let mut all: Vec<Option<Measured>> = runs.iter().map(|_| None).collect();
         let (mut order, mut rng) = ((0..runs.len()).collect::<Vec<_>>(), Rng::from_u64(0));
-        for _ in 0..TURNS {
+        let turns = TURNS.max(self.duration.div_duration_f64(TURN) as u32);
+        for _ in 0..turns {
             // Drawn anew, so that none always comes after the same one.
             rng.shuffle(&mut order);
             for at in order.iter().copied() {
-                let measured = self.whole(runs[at](self.duration / TURNS))?;
+                let measured = self.whole(runs[at](self.duration / turns))?;
                 match &mut all[at] {
                     Some(sum) => sum.add(&measured),
                     none => *none = Some(measured),

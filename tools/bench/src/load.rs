@@ -255,7 +255,7 @@ impl Fleet {
         getrandom::fill(&mut seed).map_err(|error| format!("drawing a seed: {error}"))?;
         let mut rng = Rng::from_seed(seed);
         // Drawn, so that what is compared and swapped is there in no other run.
-        let number = u32::from_be_bytes(rng.bytes());
+        let number = rng.below(1 << 39);
         let mut members = Vec::with_capacity(load.connections);
         for token in 0..load.connections {
             let any = match load.client.addresses.first() {
@@ -269,7 +269,9 @@ impl Fleet {
                 .map_err(|error| format!("watching a socket: {error}"))?;
             let client =
                 Client::new(load.client.clone(), now, rng.fork()).map_err(|error| error.to_string())?;
-            let own = |slot| Bytes::from(format!("bench-cas-{number:08x}-{token:03}-{slot:03}"));
+            // As long as all other keys.
+            let first = number + (token * load.outstanding) as u64;
+            let own = |slot: usize| Bytes::from(format!("bench-{:010x}", first + slot as u64));
             members.push(Member {
                 client,
                 socket,
