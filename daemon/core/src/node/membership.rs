@@ -427,7 +427,7 @@ impl Node {
     }
 
     /// How everybody is, as the members and the directory know.
-    pub(super) fn sightings(&self, directory: &DirectoryMachine) -> BTreeMap<NodeId, Sighting> {
+    pub(super) fn sightings(&self, now: Instant, directory: &DirectoryMachine) -> BTreeMap<NodeId, Sighting> {
         let (mut sightings, ours) = (BTreeMap::new(), self.config.links.versions);
         for member in self.members() {
             let speaks = member.versions.0 <= ours.max && ours.min <= member.versions.1;
@@ -446,9 +446,21 @@ impl Node {
             sightings.insert(member.node, Sighting { info: info(member), health, silence });
         }
         let table = directory.map().into_iter().flat_map(|map| &map.nodes);
-        for record in table.filter(|record| self.has_ended(record.info.node)) {
+        for record in table {
+            let node = record.info.node;
+            let health = if self.has_ended(node) {
+                Health::Ended
+            } else if record.state == NodeState::Up
+                && !sightings.contains_key(&node)
+                && self.reaches(now, node)
+            {
+                // Gossip has not told of it yet, which is no silence.
+                Health::Doubtful
+            } else {
+                continue;
+            };
             let (info, silence) = (record.info.clone(), Duration::ZERO);
-            sightings.insert(info.node, Sighting { info, health: Health::Ended, silence });
+            sightings.insert(node, Sighting { info, health, silence });
         }
         sightings
     }
@@ -458,7 +470,7 @@ impl Node {
         let Some(group) = self.groups.get(&GroupId::DIRECTORY) else { return };
         self.timers.set(Source::Office, Some(now + OFFICE_PERIOD));
         let Some((_, directory)) = group.in_office() else { return self.office.resign() };
-        let sightings = self.sightings(directory);
+        let sightings = self.sightings(now, directory);
         let commands = DirectoryCommand::together(self.office.judge(now, directory, &sightings));
         let messages = self.office.messages(directory);
         let Some(group) = self.groups.get_mut(&GroupId::DIRECTORY) else { return };

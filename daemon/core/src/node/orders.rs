@@ -106,7 +106,7 @@ impl Node {
             }
             _ => return Some(AdminReply::Plans(self.office.plans(now, directory))),
         };
-        let sightings = self.sightings(directory);
+        let sightings = self.sightings(now, directory);
         let health: BTreeMap<NodeId, Health> =
             sightings.iter().map(|(node, sighting)| (*node, sighting.health)).collect();
         let errand = match errand(order, directory, &health) {

@@ -1,4 +1,4 @@
-//! What becomes of messages that a full link refused.
+//! Links that are full, and links that are all there is of a peer.
 
 use haystack_wire::frame::Class;
 use haystack_wire::message::PeerMessage;
@@ -42,4 +42,14 @@ fn what_a_full_link_refused_is_forgotten_with_it() {
     node.endpoint.gone(link);
     node.drain_links(world.now);
     assert_eq!(node.outbox.unblocked(to), BTreeSet::new());
+}
+
+/// Gossip may take seconds to tell of a founder.
+#[test]
+fn a_node_that_is_heard_on_its_link_is_not_suspected_before_gossip_tells_of_it() {
+    let mut world = World::new(3);
+    world.links_only = Some(2);
+    world.pass(Duration::from_secs(6));
+    assert_eq!(world.node(0).members().count(), 2);
+    assert_eq!(world.states(0), [NodeState::Up; 3]);
 }
