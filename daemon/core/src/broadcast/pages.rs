@@ -1,7 +1,7 @@
 //! The bytes of a log's entries, in memory that is the log's own.
 //!
 //! Short messages arrive in buffers that they share with those of all other groups. An entry that stayed there would keep such a
-//! buffer, and the tail of a quiet group beside a busy one a thousand times its weight.
+//! buffer, and the tail of a quiet group beside a busy one hundreds of times its weight.
 
 use std::collections::VecDeque;
 use std::ops::Range;

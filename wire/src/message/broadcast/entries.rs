@@ -1,4 +1,4 @@
-//! Entries of a log. They have one form, on the wire and in memory, so that many pass from one to the other in a single copy.
+//! Entries of a log. They have one form, on the wire and in memory, so that many pass from one to the other as a block.
 
 use core::fmt;
 use core::ops::Range;
