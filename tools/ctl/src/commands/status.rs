@@ -3,6 +3,7 @@
 mod changes;
 mod facts;
 mod health;
+mod roster;
 mod show;
 mod survey;
 mod view;
@@ -107,7 +108,7 @@ impl View {
     }
 }
 
-/// Waits until every group has a leader and every founder is a member.
+/// Waits until every group has a leader and its replicas, and every founder is a member.
 ///
 /// # Errors
 /// If it is not so within the time limit; says what was missing.

@@ -62,7 +62,7 @@ impl Facts {
     }
 
     /// Replicas that answer both the leader and the daemon that was asked.
-    fn there(&self) -> usize {
+    pub(crate) fn there(&self) -> usize {
         self.reporting.min(self.live)
     }
 }

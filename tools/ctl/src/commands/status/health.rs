@@ -8,6 +8,7 @@ use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
 
 use super::super::plans::newcomers;
+use super::roster::{Row, rows};
 use super::view::View;
 use crate::output::count;
 
@@ -60,7 +61,8 @@ pub(crate) fn judge(view: &View) -> Report {
     Report { health, problems: problems.into_iter().map(|(_, problem)| problem).collect() }
 }
 
-/// What is missing until the cluster is ready: every group has a leader, and every founder is a member that answers.
+/// What is missing until the cluster is ready: every group has a leader and its replicas, and every founder is a reachable
+/// member.
 pub(crate) fn missing(view: &View) -> Vec<String> {
     if let Some(why) = founding(view) {
         return vec![why];
@@ -68,7 +70,23 @@ pub(crate) fn missing(view: &View) -> Vec<String> {
     let mut missing = founders(view);
     let leaderless = names(view.groups.iter().filter(|group| group.leader.is_none()));
     missing.extend(leaderless.map(|names| format!("{names}: no leader")));
+    let short =
+        names(view.groups.iter().filter(|group| group.leader.is_some() && awaits_replica(view, group)));
+    missing.extend(short.map(|names| format!("{names}: under-replicated")));
     missing
+}
+
+/// Whether a group lacks a replica that a running node can take, or has lost so many that it cannot lose another.
+fn awaits_replica(view: &View, group: &GroupStatus) -> bool {
+    let facts = view.facts(group);
+    let is_spare = |node: &NodeStatus| {
+        node.up
+            && !matches!(node.state, Some(NodeState::Draining | NodeState::Gone))
+            && group.replicas.iter().all(|replica| Some(replica.node) != node.node)
+    };
+    let is_small_directory = group.group == GroupId::DIRECTORY && facts.replicas < 3;
+    (facts.is_worn() || is_small_directory) && view.nodes.iter().any(is_spare)
+        || facts.there() < facts.replicas && facts.is_last_majority()
 }
 
 /// What is missing until the next daemon may be restarted: every group is led and complete, and stays alive without one of
@@ -195,7 +213,13 @@ fn of_groups(view: &View) -> Vec<(Health, String)> {
 
 /// What keeps nodes from serving.
 fn of_nodes(view: &View) -> impl Iterator<Item = String> {
-    view.nodes.iter().filter_map(|node| of_node(view, node))
+    rows(view).into_iter().filter_map(|row| cause(view, &row))
+}
+
+/// What is wrong with a node, if anything.
+pub(super) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
+    let conflict = row.conflict(view).map(|conflict| format!("{} {conflict}", who(row.current)));
+    conflict.or_else(|| of_node(view, row.current))
 }
 
 fn of_node(view: &View, node: &NodeStatus) -> Option<String> {

@@ -1,6 +1,6 @@
 //! A view of the cluster, for people and for programs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use haystack_client::{GroupId, GroupStatus, NodeId, NodeStatus};
 use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
@@ -10,7 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::changes;
 use super::facts::{Deficit, lag};
-use super::health::{Health, Report};
+use super::health::{Health, Report, cause};
+use super::roster::{Row, rows};
 use super::view::View;
 use crate::failure::Failure;
 use crate::output::{self, Column};
@@ -79,17 +80,13 @@ fn waits(view: &View) -> Vec<(Vec<&str>, &str)> {
 }
 
 fn summary(view: &View, report: &Report) -> String {
-    let (up, down): (Vec<_>, Vec<_>) = view.nodes.iter().partition(|node| node.up);
-    // A process that ended and has a successor is no node that is missing, though its replicas may be.
-    let has_successor = |node: &&NodeStatus| up.iter().any(|other| other.addr == node.addr);
-    let missing: BTreeSet<_> =
-        down.into_iter().filter(|node| !has_successor(node)).map(|node| node.addr).collect();
+    let rows = rows(view);
     let led = view.partitions().filter(|group| group.leader.is_some()).count();
     format!(
         "{}: {} of {} nodes up, {led} of {} partitions led, {}",
         report.health.word(),
-        up.len(),
-        up.len() + missing.len(),
+        rows.iter().filter(|row| row.is_up(view)).count(),
+        rows.len(),
         view.partitions().count(),
         output::count(keys(view), "key")
     )
@@ -129,6 +126,16 @@ struct Load {
     leads: usize,
 }
 
+impl Load {
+    /// Includes the replicas that the map still assigns to earlier processes of the node.
+    fn of(row: &Row<'_>, loads: &BTreeMap<NodeId, Self>) -> Self {
+        let load = |node: &NodeStatus| node.node.and_then(|id| loads.get(&id)).copied().unwrap_or_default();
+        let mut sum = load(row.current);
+        sum.replicas += row.others.iter().map(|other| load(other).replicas).sum::<usize>();
+        sum
+    }
+}
+
 fn loads(view: &View) -> BTreeMap<NodeId, Load> {
     let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
     for group in view.partitions() {
@@ -153,10 +160,11 @@ fn nodes(view: &View) -> String {
     columns.extend(["state", "up"].map(Column::left));
     columns.extend(["replicas", "leads", "rtt", "loss"].map(Column::right));
     let loads = loads(view);
-    let rows = view.nodes.iter().map(|node| {
+    let rows = rows(view).into_iter().map(|row| {
+        let node = row.current;
         let is_self = node.node == Some(view.base.node);
         let measured = |text: String| if node.up && !is_self { text } else { "-".to_owned() };
-        let load = node.node.and_then(|id| loads.get(&id)).copied().unwrap_or_default();
+        let load = Load::of(&row, &loads);
         let mut cells = vec![or(&node.name, "?"), node.addr.to_string()];
         cells.extend(has_zones.then(|| or(&node.zone, "-")));
         cells.extend(has_hosts.then(|| or(&node.host, "-")));
@@ -284,10 +292,7 @@ pub(crate) fn json(view: &View, report: &Report) -> Value {
         "seen_by": base.name,
         "waits_for": base.waits_for,
         "founders": base.founders,
-        "nodes": view.nodes.iter().map(|node| {
-            let load = node.node.and_then(|id| loads.get(&id)).copied().unwrap_or_default();
-            node_json(view, node, load)
-        }).collect::<Vec<_>>(),
+        "nodes": rows(view).iter().map(|row| node_json(view, row, Load::of(row, &loads))).collect::<Vec<_>>(),
         "groups": view.groups.iter().map(|group| group_json(view, group)).collect::<Vec<_>>(),
         "answers": view.answers.iter().map(|(address, status)| {
             let counters: Map<String, Value> =
@@ -339,7 +344,9 @@ fn deficit_json(deficit: &Deficit) -> Value {
     })
 }
 
-fn node_json(view: &View, node: &NodeStatus, load: Load) -> Value {
+fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
+    let node = row.current;
+    let process = |other: &&NodeStatus| json!({ "id": other.node.map(|id| id.to_string()), "address": other.addr.to_string(), "up": other.up });
     json!({
         "id": node.node.map(|node| node.to_string()),
         "name": node.name,
@@ -356,6 +363,8 @@ fn node_json(view: &View, node: &NodeStatus, load: Load) -> Value {
         "rtt_us": node.rtt_us,
         "loss_ppm": node.loss_ppm,
         "answered": view.answered(node.node),
+        "cause": cause(view, row),
+        "other_processes": row.others.iter().map(process).collect::<Vec<_>>(),
     })
 }
 

@@ -260,6 +260,13 @@ fn a_lost_replica_of_five_leaves_a_spare_one() {
 }
 
 #[test]
+fn a_restarted_founder_is_not_ready_before_its_replicas_are_back() {
+    let mut status = without(status_of(1), 3);
+    status.nodes.push(NodeStatus { node: Some(node(4)), ..status_of(1).nodes[2].clone() });
+    assert_eq!(missing(&view_of([status])), ["the directory, partitions 1, 2: under-replicated"]);
+}
+
+#[test]
 fn a_standby_is_degraded_and_not_ready() {
     let mut status = status_of(1);
     status.nodes[2].standing = Some(Standing::Standby);
@@ -346,8 +353,8 @@ fn a_cluster_that_is_not_founded_is_unavailable_and_says_who_is_missing() {
 #[test]
 fn founders_are_found_by_address_or_counted_if_they_are_told_by_name() {
     let joined = |founders: &[&str]| {
-        let mut status = without(status_of(1), 3);
-        status.groups.retain(|group| group.leader.is_some());
+        let mut status = status_of(1);
+        status.nodes[2].up = false;
         status.founders = founders.iter().map(|founder| (*founder).to_owned()).collect();
         missing(&view_of([status]))
     };

@@ -42,13 +42,30 @@ fn the_text_ends_with_the_health_and_shows_nodes_and_groups_that_are_not_well() 
 }
 
 #[test]
-fn a_process_that_has_a_successor_is_no_missing_node() {
-    let mut status = without(status_of(1), 3);
-    let mut successor = status.nodes[2].clone();
-    (successor.node, successor.up) = (Some(node(4)), true);
-    status.nodes.push(successor);
-    let text = text_of(&view_of([status]));
-    assert!(text.ends_with("\ndegraded: 3 of 3 nodes up, 2 of 2 partitions led, 10 keys"), "{text}");
+fn a_name_has_one_row_with_the_cause() {
+    let cases = [
+        (without(status_of(1), 3), 7400, "was restarted and is standby", "degraded: 2 of 3 nodes up"),
+        (
+            status_of(1),
+            7401,
+            "has a duplicate name: the daemon at 127.0.0.3:7401",
+            "degraded: 3 of 3 nodes up",
+        ),
+    ];
+    for (mut status, port, cause, summary) in cases {
+        let mut second = status_of(1).nodes[2].clone();
+        (second.node, second.state, second.standing) = (Some(node(4)), None, Some(Standing::Standby));
+        second.addr.set_port(port);
+        status.nodes.push(second);
+        let view = view_of([status]);
+        let text = text_of(&view);
+        assert_eq!(words(&text).iter().filter(|line| line.first() == Some(&"n3")).count(), 1, "{text}");
+        assert!(
+            text.contains(cause) && text.contains(summary) && !text.contains("does not answer"),
+            "{text}"
+        );
+        assert_eq!(json_of(&view)["nodes"].as_array().unwrap().len(), 3);
+    }
 }
 
 #[test]
@@ -101,7 +118,8 @@ fn the_status_has_the_documented_shape() {
         json!({
             "id": "02020202020202020202020202020202", "name": "n2", "address": "127.0.0.2:7400", "up": true,
             "standing": "member", "state": "up", "member": "alive", "zone": "", "host": "", "replicas": 2,
-            "reported_replicas": 2, "leads": 1, "rtt_us": 250, "loss_ppm": 1000, "answered": false
+            "reported_replicas": 2, "leads": 1, "rtt_us": 250, "loss_ppm": 1000, "answered": false,
+            "cause": null, "other_processes": []
         })
     );
     let reports = |number: u8, lag: u64| {

@@ -1,0 +1,66 @@
+//! One row per node name.
+//!
+//! The daemons report processes. A restarted node is two of them until its replicas are rebuilt, and so is a name that two
+//! daemons were given by mistake.
+
+use haystack_client::NodeStatus;
+use haystack_wire::message::directory::{NodeState, Standing};
+
+use super::view::View;
+
+/// The processes that share a node name.
+#[derive(Debug)]
+pub(super) struct Row<'a> {
+    /// The process that represents the name.
+    pub(super) current: &'a NodeStatus,
+    /// Its predecessors, and live daemons with the same name.
+    pub(super) others: Vec<&'a NodeStatus>,
+}
+
+impl Row<'_> {
+    /// Why the name has several processes, if that needs attention.
+    pub(super) fn conflict(&self, view: &View) -> Option<String> {
+        if !self.current.up {
+            return None;
+        }
+        if let Some(twin) = self.others.iter().find(|other| other.up && other.addr != self.current.addr) {
+            return Some(format!(
+                "has a duplicate name: the daemon at {} uses it too; rename or stop that one",
+                twin.addr
+            ));
+        }
+        if !self.others.is_empty() && self.current.standing != Some(Standing::Member) {
+            return Some(
+                "was restarted and is standby until its previous process is confirmed dead".to_owned(),
+            );
+        }
+        let mut replicas = view.groups.iter().flat_map(|group| &group.replicas);
+        let is_rebuilding =
+            replicas.any(|replica| self.others.iter().any(|old| old.node == Some(replica.node)));
+        is_rebuilding.then(|| "was restarted and does not have its replicas back yet".to_owned())
+    }
+
+    /// Whether the node counts as up. Once there is a cluster, only members do.
+    pub(super) fn is_up(&self, view: &View) -> bool {
+        let is_member = self.current.standing == Some(Standing::Member);
+        self.current.up && (is_member || view.base.standing == Standing::Founding)
+    }
+}
+
+/// The rows, in the order of the view.
+pub(super) fn rows(view: &View) -> Vec<Row<'_>> {
+    let rank = |node: &NodeStatus| {
+        (node.up, node.reported, node.state != Some(NodeState::Gone), node.state.is_some())
+    };
+    let mut rows: Vec<Row<'_>> = Vec::new();
+    for node in &view.nodes {
+        match rows.iter_mut().find(|row| !node.name.is_empty() && row.current.name == node.name) {
+            Some(row) if rank(node) > rank(row.current) => {
+                row.others.push(std::mem::replace(&mut row.current, node))
+            }
+            Some(row) => row.others.push(node),
+            None => rows.push(Row { current: node, others: Vec::new() }),
+        }
+    }
+    rows
+}
