@@ -149,6 +149,14 @@ impl Cluster {
         daemon.process = Some(process);
     }
 
+    /// Adds flags to every later start of a daemon.
+    ///
+    /// # Panics
+    /// If there is no such daemon.
+    pub fn add_flags(&mut self, name: &str, flags: &[&str]) {
+        self.daemons.get_mut(name).unwrap().flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    }
+
     /// Takes a daemon's state directory away while it runs, as a broken disk does.
     ///
     /// # Panics

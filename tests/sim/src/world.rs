@@ -467,7 +467,9 @@ impl World {
                     }
                 }
                 NodeEvent::Ready => self.coverage.add("node", "ready", 1),
-                NodeEvent::NotReady => self.coverage.add("node", "not_ready", 1),
+                NodeEvent::NotReady(_) => self.coverage.add("node", "not_ready", 1),
+                NodeEvent::AwaitingRepair => self.coverage.add("node", "stop_awaits_repair", 1),
+                NodeEvent::HandingOver => {}
                 NodeEvent::Leader { .. } => self.coverage.add("node", "leader_changes_seen", 1),
                 NodeEvent::Standing { .. } => self.coverage.add("node", "standing_changes", 1),
                 NodeEvent::Cluster(event) => {

@@ -22,7 +22,7 @@ use client::{Reply, Request};
 use directory::{DirectoryMessage, PartitionMap};
 use election::GroupHeartbeat;
 pub use format::COUNTER_LIMIT;
-use format::{Amount, Blob, Boxed, Fixed, Many, Mark, Maybe, Plain, record, tagged};
+use format::{Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use membership::{Beat, Gossip};
 use snapshot::Part;
 use view::ViewMessage;
@@ -118,6 +118,11 @@ pub enum PeerMessage {
         token: ForwardToken,
         /// The answer.
         reply: Reply,
+    },
+    /// The sender is shutting down, so repairs should not count on it. Class 0.
+    Stopping {
+        /// False while the sender may still wait for a repair; true once it will exit regardless.
+        exiting: bool,
     },
     /// Membership. Class 0.
     Gossip(Box<Gossip>),
@@ -216,6 +221,7 @@ tagged!(PeerMessage {
     11 => Report { mark: Mark, replicas: Many::of(HEARTBEATS_LIMIT, admin::REPORT_LEAST, Plain) },
     8 => Gossip(gossip: Boxed),
     9 => Beat(beat: Plain),
+    18 => Stopping { exiting: Flag },
     12 => View(message: Plain),
     13 => Order { mark: Mark, request: Plain },
     14 => Ordered { mark: Mark, reply: Plain },

@@ -5,6 +5,7 @@
 //! Down, and only proof makes it Gone.
 
 mod changes;
+mod leaders;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use haystack_wire::message::view::{GroupReport, ViewMessage};
 
 use super::machine::{DirectoryCommand, DirectoryMachine, Void, name_taken, named};
 use changes::Changes;
+use leaders::LeaderBalancer;
 
 /// A command that is not applied after this long is proposed again.
 const PROPOSED_AGAIN: Duration = Duration::from_secs(1);
@@ -68,19 +70,39 @@ pub struct Coordinator {
     since: BTreeMap<NodeId, (bool, Instant)>,
     proposed: BTreeMap<Subject, (DirectoryCommand, Instant)>,
     changes: Changes,
+    leaders: LeaderBalancer,
 }
 
 impl Coordinator {
     /// One that takes silent nodes for down after `hold_down`.
     pub fn new(hold_down: Duration) -> Self {
-        Self { hold_down, since: BTreeMap::new(), proposed: BTreeMap::new(), changes: Changes::default() }
+        Self {
+            hold_down,
+            since: BTreeMap::new(),
+            proposed: BTreeMap::new(),
+            changes: Changes::default(),
+            leaders: LeaderBalancer::default(),
+        }
     }
 
     /// Out of office: what it noted is for nobody.
     pub fn resign(&mut self) {
-        self.since.clear();
-        self.proposed.clear();
-        self.changes = Changes::default();
+        *self = Self::new(self.hold_down);
+    }
+
+    /// The leader transfers to request now, so that each node leads an equal share of the partitions.
+    pub fn poll_leaders(
+        &mut self,
+        now: Instant,
+        directory: &DirectoryMachine,
+        members: &BTreeMap<NodeId, Sighting>,
+    ) -> Vec<(GroupId, NodeId)> {
+        directory.map().map_or_else(Vec::new, |map| self.leaders.poll(now, map, members))
+    }
+
+    /// An administrator chose the leader of a group: it is exempt from rebalancing until a node fails or a replica moves.
+    pub fn pin_leader(&mut self, group: GroupId) {
+        self.leaders.pin(group);
     }
 
     /// A group's leader, or that of another view of it, says how it stands.

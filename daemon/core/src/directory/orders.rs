@@ -11,7 +11,7 @@ use haystack_wire::message::plan::{Order, Purpose};
 
 use super::coordinator::Health;
 use super::machine::{DirectoryCommand, DirectoryMachine, Proposal, Void, named};
-use super::placement::Burden;
+use super::placement::balanced_leaders;
 
 /// What an order comes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -208,17 +208,7 @@ impl Desk<'_> {
     fn rebalance(&self) -> Errand {
         let fit: Vec<NodeId> =
             self.map.nodes.iter().map(|record| record.info.node).filter(|node| self.fit(*node)).collect();
-        let place = |node: &NodeId| fit.binary_search(node).ok();
-        let mut groups: Vec<Vec<usize>> = self
-            .map
-            .partitions
-            .iter()
-            .map(|partition| partition.replicas.iter().filter_map(place).collect())
-            .collect();
-        Burden::Leaders.level(fit.len(), &mut groups);
-        let leaders = self.map.partitions.iter().zip(&groups);
-        let leaders: Vec<_> =
-            leaders.filter_map(|(partition, order)| Some((partition.group, fit[*order.first()?]))).collect();
+        let leaders = balanced_leaders(self.map, &fit);
         let done =
             "leaderships are being levelled; replicas follow where some nodes have more than others, as the \
                     plans show"

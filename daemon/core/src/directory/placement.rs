@@ -20,7 +20,7 @@ const LARGE_DIRECTORY_FROM: usize = 5;
 
 /// Replicas of the directory group among so many nodes: one of one or two, three of three or four, five of five and
 /// more.
-pub(super) const fn directory_degree(nodes: usize) -> usize {
+pub const fn directory_degree(nodes: usize) -> usize {
     match nodes {
         few @ ..3 => few,
         3..LARGE_DIRECTORY_FROM => 3,
@@ -89,6 +89,19 @@ pub fn founding_map(list: &FoundingList) -> PartitionMap {
         nodes,
         partitions,
     }
+}
+
+/// A leader for each partition, spread evenly over `nodes` (sorted) and close to the map's order of preference.
+pub(super) fn balanced_leaders(map: &PartitionMap, nodes: &[NodeId]) -> Vec<(GroupId, NodeId)> {
+    let place = |node: &NodeId| nodes.binary_search(node).ok();
+    let mut groups: Vec<Vec<usize>> = map
+        .partitions
+        .iter()
+        .map(|partition| partition.replicas.iter().filter_map(place).collect())
+        .collect();
+    Burden::Leaders.level(nodes.len(), &mut groups);
+    let leaders = map.partitions.iter().zip(&groups);
+    leaders.filter_map(|(partition, order)| Some((partition.group, nodes[*order.first()?]))).collect()
 }
 
 /// For every group the positions of its replicas: each time the farthest apart, then the least loaded; among equals by

@@ -52,6 +52,9 @@ const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
 /// Sessions looked at each time: all 100,000 within two minutes, some tens of microseconds at once.
 const EXPIRY_BUDGET: usize = 1_000;
 
+/// Bytes of decided log that the target of a leader transfer may lack. The group serves nothing while it fetches them.
+const TRANSFER_LAG_MAX: u64 = 8 << 20;
+
 /// A proposed entry for whose outcome somebody waits.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
@@ -466,6 +469,11 @@ impl Group {
         if let Some(at) = turn.checked_rem(able.len()) {
             self.hand_over_to(now, able[at], sink);
         }
+    }
+
+    /// Whether this replica leads, and `node` could take over without fetching much of the log first.
+    pub fn is_caught_up(&self, now: Instant, node: NodeId) -> bool {
+        self.broadcast.lacks(now, node, Duration::MAX).is_some_and(|bytes| bytes <= TRANSFER_LAG_MAX)
     }
 
     /// Asks another replica to take over, if this one leads and that one answers; tells whether it did.

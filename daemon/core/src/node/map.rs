@@ -6,17 +6,43 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId, ViewId};
 use haystack_wire::message::directory::{DirectoryMessage, Partition, PartitionMap, Standing};
 
-use super::{Event, Node};
+use super::{Event, Node, Unready};
 use crate::group::{Group, first_view};
 
 impl Node {
-    pub(super) fn note_readiness(&mut self) {
-        let is_part = self.founding.standing() == Standing::Member;
-        let ready = is_part && self.map.is_some() && self.leaderless.is_empty();
-        if ready != self.ready {
-            self.ready = ready;
-            self.events.push_back(if ready { Event::Ready } else { Event::NotReady });
+    /// Whether the node is ready.
+    ///
+    /// # Errors
+    /// The reason why it is not.
+    pub const fn readiness(&self) -> Result<(), Unready> {
+        self.readiness.state()
+    }
+
+    pub(super) fn note_readiness(&mut self, now: Instant) {
+        let state = match self.map.as_ref().filter(|_| self.founding.standing() == Standing::Member) {
+            Some(map) => self.readiness.evaluate(now, map, &self.groups, |node| self.is_live(now, node)),
+            None => Err(Unready::NotMember),
+        };
+        if self.readiness.update(state) {
+            self.events.push_back(state.map_or_else(Event::NotReady, |()| Event::Ready));
         }
+    }
+
+    /// Whether a node counts towards a majority. Gossip takes seconds to report a crash, so it is trusted only for nodes
+    /// that this one does not dial.
+    pub(super) fn is_live(&self, now: Instant, node: NodeId) -> bool {
+        if node == self.id() {
+            return true;
+        }
+        let is_distant = || {
+            let member = self.swim.as_ref().and_then(|swim| swim.get(node));
+            member.is_some_and(|member| {
+                member.addr != self.config.advertise && !self.dialled.contains(&member.addr)
+            })
+        };
+        self.answers(now, node)
+            && !self.has_ended(node)
+            && (self.endpoint.link_to(node).is_some() || is_distant())
     }
 
     /// Group 0 has decided a map.
@@ -57,7 +83,7 @@ impl Node {
         self.wire_up(now);
         self.raise_beacon(now);
         self.tell_divided(now, before.as_ref(), &map);
-        self.note_readiness();
+        self.note_readiness(now);
     }
 
     /// The coordinator tells the replicas of partitions that have other slots now, as clients learn of it from them. All

@@ -115,7 +115,10 @@ impl Node {
     pub fn measures(&self, now: Instant) -> Measures {
         Measures {
             standing: self.founding.standing(),
-            waits_for: self.waits_for(),
+            waits_for: match (self.waits_for(), self.readiness()) {
+                (text, Err(reason)) if text.is_empty() => reason.to_string(),
+                (text, _) => text,
+            },
             counters: self.counted(),
             peers: self.peer_measures(now),
             replicas: self.groups.values().map(replica).collect(),

@@ -130,7 +130,7 @@ impl Node {
             self.voted.clear();
             self.views.clear();
             self.routes.clear();
-            self.note_readiness();
+            self.note_readiness(now);
         }
         self.gossips = cluster;
         self.swim = None;
@@ -472,6 +472,7 @@ impl Node {
         let Some((_, directory)) = group.in_office() else { return self.office.resign() };
         let sightings = self.sightings(now, directory);
         let commands = DirectoryCommand::together(self.office.judge(now, directory, &sightings));
+        let leaders = self.office.poll_leaders(now, directory, &sightings);
         let messages = self.office.messages(directory);
         let Some(group) = self.groups.get_mut(&GroupId::DIRECTORY) else { return };
         for command in &commands {
@@ -483,6 +484,7 @@ impl Node {
         for (to, message) in messages {
             self.send_view(now, &to, message);
         }
+        self.request_leaders(now, leaders);
         self.raise_beacon(now);
     }
 

@@ -14,6 +14,8 @@ mod memory;
 mod orders;
 mod outbox;
 mod peer;
+mod quorum_guard;
+mod readiness;
 mod recover;
 mod relay;
 mod status;
@@ -60,6 +62,10 @@ use feed::Feed;
 use gather::Gather;
 pub use measures::{Measures, PartCounter, PeerMeasures, ReplicaMeasures, Served};
 use outbox::Outbox;
+pub use quorum_guard::REPAIR_WAIT_MAX;
+use readiness::Readiness;
+pub use readiness::Unready;
+use stopping::Shutdown;
 pub use timers::Source as Wakeup;
 use timers::{Source, Timers};
 pub use types::{Command, Event, Identity, Lsn, Outlook, Record, Rejected};
@@ -90,6 +96,8 @@ struct Remote {
     addr: SocketAddr,
     /// When it was last heard, as far as the detectors were told.
     heard: Instant,
+    /// Set once the peer has announced its shutdown.
+    stopping: Option<quorum_guard::PeerState>,
 }
 
 /// A whole node.
@@ -143,15 +151,11 @@ pub struct Node {
     succeeded: Vec<(NodeId, Instant)>,
     /// Links that had no room for the newest introduction.
     unintroduced: BTreeSet<LinkId>,
-    leaderless: BTreeSet<GroupId>,
-    ready: bool,
+    readiness: Readiness,
     /// Whether founding, membership or detector was told something since they were last asked what they want.
     unsettled: bool,
     leaving: Option<leaving::Leaving>,
-    stopping: Option<Instant>,
-    /// How often others were asked to take over since then.
-    hand_overs: usize,
-    stopped: bool,
+    shutdown: Shutdown,
     /// Where this node stands and what it waits for, as last told.
     word: (Standing, String),
     events: VecDeque<Event>,
@@ -214,13 +218,10 @@ impl Node {
             timers: Timers::default(),
             succeeded: Vec::new(),
             unintroduced: BTreeSet::new(),
-            leaderless: BTreeSet::new(),
-            ready: false,
+            readiness: Readiness::new(identity.node),
             unsettled: false,
             leaving: None,
-            stopping: None,
-            hand_overs: 0,
-            stopped: false,
+            shutdown: Shutdown::Running,
             word: (Standing::Founding, String::new()),
             events: VecDeque::new(),
             stats: Stats::default(),
@@ -318,14 +319,17 @@ impl Node {
                     continue;
                 }
                 Source::Map => self.pull_map(now),
-                Source::SignOfLife => self.give_signs_of_life(now),
+                Source::SignOfLife => {
+                    self.give_signs_of_life(now);
+                    self.note_readiness(now);
+                }
                 Source::Members | Source::Detector => self.tick_members(now),
                 Source::Office => self.hold_office(now),
                 Source::Copying => self.copy(now),
                 Source::Gather => self.end_gather(now, true),
                 Source::Orders => self.end_orders(now),
                 Source::Leave => self.go_on_leaving(now),
-                Source::Stop => self.hand_over(now),
+                Source::Stop => self.advance_shutdown(now),
                 Source::Links => {}
             }
             self.settle(now);
@@ -339,23 +343,15 @@ impl Node {
     /// # Errors
     /// If it cannot be done now.
     pub fn handle_command(&mut self, now: Instant, command: Command) -> Result<(), Rejected> {
-        if self.stopping.is_some() {
-            return Err(Rejected::Stopping);
+        match (command, self.shutdown) {
+            (Command::Leave, Shutdown::Running) => self.begin_leaving(now),
+            (Command::Stop, Shutdown::Running) => self.begin_shutdown(now),
+            (Command::Stop, Shutdown::Guarded { .. }) => self.begin_hand_over(now),
+            _ => return Err(Rejected::Stopping),
         }
-        match command {
-            Command::Leave => {
-                self.begin_leaving(now);
-                self.settle(now);
-                Ok(())
-            }
-            Command::Stop => {
-                self.stopping = Some(now);
-                self.hand_over(now);
-                self.settle(now);
-                self.check_stopped(now);
-                Ok(())
-            }
-        }
+        self.settle(now);
+        self.check_stopped(now);
+        Ok(())
     }
 
     /// The record with this number, and all before it, are on disk.
@@ -460,7 +456,7 @@ impl Node {
             // It learns why by gossip, which needs no link.
             return self.endpoint.gone(link);
         }
-        self.links.insert(link, Remote { node, role, addr, heard: Instant::ZERO });
+        self.links.insert(link, Remote { node, role, addr, heard: Instant::ZERO, stopping: None });
         if role == Role::Peer {
             self.unsettled = true;
             self.detector.restarted(now, node);
@@ -518,7 +514,7 @@ impl Node {
             self.word.clone_from(&word);
             let (standing, waits_for) = word;
             self.events.push_back(Event::Standing { standing, waits_for });
-            self.note_readiness();
+            self.note_readiness(now);
         }
     }
 
@@ -545,7 +541,7 @@ impl Node {
         let id = group.id();
         self.timers.set(Source::Group(id), group.poll_timeout());
         if group.votes() {
-            self.leaderless.insert(id);
+            self.readiness.set_leaderless(now, id, true);
         }
         if id == GroupId::DIRECTORY {
             // It may come to lead.
@@ -591,12 +587,8 @@ impl Node {
     fn on_leader(&mut self, now: Instant, group: GroupId, leader: Option<Ballot>) {
         self.events.push_back(Event::Leader { group, leader });
         self.feed.note(now, ClusterEvent::Leader { group, leader });
-        if leader.is_some() {
-            self.leaderless.remove(&group);
-        } else {
-            self.leaderless.insert(group);
-        }
-        self.note_readiness();
+        self.readiness.set_leaderless(now, group, leader.is_none());
+        self.note_readiness(now);
     }
 
     fn epoch(&self) -> Epoch {

@@ -144,17 +144,22 @@ impl Node {
                 None
             }
             Errand::Lead { leaders, done } => {
-                if *order == Order::Rebalance {
-                    self.office.hurry();
+                match order {
+                    Order::Lead { group, .. } => self.office.pin_leader(*group),
+                    _ => self.office.hurry(),
                 }
-                for (group, node) in leaders {
-                    let replicas = self.map.as_ref().and_then(|map| map.replicas_of(group));
-                    let replicas = replicas.unwrap_or_default().to_vec();
-                    self.send_view(now, &replicas, ViewMessage::Lead { group, node });
-                }
+                self.request_leaders(now, leaders);
                 Some(AdminReply::Done(done))
             }
             Errand::Wait(why) => Some(AdminReply::Again(why)),
+        }
+    }
+
+    pub(super) fn request_leaders(&mut self, now: Instant, leaders: Vec<(GroupId, NodeId)>) {
+        for (group, node) in leaders {
+            let replicas = self.map.as_ref().and_then(|map| map.replicas_of(group));
+            let replicas = replicas.unwrap_or_default().to_vec();
+            self.send_view(now, &replicas, ViewMessage::Lead { group, node });
         }
     }
 

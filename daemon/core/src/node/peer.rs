@@ -16,6 +16,7 @@ use haystack_wire::message::view::ViewMessage;
 use slog::warn;
 
 use super::orders::Asker;
+use super::quorum_guard::PeerState;
 use super::timers::Source;
 use super::{FIRST_MAP_PULL_PERIOD, MAP_PULL_PERIOD, Node, SIGN_OF_LIFE_PERIOD};
 use crate::group::{Heard, Origin};
@@ -90,6 +91,12 @@ impl Node {
             PeerMessage::Beat(beat) => {
                 self.unsettled = true;
                 self.detector.handle(now, from, beat);
+            }
+            PeerMessage::Stopping { exiting } => {
+                let state = if exiting { PeerState::Exiting } else { PeerState::Waiting };
+                self.links
+                    .entry(link)
+                    .and_modify(|remote| remote.stopping = remote.stopping.max(Some(state)));
             }
             PeerMessage::View(message) => self.on_view_message(now, from, message),
             PeerMessage::Order { mark, request } => self.on_order(now, Asker::Peer { link, mark }, &request),

@@ -17,6 +17,7 @@ mod leaving;
 mod links;
 mod orders;
 mod recover;
+mod restarts;
 mod succession;
 mod versions;
 mod views;
@@ -209,8 +210,8 @@ fn three_found_a_cluster_and_say_when_it_serves_and_when_it_does_not() {
     world.nodes[1] = None;
     world.nodes[2] = None;
     world.pass(Duration::from_secs(3));
-    let ready = world.events[0].iter().rfind(|event| matches!(event, Event::Ready | Event::NotReady));
-    assert_eq!(ready, Some(&Event::NotReady), "{:?}", world.events[0]);
+    let ready = world.events[0].iter().rfind(|event| matches!(event, Event::Ready | Event::NotReady(_)));
+    assert_eq!(ready, Some(&Event::NotReady(Unready::NoLeader)), "{:?}", world.events[0]);
     assert!(world.node(0).status(world.now).groups.iter().all(|group| group.leader.is_none()));
     assert_eq!(world.up(), [true, false, false]);
 }

@@ -44,7 +44,8 @@ pub enum Record {
 /// What the operator of the process wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Hand leadership over, then say [`Event::Stopped`].
+    /// Wait for any repair that the exit depends on, transfer leadership, then emit [`Event::Stopped`]. A second `Stop` ends
+    /// the wait.
     Stop,
     /// Have this node drained by the coordinator, then say [`Event::Leaves`]. It goes on serving until it is told to stop.
     Leave,
@@ -61,10 +62,14 @@ pub enum Rejected {
 /// What the node has to tell its driver. Nothing depends on its being heard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Every group has a leader that answers: the node serves.
+    /// The node serves requests. The first time, it is also safe to stop another node.
     Ready,
-    /// Some group has no leader that answers any more.
-    NotReady,
+    /// The node is no longer ready, or is unready for a new reason.
+    NotReady(super::Unready),
+    /// The shutdown would cost a group its majority, and waits for a repair.
+    AwaitingRepair,
+    /// The shutdown has begun to transfer leadership.
+    HandingOver,
     /// Where the node stands and what it waits for changed.
     Standing {
         /// Where it stands.

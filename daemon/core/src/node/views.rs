@@ -52,7 +52,7 @@ impl Node {
                 }
             }
             ViewMessage::Lead { node, .. } => {
-                if let Some(known) = known {
+                if let Some(known) = known.filter(|known| known.is_caught_up(now, node)) {
                     known.hand_over_to(now, node, &mut self.sink);
                 }
             }
@@ -246,7 +246,7 @@ impl Node {
         self.bury(now, old.into_remains());
         info!(self.log, "a replica is let go of"; "group" => group.0);
         self.timers.set(Source::Group(group), None);
-        self.leaderless.remove(&group);
+        self.readiness.set_leaderless(now, group, false);
         self.dirty.remove(&group);
         if let Some((start, leader)) = by {
             if let Some(leader) = leader {
@@ -260,7 +260,7 @@ impl Node {
             }
         }
         self.divide_memory();
-        self.note_readiness();
+        self.note_readiness(now);
         self.wire_up(now);
     }
 

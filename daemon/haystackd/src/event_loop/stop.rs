@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use haystack_core::node::Command;
+use haystack_core::node::{Command, REPAIR_WAIT_MAX};
 use haystack_wire::Instant;
 use signal_hook::consts::SIGHUP;
 use slog::{info, warn};
@@ -24,6 +24,9 @@ impl EventLoop {
                 _ if matches!(self.phase, Phase::Leaving(..)) => {
                     warn!(self.parts.log, "told to stop again: what is still here is not moved any more");
                     self.begin_stop(now, signal);
+                }
+                _ if self.parts.node.handle_command(now, Command::Stop).is_ok() => {
+                    warn!(self.parts.log, "second stop signal; no longer waiting for a repair");
                 }
                 _ => {
                     warn!(self.parts.log, "told to stop again: ending without handing leadership over");
@@ -63,12 +66,18 @@ impl EventLoop {
 
     pub(super) fn begin_stop(&mut self, now: Instant, signal: i32) {
         let signal = signal_name(signal);
-        info!(self.parts.log, "stopping: handing leadership over first"; "signal" => &signal);
+        info!(self.parts.log, "stopping"; "signal" => &signal);
         self.parts.reporter.stopping("stopping: handing leadership over", &signal);
-        self.phase = Phase::Stopping(now + STOP_LIMIT);
+        self.phase = Phase::Stopping(now + REPAIR_WAIT_MAX + STOP_LIMIT);
         if self.parts.node.handle_command(now, Command::Stop).is_err() {
             self.phase = Phase::Over;
         }
+    }
+
+    pub(super) fn on_awaiting_repair(&self) {
+        warn!(self.parts.log, "stopping now would cost a majority; waiting for the repair to finish. \
+            A second signal stops at once and may lose data"; "limit_seconds" => REPAIR_WAIT_MAX.as_secs());
+        self.parts.reporter.leaving("stopping: waiting for a repair", REPAIR_WAIT_MAX + STOP_LIMIT * 2);
     }
 
     pub(super) fn check_stop(&mut self, now: Instant) {

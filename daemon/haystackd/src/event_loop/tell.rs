@@ -21,14 +21,20 @@ impl EventLoop {
                     info!(log, "ready: every partition has a leader");
                     reporter.ready("ready");
                 }
-                Event::NotReady => {
-                    self.ready = false;
+                Event::NotReady(reason) => {
+                    let was_ready = std::mem::take(&mut self.ready);
                     // A stop gives leadership away: that is no news.
                     if self.phase == Phase::Running {
-                        warn!(log, "not ready: some partitions have no leader that answers");
-                        reporter.waits("leaders of some partitions");
+                        if was_ready {
+                            warn!(log, "not ready"; "reason" => %reason);
+                        } else {
+                            info!(log, "not ready yet"; "reason" => %reason);
+                        }
+                        reporter.waits(&reason.to_string());
                     }
                 }
+                Event::AwaitingRepair => self.on_awaiting_repair(),
+                Event::HandingOver => info!(log, "stopping: handing leadership over first"),
                 Event::Standing { standing, waits_for } => self.tell_standing(standing, &waits_for),
                 Event::Peer { node, addr, up } => {
                     debug!(log, "peer"; "peer" => node.short(), "addr" => %addr, "up" => up);

@@ -74,11 +74,7 @@ impl Collector for Page {
             "The version of the daemon.",
             [(&[("version", env!("CARGO_PKG_VERSION"))], 1.0)],
         )?;
-        page.gauge(
-            "ready",
-            "Whether every partition has a leader that answers.",
-            [(&PLAIN, f64::from(*ready))],
-        )?;
+        page.gauge("ready", "Whether /readyz returns 200.", [(&PLAIN, f64::from(*ready))])?;
         let standing = match measures.standing {
             Standing::Founding => "founding",
             Standing::Member => "member",

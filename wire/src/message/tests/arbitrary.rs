@@ -434,6 +434,7 @@ pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
         4 => directory().prop_map(Directory),
         1 => (token(), request()).prop_map(|(token, request)| Forward { token, request }),
         1 => (token(), reply()).prop_map(|(token, reply)| Forwarded { token, reply }),
+        1 => any::<bool>().prop_map(|exiting| Stopping { exiting }),
         1 => amount().prop_map(|mark| ReportPull { mark }),
         1 => (amount(), vec(report(), 0..5)).prop_map(|(mark, replicas)| Report { mark, replicas }),
         4 => membership::gossip().prop_map(|gossip| Gossip(Box::new(gossip))),

@@ -121,7 +121,8 @@ fn daemons_that_stop_together_do_not_wait_for_each_other_to_lead() {
     let mut world = World::founders(5, 5, 16);
     world.pass(Duration::from_secs(3));
     let now = world.now;
-    for at in [1, 2] {
+    // The second request skips the wait for a repair.
+    for at in [1, 1, 2, 2] {
         world.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
     }
     world.pass(Duration::from_millis(200));

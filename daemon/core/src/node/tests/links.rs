@@ -30,7 +30,7 @@ fn a_client_under_the_id_of_a_peer_says_nothing_of_the_room_on_its_link() {
     let node = world.nodes[0].as_mut().unwrap();
     let client = LinkId(u64::MAX);
     let role = Role::Client(Rights::ALL);
-    node.links.insert(client, Remote { node: to, role, addr: addr(DESK), heard: world.now });
+    node.links.insert(client, Remote { stopping: None, node: to, role, addr: addr(DESK), heard: world.now });
     node.on_writable(world.now, client);
     assert_eq!(node.outbox.unblocked(to), BTreeSet::from([GROUP]));
 }

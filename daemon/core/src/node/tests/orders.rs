@@ -8,7 +8,7 @@ use super::*;
 
 impl World {
     /// What an administrator at a node is told in the end.
-    fn ask(&mut self, at: usize, request: AdminRequest) -> AdminReply {
+    pub(super) fn ask(&mut self, at: usize, request: AdminRequest) -> AdminReply {
         self.ask_all(at, vec![request]).remove(0)
     }
 

@@ -30,5 +30,9 @@ fn a_node_of_a_later_release_takes_its_part_and_what_only_it_knows_is_dropped_an
     world.pass(Duration::from_secs(5));
     let after: Vec<u64> = (0..3).map(|at| world.node(at).stats().drop_malformed).collect();
     assert_eq!(after, before.iter().map(|count| count + 4).collect::<Vec<_>>());
-    assert!(world.live().all(|node| node.ready && node.groups().all(|group| group.leader().is_some())));
+    assert!(
+        world
+            .live()
+            .all(|node| node.readiness().is_ok() && node.groups().all(|group| group.leader().is_some()))
+    );
 }

@@ -412,7 +412,7 @@ fn who_slept_while_all_whom_its_directory_knows_were_replaced_finds_the_cluster(
     world.events[2].clear();
     world.pass(Duration::from_secs(30));
     assert_eq!(world.node(2).map(), world.node(3).map());
-    assert!(world.node(2).ready);
+    assert!(world.node(2).readiness().is_ok());
     world.until_whole(3);
     for group in world.node(2).groups() {
         assert!(group.leader().is_some(), "{} is of a view that nobody knows any more", group.id());

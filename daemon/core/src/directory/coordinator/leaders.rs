@@ -1,0 +1,68 @@
+//! Rebalances leaders after a failure or a replica move, once the cluster is stable again.
+//!
+//! The coordinator does not know who leads each partition. It names the intended leaders a few times after each disturbance
+//! and then stays silent, so a stable cluster carries no traffic for this and a manual transfer lasts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId, ViewId};
+use haystack_wire::message::directory::{NodeState, PartitionMap};
+
+use super::super::placement::balanced_leaders;
+use super::{Health, Sighting};
+
+/// How long the cluster must be stable before the first round. Each further round waits twice as long.
+const FIRST_ROUND_AFTER: Duration = Duration::from_secs(3);
+/// Rounds per disturbance. Later ones cover lost messages and replicas that were still catching up.
+const ROUNDS: u32 = 6;
+
+/// Schedules leader transfers.
+#[derive(Debug, Default)]
+pub(super) struct LeaderBalancer {
+    healthy: Vec<NodeId>,
+    views: Vec<ViewId>,
+    stable_since: Instant,
+    rounds: u32,
+    /// Groups whose leader an administrator chose since the last disturbance.
+    pinned: BTreeSet<GroupId>,
+}
+
+impl LeaderBalancer {
+    /// Leaves a group's leader alone until the next disturbance.
+    pub(super) fn pin(&mut self, group: GroupId) {
+        self.pinned.insert(group);
+    }
+
+    /// The leaders to request now.
+    pub(super) fn poll(
+        &mut self,
+        now: Instant,
+        map: &PartitionMap,
+        members: &BTreeMap<NodeId, Sighting>,
+    ) -> Vec<(GroupId, NodeId)> {
+        let responds = |node: &NodeId| {
+            members.get(node).is_some_and(|member| member.health == Health::Alive && member.silence.is_zero())
+        };
+        let up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
+        let healthy: Vec<NodeId> = up.map(|record| record.info.node).filter(responds).collect();
+        let views: Vec<ViewId> = map.partitions.iter().map(|partition| partition.view).collect();
+        if healthy != self.healthy || views != self.views {
+            *self = Self { healthy, views, stable_since: now, ..Self::default() };
+        }
+        let due = self.stable_since + FIRST_ROUND_AFTER * (1 << self.rounds);
+        let mut replicas = map.partitions.iter().flat_map(|partition| &partition.replicas);
+        // A degraded group has no replica to spare for an election that goes wrong.
+        if self.rounds == ROUNDS
+            || now < due
+            || replicas.any(|node| self.healthy.binary_search(node).is_err())
+        {
+            return Vec::new();
+        }
+        self.rounds += 1;
+        let mut leaders = balanced_leaders(map, &self.healthy);
+        leaders.retain(|(group, _)| !self.pinned.contains(group));
+        leaders
+    }
+}

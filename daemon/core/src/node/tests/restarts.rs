@@ -1,0 +1,175 @@
+//! Readiness, guarded shutdown and leader balance across restarts.
+
+use haystack_wire::message::plan::Order;
+
+use super::*;
+
+impl World {
+    fn until(&mut self, limit: Duration, condition: impl Fn(&Self) -> bool) {
+        let end = self.now + limit;
+        while !condition(self) {
+            assert!(self.now < end, "not within {limit:?}");
+            self.pass(TURN);
+            for at in 0..self.nodes.len() {
+                if self.events[at].iter().any(|event| matches!(event, Event::Stopped { .. })) {
+                    self.nodes[at] = None;
+                }
+            }
+        }
+    }
+
+    fn terminate(&mut self, at: usize) {
+        let now = self.now;
+        self.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
+    }
+
+    /// Kills the process, if it still runs, and starts its successor.
+    fn replace(&mut self, at: usize) -> usize {
+        self.nodes[at] = None;
+        let mut config = Config::new(&format!("n{at}"), addr(self.nodes.len()), Vec::new());
+        config.seeds = (0..self.nodes.len()).map(addr).collect();
+        self.add(config, &[NodeId([at as u8 + 1; 16])])
+    }
+
+    /// The fewest live voters with state that any group has.
+    fn redundancy(&self) -> usize {
+        let partitions = self.live().find_map(Node::map).unwrap().partitions.len() as u32;
+        let voters = || self.live().flat_map(Node::groups).filter(|group| group.broadcast().can_lead());
+        (0..=partitions).map(|id| voters().filter(|group| group.id().0 == id).count()).min().unwrap()
+    }
+
+    fn leader_counts(&self) -> Vec<usize> {
+        let leads = |group: &&Group| group.leads() && group.id() != GroupId::DIRECTORY;
+        self.live().map(|node| node.groups().filter(leads).count()).collect()
+    }
+}
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn ready_cluster(nodes: usize) -> World {
+    let mut world = World::founders(nodes, nodes, 12);
+    world.until(seconds(20), |world| world.live().all(|node| node.readiness().is_ok()));
+    world.pass(seconds(3));
+    world
+}
+
+#[test]
+fn a_restarted_node_is_ready_only_when_every_group_can_lose_a_replica() {
+    for (nodes, clean) in [(3, true), (3, false), (4, true), (6, false)] {
+        let mut world = ready_cluster(nodes);
+        for at in 0..nodes {
+            if clean {
+                world.terminate(at);
+                world.until(seconds(1), |world| world.nodes[at].is_none());
+            }
+            let new = world.replace(at);
+            world.until(seconds(30), |world| world.node(new).readiness().is_ok());
+            assert!(world.redundancy() >= 3, "{nodes} nodes, restart {at}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_returns_after_its_groups_shrank_waits_for_them_to_grow() {
+    let mut world = ready_cluster(3);
+    world.terminate(0);
+    world.until(seconds(90), |world| world.node(1).groups().all(|group| group.replicas().len() == 2));
+    let new = world.replace(0);
+    world.until(seconds(30), |world| world.node(new).readiness().is_ok());
+    assert_eq!(world.redundancy(), 3);
+}
+
+#[test]
+fn survivors_stay_ready_when_a_peer_dies() {
+    let mut world = ready_cluster(3);
+    world.events.iter_mut().for_each(Vec::clear);
+    world.nodes[0] = None;
+    world.pass(seconds(20));
+    assert!(!world.events.iter().flatten().any(|event| matches!(event, Event::NotReady(_))));
+}
+
+#[test]
+fn an_isolated_node_without_replicas_is_not_ready() {
+    let mut world = ready_cluster(3);
+    let spare = world.join("spare", &[]);
+    world.until(seconds(5), |world| world.node(spare).readiness().is_ok());
+    world.cut_off(spare, true);
+    world.until(seconds(3), |world| world.node(spare).readiness() == Err(Unready::Isolated));
+}
+
+#[test]
+fn a_shutdown_right_after_a_crash_and_restart_waits_for_the_repair() {
+    let mut world = ready_cluster(3);
+    world.replace(0);
+    world.terminate(1);
+    world.until(seconds(30), |world| world.nodes[1].is_none());
+    assert_eq!(world.redundancy(), 2);
+}
+
+#[test]
+fn two_of_five_nodes_that_stop_together_leave_every_majority_intact() {
+    let mut world = ready_cluster(5);
+    world.terminate(1);
+    world.terminate(2);
+    world.until(seconds(10), |world| world.live().count() == 3);
+    world.until(seconds(10), |world| world.redundancy() == 3);
+}
+
+#[test]
+fn the_wait_for_a_repair_is_bounded_and_a_second_request_ends_it() {
+    for insists in [false, true] {
+        let mut world = ready_cluster(4);
+        let mut settings = world.node(0).map().unwrap().settings;
+        settings.repair_after_ms = Some(600_000);
+        world.ask(0, AdminRequest::Order { order: Order::Set(settings), dry: false });
+        world.nodes[0] = None;
+        world.terminate(1);
+        world.pass(seconds(10));
+        assert!(world.events[1].contains(&Event::AwaitingRepair));
+        assert!(!world.events[1].contains(&Event::HandingOver));
+        if insists {
+            world.terminate(1);
+        }
+        world.until(if insists { seconds(3) } else { REPAIR_WAIT_MAX }, |world| world.nodes[1].is_none());
+    }
+}
+
+#[test]
+fn a_whole_cluster_stops_quickly() {
+    for (nodes, stagger_ms) in [(3, 0), (5, 0), (5, 50), (3, 500)] {
+        let mut world = ready_cluster(nodes);
+        for at in 0..nodes {
+            world.terminate(at);
+            let next = world.now + Duration::from_millis(stagger_ms);
+            world.until(seconds(1), |world| world.now >= next);
+        }
+        world.until(seconds(3), |world| world.live().count() == 0);
+    }
+}
+
+#[test]
+fn leaders_rebalance_after_a_restart_and_after_a_network_cut() {
+    let mut world = ready_cluster(3);
+    world.replace(0);
+    world.until(seconds(20), |world| world.leader_counts() == [4, 4, 4]);
+    world.pass(seconds(120));
+    world.cut_off(1, true);
+    world.pass(seconds(2));
+    world.cut_off(1, false);
+    world.pass(seconds(1));
+    assert_eq!(world.leader_counts()[0], 0);
+    world.until(seconds(20), |world| world.leader_counts() == [4, 4, 4]);
+}
+
+#[test]
+fn a_manual_leader_transfer_lasts() {
+    let mut world = ready_cluster(3);
+    let node = world.node(0).id();
+    let follows = |group: &&Group| !group.leads() && group.id() != GroupId::DIRECTORY;
+    let group = world.node(0).groups().find(follows).unwrap().id();
+    world.ask(0, AdminRequest::Order { order: Order::Lead { group, node }, dry: false });
+    world.pass(seconds(30));
+    assert_eq!(world.leader_counts()[0], 5);
+}
