@@ -1,16 +1,19 @@
 //! Datagrams that wait while there are more than one turn can take: of clients, and of those that nobody knows yet.
 
 use std::collections::VecDeque;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 
 use haystack_socket::SOCKET_BUFFER;
 
-/// Bytes that wait at most in each queue: as many as the socket holds. Above it datagrams are lost, as they would be there.
+/// Bytes that wait at most in each fair queue: as many as the socket holds. Above it datagrams are lost, as they would be there.
 const BYTES_MOST: usize = SOCKET_BUFFER;
 /// What a datagram takes beside its bytes.
 const OVERHEAD: usize = 64;
 /// Of so many datagrams one is a stranger's, if clients have as many: newcomers get in, though slower.
 const STRANGERS: u32 = 4;
+/// Queues that senders are hashed to: a flooding sender shares its queue with 1 in 64 of the others.
+const BUCKETS: usize = 64;
 
 /// Datagrams in the order in which they came.
 #[derive(Debug, Default)]
@@ -20,14 +23,9 @@ struct Queue {
 }
 
 impl Queue {
-    fn push(&mut self, from: SocketAddr, datagram: &[u8]) -> bool {
-        let bytes = self.bytes + datagram.len() + OVERHEAD;
-        if bytes > BYTES_MOST {
-            return false;
-        }
-        self.bytes = bytes;
+    fn push(&mut self, from: SocketAddr, datagram: &[u8]) {
+        self.bytes += datagram.len() + OVERHEAD;
         self.datagrams.push_back((from, datagram.into()));
-        true
     }
 
     fn pop(&mut self) -> Option<(SocketAddr, Box<[u8]>)> {
@@ -41,17 +39,59 @@ impl Queue {
     }
 }
 
+/// Stochastic fair queuing: buckets are served in turn, so a sender waits behind its own datagrams only.
+#[derive(Debug)]
+struct FairQueue {
+    buckets: [Queue; BUCKETS],
+    /// The buckets that are not empty, in the order of service.
+    active: VecDeque<usize>,
+    bytes: usize,
+}
+
+impl Default for FairQueue {
+    fn default() -> Self {
+        Self { buckets: std::array::from_fn(|_| Queue::default()), active: VecDeque::new(), bytes: 0 }
+    }
+}
+
+impl FairQueue {
+    fn push(&mut self, from: SocketAddr, datagram: &[u8]) -> bool {
+        let index = BuildHasherDefault::<DefaultHasher>::new().hash_one(from) as usize % BUCKETS;
+        let (bucket, size) = (&mut self.buckets[index], datagram.len() + OVERHEAD);
+        // A bucket holds no more than remains free, which always leaves room for the shorter ones.
+        if bucket.bytes + size > BYTES_MOST - self.bytes {
+            return false;
+        }
+        if bucket.datagrams.is_empty() {
+            self.active.push_back(index);
+        }
+        bucket.push(from, datagram);
+        self.bytes += size;
+        true
+    }
+
+    fn pop(&mut self) -> Option<(SocketAddr, Box<[u8]>)> {
+        let index = self.active.pop_front()?;
+        let (from, datagram) = self.buckets[index].pop()?;
+        self.bytes -= datagram.len() + OVERHEAD;
+        if !self.buckets[index].datagrams.is_empty() {
+            self.active.push_back(index);
+        }
+        Some((from, datagram))
+    }
+}
+
 /// The datagrams that wait. Those of one who gets to be a client meanwhile may overtake each other: to its link that is loss.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    clients: Queue,
-    strangers: Queue,
+    clients: FairQueue,
+    strangers: FairQueue,
     popped: u32,
 }
 
 impl Backlog {
     pub(crate) fn is_empty(&self) -> bool {
-        self.clients.datagrams.is_empty() && self.strangers.datagrams.is_empty()
+        self.clients.active.is_empty() && self.strangers.active.is_empty()
     }
 
     /// False if there is no room for it.
@@ -82,13 +122,22 @@ mod tests {
         while backlog.push(from, &[&count.to_be_bytes()[..], &[0; 1000]].concat(), true) {
             count += 1;
         }
-        assert!(count as usize > BYTES_MOST / 1100 && count as usize * 1000 < BYTES_MOST);
+        assert!(count as usize > BYTES_MOST / 2 / 1100 && count as usize * 1000 < BYTES_MOST / 2);
         for number in 0..count {
             let (_, datagram) = backlog.pop().unwrap();
             assert_eq!(datagram[..4], number.to_be_bytes());
         }
         assert!(backlog.is_empty() && backlog.pop().is_none() && backlog.clients.bytes == 0);
         assert!(backlog.push(from, b"again", true));
+    }
+
+    #[test]
+    fn a_flooding_client_neither_delays_nor_displaces_another() {
+        let mut backlog = Backlog::default();
+        let [flooder, other] = [7, 8].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        while backlog.push(flooder, &[0; 1000], true) {}
+        assert!(backlog.push(other, &[0; 1000], true));
+        assert_eq!([(); 2].map(|()| backlog.pop().unwrap().0), [flooder, other]);
     }
 
     #[test]
