@@ -1,7 +1,7 @@
 //! The event loop: one thread, one socket, one deadline.
 //!
-//! Each turn reads what is ready up to a bound, wakes the node if its time has come, puts on disk what must be there
-//! first, and then sends all that came of it. Nothing waits for a timer that could go now, nothing is polled that is
+//! Each turn reads what is ready up to a bound, wakes the node if its time has come, hands its records to the disk
+//! thread, and then sends all that came of it. Nothing waits for a timer that could go now, nothing is polled that is
 //! not ready, and no turn allocates per datagram but in a flood.
 
 mod reload;
@@ -14,22 +14,22 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use haystack_core::node::{Node, Record, Wakeup};
+use haystack_core::node::{Node, Wakeup};
 use haystack_core::stats::{Durations, counters};
-use haystack_socket::{Departure, Outflow, Socket};
+use haystack_socket::{Departure, Outflow, Socket, send_error_hint};
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
 use mio::{Events, Interest, Poll, Token, Waker};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
-use slog::{Logger, debug};
+use slog::{Logger, debug, warn};
 
 use crate::busy_poll::BusyPoll;
 use crate::clock::Clock;
 use crate::config::Names;
 use crate::error::Failure;
 use crate::inflow::{BATCH, Inflow};
-use crate::life::LifeFile;
+use crate::life::{LifeFile, Writer};
 use crate::logging::QUEUE_BYTES;
 use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
@@ -55,6 +55,8 @@ const LATE: Duration = Duration::from_millis(50);
 const STOP_LIMIT: Duration = Duration::from_millis(2500);
 /// Bound on the turns that send what is left at the end: 8,192 datagrams.
 const LAST_TURNS: usize = 16;
+/// Shortest time between two warnings about send errors.
+const SEND_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Largest number of event sources that can be ready at once.
 const SOURCES: usize = 8;
 
@@ -109,7 +111,7 @@ pub(crate) struct Parts {
     /// The signals that end the daemon, caught since before the node began.
     pub(crate) signals: Signals,
     /// Where the node's records go.
-    pub(crate) life: LifeFile,
+    pub(crate) life: Arc<LifeFile>,
     /// Who is told.
     pub(crate) reporter: Reporter,
     /// What is looked up again when nobody answers.
@@ -148,6 +150,9 @@ pub(crate) struct EventLoop {
     /// Whether every partition has a leader, as last heard.
     ready: bool,
     outflow: Outflow,
+    /// When the next send error may be logged.
+    next_send_warning: Instant,
+    writer: Writer,
     counters: Counters,
     /// How long turns took.
     took: Durations,
@@ -168,7 +173,6 @@ impl EventLoop {
     pub(crate) fn new(mut parts: Parts) -> Result<Self, Failure> {
         let poll = Poll::new().map_err(Failure::system("make an event poller"))?;
         let registry = poll.registry();
-        // Not for WRITABLE: the kernel would report that after every datagram it has sent.
         registry
             .register(&mut parts.socket, SOCKET, Interest::READABLE)
             .and_then(|()| registry.register(&mut parts.signals, SIGNALS, Interest::READABLE))
@@ -191,6 +195,10 @@ impl EventLoop {
             started.map_err(|source| Failure::Metrics { addr, source })
         };
         let questions = parts.metrics.map(metrics).transpose()?;
+        let (life, persisted) = (Arc::clone(&parts.life), Arc::clone(&waker));
+        let writer =
+            Writer::start(move |bytes| life.store(bytes), move || drop(persisted.wake()), parts.log.clone())
+                .map_err(Failure::system("start a thread for the life file"))?;
         Ok(Self {
             parts,
             poll,
@@ -203,6 +211,8 @@ impl EventLoop {
             unsent: false,
             ready: false,
             outflow: Outflow::default(),
+            next_send_warning: now,
+            writer,
             counters: Counters::default(),
             took: Durations::default(),
             questions,
@@ -232,11 +242,12 @@ impl EventLoop {
         // process is gone.
         self.unsent = true;
         for _ in 0..LAST_TURNS {
-            if self.unsent && !self.outflow.is_blocked() {
-                self.transmit()?;
+            if self.unsent {
+                self.transmit();
             }
         }
         debug!(self.parts.log, "driver counters"; "counters" => ?self.counters, "arrivals" => ?self.inflow.arrivals);
+        self.writer.flush(self.now)?;
         Ok(self.end)
     }
 
@@ -247,14 +258,10 @@ impl EventLoop {
             Phase::Running | Phase::Over => None,
         };
         let feed = self.watchdog.as_ref().map(Watchdog::next);
-        let more = self.inflow.is_waiting() || (self.unsent && !self.outflow.is_blocked());
+        let more = self.inflow.is_waiting() || self.unsent;
         // The poller rounds up to whole milliseconds: never early, so no turn finds nothing due.
         let timeout = match (more, earliest([due, stop, feed])) {
             (true, _) => Some(Duration::ZERO),
-            // What is due cannot be sent while the kernel takes nothing: a pause instead of a spin.
-            (false, Some(at)) if self.outflow.is_blocked() => {
-                Some(at.saturating_since(self.now).max(Duration::from_millis(1)))
-            }
             (false, Some(at)) => Some(at.saturating_since(self.now)),
             (false, None) => None,
         };
@@ -286,15 +293,10 @@ impl EventLoop {
     /// One turn: in, decide, to disk, out.
     fn turn(&mut self, due: Option<Instant>) -> Result<(), Failure> {
         self.counters.turns += 1;
-        let (mut signalled, mut orphaned, mut writable, mut woken) = (false, false, false, false);
+        let (mut signalled, mut orphaned, mut woken) = (false, false, false);
         for event in &self.events {
             match event.token() {
-                SOCKET => {
-                    if event.is_readable() {
-                        self.inflow.intake.set_readable();
-                    }
-                    writable |= event.is_writable();
-                }
+                SOCKET => self.inflow.intake.set_readable(),
                 SIGNALS => signalled = true,
                 WAKER => woken = true,
                 _ => orphaned = true,
@@ -320,11 +322,8 @@ impl EventLoop {
             self.take_names(now);
             self.take_reload(now);
         }
-        self.persist()?;
-        if writable && self.outflow.is_blocked() {
-            self.unblock()?;
-        }
-        self.transmit()?;
+        self.persist(now)?;
+        self.transmit();
         // After sending: nobody waits for what is told here.
         self.tell();
         let now = self.parts.clock.now();
@@ -368,6 +367,9 @@ impl EventLoop {
         // Its own address first: the list of founders counts only if it names this daemon.
         if let Some(addr) = looked.advertise {
             self.parts.node.set_addr(now, addr);
+            if let Err(error) = self.parts.socket.set_advertised(addr.ip()) {
+                warn!(self.parts.log, "cannot change the source address"; "addr" => %addr, "error" => %error);
+            }
         }
         self.parts.node.set_seeds(now, looked.founders, looked.seeds);
     }
@@ -377,25 +379,19 @@ impl EventLoop {
         self.parts.node.note_driver_memory(buffers as u64);
     }
 
-    /// Puts the node's records on disk.
-    fn persist(&mut self) -> Result<(), Failure> {
-        while let Some(Record::Life { lsn, awaited, bytes }) = self.parts.node.poll_persist() {
-            if awaited {
-                self.parts.life.store(&bytes)?;
-                self.parts.node.handle_persisted(self.parts.clock.now(), lsn);
-            } else {
-                self.parts.life.store_later(bytes, &self.parts.log);
-            }
+    /// Tells the node which records are durable, and submits its new ones.
+    fn persist(&mut self, now: Instant) -> Result<(), Failure> {
+        if let Some(lsn) = self.writer.poll_persisted(now)? {
+            self.parts.node.handle_persisted(now, lsn);
+        }
+        while let Some(record) = self.parts.node.poll_persist() {
+            self.writer.submit(now, record);
         }
         Ok(())
     }
 
     /// Sends what the node has to send, up to a bound.
-    fn transmit(&mut self) -> Result<(), Failure> {
-        self.unsent = true;
-        if self.outflow.is_blocked() {
-            return Ok(());
-        }
+    fn transmit(&mut self) {
         let Parts { node, socket, clock, .. } = &mut self.parts;
         let (mut now, mut count) = (clock.now(), 0);
         let departure = self.outflow.send(socket, SEND_BATCHES * BATCH, |out| {
@@ -407,41 +403,21 @@ impl EventLoop {
             self.unsent = datagram.is_some();
             datagram.map(|datagram| datagram.to)
         });
-        self.note(&departure);
-        if departure.blocked {
-            // Until the kernel has room.
-            self.counters.send_blocked += 1;
-            self.watch(Interest::READABLE | Interest::WRITABLE)?;
-        }
-        Ok(())
+        self.note(now, &departure);
     }
 
-    /// Counts what left and what did not.
-    fn note(&mut self, departure: &Departure) {
+    /// Counts sent and refused datagrams. The links treat refused ones as lost.
+    fn note(&mut self, now: Instant, departure: &Departure) {
         self.counters.sent += departure.sent;
-        if let Some((to, error)) = &departure.error {
-            // No route, a firewall, too long for the path: the link below a perfect link is a lossy one.
-            let before = self.counters.send_failed;
-            self.counters.send_failed += departure.refused;
-            let count = self.counters.send_failed;
-            if before.checked_ilog2() != count.checked_ilog2() {
-                debug!(self.parts.log, "datagrams not sent"; "to" => %to, "error" => %error, "so_far" => count);
-            }
+        self.counters.send_failed += departure.refused;
+        self.counters.send_blocked = self.parts.socket.spills();
+        if let Some((to, error)) = &departure.error
+            && now >= self.next_send_warning
+        {
+            self.next_send_warning = now + SEND_WARNING_INTERVAL;
+            warn!(self.parts.log, "cannot send datagrams"; "to" => %to, "error" => %error,
+                "hint" => send_error_hint(error), "failed_total" => self.counters.send_failed);
         }
-    }
-
-    /// The kernel has room again.
-    fn unblock(&mut self) -> Result<(), Failure> {
-        let departure = self.outflow.resume(&self.parts.socket);
-        self.note(&departure);
-        if departure.blocked { Ok(()) } else { self.watch(Interest::READABLE) }
-    }
-
-    fn watch(&mut self, interest: Interest) -> Result<(), Failure> {
-        let registry = self.poll.registry();
-        registry
-            .reregister(&mut self.parts.socket, SOCKET, interest)
-            .map_err(Failure::system("watch the socket"))
     }
 }
 

@@ -1,47 +1,36 @@
 //! The life file on disk: `state_dir/life`, for one daemon at a time, replaced as a whole and never half written.
 
+mod startup;
+mod writer;
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::time::Duration;
 
 use haystack_core::directory::life::Life;
 use haystack_core::node::Identity;
 use haystack_wire::ids::{Boot, NodeId};
 use rustix::fs::FlockOperation;
-use slog::{Logger, warn};
 
 use crate::error::Failure;
 use crate::random;
+pub(crate) use startup::interruptible;
+pub(crate) use writer::Writer;
 
 /// Longest life file in bytes, far above what a life can hold.
 const LIFE_LIMIT: u64 = 1024 * 1024;
+/// Disk access that takes longer than this is logged (judgement: a hundred times a usual sync).
+const SLOW_DISK: Duration = Duration::from_secs(1);
 
 /// The life file of this daemon, which no other can open while this value lives.
 #[derive(Debug)]
-pub(crate) struct LifeFile(Arc<Place>);
-
-/// Where it is.
-#[derive(Debug)]
-struct Place {
+pub(crate) struct LifeFile {
     path: PathBuf,
     /// The state directory, locked. The lock is on the directory and not on the file: every store puts another file
     /// in its place, and a lock on the old one would keep nobody out.
     dir: File,
-    /// Held by whoever writes.
-    writing: Mutex<()>,
-    later: Mutex<Later>,
-}
-
-/// What a thread is to write.
-#[derive(Debug, Default)]
-struct Later {
-    /// The newest contents that nobody waits for. Taken only by whoever writes, so that they never replace newer ones.
-    bytes: Option<Vec<u8>>,
-    /// Whether there is a thread.
-    has_thread: bool,
 }
 
 impl LifeFile {
@@ -62,15 +51,15 @@ impl LifeFile {
             Err(error) => return Err(unusable(error.into())),
         }
         let path = state_dir.join("life");
-        let place = Place { path, dir, writing: Mutex::default(), later: Mutex::default() };
-        let life = match read(&place.path).map_err(unusable)? {
-            None => Life::fresh(name),
-            Some(bytes) => Life::decode(&bytes).map_err(|error| Failure::LifeDamaged {
-                path: place.path.clone(),
-                problem: error.to_string(),
-            })?,
+        let life = match read(&path).map_err(unusable)? {
+            None => {
+                sync_ancestors(state_dir).map_err(unusable)?;
+                Life::fresh(name)
+            }
+            Some(bytes) => Life::decode(&bytes)
+                .map_err(|error| Failure::LifeDamaged { path: path.clone(), problem: error.to_string() })?,
         };
-        Ok((Self(Arc::new(place)), life))
+        Ok((Self { path, dir }, life))
     }
 
     /// Begins a new life: an identity that nobody ever had, on disk before anybody hears of it.
@@ -89,27 +78,16 @@ impl LifeFile {
     /// # Errors
     /// If that is not sure. The process must end then: a later `fsync` may succeed without having written.
     pub(crate) fn store(&self, bytes: &[u8]) -> Result<(), Failure> {
-        let place = &self.0;
-        let _writing = locked(&place.writing);
-        // What was to be written later is older.
-        locked(&place.later).bytes = None;
-        place.replace(bytes).map_err(|source| Failure::LifeWrite { path: place.path.clone(), source })
+        self.replace(bytes).map_err(|source| Failure::LifeWrite { path: self.path.clone(), source })
     }
 
-    /// Has the contents replaced when the disk has time for it. A failure is told to `log`, and leaves contents that hold
-    /// all that was stored.
-    pub(crate) fn store_later(&self, bytes: Vec<u8>, log: &Logger) {
-        let mut later = locked(&self.0.later);
-        later.bytes = Some(bytes);
-        if later.has_thread {
-            return;
-        }
-        let (place, log_of_thread) = (Arc::clone(&self.0), log.clone());
-        let thread = thread::Builder::new().name("life".to_owned());
-        match thread.spawn(move || place.write_later(&log_of_thread)) {
-            Ok(_) => later.has_thread = true,
-            Err(error) => warn!(log, "no thread to write the life file"; "error" => %error),
-        }
+    fn replace(&self, bytes: &[u8]) -> io::Result<()> {
+        let next = self.path.with_extension("next");
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o640).open(&next)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&next, &self.path)?;
+        self.dir.sync_all()
     }
 }
 
@@ -130,36 +108,22 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Place {
-    /// Writes what there is to write, until there is nothing.
-    fn write_later(&self, log: &Logger) {
-        loop {
-            let _writing = locked(&self.writing);
-            let bytes = {
-                let mut later = locked(&self.later);
-                later.has_thread = later.bytes.is_some();
-                later.bytes.take()
-            };
-            let Some(bytes) = bytes else { return };
-            if let Err(error) = self.replace(&bytes) {
-                warn!(log, "the life file cannot be written: where the cluster is now will not be known after a restart. \
-                    Nothing else is lost"; "path" => %self.path.display(), "error" => %error);
-            }
+/// Makes the path to a new state directory durable, whoever created it: a directory's entry is stored in its parent
+/// (fsync(2)).
+fn sync_ancestors(state_dir: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+    let device = state_dir.metadata()?.dev();
+    for ancestor in state_dir.canonicalize()?.ancestors().skip(1) {
+        if ancestor.metadata()?.dev() != device {
+            break;
+        }
+        match File::open(ancestor).and_then(|dir| dir.sync_all()) {
+            // An ancestor may be unreadable, or not support syncing.
+            Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | ReadOnlyFilesystem) => {}
+            other => other?,
         }
     }
-
-    fn replace(&self, bytes: &[u8]) -> io::Result<()> {
-        let next = self.path.with_extension("next");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o640).open(&next)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&next, &self.path)?;
-        self.dir.sync_all()
-    }
+    Ok(())
 }
 
 /// The process that holds the lock of `dir`, where the kernel tells (proc(5), `/proc/locks`).
@@ -191,35 +155,6 @@ mod tests {
         let second = file.begin(life).unwrap();
         assert_ne!(first.node, second.node);
         assert_eq!(second.life.predecessors().collect::<Vec<_>>(), [first.node]);
-    }
-
-    #[test]
-    fn what_nobody_waits_for_is_written_by_a_thread_and_never_over_what_is_newer() {
-        let dir = tempfile::tempdir().unwrap();
-        let (file, _) = LifeFile::open(dir.path(), "n1").unwrap();
-        let log = Logger::root(slog::Discard, slog::o!());
-        let idle = || {
-            while locked(&file.0.later).has_thread {
-                thread::yield_now()
-            }
-        };
-        let read = || std::fs::read(dir.path().join("life")).unwrap();
-        file.store_later(b"first".to_vec(), &log);
-        idle();
-        assert_eq!(read(), b"first");
-        {
-            // The thread comes late: the disk is busy.
-            let _writing = locked(&file.0.writing);
-            file.store_later(b"second".to_vec(), &log);
-            file.store_later(b"third".to_vec(), &log);
-        }
-        file.store(b"fourth").unwrap();
-        idle();
-        assert_eq!(read(), b"fourth");
-        std::fs::remove_dir_all(dir.path()).unwrap();
-        file.store_later(b"fifth".to_vec(), &log);
-        idle();
-        assert!(file.store(b"sixth").is_err());
     }
 
     #[test]

@@ -10,11 +10,13 @@ use std::fmt;
 use std::io::{self, Write};
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 
 use slog::{Drain, Level, Logger, OwnedKVList, Record, o};
 use slog_async::{AsyncGuard, AsyncRecord, OverflowStrategy};
 
+use crate::background::{self, FLUSH_TIMEOUT};
 use crate::config::near_match;
 use journal::Journal;
 
@@ -272,10 +274,12 @@ fn asynchronous(drain: impl Drain<Ok = (), Err = slog::Never> + Send + 'static) 
     drain
 }
 
-/// Writes out what still waits. Nothing is logged any more after this.
+/// Writes the queued records, for up to [`FLUSH_TIMEOUT`]. Nothing is logged after this.
 pub(crate) fn flush() {
-    let guard = GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
-    drop(guard);
+    background::with_timeout(|| {
+        let guard = GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
+        drop(guard);
+    });
 }
 
 /// A failed assertion ends the process at once; what was logged before it is what explains it.
@@ -287,7 +291,15 @@ fn flush_on_panic(log: Logger) {
             slog::crit!(log, "a bug: {panic}. Please report it with this log");
             flush();
         }
+        // The default hook writes to standard error, which may block forever.
+        let (done, wait) = mpsc::sync_channel::<()>(0);
+        let _ = std::thread::Builder::new().spawn(move || {
+            if wait.recv_timeout(FLUSH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+                std::process::abort();
+            }
+        });
         default(panic);
+        drop(done);
     }));
 }
 

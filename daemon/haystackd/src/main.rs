@@ -3,6 +3,7 @@
 //! All that decides anything is in `haystack-core`, which does no I/O. Here are the clock, the socket, the disk, the
 //! signals, and the words for people.
 
+mod background;
 mod backlog;
 mod busy_poll;
 mod cli;
@@ -41,7 +42,8 @@ fn main() -> ExitCode {
                 return ExitCode::from(&failure);
             }
             // Not `eprintln!`, which would turn a closed standard error into a crash.
-            let _ = writeln!(std::io::stderr(), "haystackd: {failure}");
+            let line = format!("haystackd: {failure}\n");
+            background::with_timeout(move || drop(std::io::stderr().write_all(line.as_bytes())));
             ExitCode::from(&failure)
         }
     }

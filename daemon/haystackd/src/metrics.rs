@@ -1,13 +1,14 @@
 //! Metrics over HTTP: `/metrics` for Prometheus, `/healthz` and `/readyz` for whoever starts and balances.
 //!
-//! A thread of its own serves them, one connection at a time, and asks the event loop for the numbers. The loop answers
+//! A thread of its own serves them and asks the event loop for the numbers. The loop answers
 //! between two turns and waits for nobody; that it answers at all is what `/healthz` tells.
 
 mod exposition;
 mod http;
+mod listener;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
@@ -16,15 +17,14 @@ use std::time::Duration;
 use haystack_core::node::Measures;
 use haystack_core::stats::{Counter, Durations};
 use mio::Waker;
-use slog::{Logger, warn};
+use slog::{Logger, error};
 
 use exposition::Exposition;
 use http::{Answer, Request};
+use listener::Listener;
 
 /// The event loop has this long to answer (judgement: far longer than any turn, shorter than a scrape may take).
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Pause after a connection that the system refused, for want of memory or descriptors: it would refuse the next too.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
 /// How the daemon stands, in numbers.
 #[derive(Clone, Debug)]
@@ -43,9 +43,9 @@ pub(crate) struct Snapshot {
 pub(crate) struct Questions(Receiver<SyncSender<Box<Snapshot>>>);
 
 impl Questions {
-    /// Answers whoever asks.
+    /// Answers one question, so that a stream of scrapes cannot hold the event loop. The next one wakes it again.
     pub(crate) fn answer(&self, snapshot: impl Fn() -> Snapshot) {
-        while let Ok(asker) = self.0.try_recv() {
+        if let Ok(asker) = self.0.try_recv() {
             // Whoever has given up is not waited for.
             let _ = asker.try_send(Box::new(snapshot()));
         }
@@ -57,23 +57,12 @@ impl Questions {
 /// # Errors
 /// If the address cannot be had, or the system has no room for a thread.
 pub(crate) fn start(addr: SocketAddr, waker: Arc<Waker>, log: Logger) -> io::Result<Questions> {
-    let listener = TcpListener::bind(addr)?;
+    let listener = Listener::bind(addr)?;
     let (ask, asked) = mpsc::sync_channel(1);
     let mut server = Server { ask, waker, exposition: Exposition::default() };
     thread::Builder::new().name("metrics".to_owned()).spawn(move || {
-        loop {
-            match listener.accept() {
-                Ok((stream, _)) => http::serve(stream, |request| server.answer(request)),
-                Err(error) => {
-                    warn!(log, "a connection for metrics was refused"; "error" => %error);
-                    #[expect(
-                        clippy::disallowed_methods,
-                        reason = "no event tells that the system has room again"
-                    )]
-                    thread::sleep(REFUSED_PAUSE);
-                }
-            }
-        }
+        let error = listener.run(&log, |request| server.answer(request));
+        error!(log, "metrics listener failed"; "error" => %error);
     })?;
     Ok(Questions(asked))
 }

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::io::Write as _;
 use std::net::SocketAddr;
-use std::os::unix::net::UnixDatagram;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self, UnixDatagram};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -12,7 +13,19 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::PartitionMap;
 use sd_notify::NotifyState;
 
+use crate::background::Queue;
 use crate::dev::Replicas;
+
+/// Notifications for systemd.
+static TO_SYSTEMD: Queue = Queue::new();
+/// Lines for `haystackd dev`.
+static TO_DEV: Queue = Queue::new();
+
+/// Waits a bounded time for the queued reports to be delivered.
+pub(crate) fn flush() {
+    TO_SYSTEMD.flush();
+    TO_DEV.flush();
+}
 
 /// Writes to standard output; that nobody reads it is no error.
 pub(crate) fn print(text: impl fmt::Display) {
@@ -87,9 +100,7 @@ impl Reporter {
     /// The daemon listens: systemd counts it as started, whether it has a quorum or not, since units ordered after it
     /// may be what brings the quorum.
     pub(crate) fn listening(self, addr: SocketAddr, process: NodeId) {
-        // This alone may wait: a start that systemd does not hear of is ended, and nothing is lost yet.
-        let _ =
-            sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(&format!("listening on {addr}"))]);
+        notify(&[NotifyState::Ready, NotifyState::Status(&format!("listening on {addr}"))]);
         self.dev(&Report::Listening(addr, process.short()));
     }
 
@@ -141,7 +152,8 @@ impl Reporter {
 
     fn dev(self, report: &Report) {
         if self.to_dev {
-            print(report);
+            let line = report.to_string();
+            TO_DEV.push(move || print(line));
         }
     }
 }
@@ -174,14 +186,17 @@ impl Watchdog {
     }
 }
 
-/// Tells systemd, if it is there to be told, but never waits for it: it may hang, and the daemon must not.
+/// Queues a notification, if systemd asked for them. A busy systemd gets it late, and the caller never waits.
 fn notify(states: &[NotifyState<'_>]) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let text: String = states.iter().map(|state| format!("{state}\n")).collect();
-    // That systemd cannot be told is no reason not to serve.
-    let _ = UnixDatagram::unbound().and_then(|socket| {
-        socket.set_nonblocking(true)?;
-        socket.send_to(text.as_bytes(), path)
+    TO_SYSTEMD.push(move || {
+        let addr = match path.as_encoded_bytes().strip_prefix(b"@") {
+            Some(name) => net::SocketAddr::from_abstract_name(name),
+            None => net::SocketAddr::from_pathname(&path),
+        };
+        // A failed notification is no reason to stop serving.
+        let _ = addr.and_then(|addr| UnixDatagram::unbound()?.send_to_addr(text.as_bytes(), &addr));
     });
 }
 

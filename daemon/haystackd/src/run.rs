@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_core::node::Node;
@@ -15,11 +16,11 @@ use crate::clock::Clock;
 use crate::config::{self, Resolved};
 use crate::error::Failure;
 use crate::event_loop::{CAUGHT, End, EventLoop, Parts, Source};
-use crate::life::LifeFile;
+use crate::life::{LifeFile, interruptible};
 use crate::logging::{self, Format};
 use crate::random;
 use crate::report::Reporter;
-use haystack_socket::{SOCKET_BUFFER, Socket};
+use haystack_socket::{SOCKET_BUFFER, Socket, bind_with_fallback};
 
 /// Runs a daemon until it is told to stop.
 pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
@@ -36,6 +37,7 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
             Failure::Logged(Box::new(failure))
         }
     });
+    crate::report::flush();
     logging::flush();
     if end? == End::ParentGone {
         remove_state(&state_dir);
@@ -50,13 +52,19 @@ fn serve(resolved: Resolved, source: Source, child_of_dev: bool, log: &Logger) -
         let _ = rustix::thread::set_name(c"haystackd");
     }
     // A signal from here on is a clean stop, also before the loop runs.
-    let signals = Signals::new(CAUGHT).map_err(Failure::system("catch signals"))?;
+    let mut signals = Signals::new(CAUGHT).map_err(Failure::system("catch signals"))?;
     // The lock comes before the port, so that of two daemons by mistake the second one says the better sentence; the
     // life is on disk before the first datagram can go out.
-    let (life, before) = LifeFile::open(&resolved.state_dir, &resolved.node.name)?;
-    let socket =
-        Socket::bind(resolved.listen).map_err(|source| Failure::Listen { addr: resolved.listen, source })?;
-    let identity = life.begin(before)?;
+    let (state_dir, name) = (resolved.state_dir.clone(), resolved.node.name.clone());
+    let open = move || LifeFile::open(&state_dir, &name);
+    let Some((life, before)) = interruptible(&mut signals, log, open)? else { return Ok(End::Stopped) };
+    let mut socket = bind_with_fallback(resolved.listen, Socket::bind)
+        .map_err(|source| Failure::Listen { addr: resolved.listen, source })?;
+    socket
+        .set_advertised(resolved.node.advertise.ip())
+        .map_err(Failure::system("select source addresses"))?;
+    let begin = move || Ok((life.begin(before)?, Arc::new(life)));
+    let Some((identity, life)) = interruptible(&mut signals, log, begin)? else { return Ok(End::Stopped) };
     tell_start(&resolved, &socket, log);
     let process = identity.node;
     let shown = resolved.to_string();
@@ -95,7 +103,8 @@ fn serve(resolved: Resolved, source: Source, child_of_dev: bool, log: &Logger) -
 fn tell_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
     let node = &resolved.node;
     info!(log, "listening";
-        "addr" => %resolved.listen, "advertise" => %node.advertise, "founders" => node.founder_names.join(","),
+        "addr" => %socket.local_addr().unwrap_or(resolved.listen),
+        "advertise" => %node.advertise, "founders" => node.founder_names.join(","),
         "cluster" => &resolved.cluster, "sealed" => !node.keys.is_empty(),
         "state_dir" => %resolved.state_dir.display(), "version" => env!("CARGO_PKG_VERSION"));
     if node.founders.len() < node.founder_names.len() {

@@ -2,11 +2,13 @@
 //! datagram much more than its bytes.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use haystack_wire::link::base_mtu;
 use quinn_udp::UdpSocketState;
 
+use crate::errors::{is_mtu_probe_failure, may_be_bad_source};
+use crate::pktinfo::Headers;
 use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 
 /// Bytes of all datagrams that travel together: what fits into the largest one of UDP over either IP.
@@ -40,7 +42,7 @@ pub struct Outflow {
     trains: Vec<Train>,
     /// How many of the trains have left.
     gone: usize,
-    blocked: bool,
+    headers: Headers,
 }
 
 /// What became of datagrams.
@@ -50,17 +52,15 @@ pub struct Departure {
     pub sent: u64,
     /// How many it refused.
     pub refused: u64,
-    /// Where the last of them should go, and the reason.
+    /// The destination and error of the last one that was not a path MTU probe.
     pub error: Option<(SocketAddr, io::Error)>,
-    /// It has no room for the rest, which stays.
-    pub blocked: bool,
 }
 
 impl Default for Outflow {
     /// Nothing to send yet.
     fn default() -> Self {
         let trains = Vec::with_capacity(CALL);
-        Self { offload: offload(), bytes: Vec::new(), trains, gone: 0, blocked: false }
+        Self { offload: offload(), bytes: Vec::new(), trains, gone: 0, headers: Headers::new() }
     }
 }
 
@@ -68,11 +68,6 @@ impl Outflow {
     /// Bytes of its buffer.
     pub const fn memory(&self) -> usize {
         self.bytes.capacity()
-    }
-
-    /// Whether the kernel had no room. Then nothing is sent before [`Outflow::resume`].
-    pub const fn is_blocked(&self) -> bool {
-        self.blocked
     }
 
     /// Sends the datagrams that `write` appends, each with where it goes: until it has none, or there were so many.
@@ -84,9 +79,6 @@ impl Outflow {
     ) -> Departure {
         let mut total = Departure::default();
         for _ in 0..most {
-            if self.blocked {
-                return total;
-            }
             let start = self.bytes.len();
             let Some(to) = write(&mut self.bytes) else { break };
             self.couple(to, start);
@@ -94,15 +86,6 @@ impl Outflow {
                 self.depart(socket, &mut total);
             }
         }
-        if !self.blocked {
-            self.depart(socket, &mut total);
-        }
-        total
-    }
-
-    /// The kernel has room again: sends what it had none for.
-    pub fn resume(&mut self, socket: &Socket) -> Departure {
-        let mut total = Departure::default();
         self.depart(socket, &mut total);
         total
     }
@@ -136,24 +119,16 @@ impl Outflow {
         })
     }
 
-    /// Sends what is here, as far as the kernel has room.
+    /// Sends all that is buffered.
     fn depart(&mut self, socket: &Socket, total: &mut Departure) {
-        self.blocked = false;
-        while let Some(first) = self.trains.get(self.gone) {
-            let rest = &self.trains[self.gone..];
+        while let Some(&first) = self.trains.get(self.gone) {
+            let source = socket.source_for(first.to);
             // How many trains leave, and how many datagrams that is.
             let result = if first.is_single() {
-                let singles = rest.iter().take_while(|train| train.is_single());
-                let singles = singles.map(|train| (&self.bytes[train.start..train.end], train.to));
-                let sent = if rest.len() > FEW {
-                    socket.send_each::<CALL>(singles)
-                } else {
-                    socket.send_each::<FEW>(singles)
-                };
-                sent.map(|count| (count, count))
+                self.send_singles(socket, source).map(|count| (count, count))
             } else if let Some(offload) = &self.offload {
                 let together = &self.bytes[first.start..first.end];
-                let sent = socket.send_together(offload, together, first.segment, first.to);
+                let sent = socket.send_together(offload, together, first.segment, source, first.to);
                 sent.map(|()| (1, together.len().div_ceil(first.segment)))
             } else {
                 Err(io::ErrorKind::Unsupported.into())
@@ -163,15 +138,22 @@ impl Outflow {
                     self.gone += trains;
                     total.sent += datagrams as u64;
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.blocked = true;
-                    total.blocked = true;
-                    return;
-                }
                 Err(error) if first.is_single() => {
-                    total.refused += 1;
-                    total.error = Some((first.to, error));
                     self.gone += 1;
+                    let datagram = &self.bytes[first.start..first.end];
+                    // The source may be a NAT's public address, or one that this host has lost.
+                    if source.is_some()
+                        && may_be_bad_source(&error)
+                        && socket.send(datagram, first.to).is_ok()
+                    {
+                        socket.set_source(first.to, None);
+                        total.sent += 1;
+                    } else {
+                        total.refused += 1;
+                        if !is_mtu_probe_failure(&error, datagram.len(), first.to) {
+                            total.error = Some((first.to, error));
+                        }
+                    }
                     // The library has taken a path for a device that cannot send several together.
                     if self.offload.as_ref().is_some_and(|state| state.max_gso_segments() == 1) {
                         self.offload = offload();
@@ -184,6 +166,19 @@ impl Outflow {
         self.bytes.clear();
         self.trains.clear();
         self.gone = 0;
+    }
+
+    /// Sends the next single datagrams that share `source` in one call. Returns how many the kernel took.
+    fn send_singles(&mut self, socket: &Socket, source: Option<IpAddr>) -> io::Result<usize> {
+        let rest = &self.trains[self.gone..];
+        let singles =
+            rest.iter().take_while(|train| train.is_single() && socket.source_for(train.to) == source);
+        let singles = singles.map(|train| (&self.bytes[train.start..train.end], train.to));
+        match source {
+            Some(source) => socket.with_sender(|sender| self.headers.send(sender, source, singles.clone())),
+            None if rest.len() > FEW => socket.send_each::<CALL>(singles),
+            None => socket.send_each::<FEW>(singles),
+        }
     }
 
     /// Makes each datagram of the first train that is left a train of its own.
@@ -240,7 +235,7 @@ mod tests {
                     out.extend_from_slice(datagram);
                     Some(addrs[*at])
                 });
-                assert!(!departure.blocked && departure.refused == 0, "{departure:?}");
+                assert!(departure.refused == 0, "{departure:?}");
                 sent += departure.sent;
             }
             assert_eq!(sent, 90);
@@ -306,8 +301,37 @@ mod tests {
         couple(&mut outflow, &[3; 10], addr);
         let mut departure = Departure::default();
         outflow.depart(&from, &mut departure);
-        assert_eq!((departure.sent, departure.refused, departure.blocked), (3, 0, false));
+        assert_eq!((departure.sent, departure.refused), (3, 0));
         assert_eq!(received(&to).iter().map(Vec::len).collect::<Vec<_>>(), [40_000, 40_000, 10]);
+    }
+
+    #[test]
+    fn replies_leave_from_the_address_asked_and_all_else_from_the_advertised_one_if_it_is_local() {
+        let cases = [([127, 0, 0, 9], [127, 0, 0, 9]), ([192, 0, 2, 1], [127, 0, 0, 1])];
+        for (listen, (advertised, default)) in
+            ["0.0.0.0:0", "[::]:0"].into_iter().flat_map(|l| cases.map(|c| (l, c)))
+        {
+            let mut server = crate::bind_with_fallback(listen.parse().unwrap(), Socket::bind).unwrap();
+            server.set_advertised(advertised.into()).unwrap();
+            let at = |ip: [u8; 4]| SocketAddr::from((ip, server.local_addr().unwrap().port()));
+            let remotes = [[127, 0, 0, 2], [127, 0, 0, 3], default].map(|ip| (bind(), at(ip)));
+            remotes[..2].iter().for_each(|(remote, asked)| remote.send(b"?", *asked).unwrap());
+            assert_eq!(crate::Intake::default().fill(&server).unwrap(), 2);
+            // Short datagrams leave by sendmmsg, full ones by GSO.
+            for len in [10, 1400] {
+                let mut left = remotes.iter().flat_map(|(remote, _)| [remote; 3]);
+                let departure = Outflow::default().send(&server, 10, |out| {
+                    let to = left.next()?;
+                    out.resize(out.len() + len, 0);
+                    to.local_addr().ok()
+                });
+                assert_eq!((departure.sent, departure.refused), (9, 0));
+                for (remote, source) in &remotes {
+                    let got: Vec<_> = std::iter::from_fn(|| remote.recv(&mut [0; 2000]).ok()).collect();
+                    assert_eq!(got, [(len, *source); 3], "{listen}");
+                }
+            }
+        }
     }
 
     #[test]
@@ -321,7 +345,7 @@ mod tests {
             out.push(datagrams.len() as u8);
             Some(to)
         });
-        assert_eq!((departure.sent, departure.refused, departure.blocked), (3, 2, false));
+        assert_eq!((departure.sent, departure.refused), (3, 2));
         assert_eq!(departure.error.map(|(to, _)| to), Some(nowhere));
         assert_eq!(received(&to), [[4], [2], [1]]);
     }

@@ -1,18 +1,22 @@
-//! The daemon's one UDP socket, IPv4 or IPv6 or both.
+//! A non-blocking UDP socket: IPv4, IPv6 or both.
 
+use std::cell::{Cell, RefCell};
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 
 use haystack_wire::address::canonical;
 use mio::net::UdpSocket;
 use nix::sys::socket::setsockopt;
-use nix::sys::socket::sockopt::UdpGroSegment;
+use nix::sys::socket::sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo, UdpGroSegment};
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use rustix::net::addr::SocketAddrArg as _;
 use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
 use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, sendmmsg};
 use socket2::{Domain, Protocol, Type};
+
+use crate::sources::Sources;
+use crate::spill;
 
 /// Wanted size of each socket buffer in bytes: what arrives at 1 GB/s during the longest turn of the event loop
 /// that is planned for (judgement: 8 ms).
@@ -32,6 +36,11 @@ pub struct Socket {
     inner: UdpSocket,
     /// Whether IPv4 addresses must be written as IPv6 ones (RFC 4291, section 2.5.5.2).
     mapped: bool,
+    /// Sends in place of `inner` once that has been full.
+    spill: RefCell<Option<UdpSocket>>,
+    spills: Cell<u64>,
+    /// `None` if the kernel chooses all source addresses.
+    sources: Option<RefCell<Sources>>,
 }
 
 impl Socket {
@@ -40,17 +49,68 @@ impl Socket {
     /// # Errors
     /// If the system refuses it.
     pub fn bind(addr: SocketAddr) -> io::Result<Self> {
-        let socket = socket2::Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
-        if addr.is_ipv6() {
-            socket.set_only_v6(!addr.ip().is_unspecified())?;
-        }
-        socket.set_nonblocking(true)?;
-        enlarge(&socket);
-        keep_whole(&socket, addr)?;
+        let socket = open(addr)?;
         // Without SO_REUSEADDR: on Linux it would let two daemons share the port, each seeing some of the datagrams.
         socket.bind(&addr.into())?;
         let inner = UdpSocket::from_std(socket.into());
-        Ok(Self { inner, mapped: addr.is_ipv6() && addr.ip().is_unspecified() })
+        let mapped = addr.is_ipv6() && addr.ip().is_unspecified();
+        Ok(Self { inner, mapped, spill: RefCell::new(None), spills: Cell::new(0), sources: None })
+    }
+
+    /// Makes an [`Outflow`](crate::Outflow) reply from the address that was asked, and otherwise send from `ip` if
+    /// that is local. Has no effect on a socket that is bound to one address.
+    ///
+    /// # Errors
+    /// If the kernel cannot report the destination addresses of datagrams.
+    pub fn set_advertised(&mut self, ip: IpAddr) -> io::Result<()> {
+        if let Some(sources) = &mut self.sources {
+            sources.get_mut().advertised = ip;
+        } else if self.local_addr()?.ip().is_unspecified() {
+            if self.mapped {
+                // This covers IPv4 datagrams too, as mapped addresses.
+                setsockopt(&self.inner, Ipv6RecvPacketInfo, &true)?;
+            } else {
+                setsockopt(&self.inner, Ipv4PacketInfo, &true)?;
+            }
+            self.sources = Some(RefCell::new(Sources::new(ip)));
+        }
+        Ok(())
+    }
+
+    /// The source address for datagrams to `remote`; `None` lets the kernel choose.
+    pub(crate) fn source_for(&self, remote: SocketAddr) -> Option<IpAddr> {
+        self.sources.as_ref()?.borrow().get(remote)
+    }
+
+    pub(crate) fn set_source(&self, remote: SocketAddr, source: Option<IpAddr>) {
+        if let Some(sources) = &self.sources {
+            sources.borrow_mut().set(remote, source);
+        }
+    }
+
+    /// How often a send found the kernel's buffer full.
+    pub fn spills(&self) -> u64 {
+        self.spills.get()
+    }
+
+    /// Calls `send` with the sending socket, and once more with a new one if its buffer is full: see [`spill`].
+    pub(crate) fn with_sender<T>(&self, mut send: impl FnMut(&UdpSocket) -> io::Result<T>) -> io::Result<T> {
+        let mut spill = self.spill.borrow_mut();
+        match send(spill.as_ref().unwrap_or(&self.inner)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                // Closed first, so that the new one finds a file descriptor.
+                *spill = None;
+                send(spill.insert(self.open_spill()?))
+            }
+            other => other,
+        }
+    }
+
+    #[cold]
+    fn open_spill(&self) -> io::Result<UdpSocket> {
+        self.spills.set(self.spills.get() + 1);
+        let addr = self.local_addr()?;
+        spill::bind(open(addr)?, addr, &self.inner)
     }
 
     /// The bound address.
@@ -76,17 +136,17 @@ impl Socket {
     ///
     /// # Errors
     /// If there is none, or an earlier one met one.
-    pub(crate) fn recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+    pub fn recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         let (len, from) = self.inner.recv_from(buf)?;
         Ok((len, canonical(from)))
     }
 
-    /// Sends one datagram.
+    /// Sends one datagram, from the source address that the kernel chooses.
     ///
     /// # Errors
     /// If the kernel does not take it.
     pub fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        self.inner.send_to(datagram, self.spelled(to)).map(|_| ())
+        self.with_sender(|sender| sender.send_to(datagram, self.spelled(to))).map(|_| ())
     }
 
     /// Lets the kernel hand over datagrams of one sender as one from now on (UDP_GRO, udp(7)); false if it cannot. Only
@@ -103,7 +163,12 @@ impl Socket {
         meta: &mut [RecvMeta],
     ) -> io::Result<usize> {
         let count = kernel.recv((&self.inner).into(), buffers, meta)?;
-        meta[..count].iter_mut().for_each(|meta| meta.addr = canonical(meta.addr));
+        for meta in &mut meta[..count] {
+            meta.addr = canonical(meta.addr);
+            if let Some(asked) = meta.dst_ip {
+                self.set_source(meta.addr, Some(asked.to_canonical()));
+            }
+        }
         Ok(count)
     }
 
@@ -132,7 +197,7 @@ impl Socket {
             let ((bytes, to), nothing) = each.next().expect("there are as many");
             MMsgHdr::new_with_addr(to, std::slice::from_ref(bytes), nothing)
         });
-        Ok(sendmmsg(&self.inner, &mut messages[..count], SendFlags::empty())?)
+        self.with_sender(|sender| Ok(sendmmsg(sender, &mut messages[..count], SendFlags::empty())?))
     }
 
     /// Sends datagrams of `segment` bytes, of which the last may be shorter, in one call: all or none.
@@ -141,6 +206,7 @@ impl Socket {
         kernel: &UdpSocketState,
         datagrams: &[u8],
         segment: usize,
+        source: Option<IpAddr>,
         to: SocketAddr,
     ) -> io::Result<()> {
         let transmit = Transmit {
@@ -148,9 +214,9 @@ impl Socket {
             ecn: None,
             contents: datagrams,
             segment_size: Some(segment),
-            src_ip: None,
+            src_ip: source,
         };
-        kernel.try_send((&self.inner).into(), &transmit)
+        self.with_sender(|sender| kernel.try_send(sender.into(), &transmit))
     }
 
     /// An address as this socket wants it.
@@ -187,8 +253,21 @@ impl mio::event::Source for Socket {
 /// What the kernel can do with several datagrams at once. The library prepares a socket for its own way of receiving, which
 /// costs every datagram more: so it is shown another one.
 pub(crate) fn kernel() -> Option<UdpSocketState> {
-    let socket = std::net::UdpSocket::bind("127.0.0.1:0").or_else(|_| std::net::UdpSocket::bind("[::1]:0"));
+    let unbound = |domain| socket2::Socket::new(domain, Type::DGRAM, Some(Protocol::UDP));
+    let socket = unbound(Domain::IPV4).or_else(|_| unbound(Domain::IPV6));
     UdpSocketState::new((&socket.ok()?).into()).ok()
+}
+
+/// A socket that is ready to be bound to `addr`.
+fn open(addr: SocketAddr) -> io::Result<socket2::Socket> {
+    let socket = socket2::Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
+    if addr.is_ipv6() {
+        socket.set_only_v6(!addr.ip().is_unspecified())?;
+    }
+    socket.set_nonblocking(true)?;
+    enlarge(&socket);
+    keep_whole(&socket, addr)?;
+    Ok(socket)
 }
 
 /// Asks for large buffers: past `net.core.rmem_max` if we are privileged, else as far as it goes. What was granted
@@ -248,6 +327,25 @@ mod tests {
             let Ok(socket) = Socket::bind(addr(host)) else { continue };
             let probes = sockopt::ip_mtu_discover(socket.inner.as_fd()).unwrap();
             assert_eq!(probes, Ipv4PathMtuDiscovery::PROBE, "{host}");
+        }
+    }
+
+    #[test]
+    fn spill_sockets_keep_the_port_exclusive_and_receive_nothing() {
+        for host in ["127.0.0.1:0", "0.0.0.0:0", "[::]:0"] {
+            let socket = crate::bind_with_fallback(addr(host), Socket::bind).unwrap();
+            for spills in 1..=32 {
+                let other = Socket::bind(addr("127.0.0.1:0")).unwrap();
+                let mut results = [Err(io::ErrorKind::WouldBlock.into()), Ok(())].into_iter();
+                socket.with_sender(|_| results.next().unwrap()).unwrap();
+                assert_eq!(socket.spills(), spills);
+                socket.send(b"out", other.local_addr().unwrap()).unwrap();
+                let (_, from) = other.recv(&mut [0; 8]).unwrap();
+                other.send(b"back", from).unwrap();
+                assert_eq!(socket.recv(&mut [0; 8]).unwrap().0, 4, "{host}");
+            }
+            let second = Socket::bind(socket.local_addr().unwrap());
+            assert_eq!(second.unwrap_err().kind(), io::ErrorKind::AddrInUse);
         }
     }
 

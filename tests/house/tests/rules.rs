@@ -12,7 +12,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("daemon/core", &["haystack-wire"]),
     ("daemon/socket", &["haystack-wire"]),
     ("daemon/haystackd", &["haystack-wire", "haystack-core", "haystack-socket"]),
-    ("tools/client", &["haystack-wire"]),
+    ("tools/client", &["haystack-wire", "haystack-socket"]),
     ("tools/ctl", &["haystack-wire", "haystack-client"]),
     ("tools/bench", &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket"]),
 ];

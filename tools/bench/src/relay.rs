@@ -128,9 +128,6 @@ pub(crate) fn leader(listen: SocketAddr, followers: &[SocketAddr], batch: bool) 
             }
         }
         mail.seal(&mut pending, followers);
-        if outflow.is_blocked() {
-            outflow.resume(&socket);
-        }
         let (mut letters, mut answers) = (mail.letters.drain(..), mail.answers.drain(..));
         outflow.send(&socket, usize::MAX, |out| {
             if let Some((to, letter)) = letters.next() {

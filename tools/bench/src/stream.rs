@@ -129,25 +129,20 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
             while endpoint.send(now, link, Class::Bulk, message.clone()).is_ok() {}
         }
         let (mut count, mut unsent) = (0, true);
-        if !outflow.is_blocked() || !outflow.resume(&socket).blocked {
-            outflow.send(&socket, TURN, |out| {
-                count += 1;
-                if count % BATCH == 0 {
-                    now = clock();
-                }
-                let transmit = endpoint.append_transmit(now, out);
-                unsent = transmit.is_some();
-                transmit.map(|transmit| transmit.to)
-            });
-        }
+        outflow.send(&socket, TURN, |out| {
+            count += 1;
+            if count % BATCH == 0 {
+                now = clock();
+            }
+            let transmit = endpoint.append_transmit(now, out);
+            unsent = transmit.is_some();
+            transmit.map(|transmit| transmit.to)
+        });
         if up.is_some_and(|(_, end)| end <= now) {
             break;
         }
         let due = endpoint.poll_timeout().into_iter().chain(up.map(|(_, end)| end)).min();
-        let wait = if outflow.is_blocked() {
-            // Not long: a card's queue has room again soon.
-            Some(Duration::from_millis(1))
-        } else if !intake.is_waiting() && !unsent {
+        let wait = if !intake.is_waiting() && !unsent {
             due.map(|at| at.saturating_since(now))
         } else {
             Some(Duration::ZERO)

@@ -4,6 +4,7 @@ mod answer;
 mod driver;
 mod names;
 mod options;
+mod send_errors;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use driver::{Driver, KEEPER_PAUSE};
 pub use answer::{CasOutcome, Deleted, Page, Resolved, StaleRead};
 pub use haystack_wire::address::DEFAULT_PORT;
 pub use options::Options;
+pub use send_errors::SendErrors;
 
 /// A connection to a cluster, for one thread at a time.
 ///
@@ -109,8 +111,9 @@ impl Connection {
     /// [`Error::Io`] if a name has no address, or the system has no socket or thread; [`Error::Usage`] if there is no
     /// address at all.
     pub fn open(options: Options) -> Result<Self, Error> {
+        let send_errors = options.send_errors.clone();
         let (timeout, config, names) = options.resolve()?;
-        Self::start(Driver::new(config, timeout, names)?)
+        Self::start(Driver::new(config, timeout, names, send_errors)?)
     }
 
     fn start(driver: Driver) -> Result<Self, Error> {

@@ -29,7 +29,9 @@ mod blocking;
 pub mod core;
 mod error;
 
-pub use blocking::{CasOutcome, Connection, DEFAULT_PORT, Deleted, Options, Page, Resolved, StaleRead};
+pub use blocking::{
+    CasOutcome, Connection, DEFAULT_PORT, Deleted, Options, Page, Resolved, SendErrors, StaleRead,
+};
 pub use core::{AdminTarget, Answer, Completion, Limits, OpId, Operation, Timeouts};
 pub use error::{Error, Ticket, Usage, Wait};
 

@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use haystack_client::{Connection, DEFAULT_CLUSTER_NAME, Error, KeyRing, Timeouts};
+use haystack_client::{Connection, DEFAULT_CLUSTER_NAME, Error, KeyRing, SendErrors, Timeouts};
 
 use crate::cli::{Addresses, Options};
-use crate::failure::{Circumstance, Failure};
+use crate::failure::{Circumstance, Exit, Failure};
 
 /// The daemons of `haystackd dev`.
 const DEV_CLUSTER: [&str; 3] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"];
@@ -33,6 +33,7 @@ pub(crate) struct Context {
     /// Whether standard output is to be JSON.
     pub(crate) json: bool,
     keys: KeyRing,
+    send_errors: SendErrors,
 }
 
 impl Context {
@@ -51,6 +52,7 @@ impl Context {
             limit: options.timeout,
             json: options.json,
             keys,
+            send_errors: SendErrors::default(),
         })
     }
 
@@ -59,6 +61,7 @@ impl Context {
         haystack_client::Options::new(addresses)
             .cluster(self.cluster.clone())
             .keys(self.keys.clone())
+            .send_errors(&self.send_errors)
             .timeout(self.timeout)
     }
 
@@ -90,7 +93,11 @@ impl Context {
             cluster: self.cluster.clone(),
             timeout: self.timeout,
         };
-        Failure::of(error, &circumstance)
+        let mut failure = Failure::of(error, &circumstance);
+        if let (Exit::Unreachable | Exit::Unknown, Some(cause)) = (failure.exit, self.send_errors.last()) {
+            failure.message += &format!("\nlast local error: {cause}");
+        }
+        failure
     }
 }
 

@@ -1,30 +1,22 @@
-//! As much of HTTP/1.1 as a scrape needs: one GET per connection, and nobody can keep the thread for long.
+//! As much of HTTP/1.1 as a scrape needs: one GET per connection.
 //!
 //! A server library that starts a thread per connection would let whoever opens enough of them end the daemon, and
 //! with it its data.
 
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::time::Duration;
-
-use haystack_wire::Instant;
-
-use crate::clock::Clock;
+use std::io::{self, Read};
 
 /// Longest request in bytes; those of Prometheus and of load balancers have some hundred.
 const REQUEST_LIMIT: usize = 8 * 1024;
 /// Most header fields of a request.
 const HEADERS_LIMIT: usize = 64;
-/// A connection takes this long at most: the next one waits.
-const CONNECTION_LIMIT: Duration = Duration::from_secs(5);
 
 /// What is asked for.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Request {
     /// The path, without what follows a question mark.
     pub(super) path: String,
     /// Whether only the header is wanted.
-    head: bool,
+    pub(super) head: bool,
 }
 
 /// What is answered.
@@ -44,7 +36,7 @@ impl Answer {
         Self { status, kind: "text/plain; charset=utf-8", body: body.to_owned() }
     }
 
-    fn encode(&self, head: bool) -> String {
+    pub(super) fn encode(&self, head: bool) -> String {
         let reason = match self.status {
             200 => "OK",
             400 => "Bad Request",
@@ -62,30 +54,17 @@ impl Answer {
     }
 }
 
-/// Serves one connection.
-pub(super) fn serve(stream: TcpStream, answer: impl FnOnce(&Request) -> Answer) {
-    let clock = Clock::start();
-    let mut hurried = Hurried { until: clock.now() + CONNECTION_LIMIT, clock, stream };
-    let written = match read(&mut hurried) {
-        Ok(Ok(request)) => hurried.write_all(answer(&request).encode(request.head).as_bytes()),
-        Ok(Err(refusal)) => hurried.write_all(refusal.encode(false).as_bytes()),
-        Err(error) => Err(error),
-    };
-    // Whoever does not listen any more has asked in vain.
-    let _ = written.and_then(|()| hurried.stream.shutdown(Shutdown::Write));
-}
-
-/// Reads a request. The inner error is to be answered.
-fn read(from: &mut impl Read) -> io::Result<Result<Request, Answer>> {
-    let mut bytes = [0; REQUEST_LIMIT];
-    let mut len = 0;
+/// Reads a request into `received`, which keeps a partial one across `WouldBlock`. The inner error is the response.
+pub(super) fn read(from: &mut impl Read, received: &mut Vec<u8>) -> io::Result<Result<Request, Answer>> {
+    let mut chunk = [0; REQUEST_LIMIT];
     loop {
-        let more = from.read(&mut bytes[len..])?;
+        let room = REQUEST_LIMIT - received.len();
+        let more = if room == 0 { 0 } else { from.read(&mut chunk[..room])? };
         if more == 0 {
             return Ok(Err(Answer::text(400, "this is no whole request\n")));
         }
-        len += more;
-        if let Some(parsed) = parse(&bytes[..len]) {
+        received.extend_from_slice(&chunk[..more]);
+        if let Some(parsed) = parse(received) {
             return Ok(parsed);
         }
     }
@@ -109,38 +88,6 @@ fn parse(bytes: &[u8]) -> Option<Result<Request, Answer>> {
     Some(Ok(Request { path, head }))
 }
 
-/// A stream whose every wait ends at one time.
-struct Hurried {
-    stream: TcpStream,
-    clock: Clock,
-    until: Instant,
-}
-
-impl Hurried {
-    fn left(&self) -> io::Result<Option<Duration>> {
-        let left = self.until.saturating_since(self.clock.now());
-        if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(Some(left)) }
-    }
-}
-
-impl Read for Hurried {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(self.left()?)?;
-        self.stream.read(buf)
-    }
-}
-
-impl Write for Hurried {
-    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(self.left()?)?;
-        self.stream.write(buf)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -154,12 +101,12 @@ mod tests {
         let request = parse(whole).unwrap().unwrap();
         assert_eq!(request, Request { path: "/metrics".to_owned(), head: false });
         let mut pieces = whole[..20].chain(&whole[20..]);
-        assert_eq!(read(&mut pieces).unwrap().unwrap(), request);
+        assert_eq!(read(&mut pieces, &mut Vec::new()).unwrap().unwrap(), request);
     }
 
     #[test]
     fn what_is_no_request_is_answered_with_what_is_wrong() {
-        let refused = |bytes: &[u8]| read(&mut &bytes[..]).unwrap().unwrap_err().status;
+        let refused = |bytes: &[u8]| read(&mut &bytes[..], &mut Vec::new()).unwrap().unwrap_err().status;
         assert_eq!(refused(b"POST /metrics HTTP/1.1\r\n\r\n"), 405);
         assert_eq!(refused(b"\x16\x03\x01\x02\r\n\r\n"), 400);
         assert_eq!(refused(b"GET / HTTP/1.1\r\n"), 400);

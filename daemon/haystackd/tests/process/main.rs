@@ -3,4 +3,5 @@
 
 mod dev;
 mod run;
+mod stalls;
 mod support;

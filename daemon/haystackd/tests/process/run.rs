@@ -7,12 +7,12 @@ use crate::support::{Daemon, LIMIT, haystackd, outcome};
 use rustix::process::Signal;
 
 /// A port that was free a moment ago.
-fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// Arguments of a cluster of one.
-fn alone(port: u16, state: &std::path::Path) -> Vec<String> {
+pub(crate) fn alone(port: u16, state: &std::path::Path) -> Vec<String> {
     let addr = format!("127.0.0.1:{port}");
     let state = format!("{}", state.display());
     ["run", "--name", "n1", "--listen", &addr, "--founders", &addr, "--state-dir", &state]
@@ -20,7 +20,7 @@ fn alone(port: u16, state: &std::path::Path) -> Vec<String> {
         .to_vec()
 }
 
-fn args(list: &[String]) -> Vec<&str> {
+pub(crate) fn args(list: &[String]) -> Vec<&str> {
     list.iter().map(String::as_str).collect()
 }
 

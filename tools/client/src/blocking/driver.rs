@@ -11,6 +11,7 @@ use haystack_wire::rng::Rng;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::names::Names;
+use super::send_errors::SendErrors;
 use super::socket::Sockets;
 use crate::core::{AdminTarget, Answer, Client, Completion, Config, OpId, Operation};
 use crate::error::{Error, Wait};
@@ -51,14 +52,19 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(config: Config, timeout: Duration, names: Names) -> Result<Self, Error> {
+    pub(super) fn new(
+        config: Config,
+        timeout: Duration,
+        names: Names,
+        send_errors: SendErrors,
+    ) -> Result<Self, Error> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)
             .map_err(|error| Error::io("drawing random bytes", &io::Error::other(error.to_string())))?;
         let clock = Clock::start();
         let most = config.limits.operations;
         Ok(Self {
-            sockets: Sockets::new()?,
+            sockets: Sockets::new(send_errors)?,
             client: Client::new(config, clock.now(), Rng::from_seed(seed))?,
             clock,
             names,

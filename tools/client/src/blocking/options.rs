@@ -6,6 +6,7 @@ use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 
 use super::names::{self, Lookup, Names};
+use super::send_errors::SendErrors;
 use crate::core::{Config, Limits, Timeouts};
 use crate::error::Error;
 
@@ -32,6 +33,7 @@ pub struct Options {
     timeout: Duration,
     limits: Limits,
     timeouts: Timeouts,
+    pub(super) send_errors: SendErrors,
 }
 
 impl Options {
@@ -45,6 +47,7 @@ impl Options {
             timeout: DEFAULT_TIMEOUT,
             limits: Limits::default(),
             timeouts: Timeouts::default(),
+            send_errors: SendErrors::default(),
         }
     }
 
@@ -80,6 +83,13 @@ impl Options {
     #[must_use]
     pub const fn timeouts(mut self, timeouts: Timeouts) -> Self {
         self.timeouts = timeouts;
+        self
+    }
+
+    /// Where to record datagrams that this host refuses to send.
+    #[must_use]
+    pub fn send_errors(mut self, errors: &SendErrors) -> Self {
+        self.send_errors = errors.clone();
         self
     }
 

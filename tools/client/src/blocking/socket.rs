@@ -4,12 +4,11 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use haystack_socket::{Socket, is_family_unsupported, is_mtu_probe_failure};
 use haystack_wire::Instant;
-use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
-use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
-use socket2::{Domain, Protocol, Socket, Type};
 
+use super::send_errors::SendErrors;
 use crate::core::Client;
 use crate::error::Error;
 
@@ -17,15 +16,12 @@ use crate::error::Error;
 const DATAGRAM_MOST: usize = 65_536;
 /// Datagrams read before what they lead to is sent: 256, a few windows of small answers (judgement).
 const READ_BUDGET: usize = 256;
-/// Socket buffers asked of the system, in bytes: a class window.
-const SOCKET_BUFFER: usize = 4 * 1024 * 1024;
 /// IPv4 and IPv6: opened when the first address of the family is sent to.
 const FAMILIES: usize = 2;
 
 struct Endpoint {
-    socket: UdpSocket,
+    socket: Socket,
     is_readable: bool,
-    is_writable: bool,
 }
 
 /// The sockets of a connection, and the system's event queue.
@@ -34,63 +30,45 @@ pub(super) struct Sockets {
     events: Events,
     families: [Option<Endpoint>; FAMILIES],
     out: Vec<u8>,
-    /// Where the datagram in `out` goes, if the system did not take it yet.
-    unsent: Option<SocketAddr>,
+    send_errors: SendErrors,
     inbound: Vec<u8>,
 }
 
 impl Sockets {
-    pub(super) fn new() -> Result<Self, Error> {
+    pub(super) fn new(send_errors: SendErrors) -> Result<Self, Error> {
         let poll = Poll::new().map_err(|error| Error::io("opening the event queue", &error))?;
         Ok(Self {
             poll,
             events: Events::with_capacity(FAMILIES),
             families: [None, None],
             out: Vec::new(),
-            unsent: None,
+            send_errors,
             inbound: vec![0; DATAGRAM_MOST],
         })
     }
 
-    /// Sends all that the client has to send, until the system takes no more.
+    /// Sends all that the client has to send. The links treat a datagram that the kernel refuses as lost.
     pub(super) fn flush(&mut self, client: &mut Client, now: Instant) -> Result<(), Error> {
-        loop {
-            let to = match self.unsent.take() {
-                Some(to) => to,
-                None => match client.poll_transmit(now, &mut self.out) {
-                    Some(transmit) => transmit.to,
-                    None => return Ok(()),
-                },
-            };
+        while let Some(to) = client.poll_transmit(now, &mut self.out).map(|transmit| transmit.to) {
             let family = usize::from(to.is_ipv6());
             if self.families[family].is_none() {
                 match self.open(family) {
                     Ok(endpoint) => self.families[family] = Some(endpoint),
-                    // A host without this family reaches the others; the links take the datagram for lost.
-                    Err(error)
-                        if error.kind() == ErrorKind::Unsupported || self.families[1 - family].is_some() =>
-                    {
-                        continue;
+                    // Daemons may still be reachable over the other family.
+                    Err(error) if is_family_unsupported(&error) || self.families[1 - family].is_some() => {
+                        self.send_errors.record(to, &error);
                     }
                     Err(error) => return Err(Error::io("opening a socket", &error)),
                 }
             }
-            let Some(endpoint) = &mut self.families[family] else { continue };
-            if !endpoint.is_writable {
-                self.unsent = Some(to);
-                return Ok(());
-            }
-            match endpoint.socket.send_to(&self.out, to) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    endpoint.is_writable = false;
-                    self.unsent = Some(to);
-                    return self.watch(family, Interest::READABLE | Interest::WRITABLE);
-                }
-                Err(error) if error.kind() == ErrorKind::Interrupted => self.unsent = Some(to),
-                // No route, no buffer, refused: as good as lost on the way, which the links repair.
-                Ok(_) | Err(_) => {}
+            if let Some(endpoint) = &self.families[family]
+                && let Err(error) = endpoint.socket.send(&self.out, to)
+                && !is_mtu_probe_failure(&error, self.out.len(), to)
+            {
+                self.send_errors.record(to, &error);
             }
         }
+        Ok(())
     }
 
     /// Waits for a datagram, or for the time to pass. Returns at once if datagrams are left from before.
@@ -103,25 +81,13 @@ impl Sockets {
             }
             _ => {}
         }
-        let mut relieved = None;
         for event in &self.events {
             let family = event.token().0;
             if let Some(Some(endpoint)) = self.families.get_mut(family) {
                 endpoint.is_readable |= event.is_readable() || event.is_error();
-                if event.is_writable() && !endpoint.is_writable {
-                    endpoint.is_writable = true;
-                    relieved = Some(family);
-                }
             }
         }
-        relieved.map_or(Ok(()), |family| self.watch(family, Interest::READABLE))
-    }
-
-    /// Chooses what events tell. Only who waits for room may ask for it: else the system reports it after every datagram.
-    fn watch(&mut self, family: usize, interest: Interest) -> Result<(), Error> {
-        let Some(endpoint) = &mut self.families[family] else { return Ok(()) };
-        let watched = self.poll.registry().reregister(&mut endpoint.socket, Token(family), interest);
-        watched.map_err(|error| Error::io("watching a socket", &error))
+        Ok(())
     }
 
     /// Hands what arrived to the client, up to a budget. Events come once per change, so readiness is remembered.
@@ -129,7 +95,7 @@ impl Sockets {
         let mut budget = READ_BUDGET;
         for endpoint in self.families.iter_mut().flatten() {
             while endpoint.is_readable && budget > 0 {
-                match endpoint.socket.recv_from(&mut self.inbound) {
+                match endpoint.socket.recv(&mut self.inbound) {
                     Ok((len, from)) => {
                         client.handle_datagram(now, from, &mut self.inbound[..len]);
                         budget -= 1;
@@ -145,26 +111,13 @@ impl Sockets {
     }
 
     fn open(&self, family: usize) -> std::io::Result<Endpoint> {
-        let (domain, any): (Domain, SocketAddr) = match family {
-            0 => (Domain::IPV4, (Ipv4Addr::UNSPECIFIED, 0).into()),
-            _ => (Domain::IPV6, (Ipv6Addr::UNSPECIFIED, 0).into()),
+        let any: SocketAddr = match family {
+            0 => (Ipv4Addr::UNSPECIFIED, 0).into(),
+            _ => (Ipv6Addr::UNSPECIFIED, 0).into(),
         };
-        let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
-        if family == 1 {
-            socket.set_only_v6(true)?;
-            sockopt::set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?;
-        } else {
-            // Whole or not at all: the links find out how long datagrams may be.
-            sockopt::set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
-        }
-        socket.set_nonblocking(true)?;
-        // The system may give less; the links adapt to what gets through.
-        drop(socket.set_recv_buffer_size(SOCKET_BUFFER));
-        drop(socket.set_send_buffer_size(SOCKET_BUFFER));
-        socket.bind(&any.into())?;
-        let mut socket = UdpSocket::from_std(socket.into());
+        let mut socket = Socket::bind(any)?;
         self.poll.registry().register(&mut socket, Token(family), Interest::READABLE)?;
-        Ok(Endpoint { socket, is_readable: false, is_writable: true })
+        Ok(Endpoint { socket, is_readable: false })
     }
 }
 

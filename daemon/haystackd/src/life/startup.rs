@@ -1,0 +1,49 @@
+//! Disk access before the event loop runs.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+
+use signal_hook::consts::SIGHUP;
+use signal_hook_mio::v1_0::Signals;
+use slog::{Logger, warn};
+
+use super::SLOW_DISK;
+use crate::error::Failure;
+
+/// Runs `access` on another thread, so that a stalled disk is logged and cannot keep the daemon from being stopped.
+/// Returns `None` if a stop signal ended the wait; signals are checked every [`SLOW_DISK`].
+///
+/// # Errors
+/// Those of `access`, or if no thread can be started.
+pub(crate) fn interruptible<T: Send + 'static>(
+    signals: &mut Signals,
+    log: &Logger,
+    access: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<Option<T>, Failure> {
+    let (done, wait) = mpsc::sync_channel(1);
+    let thread = thread::Builder::new().name("life".to_owned());
+    thread
+        .spawn(move || drop(done.send(access())))
+        .map_err(Failure::system("start a thread for the life file"))?;
+    let (mut warned, mut reload) = (false, false);
+    let result = loop {
+        match wait.recv_timeout(SLOW_DISK) {
+            Ok(result) => break result,
+            Err(error) => assert_eq!(error, RecvTimeoutError::Timeout, "the life file thread panicked"),
+        }
+        if !std::mem::replace(&mut warned, true) {
+            warn!(log, "start-up is waiting for the state directory; check its disk");
+        }
+        for signal in signals.pending() {
+            if signal != SIGHUP {
+                return Ok(None);
+            }
+            reload = true;
+        }
+    };
+    if reload {
+        // The event loop handles it.
+        signal_hook::low_level::raise(SIGHUP).map_err(Failure::system("defer a reload"))?;
+    }
+    result.map(Some)
+}

@@ -1,0 +1,194 @@
+//! Serves many HTTP connections on one thread, so that idle or slow ones delay no probe.
+//!
+//! Connections are bounded in number, lifetime and memory. At a bound the oldest is closed: probes finish quickly, so
+//! new connections matter more.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Write as _};
+use std::net::{Shutdown, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use haystack_socket::bind_with_fallback;
+use haystack_wire::Instant;
+use haystack_wire::time::earliest;
+use mio::net::{TcpListener, TcpStream};
+use mio::{Events, Interest, Poll, Token};
+use slog::{Logger, warn};
+
+use super::http::{self, Answer, Request};
+use crate::clock::Clock;
+
+/// Open connections: a quarter of the usual limit on file descriptors.
+const CONNECTIONS_MAX: usize = 256;
+/// Lifetime of a connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of responses kept for slow readers, besides the newest one.
+const BUFFERED_MAX: usize = 16 << 20;
+/// Connections accepted before the open ones are served again.
+const ACCEPT_BUDGET: usize = 32;
+/// Pause in accepting after the system ran out of memory or file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+/// Connections count up from the next token.
+const LISTENER: Token = Token(0);
+
+/// The listening socket and its connections.
+pub(super) struct Listener {
+    socket: TcpListener,
+    poll: Poll,
+    clock: Clock,
+    /// Oldest first.
+    connections: BTreeMap<Token, Connection>,
+    last_token: Token,
+    /// When to accept next, if connections may be waiting.
+    accept_at: Option<Instant>,
+}
+
+struct Connection {
+    stream: TcpStream,
+    deadline: Instant,
+    request: Vec<u8>,
+    response: Option<Arc<str>>,
+    written: usize,
+}
+
+impl Listener {
+    pub(super) fn bind(addr: SocketAddr) -> io::Result<Self> {
+        let mut socket = bind_with_fallback(addr, TcpListener::bind)?;
+        let poll = Poll::new()?;
+        poll.registry().register(&mut socket, LISTENER, Interest::READABLE)?;
+        let connections = BTreeMap::new();
+        Ok(Self { socket, poll, clock: Clock::start(), connections, last_token: LISTENER, accept_at: None })
+    }
+
+    /// Serves until the poller fails, and returns its error.
+    pub(super) fn run(mut self, log: &Logger, mut answer: impl FnMut(&Request) -> Answer) -> io::Error {
+        let mut events = Events::with_capacity(CONNECTIONS_MAX + 1);
+        loop {
+            let oldest = self.connections.values().next().map(|connection| connection.deadline);
+            let timeout = earliest([oldest, self.accept_at]).map(|at| at.saturating_since(self.clock.now()));
+            match self.poll.poll(&mut events, timeout) {
+                Err(error) if error.kind() != ErrorKind::Interrupted => return error,
+                _ => {}
+            }
+            // Equal requests that arrive together share a response, and interrupt the event loop once.
+            let mut responses = BTreeMap::new();
+            let mut respond = |request: Request| {
+                let encode = |request: &Request| Arc::<str>::from(answer(request).encode(request.head));
+                Arc::clone(responses.entry(request).or_insert_with_key(encode))
+            };
+            for token in events.iter().map(mio::event::Event::token) {
+                if token == LISTENER {
+                    self.accept_at.get_or_insert(Instant::ZERO);
+                } else if let Some(connection) = self.connections.get_mut(&token)
+                    && !connection
+                        .advance(&mut respond)
+                        .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+                {
+                    self.connections.remove(&token);
+                }
+            }
+            let now = self.clock.now();
+            self.evict(now);
+            if self.accept_at.is_some_and(|at| at <= now)
+                && let Err(error) = self.accept(now)
+            {
+                warn!(log, "cannot accept a metrics connection"; "error" => %error);
+                self.accept_at = Some(now + ACCEPT_PAUSE);
+            }
+        }
+    }
+
+    fn accept(&mut self, now: Instant) -> io::Result<()> {
+        for _ in 0..ACCEPT_BUDGET {
+            let mut stream = match self.socket.accept() {
+                Ok((stream, _)) => stream,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.accept_at = None;
+                    break;
+                }
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
+                // Out of descriptors or memory: a connection that already had its chance makes room.
+                Err(error) => match self.connections.first_entry() {
+                    Some(oldest) if oldest.get().deadline < now + CONNECTION_TIMEOUT => {
+                        oldest.remove();
+                        continue;
+                    }
+                    Some(_) => break,
+                    None => return Err(error),
+                },
+            };
+            if self.connections.len() == CONNECTIONS_MAX {
+                self.connections.pop_first();
+            }
+            self.last_token.0 += 1;
+            self.poll.registry().register(
+                &mut stream,
+                self.last_token,
+                Interest::READABLE | Interest::WRITABLE,
+            )?;
+            let deadline = now + CONNECTION_TIMEOUT;
+            let connection = Connection { stream, deadline, request: Vec::new(), response: None, written: 0 };
+            self.connections.insert(self.last_token, connection);
+        }
+        Ok(())
+    }
+
+    /// Closes expired connections, and the oldest slow readers beyond [`BUFFERED_MAX`].
+    fn evict(&mut self, now: Instant) {
+        let buffered = |connection: &Connection| connection.response.as_deref().map_or(0, str::len);
+        let mut newer: usize = self.connections.values().map(buffered).sum();
+        self.connections.retain(|_, connection| {
+            newer -= buffered(connection);
+            now < connection.deadline && (connection.response.is_none() || newer <= BUFFERED_MAX)
+        });
+    }
+}
+
+impl Connection {
+    /// Reads the request and writes the response. Any result but `WouldBlock` ends the connection.
+    fn advance(&mut self, respond: impl FnOnce(Request) -> Arc<str>) -> io::Result<()> {
+        let response = match &mut self.response {
+            Some(response) => response,
+            none => none.insert(match http::read(&mut self.stream, &mut self.request)? {
+                Ok(request) => respond(request),
+                Err(refusal) => refusal.encode(false).into(),
+            }),
+        };
+        while self.written < response.len() {
+            self.written += self.stream.write(&response.as_bytes()[self.written..])?;
+        }
+        self.stream.shutdown(Shutdown::Write)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::net::TcpStream;
+
+    use super::*;
+
+    #[test]
+    fn slow_readers_delay_no_probe_and_their_memory_is_bounded() {
+        let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let addr = listener.socket.local_addr().unwrap();
+        let answer = |request: &Request| Answer::text(200, &"x".repeat(request.path[1..].parse().unwrap()));
+        std::thread::spawn(move || listener.run(&Logger::root(slog::Discard, slog::o!()), answer));
+        // The large responses exceed the kernel's buffers, and are not read until the probe is answered.
+        let [older, newer, probe] = [BUFFERED_MAX, BUFFERED_MAX, 1].map(|len| {
+            let mut stream = TcpStream::connect(addr).unwrap();
+            write!(stream, "GET /{len} HTTP/1.1\r\n\r\n").unwrap();
+            stream.peek(&mut [0]).unwrap();
+            stream
+        });
+        let rest = |mut stream: TcpStream| {
+            let mut bytes = Vec::new();
+            stream.read_to_end(&mut bytes).unwrap();
+            bytes
+        };
+        assert!(rest(probe).ends_with(b"\r\n\r\nx"));
+        assert!(rest(newer).len() > BUFFERED_MAX, "a slow reader gets the whole response");
+        assert!(rest(older).len() < BUFFERED_MAX, "the older one was evicted");
+    }
+}

@@ -1,0 +1,158 @@
+//! The daemon keeps serving, and can be stopped, while a log reader, systemd, the disk or an HTTP client stalls.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::path::Path;
+use std::process::Command;
+
+use rustix::fs::{CWD, Mode, mkfifoat};
+use rustix::process::Signal;
+
+use crate::run::{alone, args, free_port};
+use crate::support::{Daemon, LIMIT, haystackd};
+
+/// A stream whose writes block for as long as the other end is kept.
+fn full_stream() -> (OwnedFd, UnixStream) {
+    let (mut writer, reader) = UnixStream::pair().unwrap();
+    writer.set_nonblocking(true).unwrap();
+    while writer.write(&[0; 4096]).is_ok() {}
+    writer.set_nonblocking(false).unwrap();
+    (writer.into(), reader)
+}
+
+/// Blocks the next write of the life file: opening a FIFO waits for a reader.
+fn stall_disk(state: &Path) {
+    mkfifoat(CWD, state.join("life.next"), Mode::RWXU).unwrap();
+}
+
+fn notify_socket(command: &mut Command, dir: &Path) -> UnixDatagram {
+    let systemd = UnixDatagram::bind(dir.join("notify")).unwrap();
+    systemd.set_read_timeout(Some(LIMIT)).unwrap();
+    command.env("NOTIFY_SOCKET", dir.join("notify"));
+    systemd
+}
+
+fn wait_for_start(systemd: &UnixDatagram) {
+    let mut message = [0; 7];
+    while &message != b"READY=1" {
+        systemd.recv(&mut message).unwrap();
+    }
+}
+
+fn metrics_addr(command: &mut Command) -> String {
+    let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    command.args(["--metrics", &addr]);
+    addr
+}
+
+fn assert_healthy(addr: &str) {
+    let mut stream = TcpStream::connect(addr).unwrap();
+    stream.set_read_timeout(Some(LIMIT)).unwrap();
+    stream.write_all(b"GET /healthz HTTP/1.1\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
+fn assert_stops(daemon: Daemon) {
+    daemon.signal(Signal::TERM);
+    let (status, _, log) = daemon.end();
+    assert!(status.success(), "{status}: {log}");
+}
+
+#[test]
+fn blocked_stderr_does_not_prevent_a_stop() {
+    let (dir, (stderr, _unread)) = (tempfile::tempdir().unwrap(), full_stream());
+    let mut command = haystackd(&args(&alone(free_port(), dir.path())));
+    let systemd = notify_socket(&mut command, dir.path());
+    let daemon = Daemon::start(command.stderr(stderr));
+    wait_for_start(&systemd);
+    assert_stops(daemon);
+}
+
+#[test]
+fn blocked_stderr_does_not_prevent_an_error_exit() {
+    let (stderr, _unread) = full_stream();
+    assert_eq!(Daemon::start(haystackd(&["go"]).stderr(stderr)).end().0.code(), Some(2));
+}
+
+#[test]
+fn a_busy_systemd_does_not_delay_the_start_and_learns_of_it_later() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = haystackd(&args(&alone(free_port(), dir.path())));
+    let systemd = notify_socket(&mut command, dir.path());
+    // A new sender each time, so that the receiver's queue is what fills.
+    let sender = || UnixDatagram::unbound().inspect(|socket| socket.set_nonblocking(true).unwrap()).unwrap();
+    while sender().send_to(b"x", dir.path().join("notify")).is_ok() {}
+    let daemon = Daemon::start(&mut command);
+    daemon.logs_until("member of the cluster");
+    wait_for_start(&systemd);
+}
+
+#[test]
+fn a_stalled_disk_at_start_up_is_logged_and_does_not_prevent_a_stop() {
+    let dir = tempfile::tempdir().unwrap();
+    stall_disk(dir.path());
+    let daemon = Daemon::start(&mut haystackd(&args(&alone(free_port(), dir.path()))));
+    daemon.logs_until("waiting for the state directory");
+    assert_stops(daemon);
+}
+
+#[test]
+fn a_stalled_disk_does_not_stall_the_event_loop() {
+    let dir = tempfile::tempdir().unwrap();
+    let addrs = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let founder = |name: &str, addr: &str| {
+        let mut command =
+            haystackd(&["run", "--name", name, "--listen", addr, "--founders", &addrs.join(",")]);
+        command.arg("--state-dir").arg(dir.path().join(name));
+        command
+    };
+    let mut command = founder("n1", &addrs[0]);
+    let metrics = metrics_addr(&mut command);
+    let first = Daemon::start(&mut command);
+    first.logs_until("listening");
+    stall_disk(&dir.path().join("n1"));
+    let _second = Daemon::start(&mut founder("n2", &addrs[1]));
+    let log = first.logs_until("life file write is slow").concat();
+    assert!(!log.contains("member of the cluster"), "the bootstrap vote is not durable yet: {log}");
+    assert_healthy(&metrics);
+    assert_stops(first);
+}
+
+#[test]
+fn idle_and_slow_connections_do_not_block_probes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = haystackd(&args(&alone(free_port(), dir.path())));
+    let metrics = metrics_addr(&mut command);
+    let daemon = Daemon::start(&mut command);
+    daemon.logs_until("member of the cluster");
+    let mut held = Vec::new();
+    for sent in ["", "GET /hea", "GET /metrics HTTP/1.1\r\n\r\n", "", ""] {
+        for _ in 0..100 {
+            let mut stream = TcpStream::connect(&metrics).unwrap();
+            stream.write_all(sent.as_bytes()).unwrap();
+            held.push(stream);
+        }
+        assert_healthy(&metrics);
+    }
+    held[0].set_nonblocking(true).unwrap();
+    assert_eq!(held[0].read(&mut [0]).unwrap(), 0, "the oldest connection was closed");
+}
+
+#[test]
+fn the_parents_of_a_new_state_directory_are_synced() {
+    let dir = tempfile::tempdir().unwrap();
+    let top = dir.path().canonicalize().unwrap();
+    // The daemon exits once it has prepared the directory, because its port is taken.
+    let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-y", "-e", "trace=fsync", env!("CARGO_BIN_EXE_haystackd")]);
+    let output = strace.args(alone(taken.local_addr().unwrap().port(), &top.join("a/b"))).output().unwrap();
+    let trace = String::from_utf8(output.stderr).unwrap();
+    for parent in [top.join("a"), top] {
+        assert!(trace.contains(&format!("<{}>", parent.display())), "{trace}");
+    }
+}
