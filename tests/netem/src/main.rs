@@ -9,6 +9,8 @@ mod report;
 mod scenarios;
 mod stage;
 mod suite;
+#[cfg(test)]
+mod tests;
 
 use std::process::ExitCode;
 

@@ -230,11 +230,11 @@ fn lines(lines: impl Iterator<Item = String>) -> String {
 }
 
 /// Runs lines of `ip` or `tc` in a namespace.
-fn batch(tool: &str, namespace: &str, lines: &str) {
+pub(crate) fn batch(tool: &str, namespace: &str, lines: &str) {
     run(tool, &["-n", namespace, "-batch", "-"], lines);
 }
 
-fn run(tool: &str, args: &[&str], input: &str) {
+pub(crate) fn run(tool: &str, args: &[&str], input: &str) {
     let output = feed(Command::new(tool).args(args), input.as_bytes());
     let said = text(&output.stdout) + &text(&output.stderr);
     assert!(output.status.success(), "{tool} {}: {said}\nof\n{input}", args.join(" "));

@@ -1,0 +1,53 @@
+//! Real daemons on hosts with dead neighbors, several addresses, a firewall or no IPv6. These need network namespaces
+//! but no netem, so they run natively under `cargo test`.
+
+mod addresses;
+mod dead_hosts;
+
+use std::process::Command;
+
+use haystack_e2e::{Cluster, Place, root, text};
+
+use crate::kernel::namespaces;
+use crate::network::run;
+
+/// Set in the process that is inside the namespaces.
+const INSIDE: &str = "HAYSTACK_TEST_INSIDE";
+/// Seconds after which a test has failed.
+const TIMEOUT: &str = "180";
+
+/// Runs the calling test again in namespaces of its own, with Debian's default limits on socket buffers.
+fn isolated(test: impl FnOnce()) {
+    if std::env::var_os(INSIDE).is_some() {
+        // `ip netns` keeps its names there.
+        run("mount", &["-t", "tmpfs", "tmpfs", "/run"], "");
+        return test();
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (source, preload) = (root().join("tests/netem/src/tests/kernel.c"), dir.path().join("kernel.so"));
+    run("gcc", &["-shared", "-fPIC", "-o", preload.to_str().unwrap(), source.to_str().unwrap()], "");
+    let mut command = namespaces();
+    command.args(["timeout", "--signal", "KILL", TIMEOUT]).arg(std::env::current_exe().unwrap());
+    command.args(["--exact", "--nocapture", std::thread::current().name().unwrap()]);
+    let output = command.env(INSIDE, "1").env("LD_PRELOAD", preload).output().unwrap();
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    assert!(printed.contains("ok. 1 passed"), "{}: {printed}", output.status);
+}
+
+/// Bootstraps a cluster on hosts `n1`, `n2`, ..., which listen on `[::]` and advertise `ips`.
+fn bootstrap(ips: &[&str], env: &[&str]) -> Cluster {
+    let place = |(ip, number)| {
+        let enter = ["nsenter", &format!("--net=/run/netns/n{number}"), "env"];
+        let within = enter.iter().chain(env).map(|word| (*word).to_owned()).collect();
+        Place { addr: format!("{ip}:7400"), listen: "[::]".to_owned(), within }
+    };
+    let flags = ["--partitions=4", "--metrics=[::]:9742", &format!("--replicas={}", ips.len())];
+    Cluster::found_at(ips.iter().zip(1..).map(place).collect(), &flags)
+}
+
+/// The standard output of a command that must succeed.
+fn stdout_of(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}: {}", output.status, text(&output.stderr));
+    text(&output.stdout)
+}
