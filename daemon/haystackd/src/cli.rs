@@ -1,14 +1,16 @@
 //! The command line.
 
+use std::io;
 use std::path::PathBuf;
 
+use haystack_input::args::{self, Checked};
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ErrorKind};
 
-use crate::config::Settings;
+use crate::config::{Settings, values};
 use crate::error::{EXIT_CODES, Failure};
 
-/// A daemon of a stormy-haystack cluster: a partitioned, replicated key-value store in memory
+/// Node of a stormy-haystack cluster, a partitioned, replicated in-memory key-value store
 #[derive(Debug, StructOpt)]
 #[structopt(
     name = "haystackd",
@@ -19,15 +21,15 @@ use crate::error::{EXIT_CODES, Failure};
     global_setting = AppSettings::DeriveDisplayOrder,
 )]
 pub(crate) enum Cli {
-    /// Runs a daemon until SIGTERM or SIGINT, which hand its leaderships over first
+    /// Run a node. On SIGTERM or SIGINT it transfers leadership and exits
     #[structopt(usage = "haystackd run [--config FILE] [OPTIONS]")]
     Run(Box<Run>),
-    /// Starts a local cluster to try things out, and stops it on Ctrl-C; its data ends with it
+    /// Run a local development cluster until Ctrl-C; its data is discarded on exit
     #[structopt(usage = "haystackd dev [OPTIONS]")]
     Dev(Dev),
-    /// Checks a configuration file as `run` would read it on this host, and prints what it comes to
+    /// Validate a config file for this host and print the effective settings
     CheckConfig {
-        /// The configuration file
+        /// Config file
         #[structopt(value_name = "FILE", parse(from_os_str))]
         file: PathBuf,
     },
@@ -36,7 +38,7 @@ pub(crate) enum Cli {
 /// Options of `run`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Run {
-    /// Configuration file; the options below are its keys, and win over it
+    /// Config file. Each option below overrides the key of the same name
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) config: Option<PathBuf>,
     /// The settings made by flags.
@@ -50,31 +52,31 @@ pub(crate) struct Run {
 /// Options of `dev`.
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct Dev {
-    /// Daemons to start, 1 to 16
+    /// Number of nodes, 1 to 16
     #[structopt(long, value_name = "COUNT", default_value = "3")]
     pub(crate) nodes: u16,
-    /// Partitions to divide the key space into
+    /// Number of partitions
     #[structopt(long, value_name = "COUNT", default_value = "8")]
     pub(crate) partitions: u32,
-    /// Replicas of every partition [default: 3, or as many as there are daemons]
+    /// Replicas per partition [default: 3, or the number of nodes if lower]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) replicas: Option<u32>,
-    /// UDP port of the first daemon on 127.0.0.1, the others follow; 0 takes any that are free
+    /// First of the consecutive UDP ports on 127.0.0.1; 0 picks free ports
     #[structopt(long, value_name = "PORT", default_value = "7400", parse(try_from_str = port))]
     pub(crate) port: u16,
-    /// File with a cluster key, to have everything sealed
+    /// Cluster key file; enables encryption and authentication
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
-    /// Milliseconds for which a leader answers reads alone, as for `run`
-    #[structopt(long, value_name = "MILLISECONDS")]
+    /// Read lease duration, as for `run`
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
     pub(crate) read_lease: Option<u32>,
-    /// Microseconds to look for more before sleeping, as for `run`
-    #[structopt(long, value_name = "MICROSECONDS")]
+    /// Busy-poll duration, as for `run`
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::micros))]
     pub(crate) busy_poll: Option<u32>,
-    /// How much the daemons log to standard error, as for `run`
+    /// Log levels, as for `run`
     #[structopt(long, value_name = "LEVELS", default_value = "warning")]
     pub(crate) log_level: String,
-    /// How they log: `terminal` or `json`
+    /// Log format: `terminal` or `json`
     #[structopt(long, value_name = "FORMAT", default_value = "terminal")]
     pub(crate) log_format: String,
 }
@@ -98,19 +100,29 @@ pub(crate) enum Asked {
 /// # Errors
 /// [`Failure::Usage`]: clap by itself would exit with 1.
 pub(crate) fn parse() -> Result<Asked, Failure> {
-    match Cli::from_iter_safe(std::env::args_os()) {
+    let Checked::Args(args) = args::check(&Cli::clap(), std::env::args_os()).map_err(Failure::Usage)? else {
+        return print_help(concat!("haystackd ", env!("CARGO_PKG_VERSION")));
+    };
+    match Cli::from_iter_safe(args) {
         Ok(cli) => Ok(Asked::Command(cli)),
         Err(error) => match error.kind {
-            ErrorKind::HelpDisplayed | ErrorKind::VersionDisplayed => {
-                crate::report::print(&error.message);
-                Ok(Asked::Nothing)
-            }
+            ErrorKind::HelpDisplayed => print_help(&error.message),
             // clap's message is the whole help then.
             ErrorKind::MissingArgumentOrSubcommand => {
-                Err(Failure::Usage(format!("what is to be done?\n\n{}", error.message)))
+                Err(Failure::Usage(format!("missing command\n\n{}", error.message)))
             }
             _ => Err(Failure::Usage(error.message.trim_start_matches("error: ").to_owned())),
         },
+    }
+}
+
+/// Prints help or the version. A pager may close the pipe early.
+fn print_help(text: &str) -> Result<Asked, Failure> {
+    match crate::report::try_print(text) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Failure::system("write to standard output")(error))
+        }
+        _ => Ok(Asked::Nothing),
     }
 }
 

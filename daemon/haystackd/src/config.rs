@@ -8,20 +8,22 @@ mod names;
 pub(crate) mod resolve;
 #[cfg(test)]
 mod tests;
+pub(crate) mod values;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
+use haystack_input::units;
 use serde::Deserialize;
 use structopt::StructOpt;
 
 use crate::error::Failure;
 use crate::logging::{Format, Levels};
 pub(crate) use names::{Looked, Names};
+pub(crate) use values::Size;
 
 /// The TCP port of metrics where their address names none.
 const METRICS_PORT: u16 = 9742;
@@ -33,82 +35,86 @@ pub(crate) const INSECURE_WORDS: &str = "yes-i-know";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, StructOpt)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Settings {
-    /// This daemon's name, unique in the cluster [default: the host's name]
+    /// Node name, unique in the cluster [default: the hostname]
     #[structopt(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// The cluster's name: daemons and clients of another name are not heard [default: haystack]
+    /// Cluster name; nodes and clients that use another name are ignored [default: haystack]
     #[structopt(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
     /// UDP address to listen on; `[::]:7400` is every address of the host [default: 127.0.0.1:7400]
     #[structopt(long, value_name = "IP[:PORT]")]
     pub(crate) listen: Option<String>,
-    /// Address that the others reach this daemon at, one of the founders [default: `listen`, or the founder that is
-    /// an address of this host]
+    /// Address at which peers reach this node [default: `listen`, or this host's entry in `founders`]
     #[structopt(long, value_name = "HOST[:PORT]")]
     pub(crate) advertise: Option<String>,
-    /// The daemons that found the cluster together: exactly these, the same list everywhere
+    /// Initial members that bootstrap the cluster; the list must be identical on all of them
     #[structopt(long, value_name = "HOST[:PORT],...", use_delimiter = true, require_delimiter = true)]
     pub(crate) founders: Vec<String>,
-    /// Daemons of a cluster that is there already, to join it; the names are looked up again when nobody answers
+    /// Members of an existing cluster to join; names are resolved again if none responds
     #[structopt(long, value_name = "HOST[:PORT],...", use_delimiter = true, require_delimiter = true)]
     pub(crate) seeds: Vec<String>,
-    /// What fails with this daemon at large, as a rack or a site: replicas of a partition are kept in different zones
+    /// Failure domain, such as a rack or site; replicas of a partition are spread across zones
     #[structopt(long, value_name = "NAME")]
     pub(crate) zone: Option<String>,
-    /// The machine that this daemon runs on, where addresses do not tell: replicas are kept on different hosts
+    /// Physical host, if the address does not identify it; replicas are spread across hosts
     #[structopt(long, value_name = "NAME")]
     pub(crate) host: Option<String>,
-    /// Replicas of every partition that the founders make, 1 to 9 [default: 3]
+    /// Replicas per partition at bootstrap, 1 to 9 [default: 3]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) replicas: Option<u32>,
-    /// Seconds that a daemon may be silent before the coordinator takes it for down [default: 10]
-    #[structopt(long, value_name = "SECONDS")]
-    pub(crate) repair_after: Option<u32>,
-    /// Whether a daemon that is told to stop has the others take over all that it has first: true or false [default: false]
-    #[structopt(long, value_name = "BOOL")]
+    /// How long a node may be unreachable before its replicas are replaced, 1s to 1d [default: 10s]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = units::seconds))]
+    #[serde(deserialize_with = "values::de_seconds")]
+    pub(crate) repair_after: Option<Duration>,
+    /// Move all replicas to other nodes before stopping: true or false [default: false]
+    #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
+    #[serde(deserialize_with = "values::de_boolean")]
     pub(crate) leave_on_stop: Option<bool>,
-    /// Seconds that this may take; then it stops with what is left [default: 600]
-    #[structopt(long, value_name = "SECONDS")]
-    pub(crate) leave_within: Option<u32>,
-    /// Partitions that the founders divide the key space into, for good [default: 64]
+    /// Time limit for --leave-on-stop, 1s to 1h [default: 10min]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = units::seconds))]
+    #[serde(deserialize_with = "values::de_seconds")]
+    pub(crate) leave_within: Option<Duration>,
+    /// Number of partitions at bootstrap [default: 64]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) partitions: Option<u32>,
-    /// File with the cluster key (`haystackctl key new` makes one)
+    /// Cluster key file, created by `haystackctl key new`
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
-    /// Directory of the life file [default: /var/lib/haystack]
+    /// Directory for the node's identity file [default: /var/lib/haystack]
     #[structopt(long, value_name = "DIR", parse(from_os_str))]
     pub(crate) state_dir: Option<PathBuf>,
     /// Memory for keys, values and the replies remembered for clients; beyond it writes that grow are refused [default: 4GiB]
     #[structopt(long, value_name = "SIZE")]
     pub(crate) memory_limit: Option<Size>,
-    /// Longest value that is accepted [default: 1MiB]
+    /// Maximum value size [default: 1MiB]
     #[structopt(long, value_name = "SIZE")]
     pub(crate) value_limit: Option<Size>,
-    /// What limits how much is on its way to another daemon: `cubic`, which yields to every loss as TCP does, or `model`, which
-    /// does not yield to losses by chance [default: cubic]
+    /// Congestion control between nodes: `cubic` (loss-based, like TCP) or `model` (tolerates random loss) [default:
+    /// cubic]
     #[structopt(long, value_name = "NAME")]
     pub(crate) congestion: Option<String>,
-    /// Milliseconds for which replicas promise their leader not to follow another, so that it answers reads alone: 200 to 1000;
-    /// 0 for never [default: 0]
-    #[structopt(long, value_name = "MILLISECONDS")]
+    /// Lease that lets a leader serve reads locally, 200ms to 1s; 0 disables it. A bare number is milliseconds
+    /// [default: 0]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
+    #[serde(deserialize_with = "values::de_millis")]
     pub(crate) read_lease: Option<u32>,
-    /// Microseconds for which the daemon looks for more before it sleeps, while it is spoken to often: 0 to 1000. Answers come
-    /// sooner, and it may take a whole core [default: 0]
-    #[structopt(long, value_name = "MICROSECONDS")]
+    /// How long to poll for packets before sleeping, up to 1ms; lowers latency but may use a full core. A bare number
+    /// is microseconds [default: 0]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::micros))]
+    #[serde(deserialize_with = "values::de_micros")]
     pub(crate) busy_poll: Option<u32>,
-    /// TCP address to serve metrics at, for Prometheus: /metrics, /healthz and /readyz [default: none]
+    /// HTTP address for /metrics (Prometheus), /healthz and /readyz [default: none]
     #[structopt(long, value_name = "IP[:PORT]")]
     pub(crate) metrics: Option<String>,
-    /// Say `yes-i-know` to listen beyond this host without a key: whoever reaches the port can then read, change and
-    /// destroy everything
+    /// Set to `yes-i-know` to listen on a non-loopback address without a key. Anyone who can reach the port can then
+    /// read, change and delete all data
     #[structopt(long, value_name = "WORDS")]
     pub(crate) insecure_listen_without_key: Option<String>,
-    /// How much to log: error, warning, info, debug or trace (in debug builds); then, where one part should differ, COMPONENT=LEVEL:
-    /// `info,links=debug` [default: info]
+    /// Log level: error, warning, info, debug or trace (debug builds only), with optional overrides per component, as
+    /// in `info,links=debug` [default: info]
     #[structopt(long, value_name = "LEVELS")]
     pub(crate) log_level: Option<String>,
-    /// How to log to standard error: `terminal` or `json` [default: terminal]
+    /// Log format on standard error: `terminal` or `json` [default: terminal]
     #[structopt(long, value_name = "FORMAT")]
     pub(crate) log_format: Option<String>,
 }
@@ -292,10 +298,10 @@ impl fmt::Display for Resolved {
                 writeln!(f, "{key} = {}", quoted(value))?;
             }
         }
-        writeln!(f, "repair_after = {}", node.repair_after.as_secs())?;
+        writeln!(f, "repair_after = {}", node.repair_after.as_secs_f64())?;
         writeln!(f, "leave_on_stop = {}", self.leave_within.is_some())?;
         if let Some(within) = self.leave_within {
-            writeln!(f, "leave_within = {}", within.as_secs())?;
+            writeln!(f, "leave_within = {}", within.as_secs_f64())?;
         }
         if let Some(file) = &self.key_file {
             writeln!(f, "key_file = {}", quoted(&file.display().to_string()))?;
@@ -339,64 +345,6 @@ pub(crate) fn load(file: Option<&Path>, flags: Settings) -> Result<Resolved, Fai
     };
     let places = places.overlaid(&flags);
     resolve::resolve(flags.over(written), places)
-}
-
-/// A number of bytes, as people write it: `1048576`, `1MiB`, `64 KiB`, `2GiB`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Size(pub(crate) u64);
-
-impl FromStr for Size {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (number, unit) = text.split_at(digits);
-        let shift = match unit.trim() {
-            "" | "B" => Some(0),
-            "KiB" => Some(10),
-            "MiB" => Some(20),
-            "GiB" => Some(30),
-            "TiB" => Some(40),
-            _ => None,
-        };
-        let size = shift.zip(number.parse::<u64>().ok()).and_then(|(shift, n)| n.checked_mul(1u64 << shift));
-        size.map(Self).ok_or_else(|| {
-            format!(
-                "`{text}` is no size: write a whole number of bytes, or of KiB, MiB, GiB or TiB, as in 512MiB"
-            )
-        })
-    }
-}
-
-impl fmt::Display for Size {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-        match units.iter().find(|(_, shift)| self.0 > 0 && self.0.trailing_zeros() >= *shift) {
-            Some((unit, shift)) => write!(f, "{}{unit}", self.0 >> shift),
-            None => write!(f, "{}B", self.0),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Size {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl serde::de::Visitor<'_> for Visitor {
-            type Value = Size;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a size such as 1048576 or \"1MiB\"")
-            }
-            fn visit_i64<E: serde::de::Error>(self, bytes: i64) -> Result<Size, E> {
-                u64::try_from(bytes).map(Size).map_err(|_| E::custom("a size cannot be negative"))
-            }
-            fn visit_u64<E: serde::de::Error>(self, bytes: u64) -> Result<Size, E> {
-                Ok(Size(bytes))
-            }
-            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Size, E> {
-                text.parse().map_err(E::custom)
-            }
-        }
-        deserializer.deserialize_any(Visitor)
-    }
 }
 
 /// Everything that is wrong with a configuration.

@@ -129,15 +129,15 @@ impl From<&Failure> for ExitCode {
 
 /// The exit codes, for `--help`.
 pub(crate) const EXIT_CODES: &str = "EXIT CODES:
-    0   done, or stopped as told
-    2   wrong command line
-    65  damaged life file
-    69  the port cannot be had, or the local development cluster failed
-    71  the operating system refused something basic
+    0   success, or requested shutdown
+    2   invalid command line
+    65  corrupt identity file
+    69  the port is unavailable, or the local development cluster failed
+    71  operating system error, including failed output
     73  the state directory cannot be used, or another daemon uses it
-    74  the life file cannot be written
+    74  the identity file cannot be written
     75  the name of a founder has no address now: try again later
-    78  wrong configuration or key file
+    78  invalid configuration or key file
     134 (SIGABRT) an assertion failed: a bug, please report it with the log";
 
 /// What to do about a port that cannot be had.

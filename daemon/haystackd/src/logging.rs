@@ -44,7 +44,7 @@ pub(crate) enum Format {
 impl FromStr for Format {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        match text {
+        match &*text.trim().to_ascii_lowercase() {
             "terminal" => Ok(Self::Terminal),
             "json" => Ok(Self::Json),
             _ => Err(format!("`{text}` is no log format: write `terminal` or `json`")),
@@ -96,7 +96,7 @@ impl FromStr for Levels {
             match part.split_once('=') {
                 None => levels.all = level(part)?,
                 Some((name, wanted)) => {
-                    let known = COMPONENTS.into_iter().find(|known| *known == name.trim());
+                    let known = COMPONENTS.into_iter().find(|known| known.eq_ignore_ascii_case(name.trim()));
                     let component = known.ok_or_else(|| unknown_component(name.trim()))?;
                     levels.components.retain(|(name, _)| *name != component);
                     levels.components.push((component, level(wanted.trim())?));
@@ -116,17 +116,12 @@ impl fmt::Display for Levels {
     }
 }
 
-/// A level by name.
+/// Parses a level in any case, by its full name or by the abbreviation that the log prints.
 fn level(text: &str) -> Result<Level, String> {
-    let names = [
-        ("error", Level::Error),
-        ("warning", Level::Warning),
-        ("info", Level::Info),
-        ("debug", Level::Debug),
-        ("trace", Level::Trace),
-        ("warn", Level::Warning),
-    ];
-    let found = names.iter().find(|(name, _)| *name == text).map(|(_, level)| *level);
+    let found =
+        [Level::Error, Level::Warning, Level::Info, Level::Debug, Level::Trace].into_iter().find(|level| {
+            [level.as_str(), level.as_short_str()].iter().any(|name| name.eq_ignore_ascii_case(text))
+        });
     found.ok_or_else(|| format!("`{text}` is no log level: write error, warning, info, debug or trace"))
 }
 

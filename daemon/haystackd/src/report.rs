@@ -29,10 +29,15 @@ pub(crate) fn flush() {
 
 /// Writes to standard output; that nobody reads it is no error.
 pub(crate) fn print(text: impl fmt::Display) {
+    let _ = try_print(text);
+}
+
+/// Writes a command's result to standard output.
+pub(crate) fn try_print(text: impl fmt::Display) -> std::io::Result<()> {
     // In one write, so that nobody who shares the terminal comes between the text and its end.
     let line = format!("{text}\n");
     let mut out = std::io::stdout().lock();
-    let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
+    out.write_all(line.as_bytes()).and_then(|()| out.flush())
 }
 
 /// The name of a signal.

@@ -135,6 +135,9 @@ fn remove_state(state_dir: &Path) {
 /// Checks a configuration and prints what it comes to.
 pub(crate) fn check_config(file: &Path) -> Result<(), Failure> {
     let resolved = config::load(Some(file), config::Settings::default())?;
-    crate::report::print(format_args!("{}: correct. On this host it comes to:\n{resolved}", file.display()));
-    Ok(())
+    crate::report::try_print(format_args!(
+        "{}: correct. On this host it comes to:\n{resolved}",
+        file.display()
+    ))
+    .map_err(Failure::system("write to standard output"))
 }

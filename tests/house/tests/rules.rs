@@ -11,9 +11,10 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("daemon/core", &["haystack-wire"]),
     ("daemon/socket", &["haystack-wire"]),
-    ("daemon/haystackd", &["haystack-wire", "haystack-core", "haystack-socket"]),
+    ("daemon/haystackd", &["haystack-wire", "haystack-core", "haystack-socket", "haystack-input"]),
     ("tools/client", &["haystack-wire", "haystack-socket"]),
-    ("tools/ctl", &["haystack-wire", "haystack-client"]),
+    ("tools/ctl", &["haystack-wire", "haystack-client", "haystack-input"]),
+    ("tools/input", &[]),
     ("tools/bench", &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket"]),
 ];
 

@@ -9,9 +9,6 @@ use toml::de::{DeTable, DeValue};
 
 use super::{KEYS, Problem, Problems, Settings, near_match};
 
-/// Longest configuration file in bytes, far above any real one: the wrong file is not read to its end.
-const FILE_LIMIT: u64 = 1024 * 1024;
-
 /// Keys that have a list of addresses.
 const LISTS: [&str; 2] = ["founders", "seeds"];
 
@@ -65,12 +62,7 @@ impl Places {
 /// If it cannot be read, or is no TOML at all.
 pub(super) fn read(path: &Path) -> Result<(Settings, Places), Problems> {
     let told = |text: String| Problems(vec![Problem { place: path.display().to_string(), text }]);
-    let metadata =
-        std::fs::metadata(path).map_err(|error| told(format!("cannot read the configuration: {error}")))?;
-    if metadata.is_file() && metadata.len() > FILE_LIMIT {
-        return Err(told(format!("{} bytes long: this is no configuration file", metadata.len())));
-    }
-    let text = std::fs::read_to_string(path)
+    let text = haystack_input::text::read_file(path)
         .map_err(|error| told(format!("cannot read the configuration: {error}")))?;
     parse(path, &text)
 }
@@ -84,7 +76,9 @@ pub(crate) fn parse(path: &Path, text: &str) -> Result<(Settings, Places), Probl
     let at = |offset: usize| format!("{}:{}", path.display(), line_of(text, offset));
     let table = DeTable::parse(text).map_err(|error| {
         let place = error.span().map_or(path.display().to_string(), |span| at(span.start));
-        Problems(vec![Problem { place, text: first_line(error.message()) }])
+        let line = error.span().and_then(|span| text.lines().nth(line_of(text, span.start) - 1));
+        let hint = line.and_then(quoting_hint).unwrap_or_default();
+        Problems(vec![Problem { place, text: first_line(error.message()) + &hint }])
     })?;
     let whole = table.span();
     let mut places = Places { file: path.to_owned(), ..Places::default() };
@@ -112,6 +106,15 @@ pub(crate) fn parse(path: &Path, text: &str) -> Result<(Settings, Places), Probl
         }
     }
     Ok((settings, places))
+}
+
+/// Suggests quotes for a line such as `repair_after = 30s`, whose value is valid in a flag but not in TOML.
+fn quoting_hint(line: &str) -> Option<String> {
+    let (key, value) = line.split('#').next()?.split_once('=')?;
+    let (key, value) = (key.trim(), value.trim());
+    let is_unquoted =
+        value.starts_with(|c: char| c.is_ascii_alphanumeric()) && DeValue::parse(value).is_err();
+    (is_unquoted && !LISTS.contains(&key)).then(|| format!(". Text and units need quotes: {key} = {value:?}"))
 }
 
 /// What to say about a value that its key cannot have.

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use haystack_core::config::{Config, LEASE_LEAST};
+use haystack_input::units::format_millis;
 use haystack_wire::address::{Address, DEFAULT_PORT};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
@@ -106,15 +107,14 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
         check.range("replicas", u64::from(replicas), 1, REPLICAS_LIMIT as u64, |n| n.to_string());
         node.replicas = replicas;
     }
-    if let Some(seconds) = settings.repair_after {
-        let show = |n: u64| format!("{n} seconds");
-        check.range("repair_after", u64::from(seconds), 1, REPAIR_AFTER_MOST, show);
-        node.repair_after = Duration::from_secs(u64::from(seconds));
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    if let Some(time) = settings.repair_after {
+        check.range("repair_after", millis(time), 1000, REPAIR_AFTER_MOST * 1000, format_millis);
+        node.repair_after = time;
     }
-    let within = settings.leave_within.unwrap_or(LEAVE_WITHIN);
-    check.range("leave_within", u64::from(within), 1, LEAVE_WITHIN_MOST, |n| n.to_string());
-    let leave_within =
-        settings.leave_on_stop.unwrap_or_default().then(|| Duration::from_secs(u64::from(within)));
+    let within = settings.leave_within.unwrap_or(Duration::from_secs(LEAVE_WITHIN.into()));
+    check.range("leave_within", millis(within), 1000, LEAVE_WITHIN_MOST * 1000, format_millis);
+    let leave_within = settings.leave_on_stop.unwrap_or_default().then_some(within);
     node.keys = keys.unwrap_or_else(KeyRing::empty);
     if let Some(partitions) = settings.partitions {
         check.range("partitions", u64::from(partitions), 1, GROUPS_LIMIT as u64, |n| n.to_string());
@@ -461,7 +461,7 @@ fn read_keys(path: &Path) -> Result<KeyRing, String> {
                             have read it, make a new key"
         ));
     }
-    let text = std::fs::read_to_string(path).map_err(cannot)?;
+    let text = haystack_input::text::read_file(path).map_err(cannot)?;
     let keys = KeyRing::from_file_text(&text).map_err(|error| error.to_string())?;
     if !keys.is_cluster() {
         return Err(

@@ -1,0 +1,83 @@
+//! Settings with units. The config file and the flags go through the same parsers.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use haystack_input::units;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use toml::Value;
+
+/// A number of bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Size(pub(crate) u64);
+
+impl FromStr for Size {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        units::size(text).map(Self)
+    }
+}
+
+impl fmt::Display for Size {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&units::format_size(self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        scalar(deserializer, str::parse)
+    }
+}
+
+/// Parses a duration into whole milliseconds, which are also its default unit.
+pub(crate) fn millis(text: &str) -> Result<u32, String> {
+    whole(text, Duration::from_millis(1))
+}
+
+/// Parses a duration into whole microseconds, which are also its default unit.
+pub(crate) fn micros(text: &str) -> Result<u32, String> {
+    whole(text, Duration::from_micros(1))
+}
+
+fn whole(text: &str, unit: Duration) -> Result<u32, String> {
+    let nanos = units::duration(text, unit)?.as_nanos();
+    if !nanos.is_multiple_of(unit.as_nanos()) {
+        return Err(format!("`{text}` is not a multiple of {unit:?}"));
+    }
+    u32::try_from(nanos / unit.as_nanos()).map_err(|_| format!("`{text}` is too long for this setting"))
+}
+
+pub(super) fn de_seconds<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Duration>, D::Error> {
+    scalar(value, units::seconds).map(Some)
+}
+
+pub(super) fn de_millis<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32>, D::Error> {
+    scalar(value, millis).map(Some)
+}
+
+pub(super) fn de_micros<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32>, D::Error> {
+    scalar(value, micros).map(Some)
+}
+
+pub(super) fn de_boolean<'de, D: Deserializer<'de>>(value: D) -> Result<Option<bool>, D::Error> {
+    scalar(value, units::boolean).map(Some)
+}
+
+/// Passes a TOML scalar to the parser of the corresponding flag.
+fn scalar<'de, D: Deserializer<'de>, T>(
+    value: D,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<T, D::Error> {
+    match Value::deserialize(value)? {
+        Value::String(text) => parse(&text),
+        Value::Integer(..0) => Err("the value cannot be negative".to_owned()),
+        Value::Integer(number) => parse(&number.to_string()),
+        Value::Float(number) => parse(&number.to_string()),
+        Value::Boolean(flag) => parse(&flag.to_string()),
+        other => Err(format!("invalid type: {}, expected a string or a number", other.type_str())),
+    }
+    .map_err(D::Error::custom)
+}

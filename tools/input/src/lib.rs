@@ -1,0 +1,5 @@
+//! Parsing of operator input, shared by `haystackd` and `haystackctl` so that both accept the same spellings.
+
+pub mod args;
+pub mod text;
+pub mod units;
