@@ -3,13 +3,17 @@
 mod admin;
 mod init;
 mod key;
+mod load;
 
 use std::ffi::OsString;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
 use haystack_client::{GroupId, LogIndex, Version};
+use haystack_input::args::{self, Checked, DASH_HINT};
+use haystack_input::units;
 use haystack_wire::address::Address;
 use haystack_wire::keys::Rights;
 use structopt::StructOpt;
@@ -23,8 +27,9 @@ pub(crate) use admin::{
 };
 pub(crate) use init::Init;
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
+pub(crate) use load::{Format, Load};
 
-/// Reads and writes a stormy-haystack cluster, and administers it
+/// Read, write and administer a stormy-haystack cluster
 #[derive(Debug, StructOpt)]
 #[structopt(
     name = "haystackctl",
@@ -45,20 +50,21 @@ pub(crate) struct Cli {
 /// Options of every command, before or after its name.
 #[derive(Clone, Debug, Default, PartialEq, StructOpt)]
 pub(crate) struct Options {
-    /// Daemons to ask, one that answers is enough [default: $HAYSTACK_CONNECT, or
+    /// Nodes to contact; one reachable node is enough [default: $HAYSTACK_CONNECT, or
     /// 127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402]
     #[structopt(long, value_name = "HOST:PORT,...")]
     pub(crate) connect: Option<Addresses>,
     /// File with a client key or the cluster key [default: $HAYSTACK_KEY_FILE, or no key]
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
-    /// The cluster's configured name [default: haystack]
+    /// Cluster name [default: haystack]
     #[structopt(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Time limit, for `load` and `dump` of each operation [default: 10; with `--wait` none, but for the first answer]
-    #[structopt(long, value_name = "SECONDS", parse(try_from_str = seconds), allow_hyphen_values = true)]
+    /// Timeout, such as 500ms or 2min; per operation for `load` and `dump` [default: 10s; with `--wait`, only for the
+    /// first response]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = timeout), allow_hyphen_values = true)]
     pub(crate) timeout: Option<Duration>,
-    /// Writes JSON to standard output
+    /// Print JSON to standard output
     #[structopt(long)]
     pub(crate) json: bool,
 }
@@ -67,67 +73,67 @@ pub(crate) struct Options {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Addresses(pub(crate) Vec<String>);
 
-/// Reads and writes a stormy-haystack cluster, and administers it
-// The words of the tool itself: what stands here replaces what stands at `Cli`.
+/// Read, write and administer a stormy-haystack cluster
+// structopt uses this doc comment, not the one on `Cli`, as the description of the program.
 #[derive(Debug, StructOpt)]
 pub(crate) enum Command {
-    /// Prints the value of a key; exit status 1 if there is none
+    /// Print the value of a key; exit 1 if it does not exist
     Get(Get),
-    /// Sets a key, and prints the version that this makes
+    /// Set a key and print its new version
     Put(Put),
-    /// Removes a key; exit status 1 if there is none
+    /// Delete a key; exit 1 if it does not exist
     Delete(Delete),
-    /// Sets a key if what is there is as expected; exit status 1 if it is not
+    /// Compare and swap a key; exit 1 if the comparison fails
     Cas(Cas),
-    /// Shows nodes and partitions; exit status 0 ok, 1 degraded, 5 unavailable
+    /// Show cluster health; exit 0 if ok, 1 if degraded, 5 if unavailable
     Status(Status),
-    /// Shows the nodes as gossip tells of them to one daemon
+    /// List the members known to one node
     Members(Plain),
-    /// Shows the partitions: slots, leader, replicas
+    /// List partitions with their slots, leaders and replicas
     Partitions(Partitions),
-    /// Shows the coordinator; exit status 5 if it does not answer
+    /// Show the coordinator; exit 5 if it is unreachable
     Coordinator(Plain),
-    /// Shows which nodes serve a key
+    /// Show which nodes serve a key
     Where(Where),
-    /// Shows what happened in the cluster, as the first of --connect that answers saw it
+    /// Show the event log of the first reachable node in --connect
     Events(Events),
-    /// Waits until the cluster is ready
+    /// Wait until the cluster is ready
     Wait(Wait),
-    /// Puts every line of a file
+    /// Import records from a dump, TSV, CSV, JSON, or a Consul or etcd export
     Load(Load),
-    /// Writes all keys and values as `load` reads them
+    /// Export all keys and values in a format that `load` reads
     Dump(Plain),
-    /// Moves everything off a node, which is then let go of
+    /// Move all replicas off a node so that it can be retired
     Drain(Leave),
-    /// Keeps a node that is being drained
+    /// Cancel the drain of a node
     Keep(Keep),
-    /// Gives up a node that does not answer, for good
+    /// Permanently remove an unreachable node
     Remove(Remove),
-    /// Gives everything that a node has to another one
+    /// Move all replicas of a node to another node
     Replace(Replace),
-    /// Levels replicas and leaders between the nodes
+    /// Spread replicas and leaders evenly across the nodes
     Rebalance(Rebalance),
-    /// Sets how many replicas every partition has
+    /// Set the replication factor
     Set(Set),
-    /// Divides a partition in two
+    /// Split a partition in two
     Split(Split),
-    /// Lets a partition be led by another of its replicas
+    /// Transfer leadership of a partition to another replica
     TransferLeader(TransferLeader),
-    /// Shows what is being moved, and how far that is
+    /// Show reconfiguration plans and their progress
     Plans(Plans),
-    /// Lets go of a plan, unless it is decided already
+    /// Cancel a plan that is not yet decided
     Abort(Abort),
-    /// Shows and changes the settings that all daemons are held to
+    /// Show or change cluster-wide settings
     Config(Config),
-    /// Says whether the next daemon may be restarted; exit status 1 if not yet
+    /// Check whether it is safe to restart the next node; exit 1 if not
     RollingCheck(RollingCheck),
-    /// Shows what is left where a majority is lost for good, or goes on with that
+    /// Inspect or recover partitions that have permanently lost their majority
     Recover(Recover),
-    /// Writes the configuration and the keys of a new cluster, or what a daemon needs to join one
+    /// Create the config and keys for a new cluster, or the config for a joining node
     Init(Init),
-    /// Makes and changes keys that seal a cluster
+    /// Create and rotate encryption keys
     Key(Key),
-    /// Founds the cluster anew after all its daemons were lost
+    /// Bootstrap a new, empty cluster after all nodes were lost
     Found(Found),
 }
 
@@ -141,10 +147,10 @@ pub(crate) struct Plain {
 /// Arguments of `get`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Get {
-    /// The key; one that starts with `-` goes after `--`
+    /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
-    /// Takes what any replica has, which may be old; says how old on standard error
+    /// Read from any replica, even a stale one; print the staleness to standard error
     #[structopt(long)]
     pub(crate) stale: bool,
     #[structopt(flatten)]
@@ -154,10 +160,10 @@ pub(crate) struct Get {
 /// Arguments of `put`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Put {
-    /// The key; what starts with `-` goes after `--`
+    /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
-    /// The value; `-` reads it from standard input
+    /// Value, or `-` to read standard input; if it starts with `-`, put `--` before it
     #[structopt(value_name = "VALUE", parse(from_os_str))]
     pub(crate) value: OsString,
     #[structopt(flatten)]
@@ -167,7 +173,7 @@ pub(crate) struct Put {
 /// Arguments of `delete`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Delete {
-    /// The key; one that starts with `-` goes after `--`
+    /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
     #[structopt(flatten)]
@@ -181,13 +187,13 @@ pub(crate) struct Delete {
     group = ArgGroup::with_name("expected").required(true)
 )]
 pub(crate) struct Cas {
-    /// The key; what starts with `-` goes after `--`
+    /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
-    /// Expects that there is no such key
+    /// Require that the key does not exist
     #[structopt(long = "absent", group = "expected")]
     _absent: bool,
-    /// Expects this value
+    /// Require this current value
     #[structopt(
         long,
         value_name = "VALUE",
@@ -196,10 +202,10 @@ pub(crate) struct Cas {
         allow_hyphen_values = true
     )]
     pub(crate) expect: Option<OsString>,
-    /// Expects this version, as `put`, `cas` and `--json` print it
+    /// Require this current version, as printed by `put`, `cas` or `get --json`
     #[structopt(long, value_name = "VERSION", parse(try_from_str = version), group = "expected")]
     pub(crate) version: Option<Version>,
-    /// The new value; `-` reads it from standard input
+    /// New value, or `-` to read standard input; if it starts with `-`, put `--` before it
     #[structopt(value_name = "NEW", parse(from_os_str))]
     pub(crate) new: OsString,
     #[structopt(flatten)]
@@ -209,7 +215,7 @@ pub(crate) struct Cas {
 /// Arguments of `status`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Status {
-    /// Shows all partitions, not only those that are not well
+    /// List healthy partitions too
     #[structopt(long)]
     pub(crate) groups: bool,
     #[structopt(flatten)]
@@ -219,7 +225,7 @@ pub(crate) struct Status {
 /// Arguments of `partitions`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Partitions {
-    /// Only those that a node has a replica of: its name, its address, or the beginning of its id
+    /// List only partitions with a replica on this node (name, address or ID prefix)
     #[structopt(long, value_name = "NODE")]
     pub(crate) of: Option<String>,
     #[structopt(flatten)]
@@ -229,7 +235,7 @@ pub(crate) struct Partitions {
 /// Arguments of `where`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Where {
-    /// The key; one that starts with `-` goes after `--`
+    /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
     #[structopt(flatten)]
@@ -239,11 +245,11 @@ pub(crate) struct Where {
 /// Arguments of `events`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Events {
-    /// Goes on with what happens, until Ctrl-C
+    /// Keep printing new events until interrupted
     #[structopt(long)]
     pub(crate) follow: bool,
-    /// Begins with the event of this number; 0 is the oldest that the daemon remembers. Every daemon has numbers of its
-    /// own: give one address to --connect
+    /// Start at this event number [default: the oldest retained]. Numbers are per node, so pass a single address to
+    /// --connect
     #[structopt(
         long,
         value_name = "N",
@@ -261,20 +267,9 @@ pub(crate) struct Events {
 #[derive(Debug, StructOpt)]
 #[structopt(usage = "haystackctl wait --ready [OPTIONS]", group = ArgGroup::with_name("until").required(true))]
 pub(crate) struct Wait {
-    /// Until every partition has a leader and every founder is a member
+    /// Wait until every partition has a leader and its replicas, and all initial members are up
     #[structopt(long = "ready", group = "until")]
     _ready: bool,
-    #[structopt(flatten)]
-    options: Options,
-}
-
-/// Arguments of `load`.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Load {
-    /// Lines `key<TAB>value`, `key` (whose value is empty), or `{"key": "...", "value": "..."}`; `-` reads standard
-    /// input
-    #[structopt(value_name = "FILE", parse(from_os_str))]
-    pub(crate) file: PathBuf,
     #[structopt(flatten)]
     options: Options,
 }
@@ -296,10 +291,10 @@ pub(crate) struct Key {
     group = ArgGroup::with_name("how").required(true)
 )]
 pub(crate) struct Found {
-    /// Tells every founder to give up the cluster that it belonged to, and its data
+    /// Make every initial member discard its previous cluster and all its data
     #[structopt(long = "abandon-old-data", group = "how")]
     _abandon_old_data: bool,
-    /// Does not ask for confirmation
+    /// Do not ask for confirmation
     #[structopt(long)]
     pub(crate) yes: bool,
     #[structopt(flatten)]
@@ -320,16 +315,23 @@ pub(crate) enum Asked {
 /// # Errors
 /// A usage failure: clap by itself would exit with 1.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, Failure> {
+    let Checked::Args(args) = args::check(&Cli::clap(), args).map_err(Failure::usage)? else {
+        return Ok(Asked::Text(concat!("haystackctl ", env!("CARGO_PKG_VERSION")).to_owned()));
+    };
+    let has_dash = args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"-"));
     match Cli::from_iter_safe(args) {
         Ok(Cli { options, command }) => {
             let options = command.options().over(options);
             Ok(Asked::Command(Box::new(command), options))
         }
         Err(error) => match error.kind {
-            ErrorKind::HelpDisplayed | ErrorKind::VersionDisplayed => Ok(Asked::Text(error.message)),
+            ErrorKind::HelpDisplayed => Ok(Asked::Text(error.message)),
             // clap's message is the whole help then.
             ErrorKind::MissingArgumentOrSubcommand => {
-                Err(Failure::usage(format!("what is to be done?\n\n{}", error.message)))
+                Err(Failure::usage(format!("missing command\n\n{}", error.message)))
+            }
+            ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument if has_dash => {
+                Err(Failure::usage(format!("{}\n{DASH_HINT}", near_miss(&error))))
             }
             _ => Err(Failure::usage(near_miss(&error))),
         },
@@ -364,7 +366,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// What may be meant by what starts with a dash.
-const FLAGS: [&str; 25] = [
+const FLAGS: [&str; 29] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -390,6 +392,10 @@ const FLAGS: [&str; 25] = [
     "--accept-empty",
     "--join",
     "--dir",
+    "--format",
+    "--delimiter",
+    "--header",
+    "--no-header",
 ];
 
 /// The names of the commands.
@@ -504,15 +510,13 @@ impl FromStr for Addresses {
     }
 }
 
-/// Longest time limit: a day.
-const TIMEOUT_MOST: f64 = 86_400.0;
+/// Valid values of `--timeout`.
+const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(86_400);
 
-fn seconds(text: &str) -> Result<Duration, String> {
-    let number = text.strip_suffix('s').unwrap_or(text).parse::<f64>().ok();
-    number
-        .filter(|seconds| (0.001..=TIMEOUT_MOST).contains(seconds))
-        .map(Duration::from_secs_f64)
-        .ok_or_else(|| format!("`{text}` is no number of seconds from 0.001 to {TIMEOUT_MOST}"))
+fn timeout(text: &str) -> Result<Duration, String> {
+    Some(units::seconds(text)?)
+        .filter(|timeout| TIMEOUTS.contains(timeout))
+        .ok_or_else(|| format!("`{text}` is out of range: use 1ms to 1d"))
 }
 
 fn number(text: &str) -> Result<u64, String> {

@@ -115,7 +115,7 @@ pub(crate) fn read_keys(file: &Path) -> Result<KeyRing, Failure> {
 /// As [`read_keys`].
 pub(crate) fn read_key_file(file: &Path) -> Result<(KeyRing, String), Failure> {
     let broken = |problem: String| Failure::usage(format!("key file {}: {problem}", file.display()));
-    let text = fs::read_to_string(file).map_err(|error| broken(error.to_string()))?;
+    let text = haystack_input::text::read_file(file).map_err(|error| broken(error.to_string()))?;
     let keys = KeyRing::from_file_text(&text).map_err(|error| broken(error.to_string()))?;
     let mode = fs::metadata(file).map_or(0, |metadata| metadata.permissions().mode());
     // A group may have it, as that of the daemon on its host has the cluster key.

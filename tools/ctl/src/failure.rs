@@ -9,14 +9,14 @@ use serde_json::{Map, Value, json};
 
 /// The exit statuses, for `--help`.
 pub(crate) const EXIT_STATUS: &str = "EXIT STATUS:
-    0  done; `status`: ok
-    1  no such key, or the CAS found something else; `status`: degraded; `--wait`, `rolling-check`: not yet
-    2  wrong command line, or a file that cannot be read, understood or written
-    3  refused: nothing was done
-    4  unknown: the write may have been applied, or the order taken
-    5  unreachable: no daemon, or no leader, answered in time, and nothing was done; `status`: unavailable
+    0  success; `status`: ok
+    1  key not found, or comparison failed; `status`: degraded; `--wait`, `rolling-check`: not yet complete
+    2  invalid command line, invalid or unreadable input, or failed output
+    3  refused: nothing was changed
+    4  outcome unknown: the write or admin request may have been applied
+    5  unreachable: no node or leader responded in time, and nothing was changed; `status`: unavailable
 
-What starts with `-` and is no option goes after `--`: haystackctl put -- -5 minus";
+Put `--` before keys and values that may start with `-`: haystackctl put -- -5 minus";
 
 /// Where to look when nobody serves.
 const STATUS_TELLS: &str = "`haystackctl status` shows what is missing";

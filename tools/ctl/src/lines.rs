@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const LINE_LIMIT: usize = 6 * (KEY_LIMIT + VALUE_LIMIT) + 1024;
 
 /// Some editors begin a file with it; it is no part of the first key.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Base64 with or without padding.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(
@@ -42,6 +42,17 @@ pub(crate) struct Record {
     pub(crate) key: Bytes,
     /// The value.
     pub(crate) value: Bytes,
+}
+
+impl Record {
+    /// Checks the size limits.
+    pub(crate) fn new(key: Bytes, value: Bytes) -> Result<Self, BadLine> {
+        match (key.len(), value.len()) {
+            (bytes, _) if bytes > KEY_LIMIT => Err(BadLine::Key(bytes)),
+            (_, bytes) if bytes > VALUE_LIMIT => Err(BadLine::Value(bytes)),
+            _ => Ok(Self { key, value }),
+        }
+    }
 }
 
 /// Why a line cannot be loaded.
@@ -61,6 +72,8 @@ pub(crate) enum BadLine {
     Key(usize),
     /// The value is longer than any configuration allows.
     Value(usize),
+    /// A problem specific to the input format.
+    Other(String),
 }
 
 impl fmt::Display for BadLine {
@@ -70,12 +83,13 @@ impl fmt::Display for BadLine {
                 write!(f, "it has {bytes} bytes, and no key and value need more than {LINE_LIMIT}")
             }
             Self::CarriageReturn => f.write_str(
-                "it ends with CR LF, as files from Windows do, and the CR would become part of the value. Take the CRs \
-                 out (`tr -d '\\r'`), or write this line as JSON",
+                "it ends with CR LF but the first line does not, so the CR may be data. Remove the CRs (`tr -d '\\r'`), \
+                 or write this line as JSON",
             ),
             Self::Json(problem) => {
-                write!(f, "it looks like JSON and is not {{\"key\": \"...\", \"value\": \"...\"}}: {problem}")
+                write!(f, "expected the JSON object {{\"key\": \"...\", \"value\": \"...\"}}: {problem}")
             }
+            Self::Other(problem) => f.write_str(problem),
             Self::Base64(field) => write!(f, "`{field}` is not base64"),
             Self::Fields(plain, base64) => write!(f, "it must have either `{plain}` or `{base64}`"),
             Self::Key(bytes) => {
@@ -126,12 +140,12 @@ pub(crate) fn parse(line: &[u8]) -> Result<Option<Record>, BadLine> {
     if line.is_empty() || line == b"\r" {
         return Ok(None);
     }
-    let record = if looks_like_json(line) { parse_json(line)? } else { parse_plain(line)? };
-    match (record.key.len(), record.value.len()) {
-        (bytes, _) if bytes > KEY_LIMIT => Err(BadLine::Key(bytes)),
-        (_, bytes) if bytes > VALUE_LIMIT => Err(BadLine::Value(bytes)),
-        _ => Ok(Some(record)),
-    }
+    if looks_like_json(line) { parse_json(line) } else { parse_plain(line) }.map(Some)
+}
+
+/// Whether the line has only whitespace. Spaces on both sides of a tab are a key and a value.
+pub(crate) fn is_blank(line: &[u8]) -> bool {
+    line.trim_ascii().is_empty() && !line.windows(3).any(|bytes| bytes == b" \t ")
 }
 
 fn parse_plain(line: &[u8]) -> Result<Record, BadLine> {
@@ -140,21 +154,27 @@ fn parse_plain(line: &[u8]) -> Result<Record, BadLine> {
     }
     let tab = line.iter().position(|byte| *byte == b'\t');
     let (key, value) = tab.map_or((line, &[][..]), |tab| (&line[..tab], &line[tab + 1..]));
-    Ok(Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) })
+    Record::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
 }
 
-fn parse_json(line: &[u8]) -> Result<Record, BadLine> {
+pub(crate) fn parse_json(line: &[u8]) -> Result<Record, BadLine> {
     let read: Fields<'_> = serde_json::from_slice(line).map_err(|error| {
         // The line is the only one that the parser knows.
         BadLine::Json(error.to_string().replace(" at line 1 column ", " at column "))
     })?;
-    Ok(Record {
-        key: field(read.key, read.key_b64, "key", "key_b64")?,
-        value: field(read.value, read.value_b64, "value", "value_b64")?,
-    })
+    Record::new(
+        field(read.key, read.key_b64, "key", "key_b64")?,
+        field(read.value, read.value_b64, "value", "value_b64")?,
+    )
 }
 
-fn field(
+/// Decodes the field called `name`.
+pub(crate) fn decode_base64(text: &str, name: &'static str) -> Result<Bytes, BadLine> {
+    LENIENT.decode(text).map(Bytes::from).map_err(|_| BadLine::Base64(name))
+}
+
+/// The bytes of a field that is given either as text or in base64.
+pub(crate) fn field(
     plain: Option<Cow<'_, str>>,
     base64: Option<Cow<'_, str>>,
     name: &'static str,
@@ -162,14 +182,12 @@ fn field(
 ) -> Result<Bytes, BadLine> {
     match (plain, base64) {
         (Some(text), None) => Ok(Bytes::from(text.into_owned())),
-        (None, Some(text)) => {
-            LENIENT.decode(text.as_bytes()).map(Bytes::from).map_err(|_| BadLine::Base64(name_b64))
-        }
+        (None, Some(text)) => decode_base64(&text, name_b64),
         (None, None) | (Some(_), Some(_)) => Err(BadLine::Fields(name, name_b64)),
     }
 }
 
-fn looks_like_json(line: &[u8]) -> bool {
+pub(crate) fn looks_like_json(line: &[u8]) -> bool {
     let Some(rest) = line.strip_prefix(b"{") else { return false };
     let next = rest.iter().find(|byte| !b" \t\r".contains(byte));
     matches!(next, None | Some(b'"' | b'}'))
@@ -185,7 +203,8 @@ pub(crate) fn write(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
             out.push(b'\t');
             out.extend_from_slice(value);
         }
-        if !looks_like_json(&out[start..]) {
+        let line = &out[start..];
+        if !is_blank(line) && !looks_like_json(line) && !looks_like_json(key.trim_ascii_start()) {
             return out.push(b'\n');
         }
         out.truncate(start);
@@ -193,6 +212,34 @@ pub(crate) fn write(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
     let plain_key = Some(key).filter(|key| fits_plain(key) && !looks_like_json(key));
     let plain_value = Some(value).filter(|value| fits_plain(value));
     write_fields(key, plain_key, value, plain_value, None, out);
+}
+
+/// Writes a dump that format detection cannot mistake for CSV or JSON.
+///
+/// A single `key<TAB>value` line identifies a dump. If there is none yet and most keys so far resemble another format,
+/// one key is written with a tab before its empty value.
+#[derive(Debug, Default)]
+pub(crate) struct DumpWriter {
+    has_tab: bool,
+    /// Ordinary bare keys, minus those that resemble another format.
+    margin: i64,
+}
+
+impl DumpWriter {
+    /// Appends a record's line.
+    pub(crate) fn write(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
+        let start = out.len();
+        write(key, value, out);
+        if self.has_tab || looks_like_json(&out[start..]) {
+            return;
+        }
+        self.has_tab = !value.is_empty();
+        self.margin += if key.iter().any(|byte| b",;\"[".contains(byte)) { -1 } else { 1 };
+        if !self.has_tab && self.margin < 0 {
+            out.insert(out.len() - 1, b'\t');
+            self.has_tab = true;
+        }
+    }
 }
 
 /// Appends a record's line as JSON, with text as text.
@@ -253,11 +300,6 @@ impl<R: Read> Lines<R> {
     /// Lines of this, read in pieces of so many bytes.
     pub(crate) fn new(reader: R, piece: usize) -> Self {
         Self { reader: BufReader::with_capacity(piece, reader), read: 0, limit: LINE_LIMIT }
-    }
-
-    /// Whether the next line may have to be waited for.
-    pub(crate) fn is_dry(&self) -> bool {
-        self.reader.buffer().is_empty()
     }
 
     /// Reads the next line into `line`, without its line feed.

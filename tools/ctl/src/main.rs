@@ -21,7 +21,7 @@ use failure::{Exit, Failure};
 
 fn main() -> ExitCode {
     let (ended, json) = match cli::parse(std::env::args_os()) {
-        Ok(Asked::Text(text)) => (output::line(&text).map(|()| Exit::Done), false),
+        Ok(Asked::Text(text)) => (output::line_unless_closed(&text).map(|()| Exit::Done), false),
         Ok(Asked::Command(command, options)) => {
             let json = options.json;
             let options = if command.is_local() {

@@ -11,10 +11,10 @@ use super::Options;
 /// Whether something is only to be shown, or to be waited for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StructOpt)]
 pub(crate) struct How {
-    /// Shows what would be moved, and changes nothing
+    /// Show the planned moves without changing anything
     #[structopt(long, conflicts_with = "wait")]
     pub(crate) plan: bool,
-    /// Waits until it is so, as long as that takes, or at most --timeout if that is given
+    /// Wait for completion, up to --timeout if given
     #[structopt(long)]
     pub(crate) wait: bool,
 }
@@ -22,7 +22,7 @@ pub(crate) struct How {
 /// Arguments of `drain`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Leave {
-    /// The node: its name, its address, or the beginning of its id
+    /// Node name, address or ID prefix
     #[structopt(value_name = "NODE")]
     pub(crate) node: String,
     #[structopt(flatten)]
@@ -34,10 +34,10 @@ pub(crate) struct Leave {
 /// Arguments of `remove`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Remove {
-    /// The node: its name, its address, or the beginning of its id
+    /// Node name, address or ID prefix
     #[structopt(value_name = "NODE")]
     pub(crate) node: String,
-    /// Removes it even if partitions need it for a majority: their data is lost then
+    /// Remove the node even if partitions lose their majority, and with it their data
     #[structopt(long)]
     pub(crate) accept_data_loss: bool,
     #[structopt(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct Remove {
 /// Arguments of `keep`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Keep {
-    /// The node: its name, its address, or the beginning of its id
+    /// Node name, address or ID prefix
     #[structopt(value_name = "NODE")]
     pub(crate) node: String,
     #[structopt(flatten)]
@@ -59,10 +59,10 @@ pub(crate) struct Keep {
 /// Arguments of `replace`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Replace {
-    /// The node that goes: its name, its address, or the beginning of its id
+    /// Node to replace (name, address or ID prefix)
     #[structopt(value_name = "OLD")]
     pub(crate) old: String,
-    /// The node that takes its place, likewise
+    /// Replacement node (name, address or ID prefix)
     #[structopt(value_name = "NEW")]
     pub(crate) new: String,
     #[structopt(flatten)]
@@ -90,17 +90,17 @@ pub(crate) struct Set {
     pub(crate) command: SetCommand,
 }
 
-/// Changes how many replicas every partition has
+/// Set the replication factor
 #[derive(Debug, StructOpt)]
 pub(crate) enum SetCommand {
-    /// Sets how many replicas every partition has
+    /// Set the number of replicas per partition
     Replicas(SetReplicas),
 }
 
 /// Arguments of `set replicas`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct SetReplicas {
-    /// How many, 1 to 9. With one or two the loss of a single node loses data
+    /// Replica count, 1 to 9. With fewer than 3, losing one node can lose data
     #[structopt(value_name = "N", parse(try_from_str = replicas), allow_hyphen_values = true)]
     pub(crate) replicas: u32,
     #[structopt(flatten)]
@@ -112,7 +112,7 @@ pub(crate) struct SetReplicas {
 /// Arguments of `split`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Split {
-    /// The partition's number, as `partitions` shows it
+    /// Partition number, as listed by `partitions`
     #[structopt(value_name = "PARTITION", parse(try_from_str = partition), allow_hyphen_values = true)]
     pub(crate) partition: GroupId,
     #[structopt(flatten)]
@@ -124,10 +124,10 @@ pub(crate) struct Split {
 /// Arguments of `transfer-leader`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct TransferLeader {
-    /// The partition's number, as `partitions` shows it, or `directory`
+    /// Partition number, as listed by `partitions`, or `directory`
     #[structopt(value_name = "PARTITION", parse(try_from_str = group), allow_hyphen_values = true)]
     pub(crate) group: GroupId,
-    /// One of its replicas: its name, its address, or the beginning of its id
+    /// New leader, which must hold a replica (name, address or ID prefix)
     #[structopt(value_name = "NODE")]
     pub(crate) node: String,
     #[structopt(flatten)]
@@ -137,16 +137,16 @@ pub(crate) struct TransferLeader {
 /// Arguments of `recover`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Recover {
-    /// The partition's number, or `directory`; all that have lost their majority if none is given
+    /// Partition number or `directory` [default: all that have lost their majority]
     #[structopt(value_name = "PARTITION", parse(try_from_str = group), allow_hyphen_values = true)]
     pub(crate) group: Option<GroupId>,
-    /// Lets the replica with most go on alone; without it only shows what would
+    /// Continue from the most complete reachable replica; without this flag, only show the plan
     #[structopt(long)]
     pub(crate) apply: bool,
-    /// What is only on other nodes is lost for ever: needed with --apply
+    /// Confirm that writes held only by other replicas are permanently lost; required with --apply
     #[structopt(long)]
     pub(crate) accept_data_loss: bool,
-    /// Lets partitions begin EMPTY of which nobody that answers has anything: all their data is lost for ever
+    /// Recreate partitions without a reachable replica as EMPTY, permanently losing their data
     #[structopt(long)]
     pub(crate) accept_empty: bool,
     #[structopt(flatten)]
@@ -156,7 +156,7 @@ pub(crate) struct Recover {
 /// Arguments of `plans`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Plans {
-    /// Waits until nothing is to be moved any more, as long as that takes, or at most --timeout if that is given
+    /// Wait until all plans are complete, up to --timeout if given
     #[structopt(long)]
     pub(crate) wait: bool,
     #[structopt(flatten)]
@@ -166,7 +166,7 @@ pub(crate) struct Plans {
 /// Arguments of `abort`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Abort {
-    /// The plan's number, as `plans` shows it
+    /// Plan number, as listed by `plans`
     #[structopt(value_name = "PLAN", parse(try_from_str = plan), allow_hyphen_values = true)]
     pub(crate) plan: PlanId,
     #[structopt(flatten)]
@@ -183,19 +183,19 @@ pub(crate) struct Config {
     pub(crate) command: ConfigCommand,
 }
 
-/// Shows and changes the settings that all daemons are held to
+/// Show or change cluster-wide settings
 #[derive(Debug, StructOpt)]
 pub(crate) enum ConfigCommand {
-    /// Shows the settings, or one of them
+    /// Show one setting or all of them
     Get(ConfigGet),
-    /// Changes a setting
+    /// Change a setting
     Set(ConfigSet),
 }
 
 /// Arguments of `config get`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct ConfigGet {
-    /// The setting; all if none is given
+    /// Setting name [default: all]
     #[structopt(value_name = "KEY")]
     pub(crate) key: Option<String>,
     #[structopt(flatten)]
@@ -205,10 +205,10 @@ pub(crate) struct ConfigGet {
 /// Arguments of `config set`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct ConfigSet {
-    /// The setting
+    /// Setting name
     #[structopt(value_name = "KEY")]
     pub(crate) key: String,
-    /// Its value: a number, a time as `30s`, a size as `10MiB`, `yes` or `no`
+    /// New value: a number, a duration (`30s`), a size (`10MiB`), `yes` or `no`
     #[structopt(value_name = "VALUE", allow_hyphen_values = true)]
     pub(crate) value: String,
     #[structopt(flatten)]
@@ -218,7 +218,7 @@ pub(crate) struct ConfigSet {
 /// Arguments of `rolling-check`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct RollingCheck {
-    /// Waits until it may, as long as that takes, or at most --timeout if that is given
+    /// Wait until a restart is safe, up to --timeout if given
     #[structopt(long)]
     pub(crate) wait: bool,
     #[structopt(flatten)]

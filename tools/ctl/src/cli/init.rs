@@ -11,13 +11,13 @@ use super::Options;
 #[derive(Debug, StructOpt)]
 #[structopt(usage = "haystackctl init [--join] <HOST>... [OPTIONS]")]
 pub(crate) struct Init {
-    /// All hosts that found the cluster together, or with --join some that are in it: HOST or HOST:PORT
+    /// All initial members or, with --join, some current members: HOST or HOST:PORT
     #[structopt(value_name = "HOST", required = true, parse(try_from_str = host))]
     pub(crate) hosts: Vec<String>,
-    /// Writes the configuration of a daemon that joins; it needs the `cluster.key` of the others
+    /// Create the config for a node that joins an existing cluster; requires that cluster's `cluster.key`
     #[structopt(long)]
     pub(crate) join: bool,
-    /// Directory for the files
+    /// Output directory
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
     #[structopt(flatten)]

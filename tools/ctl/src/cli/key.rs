@@ -7,18 +7,18 @@ use structopt::StructOpt;
 
 use super::{Options, Plain, rights};
 
-/// Makes and changes keys that seal a cluster
+/// Create and rotate encryption keys
 #[derive(Debug, StructOpt)]
 pub(crate) enum KeyCommand {
-    /// Makes a new cluster key, for the `key_file` of every daemon
+    /// Generate a cluster key for the `key_file` of every node
     New(Plain),
-    /// Derives a client key from the cluster key
+    /// Derive a client key from the cluster key
     Client(KeyClient),
-    /// Adds a cluster key to this host's key file, to be heard: the first step to another key
+    /// Accept a new cluster key on this host (rotation step 1 of 3)
     Add(KeyChange),
-    /// Has a key that was added be spoken: the second step, once all daemons hear it
+    /// Make a key primary (rotation step 2 of 3). Every node must already accept it
     Use(KeyChange),
-    /// Removes a key from this host's key file: the last step, once nobody speaks it
+    /// Stop accepting a key (rotation step 3 of 3). No node or client may still use it
     Remove(KeyChange),
 }
 
@@ -35,10 +35,10 @@ impl KeyCommand {
 /// Arguments of `key client`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct KeyClient {
-    /// The file with the cluster key
+    /// File containing the cluster key
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) from: PathBuf,
-    /// Some of `r` (read), `w` (write), `a` (administer)
+    /// Any combination of `r` (read), `w` (write) and `a` (administer)
     #[structopt(long, value_name = "RIGHTS", parse(try_from_str = rights))]
     pub(crate) rights: Rights,
     #[structopt(flatten)]
@@ -48,10 +48,10 @@ pub(crate) struct KeyClient {
 /// Arguments of `key add`, `key use` and `key remove`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct KeyChange {
-    /// A file with that one cluster key
+    /// File containing exactly one cluster key
     #[structopt(value_name = "FILE", parse(from_os_str))]
     pub(crate) key: PathBuf,
-    /// The daemon's `key_file`, which is changed. The daemon takes that up when it is reloaded
+    /// The `key_file` to modify. Reload the daemon to apply the change
     #[structopt(long, value_name = "FILE", default_value = "/etc/haystack/cluster.key", parse(from_os_str))]
     pub(crate) ring: PathBuf,
     #[structopt(flatten)]

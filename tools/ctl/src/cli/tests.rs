@@ -108,7 +108,7 @@ fn the_help_of_the_tool_says_what_it_is_for_and_how_it_exits() {
     let Ok(Asked::Text(help)) = parse(["haystackctl", "--help"].map(OsString::from)) else {
         panic!("no help")
     };
-    assert!(help.contains("Reads and writes a stormy-haystack cluster"), "{help}");
+    assert!(help.contains("Read, write and administer a stormy-haystack cluster"), "{help}");
     for status in 0..=5 {
         assert!(help.contains(&format!("\n    {status}  ")), "{status}: {help}");
     }
@@ -205,6 +205,6 @@ fn a_wrong_number_is_told_with_what_is_right() {
     assert!(events.message.contains("`x` is no number of an event"), "{}", events.message);
     for line in ["haystackctl get k --timeout -1", "haystackctl --timeout -1 get k"] {
         let timeout = refusal(line);
-        assert!(timeout.message.contains("`-1` is no number of seconds from 0.001"), "{}", timeout.message);
+        assert!(timeout.message.contains("invalid duration `-1`"), "{}", timeout.message);
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use haystack_client::{AdminTarget, Connection};
+use haystack_input::units;
 use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::plan::{Order, PLANS_LIMIT, Settings};
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ use crate::cli::{Config, ConfigCommand};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::near::did_you_mean;
-use crate::{output, units};
+use crate::output;
 
 /// Least rate of copying that is taken, in bytes per second: less was meant in another unit.
 const RATE_LEAST: u64 = 1 << 20;
@@ -88,19 +89,19 @@ fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Fail
     let changed = match key {
         "min_replicas_for_writes" => count(REPLICAS_LIMIT).map(|n| settings.min_replicas_for_writes = n),
         "max_concurrent_repairs" => count(PLANS_LIMIT).map(|n| settings.max_concurrent_repairs = n),
-        "repair_after" if value == "default" => {
+        "repair_after" if value.eq_ignore_ascii_case("default") => {
             settings.repair_after_ms = None;
             Ok(())
         }
-        "repair_after" if units::time(value).is_ok_and(|time| time < REPAIR_AFTER_LEAST) => {
-            Err(format!("`{value}` is less than a silence tells: at least 1s, or `default`"))
+        "repair_after" if units::seconds(value).is_ok_and(|time| time < REPAIR_AFTER_LEAST) => {
+            Err(format!("`{value}` is too short: use at least 1s, or `default`"))
         }
-        "repair_after" => units::time(value)
+        "repair_after" => units::seconds(value)
             .map(|time| settings.repair_after_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
             .map_err(|said| {
                 format!("{said}, or `default` for what the coordinator's own configuration says")
             }),
-        "snapshot_rate" if value == "unlimited" => {
+        "snapshot_rate" if value.eq_ignore_ascii_case("unlimited") => {
             settings.snapshot_rate = 0;
             Ok(())
         }
@@ -114,7 +115,7 @@ fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Fail
             }
             Err(said) => Err(format!("{said}, or `unlimited`")),
         },
-        _ => units::choice(value).map(|choice| settings.pause_repairs = choice),
+        _ => units::boolean(value).map(|choice| settings.pause_repairs = choice),
     };
     changed.map_err(|said| Failure::usage(format!("{key}: {said}")))?;
     Ok(settings)
@@ -124,11 +125,11 @@ fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Fail
 fn text(settings: &Settings, key: Option<&str>) -> String {
     let rate = match settings.snapshot_rate {
         0 => "unlimited".to_owned(),
-        rate => format!("{}/s", units::exact_size(rate)),
+        rate => format!("{}/s", units::format_size(rate)),
     };
     let values = [
         settings.min_replicas_for_writes.to_string(),
-        settings.repair_after_ms.map_or_else(|| "default".to_owned(), units::exact_time),
+        settings.repair_after_ms.map_or_else(|| "default".to_owned(), units::format_millis),
         settings.max_concurrent_repairs.to_string(),
         rate,
         if settings.pause_repairs { "yes" } else { "no" }.to_owned(),

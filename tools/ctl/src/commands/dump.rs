@@ -22,7 +22,7 @@ const PAGE_BYTES: u32 = 256 * 1024;
 /// Writes all keys and values.
 ///
 /// # Errors
-/// If a page cannot be read in time, or standard output takes no more for another reason than that nobody reads.
+/// If a page cannot be read in time, or standard output cannot be written.
 pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
     let start = now();
     let mut connection = context.open()?;
@@ -58,8 +58,9 @@ pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
             say(&format!("dumped {done} of {} partitions in {seconds:.2} s", tally.parts));
             Ok(Exit::Done)
         }
-        Err(Ended::Nobody) => Ok(Exit::Done),
-        Err(Ended::Output(error)) => Err(output::cannot_write(&error)),
+        Err(Ended::Output(error)) => {
+            Err(Failure::usage(format!("the dump is NOT complete: {}", output::cannot_write(&error).message)))
+        }
         Err(Ended::Cluster(SlotRange { first, last }, error)) => {
             let mut failure = context.failure(&error, false);
             failure.message = format!(
@@ -90,8 +91,6 @@ struct Tally {
 /// Why a dump ended early.
 #[derive(Debug)]
 enum Ended {
-    /// Whoever read has enough.
-    Nobody,
     /// Standard output takes no more.
     Output(io::Error),
     /// A page of the partition with these slots could not be read.
@@ -116,7 +115,7 @@ enum Told {
 
 impl From<io::Error> for Ended {
     fn from(error: io::Error) -> Self {
-        if error.kind() == io::ErrorKind::BrokenPipe { Self::Nobody } else { Self::Output(error) }
+        Self::Output(error)
     }
 }
 
@@ -130,6 +129,7 @@ fn write_all(
     mut progress: impl FnMut(&Tally),
 ) -> Result<(), Ended> {
     let mut text = Vec::new();
+    let mut writer = lines::DumpWriter::default();
     // What is left, the next one last, and after which key.
     let mut left: Vec<(SlotRange, Option<Bytes>)> = parts.iter().rev().map(|part| (*part, None)).collect();
     while let Some((part, after)) = left.pop() {
@@ -152,7 +152,7 @@ fn write_all(
             if json {
                 lines::write_json(&pair.key, &pair.value, pair.version, &mut text);
             } else {
-                lines::write(&pair.key, &pair.value, &mut text);
+                writer.write(&pair.key, &pair.value, &mut text);
             }
             tally.bytes += (pair.key.len() + pair.value.len()) as u64;
         }

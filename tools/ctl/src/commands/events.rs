@@ -29,7 +29,7 @@ const INTERRUPTED: i32 = 130;
 /// Shows what happened, and goes on if that is asked for.
 ///
 /// # Errors
-/// If no daemon answers at the start, or standard output takes no more for another reason than that nobody reads.
+/// If no daemon answers at the start, or standard output cannot be written.
 pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure> {
     let stop = on_interrupt()?;
     let mut source = Live { connection: context.open_for_status()?, start: now() };
@@ -37,7 +37,7 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
     let mut follower = Follower::new(asked.from);
     loop {
         match follower.poll(&mut source) {
-            Ok(told) => told.iter().try_for_each(|told| tell(told, &follower, context.json))?,
+            Ok(told) => told.iter().try_for_each(|told| tell(told, &follower, context.json, asked.follow))?,
             Err(error) if !follower.is_lost() => return Err(context.failure(&error, false)),
             // It is said already that the daemon is lost: one will come.
             Err(_) => {}
@@ -62,14 +62,15 @@ pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
     Ok(stop)
 }
 
-fn tell(told: &Told, follower: &Follower, as_json: bool) -> Result<(), Failure> {
+fn tell(told: &Told, follower: &Follower, as_json: bool, follow: bool) -> Result<(), Failure> {
     match told {
         Told::Event { seen_by, record } => {
             let time = show::time(wall(), record.age_ms);
+            let print = if follow { output::line_unless_closed } else { output::line };
             if as_json {
-                output::json(&show::json(record, &time, seen_by, follower.names()))
+                print(&show::json(record, &time, seen_by, follower.names()).to_string())
             } else {
-                output::line(&show::text(record, &time, follower.names()))
+                print(&show::text(record, &time, follower.names()))
             }
         }
         other => {

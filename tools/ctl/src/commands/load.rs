@@ -1,10 +1,15 @@
-//! `load`: puts every line of a file.
+//! `load`: puts every record of a file.
 
+mod binary;
+mod detect;
 mod engine;
 mod flight;
 mod input;
+mod json;
 mod progress;
 mod report;
+mod source;
+mod table;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -15,13 +20,14 @@ use crate::cli::Load;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
+use detect::Parser;
 use engine::Engine;
 use progress::Progress;
 
-/// Puts every line of a file, and says what it did.
+/// Puts every record of a file, and says what it did.
 ///
 /// # Errors
-/// If the file cannot be opened, or no daemon answers. What happens later is in the report.
+/// If the file cannot be opened, its format is unsupported or ambiguous, or no daemon answers. What happens later is in the report.
 pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let name = asked.file.display().to_string();
     let (input, size): (Box<dyn Read + Send>, Option<u64>) = if name == "-" {
@@ -35,9 +41,27 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         }
         (Box::new(file), metadata.is_file().then_some(metadata.len()))
     };
-    let mut connection = connect(context)?;
+    // A pipe may stay silent for long, which must not delay the report of an unreachable cluster.
+    let is_pipe = size.is_none();
+    let connection = is_pipe.then(|| connect(context)).transpose()?;
+    let name = if name == "-" { "standard input".to_owned() } else { name };
+    let source = source::open(input, is_pipe, asked)
+        .map_err(|problem| Failure::usage(format!("cannot load {name}: {problem}. Nothing was written")))?;
+    let mut connection = connection.map_or_else(|| connect(context), Ok)?;
+    if let Parser::Csv(layout) = source.parser {
+        let first = if layout.has_header { "a header" } else { "data (--header skips it)" };
+        say(&format!(
+            "reading CSV with delimiter {:?}; the first row is {first}",
+            char::from(layout.delimiter)
+        ));
+    }
+    let size = size.filter(|_| !source.is_decoded);
     let mut progress = Progress::new(size);
-    let report = Engine::new(&mut connection, input::start(input), &mut progress).run();
+    let mut report =
+        Engine::new(&mut connection, input::start(source.reader, source.parser), &mut progress).run();
+    if let (Parser::Lines { syntax, .. }, Some(_)) = (source.parser, size) {
+        report.resume_format = Some(syntax.name());
+    }
     progress.finish();
     let stop = report.stop.as_ref().map(|stop| context.failure(&stop.error, true));
     let exit = report.exit(stop.as_ref());
@@ -55,5 +79,7 @@ fn connect(context: &Context) -> Result<Connection, Failure> {
     Ok(connection)
 }
 
+#[cfg(test)]
+mod format_tests;
 #[cfg(test)]
 mod tests;

@@ -30,9 +30,9 @@ pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
     if context.json {
         let mut object = output::about(&key);
         object.insert("version".into(), at.to_string().into());
-        output::json(&Value::Object(object))?;
+        output::json(&Value::Object(object)).map_err(applied(at))?;
     } else {
-        output::line(&at.to_string())?;
+        output::line(&at.to_string()).map_err(applied(at))?;
     }
     Ok(Exit::Done)
 }
@@ -46,7 +46,7 @@ pub(crate) fn delete(asked: &Delete, context: &Context) -> Result<Exit, Failure>
     let (at, effect) = write(Write::Delete { key: key.clone() }, context)?;
     let Effect::Deleted { previous } = effect else { return Err(out_of_turn()) };
     if context.json {
-        output::json(&deleted(&key, at, previous))?;
+        output::json(&deleted(&key, at, previous)).map_err(applied(at))?;
     } else if previous.is_none() {
         say(&format!("there was no key {}", output::quoted(&key)));
     }
@@ -67,8 +67,8 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
     let value = argument(&asked.new)?;
     let (at, effect) = write(Write::Cas { key: key.clone(), expect, value }, context)?;
     match effect {
-        Effect::Written if context.json => output::json(&swapped(&key, at))?,
-        Effect::Written => output::line(&at.to_string())?,
+        Effect::Written if context.json => output::json(&swapped(&key, at)).map_err(applied(at))?,
+        Effect::Written => output::line(&at.to_string()).map_err(applied(at))?,
         Effect::Mismatch { actual } => {
             if context.json {
                 output::json(&mismatch(&key, actual.as_ref()))?;
@@ -80,6 +80,13 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
         Effect::Deleted { .. } => return Err(out_of_turn()),
     }
     Ok(Exit::Done)
+}
+
+/// Adds to an output failure that the write itself succeeded, so that the operator does not repeat it.
+fn applied(at: Version) -> impl FnOnce(Failure) -> Failure {
+    move |failure| {
+        Failure::new(failure.exit, format!("the write was applied as version {at}; {}", failure.message))
+    }
 }
 
 fn deleted(key: &[u8], at: Version, previous: Option<Version>) -> Value {

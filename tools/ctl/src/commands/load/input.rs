@@ -1,11 +1,15 @@
 //! The input: read and understood in a thread of its own, so that a slow pipe never keeps the connection from being
 //! served.
 
-use std::io::Read;
+use std::cell::{Cell, RefCell};
+use std::io::{self, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use crate::lines::{BadLine, Found, Lines, Record, parse};
+use super::detect::{Parser, Syntax};
+use super::{json, table};
+use crate::context::say;
+use crate::lines::{BadLine, Found, Lines, Record, is_blank, looks_like_json, parse, parse_json};
 
 /// Lines that are handed over at a time, at most.
 const BATCH_LINES: usize = 256;
@@ -25,7 +29,13 @@ pub(crate) enum Content {
     Bad(BadLine),
 }
 
-/// A line of the input.
+impl From<Result<Record, BadLine>> for Content {
+    fn from(result: Result<Record, BadLine>) -> Self {
+        result.map_or_else(Self::Bad, Self::Record)
+    }
+}
+
+/// A line of the input, or a CSV or JSON record with the number of its line.
 #[derive(Debug)]
 pub(crate) struct Line {
     /// Its number, from 1.
@@ -39,47 +49,109 @@ pub(crate) struct Line {
 /// Lines in their order; the last batch is an error if the input could not be read to its end.
 pub(crate) type Batch = Result<Vec<Line>, String>;
 
-/// Starts to read.
-pub(crate) fn start(input: impl Read + Send + 'static) -> Receiver<Batch> {
+/// Starts the reader thread, which ends with the input or when the receiver is dropped.
+pub(super) fn start(input: impl Read + Send + 'static, parser: Parser) -> Receiver<Batch> {
     let (sender, receiver) = sync_channel(BATCHES);
-    // Ends with the input, or with the receiver.
-    thread::spawn(move || read(input, &sender));
+    thread::spawn(move || {
+        let sink = Sink { sender, batch: RefCell::default(), offset: Cell::new(0) };
+        let input = Flushing { input, sink: &sink };
+        let result = match parser {
+            Parser::Lines { syntax, header } => read_lines(input, syntax, header, &sink),
+            Parser::Csv(layout) => table::read(input, layout, &sink),
+            Parser::Json(schema) => json::read(input, schema, &sink),
+        };
+        // The records before an error are valid.
+        if let Err(error) = sink.flush().and(result) {
+            drop(sink.sender.send(Err(error.to_string())));
+        }
+    });
     receiver
 }
 
-fn read(input: impl Read, sender: &SyncSender<Batch>) {
+/// Collects parsed records into batches.
+pub(super) struct Sink {
+    sender: SyncSender<Batch>,
+    batch: RefCell<Vec<Line>>,
+    /// The input offset at which the previous record ended.
+    offset: Cell<u64>,
+}
+
+impl Sink {
+    /// Adds the record on line `number`, which ends at input offset `end`. Fails if the load has stopped.
+    pub(super) fn push(&self, number: u64, end: u64, content: Content) -> io::Result<()> {
+        self.batch.borrow_mut().push(Line { number, span: end - self.offset.replace(end), content });
+        if self.batch.borrow().len() < BATCH_LINES { Ok(()) } else { self.flush() }
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let batch = self.batch.take();
+        if batch.is_empty() {
+            return Ok(());
+        }
+        self.sender.send(Ok(batch)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+/// Flushes the batch before every read, which may block. This also bounds the bytes in a batch.
+struct Flushing<'a, R> {
+    input: R,
+    sink: &'a Sink,
+}
+
+impl<R: Read> Read for Flushing<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.sink.flush()?;
+        self.input.read(buffer)
+    }
+}
+
+fn read_lines(input: impl Read, syntax: Syntax, header: Option<bool>, sink: &Sink) -> io::Result<()> {
     let mut lines = Lines::new(input, BATCH_BYTES);
     let mut line = Vec::new();
-    let mut number = 0;
-    let mut batch = Vec::new();
-    let mut bytes = 0;
-    loop {
-        let before = lines.read;
-        let content = match lines.next(&mut line) {
-            Ok(Found::Line) => match parse(&line) {
-                Ok(record) => record.map_or(Content::Blank, Content::Record),
-                Err(bad) => Content::Bad(bad),
-            },
-            Ok(Found::TooLong(bytes)) => Content::Bad(BadLine::TooLong(bytes)),
-            Ok(Found::End) => {
-                drop(sender.send(Ok(batch)));
-                return;
-            }
-            Err(error) => {
-                // What was read until here is good.
-                drop(sender.send(Ok(batch)).and_then(|()| sender.send(Err(error.to_string()))));
-                return;
-            }
-        };
-        number += 1;
-        let span = lines.read - before;
-        bytes += line.len();
-        batch.push(Line { number, span, content });
-        if batch.len() >= BATCH_LINES || bytes >= BATCH_BYTES || lines.is_dry() {
-            bytes = 0;
-            if sender.send(Ok(std::mem::take(&mut batch))).is_err() {
-                return;
-            }
+    let mut expects_header = header == Some(true);
+    let mut is_crlf = false;
+    let mut warned = Vec::new();
+    for number in 1.. {
+        let found = lines.next(&mut line)?;
+        is_crlf |= number == 1 && line.ends_with(b"\r");
+        line.pop_if(|last| is_crlf && *last == b'\r');
+        if syntax == Syntax::Tsv
+            && let Some(warning) = warning(&line, number == 1 && header.is_none())
+            && !warned.contains(&warning)
+        {
+            say(&format!("warning: line {number} {warning}"));
+            warned.push(warning);
         }
+        let content = match found {
+            Found::End => break,
+            Found::TooLong(bytes) => Content::Bad(BadLine::TooLong(bytes)),
+            Found::Line if syntax != Syntax::Dump && is_blank(&line) => Content::Blank,
+            Found::Line if std::mem::take(&mut expects_header) && !looks_like_json(&line) => continue,
+            Found::Line if syntax == Syntax::Json => parse_json(&line).into(),
+            Found::Line => parse(&line).transpose().map_or(Content::Blank, Content::from),
+        };
+        sink.push(number, lines.read, content)?;
+    }
+    Ok(())
+}
+
+/// A warning for a valid TSV line that the operator may have meant differently.
+fn warning(line: &[u8], is_first: bool) -> Option<&'static str> {
+    if is_first && line.eq_ignore_ascii_case(b"key\tvalue") {
+        Some("looks like a header but is loaded as a record; --header skips it")
+    } else if is_first
+        && !line.contains(&b'\t')
+        && !looks_like_json(line)
+        && line.iter().any(|byte| b",;".contains(byte))
+    {
+        Some("has no tab and is loaded as one key; --format csv splits such lines")
+    } else if is_first && line.starts_with(b"\"") && line.ends_with(b"\"") {
+        Some("is loaded with its quotes; --delimiter tab removes CSV-style quoting")
+    } else if line.starts_with(b" ") && is_blank(line) {
+        Some("has only spaces and is skipped; --format dump loads such lines as keys")
+    } else if !looks_like_json(line) && looks_like_json(line.trim_ascii_start()) {
+        Some("looks like indented JSON but is loaded as TSV; --format jsonl parses such lines")
+    } else {
+        None
     }
 }

@@ -42,6 +42,8 @@ pub(crate) struct Report {
     pub(crate) stop: Option<Stop>,
     /// Why the input could not be read to its end.
     pub(crate) unreadable: Option<String>,
+    /// The `--format` for resuming with `tail`, if the input is a plain file of lines.
+    pub(crate) resume_format: Option<&'static str>,
     /// The longest time that something was under way and nothing succeeded.
     pub(crate) longest_silence: Duration,
     /// How long it took.
@@ -134,7 +136,11 @@ impl Report {
                 1 => "some lines may be loaded".to_owned(),
                 _ => format!("all lines before {first} are loaded, but for bad ones, and perhaps some after"),
             };
-            text.push_str(&format!("\n{before}. To go on: tail -n +{first} {file} | haystackctl load -"));
+            let resume = self.resume_format.map_or_else(
+                || "load the same input again".to_owned(),
+                |format| format!("tail -n +{first} {file} | haystackctl load - --format {format}"),
+            );
+            text.push_str(&format!("\n{before}. To resume: {resume}"));
         }
         text
     }

@@ -12,10 +12,13 @@ use haystack_wire::ids::{HistoryId, SessionId};
 use haystack_wire::rng::Rng;
 use serde_json::json;
 
+use super::detect::{Parser, Syntax};
 use super::engine::{End, Engine, Pipe, Watcher};
 use super::input::{self, Batch};
 use super::report::{Report, Stop};
 use crate::failure::{Exit, Failure};
+
+const TSV: Parser = Parser::Lines { syntax: Syntax::Tsv, header: None };
 
 /// What goes wrong in a [`Fake`], each in this part of the operations.
 #[derive(Clone, Default)]
@@ -184,7 +187,7 @@ fn load(text: impl Into<Vec<u8>>, seed: u64, faults: Faults) -> (Report, Fake, V
     let mut fake = Fake::new(seed, faults);
     let mut told = Told::default();
     // All of it is read before the load begins, so that nothing depends on the speed of the thread that reads.
-    let batches: Vec<Batch> = input::start(io::Cursor::new(text.into())).iter().collect();
+    let batches: Vec<Batch> = input::start(io::Cursor::new(text.into()), TSV).iter().collect();
     let (sender, input) = channel();
     batches.into_iter().for_each(|batch| sender.send(batch).unwrap());
     drop(sender);
@@ -278,7 +281,8 @@ fn a_cluster_that_takes_no_more_stops_the_load_and_what_is_before_the_named_line
         assert_eq!(report.stop.as_ref().unwrap().error, Error::Refused(refusal));
         let failure = Failure::new(Exit::Unreachable, "why");
         assert_eq!(report.exit(Some(&failure)), Exit::Unreachable);
-        let said = report.text(Some(&failure), "words.txt");
+        assert!(report.text(Some(&failure), "words.gz").contains("load the same input again"));
+        let said = Report { resume_format: Some("tsv"), ..report }.text(Some(&failure), "words.txt");
         assert!(said.contains(&format!("tail -n +{first} words.txt")) && said.contains("why"), "{said}");
     }
 }
@@ -331,7 +335,7 @@ fn an_input_that_breaks_off_is_told_and_what_was_read_is_loaded() {
         }
     }
     let mut fake = Fake::new(1, Faults::default());
-    let report = Engine::new(&mut fake, input::start(Broken(false)), &mut Told::default()).run();
+    let report = Engine::new(&mut fake, input::start(Broken(false), TSV), &mut Told::default()).run();
     assert_eq!((report.lines, report.unreadable.as_deref()), (2, Some("bad sector")));
     assert_eq!(report.exit(None), Exit::Usage);
     assert!(report.text(None, "f").contains("f cannot be read to its end: bad sector"));
@@ -348,7 +352,7 @@ fn lines_of_a_slow_pipe_are_handed_over_before_the_next_one_comes() {
         }
     }
     let (sender, receiver) = channel();
-    let lines = input::start(Slow(receiver));
+    let lines = input::start(Slow(receiver), TSV);
     for number in 1..=3 {
         sender.send(b"k\tv\n").unwrap();
         let batch = lines.recv().unwrap().unwrap();

@@ -1,0 +1,54 @@
+//! Recognizes input that is not text, so that it is rejected by name.
+
+const EXTRACT: &str = "extract it first, or save a spreadsheet as CSV";
+const EXPORT: &str = "export the records as CSV or JSON lines";
+const FROM_UTF32: &str = "convert it with `iconv -f UTF-32 -t UTF-8`";
+
+/// Offset, signature, name and remedy.
+const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
+    (0, b"\x1f\x8b", "compressed twice with gzip", "pipe it through `gzip -dc`"),
+    (0, b"BZh", "compressed with bzip2", "pipe it through `bzip2 -dc`"),
+    (0, b"\xfd7zXZ\0", "compressed with xz", "pipe it through `xz -dc`"),
+    (0, b"\x5d\0\0", "compressed with lzma", "pipe it through `xz -dc`"),
+    (0, b"\x28\xb5\x2f\xfd", "compressed with zstd", "pipe it through `zstd -dc`"),
+    (0, b"\x04\x22\x4d\x18", "compressed with lz4", "pipe it through `lz4 -dc`"),
+    (0, b"PK\x03\x04", "a zip archive or an xlsx/ods spreadsheet", EXTRACT),
+    (0, b"7z\xbc\xaf", "a 7z archive", "extract it first"),
+    (257, b"ustar\0", "a tar archive", "extract it first"),
+    (257, b"ustar  \0", "a tar archive", "extract it first"),
+    (0, b"\xd0\xcf\x11\xe0", "an Excel or other Office document", EXPORT),
+    (0, b"SQLite format 3\0", "an SQLite database", EXPORT),
+    (0, b"PAR1", "a Parquet file", EXPORT),
+    (0, b"REDIS00", "a Redis RDB snapshot", EXPORT),
+    (0, b"%PDF-", "a PDF document", EXPORT),
+    (16, b"\xed\xda\x0c\xed", "an etcd (bbolt) snapshot", "export it with `etcdctl get --prefix '' -w json`"),
+    (0, b"\xff\xfe\0\0", "UTF-32 text", FROM_UTF32),
+    (0, b"\0\0\xfe\xff", "UTF-32 text", FROM_UTF32),
+];
+
+/// Rejects a sample that is not text. Legacy 8-bit encodings pass: keys and values are bytes.
+pub(super) fn reject(sample: &[u8]) -> Result<(), String> {
+    let has_controls = sample.iter().any(|byte| byte.is_ascii_control() && !b"\t\n\r\x1b".contains(byte));
+    // The sample may end inside a character.
+    let is_utf8 = str::from_utf8(sample).err().is_none_or(|error| error.error_len().is_none());
+    // Text may start like a signature, as the key `PAR1` does.
+    if is_utf8 && !has_controls {
+        return Ok(());
+    }
+    for (offset, signature, name, remedy) in SIGNATURES {
+        if sample.get(*offset..).is_some_and(|rest| rest.starts_with(signature)) {
+            return Err(format!("it is {name}; {remedy}"));
+        }
+    }
+    let utf16 = |name| {
+        format!("it looks like {name} without a byte order mark; convert it with `iconv -f {name} -t UTF-8`")
+    };
+    match sample {
+        [1..=255, 0, 1..=255, 0, ..] => Err(utf16("UTF-16LE")),
+        [0, 1..=255, 0, 1..=255, ..] => Err(utf16("UTF-16BE")),
+        _ if sample.contains(&0) || (has_controls && !is_utf8) => Err(
+            "it is binary data. Use `put KEY -` to store it as one value, or --format dump if it has key<TAB>value \
+             lines with binary fields".to_owned()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,259 @@
+//! Format detection.
+//!
+//! Any line is a valid bare key, so most text is also a valid dump. Content that only a dump would have takes precedence
+//! over the file extension; input with two plausible readings is rejected.
+
+use std::path::Path;
+
+use serde::de::IgnoredAny;
+
+use super::json::Schema;
+use super::{binary, table};
+use crate::cli::{Format, Load};
+use crate::lines::{self, looks_like_json};
+
+/// How the input is parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Parser {
+    /// One record per line. `header` is `None` if the operator gave no header flag.
+    Lines {
+        syntax: Syntax,
+        header: Option<bool>,
+    },
+    Csv(table::Layout),
+    Json(Schema),
+}
+
+/// The syntax of a line-oriented format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Syntax {
+    /// As `Dump`, but a line of spaces is blank.
+    Tsv,
+    /// Exactly what [`lines::parse`] accepts.
+    Dump,
+    /// Every line is a JSON object, possibly indented.
+    Json,
+}
+
+impl Syntax {
+    /// The corresponding value of `--format`.
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Tsv => "tsv",
+            Self::Dump => "dump",
+            Self::Json => "jsonl",
+        }
+    }
+}
+
+/// The start of the input.
+pub(super) struct Sample<'a> {
+    bytes: &'a [u8],
+    /// `bytes` without a cut-off last line, unless that is the only line.
+    text: &'a [u8],
+    /// The lines of `text` that are not blank.
+    lines: Vec<&'a [u8]>,
+    /// Whether the sample is the entire input.
+    is_complete: bool,
+}
+
+impl<'a> Sample<'a> {
+    pub(super) fn new(bytes: &'a [u8], is_complete: bool) -> Self {
+        let end = bytes.iter().rposition(|byte| *byte == b'\n').filter(|_| !is_complete);
+        let text = end.map_or(bytes, |end| &bytes[..=end]);
+        let lines = text.split(|byte| *byte == b'\n').filter(|line| !lines::is_blank(line)).collect();
+        Self { bytes, text, lines, is_complete }
+    }
+
+    fn count(&self, matches: impl Fn(&[u8]) -> bool) -> usize {
+        self.lines.iter().filter(|line| matches(line)).count()
+    }
+
+    fn all(&self, matches: impl Fn(&[u8]) -> bool) -> bool {
+        self.count(matches) == self.lines.len()
+    }
+
+    /// Whether `dump` could have written every line.
+    fn may_be_dump(&self) -> bool {
+        self.all(|line| !line.starts_with(b"\t") && (!looks_like_json(line) || lines::parse(line).is_ok()))
+    }
+
+    /// Whether the sample is a sequence of JSON values, of which the last may be unfinished; if so, whether it is.
+    fn json_is_unfinished(&self) -> Option<bool> {
+        let mut values = serde_json::Deserializer::from_slice(self.bytes).into_iter::<IgnoredAny>();
+        values.find_map(Result::err).map_or(Some(false), |error| error.is_eof().then_some(true))
+    }
+
+    /// Whether the sample starts with `tokens`, ignoring whitespace.
+    fn opens_with(&self, tokens: &str) -> bool {
+        self.bytes.iter().filter(|byte| !byte.is_ascii_whitespace()).take(tokens.len()).eq(tokens.as_bytes())
+    }
+
+    fn is_etcd(&self) -> bool {
+        [r#"{"header":{"#, r#"{"kvs":["#, r#"{"count":"#].iter().any(|start| self.opens_with(start))
+    }
+}
+
+/// Chooses the parser from the flags, the sample and the file name.
+///
+/// # Errors
+/// What the input looks like, and the flag or conversion that loads it.
+pub(super) fn parser(sample: &Sample<'_>, args: &Load) -> Result<Parser, String> {
+    if args.format != Format::Dump {
+        binary::reject(sample.bytes)?;
+    }
+    let format = match args.format {
+        Format::Auto if args.delimiter.is_some() => Format::Csv,
+        Format::Auto => detect(sample, &extension(&args.file))?,
+        format => format,
+    };
+    let header = (args.header || args.no_header).then_some(args.header);
+    Ok(match format {
+        Format::Csv => Parser::Csv(table::layout(sample.text, args.delimiter, header)?),
+        _ if args.delimiter.is_some() => return Err("--delimiter applies only to --format csv".to_owned()),
+        Format::Tsv | Format::JsonLines
+            if sample.lines.len() == 1 && sample.lines[0].trim_ascii().contains(&b'\r') =>
+        {
+            return Err("its lines end with CR only; convert it with `tr '\\r' '\\n'`".to_owned());
+        }
+        Format::Auto | Format::Tsv => Parser::Lines { syntax: Syntax::Tsv, header },
+        _ if args.header => return Err("--header applies only to --format csv and tsv".to_owned()),
+        Format::Dump => Parser::Lines { syntax: Syntax::Dump, header },
+        Format::JsonLines => Parser::Lines { syntax: Syntax::Json, header },
+        Format::Json if !sample.is_etcd() => Parser::Json(Schema::Records),
+        Format::Json | Format::Etcd => Parser::Json(Schema::Etcd),
+        Format::Consul => Parser::Json(Schema::Consul),
+    })
+}
+
+/// The lower-case extension, ignoring a final `.gz`.
+fn extension(file: &Path) -> String {
+    let name = file.to_string_lossy().to_ascii_lowercase();
+    Path::new(name.trim_end_matches(".gz")).extension().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
+    // Spaces sort first, so this is where the dump of an earlier release would have such a key.
+    let spaces = sample.text.iter().take_while(|byte| **byte == b' ').count();
+    if spaces > 0
+        && sample.text.get(spaces) == Some(&b'\n')
+        && extension != "csv"
+        && !sample.opens_with("[{")
+        && sample.may_be_dump()
+    {
+        return Err("line 1 is ambiguous: it has only spaces. Use --format dump to load it as a key, or another format, \
+             such as --format tsv, to skip it".to_owned());
+    }
+    let Some(first) = sample.lines.first() else { return Ok(Format::Tsv) };
+    // The cut-off last line counts, since a value may be longer than the sample.
+    let is_cut_in_pair = is_pair(&sample.bytes[sample.text.len()..]);
+    let pairs = sample.count(is_pair) + usize::from(is_cut_in_pair);
+    let is_tsv = is_pair(first) || (pairs > 0 && sample.may_be_dump());
+    if !is_tsv && let Some(format) = detect_json(sample, extension) {
+        return format;
+    }
+    let has_records = sample.count(looks_like_json) > 0 && sample.may_be_dump();
+    // A tab in a quoted field is no evidence against CSV.
+    let is_quoted = |line: &[u8]| key(line).contains(&b'"') && line[key(line).len()..].contains(&b'"');
+    let has_tsv = is_cut_in_pair || sample.count(|line| is_pair(line) && !is_quoted(line)) > 0;
+    let is_delimited = |line: &[u8]| key(line).iter().any(|byte| table::DELIMITERS.contains(byte));
+    match extension {
+        _ if has_records => Ok(Format::Tsv),
+        "csv" if has_tsv && sample.count(is_delimited) > 0 && table::resembles(sample.text) => {
+            Err(ambiguous("CSV", "csv"))
+        }
+        "csv" if !has_tsv && sample.count(is_delimited) > 0 => Ok(Format::Csv),
+        "csv" if sample.all(|line| line.starts_with(b"\"")) => Ok(Format::Csv),
+        "csv" if first.trim_ascii().eq_ignore_ascii_case(b"key\tvalue") => {
+            Err("the format is ambiguous: use --delimiter tab for tab-separated CSV, or --format tsv"
+                .to_owned())
+        }
+        "tsv" | "dump" => Ok(Format::Tsv),
+        _ if has_tsv || pairs == sample.lines.len() => Ok(Format::Tsv),
+        "yaml" | "yml" | "xml" | "html" | "toml" | "ini" | "env" | "properties" | "sql" => Err(format!(
+            ".{extension} files are not supported. Convert it to CSV or JSON lines, or use --format tsv to load each \
+             line as a key"
+        )),
+        _ if table::resembles(sample.text) => Err(ambiguous("CSV", "csv")),
+        _ => Ok(Format::Tsv),
+    }
+}
+
+/// `None` if the sample is not one of the JSON formats.
+fn detect_json(sample: &Sample<'_>, extension: &str) -> Option<Result<Format, String>> {
+    let is_named_json = matches!(extension, "json" | "jsonl" | "ndjson");
+    let is_named_dump = matches!(extension, "tsv" | "dump");
+    let unfinished = sample.json_is_unfinished();
+    let is_object = |line: &[u8]| looks_like_json(line.trim_ascii());
+    let is_record = |line: &[u8]| lines::parse_json(line).is_ok();
+    let has_plain_keys = unfinished.is_none()
+        && sample.may_be_dump()
+        && !sample.all(|line| line.trim_ascii().first().is_some_and(|byte| b"[]{}\",/".contains(byte)));
+    let first = sample.lines.first()?;
+
+    if sample.opens_with("[") && !has_plain_keys {
+        // A lone `[` is more likely a key than a truncated array.
+        let is_array = unfinished.is_some_and(|unfinished| !unfinished || !sample.is_complete);
+        let is_key_list = sample.lines.len() > 1 && serde_json::from_slice::<IgnoredAny>(first).is_ok();
+        if is_named_json || sample.opens_with("[{\"key") || !sample.may_be_dump() {
+            return Some(Ok(Format::Json));
+        } else if (is_array || sample.opens_with("[{\"")) && !is_named_dump && !is_key_list {
+            return Some(Err(ambiguous("a JSON array", "json")));
+        }
+    }
+    if is_object(first) && !has_plain_keys {
+        let spans_lines = serde_json::from_slice::<IgnoredAny>(first).is_err_and(|error| error.is_eof());
+        let is_indented_object = first.trim_ascii() == b"{"
+            && (sample.opens_with("{\"") || (!sample.is_complete && sample.lines.len() == 1));
+        if sample.is_etcd()
+            || is_indented_object
+            || (spans_lines && unfinished.is_some() && sample.lines.len() > 1)
+        {
+            return Some(Ok(Format::Json));
+        }
+    }
+    // Unindented objects may be the start of a dump, and TSV accepts them too.
+    if sample.all(is_object) && !sample.all(looks_like_json) {
+        if is_named_json || sample.count(is_record) > 0 {
+            return Some(Ok(Format::JsonLines));
+        }
+        return (!is_named_dump).then(|| Err(ambiguous("JSON lines", "jsonl")));
+    }
+    // Stray text in a JSON file must not become keys. In a dump, objects and plain lines legitimately mix.
+    let is_foreign = |line: &[u8]| is_object(line) && !is_dumped(line);
+    let is_cut = !sample.is_complete && !sample.text.ends_with(b"\n");
+    if is_named_json && !is_cut && sample.count(is_foreign) > 0 {
+        return Some(Ok(Format::JsonLines));
+    }
+    // An indented document below a comment or a log line.
+    let has_key_field = sample.count(|line| line.trim_ascii().starts_with(b"\"key\":")) > 0;
+    if !is_named_dump && has_key_field && sample.count(|line| line.trim_ascii() == b"{") > 0 {
+        return Some(Err(ambiguous("JSON with stray text", "json")));
+    }
+    looks_like_json(first).then_some(Ok(Format::Tsv))
+}
+
+/// Whether `dump` writes the line's record as exactly this line.
+fn is_dumped(line: &[u8]) -> bool {
+    lines::parse_json(line).is_ok_and(|record| {
+        let mut dumped = Vec::new();
+        lines::write(&record.key, &record.value, &mut dumped);
+        dumped.trim_ascii_end() == line.trim_ascii_end()
+    })
+}
+
+/// Whether the line has the form `key<TAB>value`.
+fn is_pair(line: &[u8]) -> bool {
+    (1..line.len()).contains(&key(line).len()) && !looks_like_json(line)
+}
+
+fn key(line: &[u8]) -> &[u8] {
+    line.split(|byte| *byte == b'\t').next().unwrap_or(line)
+}
+
+fn ambiguous(name: &str, format: &str) -> String {
+    format!(
+        "the format is ambiguous: it may be {name} or a list of keys. Use --format {format} to read it as {name}, or \
+         --format tsv to load the lines as they are"
+    )
+}

@@ -1,0 +1,230 @@
+//! Detection and parsing of every input format, from raw bytes to records.
+
+use std::io::{self, Cursor, Read, Write as _};
+
+use flate2::{Compression, write::GzEncoder};
+use proptest::prelude::*;
+use structopt::StructOpt as _;
+
+use super::input::{self, Content};
+use super::source;
+use crate::cli::Load;
+use crate::lines::DumpWriter;
+
+const TSV: &str = "oslo\tno\nköln\t🏰\n";
+const RECORDS: [&str; 2] = ["oslo=no", "köln=🏰"];
+
+/// Returns one byte per read.
+struct Trickle(Cursor<Vec<u8>>);
+
+impl Read for Trickle {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&mut self.0).take(1).read(buffer)
+    }
+}
+
+fn args(line: &str) -> Load {
+    Load::from_iter_safe(["load"].into_iter().chain(line.split(' '))).unwrap()
+}
+
+/// The records as `key=value`, and all error messages.
+fn stream(line: &str, reader: impl Read + Send + 'static, is_pipe: bool) -> (Vec<String>, String) {
+    let (mut records, mut errors) = (Vec::new(), String::new());
+    let source = match source::open(Box::new(reader), is_pipe, &args(line)) {
+        Ok(source) => source,
+        Err(error) => return (records, error),
+    };
+    for batch in input::start(source.reader, source.parser) {
+        for line in batch.map_err(|error| errors += &error).unwrap_or_default() {
+            match line.content {
+                Content::Record(record) => records
+                    .push(String::from_utf8_lossy(&[record.key, record.value].join(&b'=')).into_owned()),
+                Content::Bad(bad) => errors += &format!("line {}: {bad}", line.number),
+                Content::Blank => {}
+            }
+        }
+    }
+    (records, errors)
+}
+
+fn load(line: &str, bytes: impl Into<Vec<u8>>) -> (Vec<String>, String) {
+    stream(line, Cursor::new(bytes.into()), false)
+}
+
+fn clean(records: &[&str]) -> (Vec<String>, String) {
+    (records.iter().map(ToString::to_string).collect(), String::new())
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    format!("\u{feff}{text}").encode_utf16().flat_map(order).collect()
+}
+
+#[test]
+fn every_format_loads_in_every_encoding() {
+    let (a, b) = (r#"{"key": "oslo", "value": "no"}"#, r#"{"value": "🏰", "key": "köln"}"#);
+    let consul =
+        r#"[{"key":"oslo","flags":0,"value":"bm8="},{"key":"köln","flags":null,"value":"8J+PsA=="}]"#;
+    let etcd = r#"{"header":{"revision":3},"kvs":[{"key":"b3Nsbw==","version":1,"value":"bm8="},{"key":"a8O2bG4=","value":"8J+PsA=="}],"count":2}"#;
+    let pretty = |text: &str| format!("{:#}", text.parse::<serde_json::Value>().unwrap());
+    for (line, text) in [
+        ("-", TSV),
+        ("-", "oslo\tno\n   \n\t\nköln\t🏰"),
+        ("- --header", &format!("city\tnote\n{TSV}")),
+        ("f.csv", "oslo,no\nköln,🏰\n"),
+        ("F.CSV.gz", "Value;Key\nno;\"oslo\"\n;\n🏰;köln"),
+        ("- --format csv --header", "id,key,value\n1,oslo,no\n2,köln,🏰\n"),
+        ("- --delimiter tab", TSV),
+        ("-", &format!("{a}\n{b}\n")),
+        ("-", &format!("  {a}\n\t{b}\n")),
+        ("-", &format!("[{a},{b}]")),
+        ("-", &format!("[\n{a},\n{b}\n]\n")),
+        ("-", &format!("{}\n{}\n", pretty(a), pretty(b))),
+        ("-", consul),
+        ("-", &pretty(consul).replace("  ", "\t")),
+        ("-", etcd),
+        ("-", &pretty(etcd)),
+    ] {
+        let crlf = text.replace('\n', "\r\n");
+        let (head, tail) = text.as_bytes().split_at(5);
+        for bytes in [
+            text.into(),
+            format!("\u{feff}{crlf}").into(),
+            utf16(&crlf, u16::to_le_bytes),
+            gzip(&utf16(text, u16::to_be_bytes)),
+            [gzip(head), gzip(tail)].concat(),
+        ] {
+            assert_eq!(load(line, &bytes[..]), clean(&RECORDS), "{line}: {text}");
+            assert_eq!(stream(line, Trickle(Cursor::new(bytes)), true), clean(&RECORDS), "pipe: {text}");
+        }
+    }
+}
+
+#[test]
+fn a_dump_loads_whatever_its_first_key_and_its_name() {
+    let keys = [
+        "[",
+        "[]",
+        "[1]",
+        "[{",
+        r#"[{"key":"a","value":"b"}]"#,
+        r#" {"key":"a","value":"b"}"#,
+        " {",
+        "{tag}",
+        "a,b",
+        "key,value",
+        "a;b",
+        "\"",
+        "key",
+        "BZh9",
+        "PAR1",
+        "#",
+        "<?xml",
+    ];
+    for key in keys {
+        for name in ["-", "f.tsv", "f.json", "f.csv"] {
+            assert_eq!(
+                load(name, format!("{key}\tv\nz\t1\n")),
+                clean(&[&format!("{key}=v"), "z=1"]),
+                "{name}"
+            );
+            assert_eq!(load(name, format!("{key}\nz\t1\n")), clean(&[&format!("{key}="), "z=1"]), "{name}");
+        }
+        assert_eq!(load("-", format!("{key}\tv\n")), clean(&[&format!("{key}=v")]));
+        assert_eq!(load("-", format!("{key}\nz\n")), clean(&[&format!("{key}="), "z="]));
+    }
+    assert_eq!(load("- --format tsv", "a,b\nc,d\n"), clean(&["a,b=", "c,d="]));
+    assert_eq!(load("- --format dump", "  \nk\t\0\n"), clean(&["  =", "k=\0"]));
+    assert_eq!(load("-", " \t \n"), clean(&[" = "]));
+    assert_eq!(load("words", b"A\ncaf\xe9\n").0.len(), 2);
+}
+
+#[test]
+fn ambiguous_or_unsupported_input_yields_no_record_and_names_the_remedy() {
+    let cases: &[(&str, &[u8], &str)] = &[
+        ("-", b"a,b\nc,d\n", "--format csv"),
+        ("-", b"[\n \"a\",\n \"b\"\n]\n", "--format json"),
+        ("-", b"{\n \"a\": \"b\"\n}\n", "JSON array"),
+        ("-", b"  \na\tb\n", "--format dump"),
+        ("f.csv", b"a;1,5\nb;2,5\n", "--delimiter"),
+        ("f.csv", b"name,city\na,b\n", "--no-header"),
+        ("f.csv", b"city,people\na,1\nb,2\n", "--no-header"),
+        ("f.csv", b"Report,\nkey,value\na,b\n", "above its header"),
+        ("f.csv", b"a,b,c\n", "2 CSV columns"),
+        ("f.csv", b"a, b\nc, d\n", "space after"),
+        ("f.csv", b"key\tvalue\na\tb\n", "--delimiter tab"),
+        ("-", b"note\n[\n {\n  \"key\": \"a\",\n", "stray text"),
+        ("f.csv", b"key,value\na\tb,c\n", "--format csv"),
+        ("f.yaml", b"a: b\n", "--format tsv"),
+        ("-", b"a\tb\rc\td\r", "CR only"),
+        ("-", b"\x28\xb5\x2f\xfd\x04", "zstd"),
+        ("- --format tsv", b"PK\x03\x04\x14\0", "zip"),
+        ("-", b"a\0\t\0b\0", "UTF-16LE"),
+        ("-", b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+        ("-", b"\x7fELF\x02\x01\0", "binary"),
+    ];
+    for (line, bytes, remedy) in cases {
+        let (records, error) = load(line, *bytes);
+        assert!(records.is_empty() && error.contains(remedy), "{remedy}: {records:?} {error}");
+    }
+}
+
+#[test]
+fn truncated_or_damaged_input_is_an_error_and_yields_no_partial_record() {
+    let long = gzip(TSV.repeat(30_000).as_bytes());
+    let wide = utf16(TSV, u16::to_le_bytes);
+    let cases: &[(&str, &[u8], &str)] = &[
+        ("-", &long[..long.len() - 20], "gzip"),
+        ("-", &wide[..wide.len() - 4], "UTF-16"),
+        ("-", br#"[{"key":"oslo","value":"no"}"#, "EOF"),
+        ("-", br#"[{"key":"oslo","value":"no"}] x"#, "expected value"),
+        ("-", br#"{"header":{},"kvs":[],"more":true,"count":9}"#, "0 of 9"),
+        ("f.csv", b"oslo,no\r\n\r\nb,\"cut", "line 3"),
+        ("f.csv", b"oslo,no\nb,\"x\nc,\"y\"\n", "closing quote"),
+        ("f.csv", b"oslo,no\r\nb\r\n", "line 2: expected 2"),
+    ];
+    for (line, bytes, cause) in cases {
+        let (records, error) = load(line, *bytes);
+        assert!(error.contains(cause), "{cause}: {error}");
+        assert!(records.iter().all(|record| RECORDS.contains(&record.as_str())), "{cause}");
+    }
+}
+
+#[test]
+fn an_endless_record_hits_the_size_limit() {
+    for (line, start) in [("f.csv", "a,\""), ("-", "[{\"key\":\"")] {
+        let (_, error) = stream(line, start.as_bytes().chain(io::repeat(b'x')), true);
+        assert!(error.contains("exceeds"), "{error}");
+    }
+}
+
+#[test]
+fn records_arrive_while_the_pipe_is_still_open() {
+    for (line, text) in [
+        ("-", "k\n"),
+        ("- --format csv", "a,b\nc"),
+        ("- --format json", "[{\"key\":\"a\",\"value\":\"\"},\n"),
+    ] {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(text.as_bytes()).unwrap();
+        let source = source::open(Box::new(reader), true, &args(line)).unwrap();
+        assert_eq!(input::start(source.reader, source.parser).recv().unwrap().unwrap().len(), 1);
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_dump_is_never_ambiguous(pairs in prop::collection::vec((r#"[\[\]{}",; a1]{0,4}"#, "[ \t]?"), 0..5)) {
+        let (mut writer, mut dump) = (DumpWriter::default(), Vec::new());
+        for (key, value) in &pairs {
+            writer.write(key.as_bytes(), value.as_bytes(), &mut dump);
+        }
+        let expected = pairs.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        prop_assert_eq!(load("-", dump), (expected, String::new()));
+    }
+}
