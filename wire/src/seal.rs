@@ -3,7 +3,7 @@
 //! | | short datagram | long datagram |
 //! |---|---|---|
 //! | sealed by | AES-256-GCM | AES-256-GCM |
-//! | key | one per association and direction, from the key, both link ends, both randoms, network, version | one per process, from the key and its process random |
+//! | key | one per association and direction, from the key, both link ends, both randoms, network, version | one per process and [`PACKETS_PER_KEY_MAX`] datagrams, from the key and its process random |
 //! | nonce | packet number | the process's counter |
 //! | associated data | the header | the header, and the receiver's link end where the kind binds it |
 //! | unsealed: CRC-32 over | what keys are made of, then header and frames | the receiver's link end where the kind binds it, then everything |
@@ -35,6 +35,9 @@ pub use cookie::{COOKIE_BYTES, COOKIE_LIFETIME, CookieKey};
 pub use long::{Envelope, LongSealer, OpenedLong};
 
 const LABEL_ASSOCIATION: &[u8] = b"haystack 1 association\0";
+
+/// Most datagrams sealed with one key: the confidentiality limit of AES-GCM (RFC 9001, section 6.6).
+pub const PACKETS_PER_KEY_MAX: u64 = 1 << 23;
 
 const LINK_END_BYTES: usize = 24;
 
@@ -103,6 +106,8 @@ pub struct Sealer {
     version: u8,
     /// Every packet number below is used up.
     next: u64,
+    /// Datagrams encrypted so far.
+    encrypted: u32,
 }
 
 impl fmt::Debug for Sealer {
@@ -165,7 +170,7 @@ impl Sealer {
                     Protection::Crc(hasher)
                 }
             };
-            Self { protection, version: association.version, next: 0 }
+            Self { protection, version: association.version, next: 0, encrypted: 0 }
         };
         Ok((side(true), side(false)))
     }
@@ -188,7 +193,7 @@ impl Sealer {
     /// Begins a datagram at the end of `out`. Append its frames and [`Sealer::finish`] it.
     ///
     /// # Errors
-    /// If the packet number is 2^62 or more.
+    /// If the packet number is 2^62 or more, or the key has sealed [`PACKETS_PER_KEY_MAX`] datagrams.
     pub fn start(
         &self,
         out: &mut Vec<u8>,
@@ -196,7 +201,7 @@ impl Sealer {
         packet_number: u64,
         immediate_ack: bool,
     ) -> Result<Draft, SealError> {
-        if packet_number > VARINT_MAX {
+        if packet_number > VARINT_MAX || u64::from(self.encrypted) >= PACKETS_PER_KEY_MAX {
             return Err(SealError::Exhausted);
         }
         let start = out.len();
@@ -229,6 +234,7 @@ impl Sealer {
                     .seal_in_place_separate_tag(nonce(packet_number), Aad::from(&*header), frames)
                     .expect("a datagram is far shorter than what AES-GCM takes");
                 out.extend_from_slice(tag.as_ref());
+                self.encrypted += 1;
             }
         }
     }

@@ -271,10 +271,11 @@ fn limits(dice: &mut Dice) -> Limits {
     }
 }
 
-/// Small windows in some seeds, so that links refuse messages.
+/// Small windows in some seeds, so that links refuse messages, and short-lived keys, so that links rekey.
 fn links(dice: &mut Dice) -> link::Limits {
     let mut limits = link::Limits::default();
     if dice.chance(300_000) {
+        limits.packets_per_key = 2048;
         // The least that every link grants, and room for the largest single entry.
         for class in [Class::Broadcast, Class::Client] {
             let class = &mut limits.classes[class.index()];

@@ -8,6 +8,7 @@ use crate::datagram::{VERSIONS, Versions};
 use crate::frame::{Class, MESSAGE_MAX_BYTES};
 use crate::ids::{LinkEnd, NetworkId};
 use crate::keys::{KeyRing, Role};
+use crate::seal::PACKETS_PER_KEY_MAX;
 use crate::time::Duration;
 
 /// Longest message of [`super::Endpoint::send_datagram`], in bytes: fits any path together with an acknowledgement.
@@ -124,6 +125,8 @@ pub struct Limits {
     /// Fair-loss messages that wait per link; the oldest is dropped for a newer one. Where the window is full, 20 of them leave in
     /// a second: heartbeats must not wait behind hundreds.
     pub datagrams: usize,
+    /// Most packets under one key of an association. New keys are requested from half of this on.
+    pub packets_per_key: u64,
     /// What decides how much is on its way.
     pub congestion: Congestion,
     /// The wire versions that are spoken. Another range than [`VERSIONS`] is for tests: a process of a later release.
@@ -147,6 +150,7 @@ impl Default for Limits {
             half_open: 4096,
             client_idle: Duration::from_secs(5 * 60),
             datagrams: 64,
+            packets_per_key: PACKETS_PER_KEY_MAX,
             congestion: Congestion::default(),
             versions: VERSIONS,
             features: Features::BATCHES,

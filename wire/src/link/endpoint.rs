@@ -365,6 +365,11 @@ impl Endpoint {
     fn next_of_links(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         while let Some(id) = self.ready.first() {
             if let Some(link) = self.table.get_mut(id) {
+                // Receiving also queues a link, so this covers both directions.
+                if link.path.as_deref().is_some_and(|path| path.key_usage() >= path.next_key_check) {
+                    self.check_key_usage(now, id);
+                    continue;
+                }
                 let mut context = Context {
                     stats: &mut self.stats,
                     arena: &mut self.arena,

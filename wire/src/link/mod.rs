@@ -50,6 +50,7 @@ mod handshake;
 mod hint;
 mod inbox;
 mod incomplete;
+mod key_limit;
 mod life;
 mod loss;
 mod mtu;

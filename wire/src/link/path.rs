@@ -61,6 +61,10 @@ pub(super) struct Path {
     pub(super) mtu: Mtu,
     pub(super) sent: Sent,
     pub(super) received: Received,
+    /// Packets that failed authentication.
+    pub(super) rejected: u64,
+    /// The [`Path::key_usage`] at which the keys are checked next.
+    pub(super) next_key_check: u64,
     pub(super) rtt: Rtt,
     pub(super) congestion: Box<dyn Controller>,
     pub(super) pacer: Pacer,
@@ -99,6 +103,8 @@ impl Path {
             mtu,
             sent: Sent::new(now),
             received: Received::default(),
+            rejected: 0,
+            next_key_check: 0,
             rtt: Rtt::default(),
             pacer: Pacer::new(now),
             held_until: None,

@@ -210,6 +210,7 @@ impl Link {
         let opened = match path.agreed.rx.open(datagram) {
             Ok(opened) => opened,
             Err(reason) => {
+                path.rejected += 1;
                 context.stats.dropped[reason.index()] += 1;
                 return Ok(Heard::default());
             }

@@ -85,7 +85,6 @@ impl Link {
         let surely = start + path.mtu.base() - path.agreed.tx.trailer();
         let room = if occasion.probe { surely } else { start + path.mtu.get() - path.agreed.tx.trailer() };
         let number = path.sent.next();
-        // Exhausted after 2^62 packets: the association falls silent, and a new handshake follows.
         let draft = path.agreed.tx.start(out, path.agreed.remote_id, number, occasion.probe).ok()?;
         let frames_start = draft.frames_start();
         context.runs.clear();

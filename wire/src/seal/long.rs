@@ -6,7 +6,9 @@ use bytes::BufMut;
 use crc32fast::Hasher;
 use ring::aead::{Aad, LessSafeKey};
 
-use super::{LINK_END_BYTES, SealError, checksum, find, link_end_bytes, nonce, verify_crc};
+use super::{
+    LINK_END_BYTES, PACKETS_PER_KEY_MAX, SealError, checksum, find, link_end_bytes, nonce, verify_crc,
+};
 use crate::codec::{DecodeError, VARINT_MAX};
 use crate::datagram::{
     CRC_BYTES, ConnectionId, DropReason, HELLO_MIN_BYTES, LONG_HEADER_BYTES, LongHeader, LongKind,
@@ -46,14 +48,15 @@ pub struct OpenedLong<'a> {
 /// Seals and opens the long datagrams of one process.
 ///
 /// There must be one per process life, made with bytes that no other process has: they make the key, and the
-/// counter that starts at 0 under it the nonce.
+/// counter that starts at 0 under it the nonce. The process random is incremented every [`PACKETS_PER_KEY_MAX`]
+/// datagrams. That changes the key without coordination, because receivers derive it from each header.
 pub struct LongSealer {
     network: NetworkId,
     local: LinkEnd,
     role: Role,
     keys: KeyRing,
     process_random: [u8; 16],
-    counter: u64,
+    pub(super) counter: u64,
     /// Keys to seal with, derived at their first use: at most as many as the ring has.
     derived: Vec<(KeyId, LessSafeKey)>,
 }
@@ -121,6 +124,9 @@ impl LongSealer {
         if self.counter > VARINT_MAX {
             return Err(SealError::Exhausted);
         }
+        if self.counter.is_multiple_of(PACKETS_PER_KEY_MAX) {
+            self.derived.clear();
+        }
         let key = self.sealing_key(key_id)?;
         let counter = self.counter;
         self.counter += 1;
@@ -134,7 +140,7 @@ impl LongSealer {
             node: self.local.node,
             boot: self.local.boot,
             role: self.role,
-            process_random: self.process_random,
+            process_random: self.random_at(counter),
             counter,
             key_id,
         };
@@ -161,12 +167,19 @@ impl LongSealer {
         Ok(())
     }
 
+    /// The process random of the datagram with this counter.
+    const fn random_at(&self, counter: u64) -> [u8; 16] {
+        let generation = (counter / PACKETS_PER_KEY_MAX) as u128;
+        u128::from_be_bytes(self.process_random).wrapping_add(generation).to_be_bytes()
+    }
+
     /// The place in `derived` of the key, `None` inside if nothing is sealed.
     fn sealing_key(&mut self, id: KeyId) -> Result<Option<usize>, SealError> {
         let Some(key) = find(&self.keys, id)? else { return Ok(None) };
         let known = self.derived.iter().position(|(derived, _)| *derived == id);
+        let random = self.random_at(self.counter);
         Ok(Some(known.unwrap_or_else(|| {
-            self.derived.push((id, key.secret.derive_aead(&[LABEL_LONG, &self.process_random])));
+            self.derived.push((id, key.secret.derive_aead(&[LABEL_LONG, &random])));
             self.derived.len() - 1
         })))
     }
@@ -180,7 +193,7 @@ impl LongSealer {
         if header.network != self.network {
             return Err(DropReason::Network);
         }
-        if header.node == self.local.node && header.process_random == self.process_random {
+        if header.node == self.local.node && header.process_random == self.random_at(header.counter) {
             return Err(DropReason::Own);
         }
         if header.kind == LongKind::Hello && datagram.len() < HELLO_MIN_BYTES {

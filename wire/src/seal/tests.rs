@@ -239,6 +239,14 @@ fn packet_numbers_only_ascend() {
 }
 
 #[test]
+fn a_key_seals_nothing_beyond_the_confidentiality_limit() {
+    let (mut sealer, _) = sealers(&rings()[1], &ASSOCIATION);
+    sealer.encrypted = (1 << 23) - 1;
+    seal(&mut sealer, 0, b"last");
+    assert_eq!(sealer.start(&mut Vec::new(), CID, 1, false).err(), Some(SealError::Exhausted));
+}
+
+#[test]
 fn no_packet_number_of_2_to_the_62_is_sealed_or_opened() {
     for keys in rings() {
         let (mut sealer, _) = sealers(&keys, &ASSOCIATION);

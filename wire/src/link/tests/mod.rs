@@ -8,6 +8,7 @@ mod follow;
 mod gossip;
 mod handshake;
 mod hostile;
+mod key_limit;
 mod mtu;
 mod net;
 mod perfect;

@@ -315,3 +315,23 @@ proptest! {
         prop_assert!(open(&bob(keys), &bytes).is_err());
     }
 }
+
+#[test]
+fn the_key_changes_at_the_confidentiality_limit() {
+    let mut sender = sealer(ALICE, Role::Peer, rings()[1].clone(), [0xff; 16]);
+    let receiver = sealer(BOB, Role::Peer, rings()[1].clone(), [2; 16]);
+    let key_id = sender.active_key();
+    let envelope =
+        Envelope { kind: LongKind::Gossip, version: 1, dst_cid: CID, src_cid: CID, key_id, receiver: None };
+    let parameters = Parameters { message: Some(b"gossip"), ..Parameters::default() };
+    sender.counter = (1 << 23) - 1;
+    let mut datagrams = [Vec::new(), Vec::new(), Vec::new()];
+    for datagram in &mut datagrams {
+        sender.seal(datagram, &envelope, &parameters).unwrap();
+    }
+    let randoms = datagrams.map(|mut datagram| {
+        assert_eq!(sender.open(&mut datagram.clone()).err(), Some(DropReason::Own));
+        receiver.open(&mut datagram).unwrap().header.process_random
+    });
+    assert_eq!(randoms, [[0xff; 16], [0; 16], [0; 16]]);
+}
