@@ -28,6 +28,7 @@ use std::process::ExitCode;
 use cli::{Asked, Cli};
 use error::Failure;
 use mimalloc::MiMalloc;
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 /// A million small records take a tenth less memory than with the C library's, which leaves pieces between them that are of
 /// no use (docs/PERFORMANCE.md).
@@ -35,6 +36,7 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
+    disable_core_dumps();
     match cli::parse().and_then(start) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -46,6 +48,16 @@ fn main() -> ExitCode {
             background::with_timeout(move || drop(std::io::stderr().write_all(line.as_bytes())));
             ExitCode::from(&failure)
         }
+    }
+}
+
+/// Keeps keys and data out of core dumps. `RLIMIT_CORE` cannot: the kernel ignores it when dumps are piped to a
+/// program such as systemd-coredump (core(5)).
+fn disable_core_dumps() {
+    if std::env::var_os("HAYSTACK_DUMPABLE").is_none_or(|value| value != "1")
+        && let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable)
+    {
+        let _ = writeln!(std::io::stderr(), "haystackd: cannot disable core dumps: {error}");
     }
 }
 

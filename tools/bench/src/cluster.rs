@@ -38,6 +38,8 @@ impl Cluster {
         }
         let started = Process::start(&daemon, |command| {
             command.args(["dev", "--port", "0"]).args(flags).stdout(Stdio::piped());
+            // Otherwise only root may read the memory maps of the daemons.
+            command.env("HAYSTACK_DUMPABLE", "1");
         });
         let mut dev = started.map_err(|error| format!("{}: {error}", daemon.display()))?;
         let output = dev.0.stdout.take().ok_or("no output")?;

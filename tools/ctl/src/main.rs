@@ -18,8 +18,10 @@ use std::process::ExitCode;
 use cli::Asked;
 use context::{Context, say};
 use failure::{Exit, Failure};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 fn main() -> ExitCode {
+    disable_core_dumps();
     let (ended, json) = match cli::parse(std::env::args_os()) {
         Ok(Asked::Text(text)) => (output::line_unless_closed(&text).map(|()| Exit::Done), false),
         Ok(Asked::Command(command, options)) => {
@@ -35,6 +37,16 @@ fn main() -> ExitCode {
         Err(failure) => (Err(failure), false),
     };
     ended.unwrap_or_else(|failure| tell(&failure, json)).into()
+}
+
+/// Keeps keys and data out of core dumps. `RLIMIT_CORE` cannot: the kernel ignores it when dumps are piped to a
+/// program such as systemd-coredump (core(5)).
+fn disable_core_dumps() {
+    if std::env::var_os("HAYSTACK_DUMPABLE").is_none_or(|value| value != "1")
+        && let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable)
+    {
+        say(&format!("cannot disable core dumps: {error}"));
+    }
 }
 
 fn tell(failure: &Failure, json: bool) -> Exit {
