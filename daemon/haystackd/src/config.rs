@@ -3,7 +3,9 @@
 //!
 //! Everything that is wrong is told at once, each with its place (file and line, or flag) and its cure.
 
+mod dns;
 pub(crate) mod file;
+mod local_address;
 mod names;
 pub(crate) mod resolve;
 #[cfg(test)]

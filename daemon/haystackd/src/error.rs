@@ -17,7 +17,7 @@ pub(crate) enum Failure {
     /// The configuration, or the key file that it names, is wrong.
     #[error("{0}")]
     Config(Problems),
-    /// The name of a founder has no address now.
+    /// The configuration does not match DNS or this host's addresses, which may change.
     #[error("{0}")]
     Unresolved(Problems),
     /// The UDP port cannot be had.
@@ -30,7 +30,8 @@ pub(crate) enum Failure {
     },
     /// The address for metrics cannot be had.
     #[error(
-        "cannot serve metrics at {addr}: {source}. Set `metrics` or --metrics to an address that is free"
+        "cannot serve metrics at {addr}: {source}. Set `metrics` or --metrics to a free port on an address of this \
+         host (`ip addr` lists them)"
     )]
     Metrics {
         /// What was asked for.
@@ -136,7 +137,7 @@ pub(crate) const EXIT_CODES: &str = "EXIT CODES:
     71  operating system error, including failed output
     73  the state directory cannot be used, or another daemon uses it
     74  the identity file cannot be written
-    75  the name of a founder has no address now: try again later
+    75  a name does not resolve as needed, or this host lacks its address: try again later
     78  invalid configuration or key file
     134 (SIGABRT) an assertion failed: a bug, please report it with the log";
 

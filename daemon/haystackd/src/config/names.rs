@@ -1,12 +1,8 @@
 //! Names of daemons, and the addresses that they stand for: looked up at the start, and again when nobody answers.
 
-use std::io;
 use std::net::SocketAddr;
 
-use haystack_wire::address::{Address, canonical};
-
-/// Looks up the addresses of a name.
-pub(super) type Lookup = fn(&str, u16) -> io::Result<Vec<SocketAddr>>;
+use super::dns::{self, Answers, Lookup};
 
 /// What may have another address later. Only what is well-formed is in here.
 #[derive(Clone, Debug, Default)]
@@ -38,24 +34,28 @@ pub(crate) struct Looked {
 impl Names {
     /// Whether anything can change at all: addresses in numbers stay as they are.
     pub(crate) fn may_change(&self) -> bool {
-        let mut all = self.founders.iter().chain(&self.seeds).chain(&self.advertise);
-        all.any(|text| matches!(text.parse(), Ok(Address::Name(..))))
+        self.all().any(|text| dns::is_name(text))
     }
 
-    /// Looks everything up on this host; may take seconds.
+    fn all(&self) -> impl Iterator<Item = &String> {
+        self.founders.iter().chain(&self.seeds).chain(&self.advertise)
+    }
+
+    /// Looks up all names. Blocks for at most [`dns::TIMEOUT`].
     pub(crate) fn look_up(&mut self) -> Looked {
         self.look_up_by(super::resolve::Host::this().lookup)
     }
 
     pub(super) fn look_up_by(&mut self, lookup: Lookup) -> Looked {
+        let answers = Answers::fetch(lookup, self.all(), dns::TIMEOUT);
         self.known.resize(self.seeds.len(), Vec::new());
         for (text, known) in self.seeds.iter().zip(&mut self.known) {
-            let found = addresses(lookup, text, self.listen);
+            let found = answers.addresses(text, self.listen);
             if !found.is_empty() {
                 *known = found;
             }
         }
-        let one = |text: &String| addresses(lookup, text, self.listen).into_iter().min();
+        let one = |text: &String| answers.addresses(text, self.listen).into_iter().min();
         let founders: Vec<SocketAddr> = self.founders.iter().filter_map(one).collect();
         // One may be gone for good: the others still know the cluster.
         let is_whole = founders.len() == self.founders.len();
@@ -66,21 +66,4 @@ impl Names {
             advertise: self.advertise.as_ref().and_then(one),
         }
     }
-}
-
-/// The addresses that `text` stands for, as far as this daemon can reach them: if it listens on one of a kind, those
-/// of that kind.
-pub(super) fn addresses(lookup: Lookup, text: &str, listen: Option<SocketAddr>) -> Vec<SocketAddr> {
-    let found = match text.parse() {
-        Err(_) => Vec::new(),
-        Ok(Address::Ip(addr)) => vec![addr],
-        Ok(Address::Name(name, port)) => lookup(&name, port).unwrap_or_default(),
-    };
-    let fits = |addr: &SocketAddr| {
-        listen.is_none_or(|listen| listen.is_ipv4() == addr.is_ipv4() || listen.ip().is_unspecified())
-    };
-    let mut found: Vec<SocketAddr> = found.into_iter().map(canonical).filter(fits).collect();
-    found.sort_unstable();
-    found.dedup();
-    found
 }

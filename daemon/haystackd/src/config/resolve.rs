@@ -1,7 +1,7 @@
 //! The settings checked against each other and against this host.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -15,8 +15,10 @@ use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::directory::{FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT};
 use haystack_wire::message::election::LEASE_MOST;
 
+use super::dns::{self, Answers, is_name};
 use super::file::Places;
-use super::names::{Names, addresses};
+use super::local_address::is_local;
+use super::names::Names;
 use super::{INSECURE_WORDS, METRICS_PORT, Problem, Problems, Resolved, Settings, Size};
 use crate::error::Failure;
 use crate::life;
@@ -51,8 +53,7 @@ impl Host {
     pub(super) fn this() -> Self {
         Self {
             lookup: |name, port| (name, port).to_socket_addrs().map(Iterator::collect),
-            // Only an address of this host can be bound to.
-            owns: |ip| UdpSocket::bind((ip, 0)).is_ok(),
+            owns: is_local,
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
             belongs: life::belongs,
         }
@@ -69,11 +70,16 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let founders_open = settings.founders.is_empty() && !places.is_broken("founders");
     let joins = founders_open && !settings.seeds.is_empty();
     let problems = core::mem::take(&mut places.problems);
-    let mut check = Check { host, places: &places, problems, unresolved: 0, absent: Vec::new(), joins };
+    let texts = [&settings.founders, &settings.seeds].map(|list| list.iter().take(FOUNDERS_LIMIT));
+    let answers =
+        Answers::fetch(host.lookup, texts.into_iter().flatten().chain(&settings.advertise), dns::TIMEOUT);
+    let mut check =
+        Check { host, answers, places: &places, problems, transient: 0, absent: Vec::new(), joins };
     let listen = check.listen(settings.listen.as_deref());
     let founders = check.founders(&settings.founders, &settings.seeds, listen);
     let seeds = check.seeds(&settings.seeds, listen);
-    let advertise = check.advertise(settings.advertise.as_deref(), listen, &founders);
+    let uses_dns = settings.founders.iter().chain(&settings.advertise).any(|text| is_name(text));
+    let advertise = check.advertise(settings.advertise.as_deref(), listen, &founders, uses_dns);
     let state_dir =
         settings.state_dir.map_or("/var/lib/haystack".into(), |dir| check.path("state_dir", &dir));
     let (founders, others) = check.present(founders, advertise.is_some() && (host.belongs)(&state_dir));
@@ -159,11 +165,12 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
 /// The check under way: collects what is wrong.
 struct Check<'a> {
     host: &'a Host,
+    answers: Answers,
     places: &'a Places,
     problems: Vec<Problem>,
-    /// How many of the problems are names without an address.
-    unresolved: usize,
-    /// The same of founders, one of which may be this daemon: problems only before the founding.
+    /// How many of the problems depend on DNS or on this host's addresses, and so may clear without an edit.
+    transient: usize,
+    /// Founders without an address, one of which may be this daemon: problems only before the founding.
     absent: Vec<Problem>,
     /// Whether there are seeds and no founders.
     joins: bool,
@@ -177,6 +184,12 @@ impl Check<'_> {
         self.problems.push(Problem { place: self.places.of(key), text: text.into() });
     }
 
+    /// Records a problem with an address. If all problems are transient, the exit status asks for a retry.
+    fn wrong_address(&mut self, key: &str, text: impl Into<String>, transient: bool) {
+        self.transient += usize::from(transient && !self.places.is_broken(key));
+        self.wrong(key, text);
+    }
+
     fn end(mut self, node: &Config) -> Result<(), Failure> {
         if self.problems.is_empty() {
             // Everything it checks was checked above, with its place; this holds the two together.
@@ -186,7 +199,7 @@ impl Check<'_> {
         }
         match self.problems.len() {
             0 => Ok(()),
-            all if all == self.unresolved => Err(Failure::Unresolved(Problems(self.problems))),
+            all if all == self.transient => Err(Failure::Unresolved(Problems(self.problems))),
             _ => Err(Failure::Config(Problems(self.problems))),
         }
     }
@@ -262,7 +275,7 @@ impl Check<'_> {
             match name.parse::<Address>() {
                 Err(problem) => self.wrong("seeds", problem),
                 Ok(Address::Ip(_)) => found.push(self.address("seeds", name, listen).into_iter().collect()),
-                Ok(Address::Name(..)) => found.push(addresses(self.host.lookup, name, Some(listen))),
+                Ok(Address::Name(..)) => found.push(self.answers.addresses(name, Some(listen))),
             }
         }
         found
@@ -284,16 +297,17 @@ impl Check<'_> {
             return Vec::new();
         }
         let mut found: Vec<SocketAddr> = Vec::new();
+        let mut resolved = Vec::new();
         for name in names {
             let Some(addr) = self.address("founders", name, listen) else { continue };
             if let Some(same) = found.iter().position(|other| *other == addr) {
-                let text = format!(
-                    "`{}` and `{name}` are the same address, {addr}: each daemon needs its own",
-                    names[same]
-                );
-                self.wrong("founders", text);
+                let other: &String = resolved[same];
+                let text =
+                    format!("`{other}` and `{name}` are the same address, {addr}: each daemon needs its own");
+                self.wrong_address("founders", text, other != name && (is_name(other) || is_name(name)));
             }
             found.push(addr);
+            resolved.push(name);
         }
         let inside = found.iter().position(|addr| addr.ip().is_loopback());
         let outside = found.iter().position(|addr| !addr.ip().is_loopback());
@@ -303,7 +317,8 @@ impl Check<'_> {
                  name, correct its line in /etc/hosts; else write addresses",
                 names[inside], found[inside], names[outside]
             );
-            self.wrong("founders", text);
+            // nss-myhostname maps the host's name to loopback until the host has an address.
+            self.wrong_address("founders", text, is_name(&names[inside]));
         }
         found
     }
@@ -317,9 +332,8 @@ impl Check<'_> {
                 return None;
             }
             Ok(Address::Ip(addr)) => addr,
-            Ok(Address::Name(name, port)) => {
-                let written = format!("{name}:{port}");
-                match addresses(self.host.lookup, &written, Some(listen)).into_iter().min() {
+            Ok(Address::Name(name, _)) => {
+                match self.answers.addresses(text, Some(listen)).into_iter().min() {
                     Some(addr) => addr,
                     None => {
                         let kind = if listen.is_ipv4() { "IPv4 " } else { "" };
@@ -327,8 +341,7 @@ impl Check<'_> {
                         if key == "founders" {
                             self.absent.push(Problem { place: self.places.of(key), text });
                         } else {
-                            self.unresolved += 1;
-                            self.wrong(key, text);
+                            self.wrong_address(key, text, true);
                         }
                         return None;
                     }
@@ -336,9 +349,10 @@ impl Check<'_> {
             }
         };
         if addr.ip().is_unspecified() || addr.ip().is_multicast() {
-            self.wrong(
+            self.wrong_address(
                 key,
                 format!("`{text}` is not the address of one daemon: write one that the others can reach"),
+                is_name(text),
             );
             return None;
         }
@@ -356,7 +370,7 @@ impl Check<'_> {
     /// for years: those that are left are seeds then.
     fn present(&mut self, found: Vec<SocketAddr>, belongs: bool) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         if !belongs {
-            self.unresolved += self.absent.len();
+            self.transient += self.absent.len();
             self.problems.append(&mut self.absent);
         }
         if self.absent.is_empty() { (found, Vec::new()) } else { (Vec::new(), found) }
@@ -367,6 +381,7 @@ impl Check<'_> {
         text: Option<&str>,
         listen: SocketAddr,
         founders: &[SocketAddr],
+        uses_dns: bool,
     ) -> Option<SocketAddr> {
         let (key, advertise) = match text {
             Some(text) => ("advertise", self.address("advertise", text, listen)?),
@@ -384,10 +399,16 @@ impl Check<'_> {
                         return None;
                     }
                     _ if founders.is_empty() || !self.absent.is_empty() => return None,
+                    [] if founders.iter().any(|addr| addr.port() == listen.port()) => {
+                        let text = "missing, and no founder has an address of this host (`ip addr` lists them): \
+                                    retry once the network is up, or set it to this daemon's entry in `founders`";
+                        self.wrong_address("advertise", text, true);
+                        return None;
+                    }
                     _ => {
                         let text = "missing, and which of the founders this daemon is cannot be seen from the \
                                     addresses of this host: set it to that founder's address";
-                        self.wrong("advertise", text);
+                        self.wrong_address("advertise", text, uses_dns);
                         return None;
                     }
                 }
@@ -399,7 +420,8 @@ impl Check<'_> {
                 "{advertise} is not among the founders ({list}): list it there, or set `advertise` to \
                                 the one that reaches this daemon"
             );
-            self.wrong(key, text);
+            // DNS may be stale, but no answer makes a loopback listener reachable for other hosts.
+            self.wrong_address(key, text, uses_dns && !listen.ip().is_loopback());
         }
         Some(advertise)
     }

@@ -1,4 +1,5 @@
 mod properties;
+mod transient;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -115,7 +116,11 @@ const WRONG: &[(&str, &str, &str)] = &[
     ("founders = [\"n6\"]\nlisten = \"10.0.0.2\"", "h.toml:1: founders", "no IPv4 address"),
     ("founders = [\"fd00::1\"]\nlisten = \"10.0.0.2\"", "h.toml:1: founders", "listen on `[::]`"),
     ("founders = [\"self\", \"n2\"]\nlisten = \"0.0.0.0\"", "h.toml:1: founders", "/etc/hosts"),
-    ("founders = [\"n1\", \"n3\"]\nlisten = \"0.0.0.0\"", "advertise", "cannot be seen"),
+    (
+        "founders = [\"n1\", \"n3\"]\nlisten = \"0.0.0.0\"",
+        "advertise",
+        "no founder has an address of this host",
+    ),
     (
         "founders = [\"n1\"]\nlisten = \"10.0.0.2\"",
         "h.toml:2: listen",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write as _};
-use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
@@ -126,18 +126,19 @@ fn own_address(host: &str) -> Result<IpAddr, Failure> {
         Ok(Address::Ip(addr)) => (addr.ip().to_string(), addr.port()),
         Err(problem) => return Err(Failure::usage(problem)),
     };
-    let from = |to: std::net::SocketAddr| {
-        let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(any)?;
+    let found = (name.as_str(), port).to_socket_addrs().and_then(source_address);
+    found.map_err(|error| Failure::usage(format!("there is no way to `{host}`: {error}")))
+}
+
+/// The source address for the first of `targets` that has a route. A host may lack either IP version.
+fn source_address(targets: impl IntoIterator<Item = SocketAddr>) -> io::Result<IpAddr> {
+    let source = |to: SocketAddr| {
+        let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
         socket.connect(to)?;
-        socket.local_addr()
+        Ok(socket.local_addr()?.ip())
     };
-    let found = (name.as_str(), port).to_socket_addrs().and_then(|mut addrs| {
-        addrs.next().ok_or_else(|| io::Error::other("the name has no address")).and_then(from)
-    });
-    found
-        .map(|addr| addr.ip())
-        .map_err(|error| Failure::usage(format!("there is no way to `{host}`: {error}")))
+    let found = targets.into_iter().map(source).reduce(Result::or);
+    found.unwrap_or_else(|| Err(io::Error::other("the name has no address")))
 }
 
 fn is_untouched(path: &Path) -> bool {
@@ -174,6 +175,14 @@ fn advice(names: &[&str], asked: &Init) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unusable_address_of_a_seed_is_skipped() {
+        // A link-local address without an interface is invalid on every host.
+        let targets = ["[fe80::1]:7400", "127.0.0.1:7400"].map(|text| text.parse().unwrap());
+        assert!(source_address([targets[0]]).is_err());
+        assert_eq!(source_address(targets).unwrap(), IpAddr::from([127, 0, 0, 1]));
+    }
 
     #[test]
     fn the_configuration_of_the_package_is_known_as_untouched() {

@@ -1,0 +1,22 @@
+//! Tells whether an IP address belongs to this host.
+
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, UdpSocket};
+
+use haystack_wire::address::DEFAULT_PORT;
+
+/// Whether `ip` is a usable address of this host. Sends nothing.
+///
+/// With `ip_nonlocal_bind` any address can be bound, so this asks for a route from `ip` to itself. Unlike `getifaddrs`,
+/// that covers local ranges such as 127.0.0.0/8 and needs no netlink socket, which the systemd units deny.
+pub(super) fn is_local(ip: IpAddr) -> bool {
+    let source = || -> io::Result<IpAddr> {
+        // IPv4 refuses to route from a foreign source. IPv6 allows it, but selects a local destination as its own source
+        // when none is bound (RFC 6724, section 5, rule 1).
+        let bound = if ip.is_ipv4() { ip } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = UdpSocket::bind((bound, 0))?;
+        socket.connect((ip, DEFAULT_PORT))?;
+        Ok(socket.local_addr()?.ip())
+    };
+    source().is_ok_and(|source| source == ip)
+}

@@ -1,0 +1,37 @@
+//! systemd restarts a daemon after exit status 75, but not after 78.
+
+use super::load_text;
+
+fn exit_status(founders: &[&str], listen: &str, more: &str) -> u8 {
+    let text = format!(
+        "founders = {founders:?}\nlisten = {listen:?}\ninsecure_listen_without_key = \"yes-i-know\"\n{more}"
+    );
+    load_text(&text).unwrap_err().code()
+}
+
+#[test]
+fn problems_that_depend_on_dns_or_host_addresses_are_transient() {
+    for (founders, listen, more) in [
+        (["10.0.0.1", "10.0.0.3"], "[::]", ""),
+        (["self", "n3"], "[::]", ""),
+        (["n2", "n6"], "0.0.0.0", ""),
+        (["n1", "n3"], "10.0.0.2", ""),
+        (["n2", "10.0.0.2"], "[::]", ""),
+        (["10.0.0.2", "10.0.0.3"], "[::]", "advertise = \"self\""),
+    ] {
+        assert_eq!(exit_status(&founders, listen, more), 75, "{founders:?} {listen} {more}");
+        assert_eq!(exit_status(&founders, listen, &format!("{more}\npartitions = 0")), 78);
+    }
+}
+
+#[test]
+fn contradictions_within_the_file_are_permanent() {
+    for (founders, listen) in [
+        (["10.0.0.1", "10.0.0.3"], "10.0.0.2"),
+        (["10.0.0.2", "10.0.0.3"], "[::]:7401"),
+        (["127.0.0.1", "10.0.0.2"], "[::]"),
+        (["n2", "n2"], "[::]"),
+    ] {
+        assert_eq!(exit_status(&founders, listen, ""), 78, "{founders:?} {listen}");
+    }
+}
