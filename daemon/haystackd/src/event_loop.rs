@@ -122,9 +122,7 @@ pub(crate) struct Parts {
     pub(crate) alone: bool,
     /// How long a stop may take to empty this daemon first, if it is to.
     pub(crate) leave_within: Option<Duration>,
-    /// Whether SIGHUP means that the terminal is gone.
-    pub(crate) on_terminal: bool,
-    /// What SIGHUP has read again otherwise.
+    /// The configuration that SIGHUP reloads.
     pub(crate) source: Source,
     /// The configuration that it was started with, as it is shown.
     pub(crate) shown: String,

@@ -1,12 +1,14 @@
 //! `haystackd run`: puts the parts together, in the order that safety needs.
 
-use std::io::IsTerminal as _;
+use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use haystack_core::node::Node;
 use haystack_wire::rng::Rng;
+use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
 use slog::{Logger, crit, info, warn};
 
@@ -25,11 +27,13 @@ use haystack_socket::{SOCKET_BUFFER, Socket, bind_with_fallback};
 /// Runs a daemon until it is told to stop.
 pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     let source = Source { file: options.config, flags: options.settings };
-    let resolved = source.load()?;
+    // Signals that arrive during startup are queued for the event loop.
+    let signals = Signals::new(CAUGHT).map_err(Failure::system("catch signals"))?;
+    let resolved = load_interruptibly(&source)?;
     let log = logging::start(&resolved.levels, resolved.format, &resolved.node.name);
     let state_dir = resolved.state_dir.clone();
     let format = resolved.format;
-    let end = serve(resolved, source, options.child_of_dev, &log).map_err(|failure| match format {
+    let end = serve(resolved, source, signals, options.child_of_dev, &log).map_err(|failure| match format {
         // For people the sentence alone, without a time stamp, is clearer.
         Format::Terminal => failure,
         Format::Json => {
@@ -45,14 +49,30 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Loads the configuration, which may wait for DNS. Meanwhile a stop signal exits at once: there is no state yet.
+fn load_interruptibly(source: &Source) -> Result<Resolved, Failure> {
+    let loading = Arc::new(AtomicBool::new(true));
+    for signal in [SIGTERM, SIGINT] {
+        signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&loading))
+            .map_err(Failure::system("catch signals"))?;
+    }
+    let resolved = source.load();
+    loading.store(false, Ordering::SeqCst);
+    resolved
+}
+
 /// Serves, and says why it ended.
-fn serve(resolved: Resolved, source: Source, child_of_dev: bool, log: &Logger) -> Result<End, Failure> {
+fn serve(
+    resolved: Resolved,
+    source: Source,
+    mut signals: Signals,
+    child_of_dev: bool,
+    log: &Logger,
+) -> Result<End, Failure> {
     if child_of_dev {
         // It runs as `/proc/self/exe`, and `top` and `ps` would call it `exe`. If that fails, they do.
         let _ = rustix::thread::set_name(c"haystackd");
     }
-    // A signal from here on is a clean stop, also before the loop runs.
-    let mut signals = Signals::new(CAUGHT).map_err(Failure::system("catch signals"))?;
     // The lock comes before the port, so that of two daemons by mistake the second one says the better sentence; the
     // life is on disk before the first datagram can go out.
     let (state_dir, name) = (resolved.state_dir.clone(), resolved.node.name.clone());
@@ -63,6 +83,11 @@ fn serve(resolved: Resolved, source: Source, child_of_dev: bool, log: &Logger) -
     socket
         .set_advertised(resolved.node.advertise.ip())
         .map_err(Failure::system("select source addresses"))?;
+    if let Some(addr) = resolved.metrics {
+        // Fail before this process is recorded. The list of predecessors is bounded, and restarts that wait for a late
+        // address would push out the process that the cluster still counts on.
+        TcpListener::bind(addr).map_err(|source| Failure::Metrics { addr, source })?;
+    }
     let begin = move || Ok((life.begin(before)?, Arc::new(life)));
     let Some((identity, life)) = interruptible(&mut signals, log, begin)? else { return Ok(End::Stopped) };
     tell_start(&resolved, &socket, log);
@@ -89,7 +114,6 @@ fn serve(resolved: Resolved, source: Source, child_of_dev: bool, log: &Logger) -
         metrics: resolved.metrics,
         alone,
         leave_within: resolved.leave_within,
-        on_terminal: std::io::stderr().is_terminal(),
         source,
         shown,
         log: log.clone(),

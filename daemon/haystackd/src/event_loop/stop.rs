@@ -16,7 +16,7 @@ impl EventLoop {
         let signals: Vec<i32> = self.parts.signals.pending().collect();
         for signal in signals {
             match signal {
-                SIGHUP if !self.parts.on_terminal => self.begin_reload(),
+                SIGHUP => self.begin_reload(),
                 _ if self.phase == Phase::Running => match self.parts.leave_within {
                     Some(within) => self.begin_leave(now, signal, within),
                     None => self.begin_stop(now, signal),

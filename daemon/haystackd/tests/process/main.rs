@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test helper that cannot go on fails its test")]
 
 mod dev;
+mod host;
 mod input;
 mod run;
 mod stalls;
