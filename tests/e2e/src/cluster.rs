@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::net::UdpSocket;
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ pub struct Cluster {
     key: Option<String>,
     flags: Vec<String>,
     founders: Vec<String>,
+    /// The program for daemons that start from now on.
+    haystackd: PathBuf,
     daemons: BTreeMap<String, Daemon>,
 }
 
@@ -62,11 +65,23 @@ impl Cluster {
     /// # Panics
     /// If they do not.
     pub fn found(count: usize, flags: &[&str]) -> Self {
+        Self::found_with(binary("haystackd"), Self::free_places(count), flags, None)
+    }
+
+    /// Like [`Cluster::found`], with a cluster key and the given daemon program.
+    pub fn bootstrap_keyed(haystackd: PathBuf, count: usize, flags: &[&str]) -> Self {
+        Self::found_with(haystackd, Self::free_places(count), flags, Some(new_cluster_key([7; 32])))
+    }
+
+    /// Replaces the daemon program, as a package upgrade does. Running daemons are not affected.
+    pub fn use_haystackd(&mut self, haystackd: PathBuf) {
+        self.haystackd = haystackd;
+    }
+
+    fn free_places(count: usize) -> Vec<Place> {
         // All ports are held until all are known, or the system might give one of them twice.
         let sockets: Vec<UdpSocket> = (0..count).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-        let places = sockets.iter().map(Place::here).collect();
-        drop(sockets);
-        Self::found_with(places, flags, None)
+        sockets.iter().map(Place::here).collect()
     }
 
     /// The same on hosts of their own, and so with a key.
@@ -74,10 +89,10 @@ impl Cluster {
     /// # Panics
     /// If they do not.
     pub fn found_at(places: Vec<Place>, flags: &[&str]) -> Self {
-        Self::found_with(places, flags, Some(new_cluster_key([7; 32])))
+        Self::found_with(binary("haystackd"), places, flags, Some(new_cluster_key([7; 32])))
     }
 
-    fn found_with(places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {
+    fn found_with(haystackd: PathBuf, places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {
         let dir = tempfile::Builder::new().prefix("haystack-e2e-").tempdir().unwrap();
         let founders = places.iter().map(|place| place.addr.clone()).collect();
         let mut flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
@@ -87,7 +102,7 @@ impl Cluster {
             file.write_all(key.as_bytes()).unwrap();
             flags.push(format!("--key-file={}", path.display()));
         }
-        let mut cluster = Self { dir: Some(dir), key, flags, founders, daemons: BTreeMap::new() };
+        let mut cluster = Self { dir: Some(dir), key, flags, founders, haystackd, daemons: BTreeMap::new() };
         for (place, number) in places.into_iter().zip(1..) {
             let name = format!("n{number}");
             cluster.daemons.insert(name.clone(), Daemon { place, flags: Vec::new(), process: None });
@@ -126,7 +141,7 @@ impl Cluster {
         let process = Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
             .args(&daemon.place.within)
-            .arg(binary("haystackd"))
+            .arg(&self.haystackd)
             .args([
                 "run",
                 "--name",

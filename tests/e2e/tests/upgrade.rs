@@ -1,0 +1,178 @@
+//! Compatibility with the previous release. `tests/upgrade` builds that release and runs these tests.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+
+use haystack_e2e::load::{Load, PERIOD};
+use haystack_e2e::{Cluster, binary, feed, is_whole, json, linear, text};
+use serde_json::Value;
+
+const FLAGS: &[&str] = &["--partitions", "4"];
+
+fn old_binary(name: &str) -> PathBuf {
+    let dir = std::env::var_os("HAYSTACK_OLD_BINARIES")
+        .expect("HAYSTACK_OLD_BINARIES is not set: run tests/upgrade");
+    let path = Path::new(&dir).join(name);
+    assert!(path.exists(), "{} is missing: check HAYSTACK_OLD_BINARIES", path.display());
+    path
+}
+
+/// One release's `haystackctl`, with the addresses and the key of a cluster.
+struct Ctl {
+    program: PathBuf,
+    template: Command,
+}
+
+impl Ctl {
+    fn new(program: PathBuf, cluster: &Cluster) -> Self {
+        Self { program, template: cluster.ctl_command(&["--timeout", "120"]) }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(self.template.get_args()).args(line.split(' '));
+        command
+    }
+
+    /// Runs a command line, checks its exit status and returns its output.
+    fn run(&self, line: &str, input: &str, status: i32) -> String {
+        let mut command = self.command(line);
+        let output = feed(&mut command, input.as_bytes());
+        let (out, err) = (text(&output.stdout), text(&output.stderr));
+        assert_eq!(output.status.code(), Some(status), "{command:?}\n{out}{err}");
+        out
+    }
+
+    fn ok(&self, line: &str) -> String {
+        self.run(line, "", 0)
+    }
+
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("--json {line}"))).unwrap()
+    }
+
+    /// Loads `count` records with keys that start with `data-`, and returns them as lines of a dump.
+    fn load(&self, batch: &str, count: usize) -> BTreeSet<String> {
+        let record = |n: usize| format!("data-{batch}-{n}\t{}\n", n.to_string().repeat(1 + n % 100));
+        let input: String = (0..count).map(record).collect();
+        self.run("load -", &input, 0);
+        input.lines().map(str::to_owned).collect()
+    }
+
+    fn assert_data(&self, expected: &BTreeSet<String>) {
+        let dump = self.ok("dump");
+        let found = dump.lines().filter(|line| line.starts_with("data-")).map(str::to_owned).collect();
+        let wrong: Vec<&String> = expected.symmetric_difference(&found).collect();
+        assert!(wrong.is_empty(), "{} records differ, the first: {}", wrong.len(), wrong[0]);
+    }
+}
+
+fn check_data_commands(ctl: &Ctl) {
+    let version = ctl.json("put key one")["version"].as_str().unwrap().to_owned();
+    assert_eq!(ctl.json("get key")["value"], "one");
+    ctl.ok(&format!("cas key --version {version} two"));
+    ctl.ok("cas key --expect two three");
+    assert!(ctl.run("--json cas key --absent four", "", 1).contains("three"));
+    assert_eq!(ctl.json("delete key")["deleted"], true);
+    ctl.run("get key", "", 1);
+}
+
+fn check_commands(haystackd: PathBuf, haystackctl: PathBuf) {
+    let mut cluster = Cluster::bootstrap_keyed(haystackd, 3, FLAGS);
+    let ctl = Ctl::new(haystackctl, &cluster);
+    ctl.ok("wait --ready");
+    check_data_commands(&ctl);
+    let records = ctl.load("initial", 500);
+
+    for line in ["members", "partitions", "where key"] {
+        let out = ctl.ok(line);
+        assert!(["n1", "n2", "n3"].iter().all(|name| out.contains(name)), "{line}: {out}");
+    }
+    assert!(ctl.json("coordinator")["coordinator"]["name"].is_string());
+    assert_ne!(ctl.ok("events"), "");
+    ctl.ok("config set max_concurrent_repairs 7");
+    cluster
+        .ask_until(&["config", "get", "max_concurrent_repairs"], |answer| answer.to_string().contains('7'));
+    assert!(ctl.ok("config get").contains("max_concurrent_repairs"));
+    ctl.ok("transfer-leader 1 n2");
+    ctl.ok("plans --wait");
+    ctl.ok("split 1 --wait");
+    cluster.join("n4");
+    cluster.ask_until(&["members"], |answer| {
+        let mut members = answer["members"].as_array().into_iter().flatten();
+        members.any(|member| member["name"] == "n4" && member["state"] == "up")
+    });
+    for line in ["drain n3 --wait", "keep n3", "rebalance --wait", "rolling-check --wait"] {
+        ctl.ok(line);
+    }
+    // The directory and five partitions. The exit status is not checked: a busy host may look degraded for a moment.
+    let status = json(&ctl.command("--json status").output().unwrap());
+    assert_eq!(status["groups"].as_array().map(Vec::len), Some(6), "{status}");
+    assert_eq!(status["nodes"].as_array().map(Vec::len), Some(4), "{status}");
+    ctl.assert_data(&records);
+}
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn the_old_haystackctl_works_with_new_daemons() {
+    check_commands(binary("haystackd"), old_binary("haystackctl"));
+}
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn the_new_haystackctl_works_with_old_daemons() {
+    check_commands(old_binary("haystackd"), binary("haystackctl"));
+}
+
+/// Writes new keys until the sender of `stop` is dropped, and returns the acknowledged records.
+fn write_until(ctl: &Ctl, stop: &Receiver<()>) -> BTreeSet<String> {
+    let mut records = BTreeSet::new();
+    loop {
+        records.extend(ctl.load(&records.len().to_string(), 20));
+        if stop.recv_timeout(PERIOD) == Err(RecvTimeoutError::Disconnected) {
+            return records;
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn a_rolling_upgrade_under_load_keeps_every_key() {
+    let mut cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 3, FLAGS);
+    let old = &Ctl::new(old_binary("haystackctl"), &cluster);
+    let new = &Ctl::new(binary("haystackctl"), &cluster);
+    let mut records = old.load("initial", 10_000);
+    let versioned = old.json("get data-initial-0");
+    let keys: Vec<String> = (0..8).map(|number| format!("register-{number}")).collect();
+    let load = Load::start(3, &cluster.client(), &keys);
+
+    cluster.use_haystackd(binary("haystackd"));
+    thread::scope(|scope| {
+        let (stop, stopped) = mpsc::channel();
+        let writer = scope.spawn(move || write_until(old, &stopped));
+        old.ok("rolling-check --wait");
+        for (name, ctl) in [("n1", old), ("n2", new), ("n3", old)] {
+            cluster.stop(name);
+            cluster.start(name);
+            ctl.ok("rolling-check --wait");
+            check_data_commands(old);
+            check_data_commands(new);
+        }
+        drop(stop);
+        records.extend(writer.join().unwrap());
+    });
+
+    let seen = load.stop();
+    assert!(seen.failures.is_empty(), "{:#?}", seen.failures);
+    for key in &keys {
+        linear::check(&seen.keys[key]).unwrap_or_else(|why| panic!("{key}: {why}"));
+    }
+    cluster.ask_until(&["status"], is_whole);
+    old.assert_data(&records);
+    new.assert_data(&records);
+    assert_eq!(old.json("get data-initial-0"), versioned);
+}
