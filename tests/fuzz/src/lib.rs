@@ -12,9 +12,12 @@ pub mod wire;
 #[allow(dead_code, unused_imports, reason = "the targets need a part of it")]
 #[path = "../../../daemon/haystackd/src"]
 mod haystackd {
+    pub(crate) mod background;
     pub(crate) mod config;
     pub(crate) mod error;
+    pub(crate) mod life;
     pub(crate) mod logging;
+    pub(crate) mod random;
 }
 #[allow(dead_code, reason = "the targets need a part of it")]
 #[path = "../../../tools/ctl/src"]
@@ -23,4 +26,4 @@ mod haystackctl {
 }
 
 use haystackctl::lines;
-use haystackd::{config, error, logging};
+use haystackd::{background, config, error, life, logging, random};
