@@ -17,6 +17,10 @@ use crate::node::Buggify;
 /// Shortest lease in milliseconds: it is renewed ten times a second.
 pub const LEASE_LEAST: u16 = 200;
 
+/// Default of [`Config::bootstrap_delay`]: five rounds of SWIM's announcements, or two handshake attempts at their longest
+/// interval.
+pub const BOOTSTRAP_DELAY: Duration = Duration::from_millis(2_500);
+
 /// A node's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -36,6 +40,11 @@ pub struct Config {
     pub seeds: Vec<SocketAddr>,
     /// The seeds as they were written, for people.
     pub seed_names: Vec<String>,
+    /// The seeds that had no address at startup.
+    pub unresolved_seeds: Vec<String>,
+    /// How long a founder listens for an existing cluster before it bootstraps one. Zero skips the search, which is safe
+    /// only where no earlier cluster can exist.
+    pub bootstrap_delay: Duration,
     /// What fails with this node at large: a rack, a site. Up to 64 bytes, empty if there is nothing to tell.
     pub zone: String,
     /// The machine that the node runs on, up to 64 bytes; empty: its address tells.
@@ -120,6 +129,8 @@ impl Config {
             founders,
             seeds: Vec::new(),
             seed_names: Vec::new(),
+            unresolved_seeds: Vec::new(),
+            bootstrap_delay: BOOTSTRAP_DELAY,
             zone: String::new(),
             host: String::new(),
             tags: Vec::new(),

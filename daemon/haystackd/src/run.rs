@@ -29,7 +29,11 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     let source = Source { file: options.config, flags: options.settings };
     // Signals that arrive during startup are queued for the event loop.
     let signals = Signals::new(CAUGHT).map_err(Failure::system("catch signals"))?;
-    let resolved = load_interruptibly(&source)?;
+    let mut resolved = load_interruptibly(&source)?;
+    if options.child_of_dev {
+        // `dev` always creates a new cluster.
+        resolved.node.bootstrap_delay = Duration::ZERO;
+    }
     let log = logging::start(&resolved.levels, resolved.format, &resolved.node.name);
     let state_dir = resolved.state_dir.clone();
     let format = resolved.format;

@@ -118,6 +118,7 @@ fn nowhere(number: u8) -> SocketAddr {
 fn begin(number: u8, now: Instant) -> Node {
     let name = format!("n{number}");
     let mut config = Config::new(&name, founder(number), (0..FOUNDERS).map(founder).collect());
+    config.bootstrap_delay = Duration::ZERO;
     config.partitions = 2;
     let node = NodeId([number + 1; 16]);
     let mut life = Life::fresh(&name);

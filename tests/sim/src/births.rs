@@ -76,11 +76,12 @@ impl World {
         let shape = &self.scenario.shape;
         let (founders, seeds) = match self.scenario.joiner(host) {
             Some(joiner) => (Vec::new(), addrs(&joiner.seeds)),
-            None => (addrs(&self.founders().collect::<Vec<_>>()), Vec::new()),
+            None => (addrs(&self.founders().collect::<Vec<_>>()), addrs(&self.scenario.founder_seeds)),
         };
         let mut config = Config::new(&self.scenario.name(host), self.hosts[host].home, founders);
         config.seed_names = seeds.iter().map(ToString::to_string).collect();
         config.seeds = seeds;
+        config.bootstrap_delay = self.scenario.bootstrap_delay;
         if shape.zones > 0 {
             config.zone = format!("z{}", host % shape.zones);
         }

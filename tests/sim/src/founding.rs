@@ -2,6 +2,7 @@
 //! of one list come never two clusters, and always one if all founders live and no state directory was lost.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
 use haystack_core::node::Buggify;
@@ -58,6 +59,8 @@ pub(crate) fn bend(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -
     scenario.storm = dice.range(2 * SECONDS, 6 * SECONDS);
     scenario.strikes = dice.magnitude(40 * MILLIS, 600 * MILLIS);
     scenario.lasts = dice.magnitude(100 * MILLIS, 3 * SECONDS);
+    // Shorter than a daemon's, so that the faults still hit the proposal and the grants.
+    scenario.bootstrap_delay = Duration::from_millis(if dice.coin() { 300 } else { 0 });
     scenario.at_leader = 0;
     let loss = if dice.coin() { 400_000 } else { dice.magnitude(1_000, 400_000) as Ppm };
     scenario.weather.loss = if enabled("loss") { loss } else { 0 };

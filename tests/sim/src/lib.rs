@@ -41,6 +41,7 @@ mod transcript;
 mod value;
 mod verdict;
 mod views;
+mod wipe;
 mod world;
 
 pub use coverage::Coverage;
@@ -53,3 +54,4 @@ pub use shrink::{AtMost, Size, shrink};
 pub use soak::{Soak, first_seeds, soak};
 pub use transcript::play as play_transcript;
 pub use views::{Views, views, views_soak};
+pub use wipe::{Survivors, Wipe};

@@ -134,6 +134,10 @@ pub(crate) struct Scenario {
     pub(crate) founding_in_storm: bool,
     /// Whether nothing but the founding is looked at.
     pub(crate) founding_only: bool,
+    /// How long founders listen for an existing cluster.
+    pub(crate) bootstrap_delay: Duration,
+    /// The hosts that founders have as seeds.
+    pub(crate) founder_seeds: Vec<usize>,
     /// Nanoseconds of misbehaviour.
     pub(crate) storm: u64,
     /// Weights of [`Fault::ALL`].
@@ -205,6 +209,8 @@ impl Scenario {
             weather: weather(dice, &enabled),
             founding_in_storm: dice.chance(400_000) && enabled("founding_in_storm"),
             founding_only: false,
+            bootstrap_delay: Duration::ZERO,
+            founder_seeds: Vec::new(),
             storm: dice.range(47, 57) * SECONDS,
             faults,
             strikes: dice.magnitude(150 * MILLIS, 3 * SECONDS),

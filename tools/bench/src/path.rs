@@ -58,6 +58,7 @@ impl World {
         let founders: Vec<SocketAddr> = (0..NODES).map(addr).collect();
         let node = |at: usize| {
             let mut config = Config::new(&format!("n{at}"), addr(at), founders.clone());
+            config.bootstrap_delay = Duration::ZERO;
             config.partitions = 8;
             let (id, mut life) = (NodeId([at as u8 + 1; 16]), Life::fresh(&config.name));
             life.begin(id);

@@ -9,6 +9,7 @@
 //! Why N of N: with `expect = N` of any hosts, six daemons cut 3|3 found two clusters (CONSENSUS, section 4).
 
 mod changes;
+mod discovery;
 mod sight;
 mod testimony;
 mod words;
@@ -25,8 +26,9 @@ use haystack_wire::message::directory::{
 use haystack_wire::rng::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::life::{Grant, Life, MEMBERS_LIMIT, list_id};
+use super::life::{Grant, Life, list_id};
 use crate::config::Config;
+use discovery::Discovery;
 use sight::Seen;
 
 /// How often a waiting process asks the others what became of its list (judgement: fast enough for a person).
@@ -64,6 +66,8 @@ pub enum Output {
     Announce(Standing, Option<ClusterId>),
     /// The cluster is founded and this process is a member: start group 0 among those who are to make it up.
     Founded(FoundingList),
+    /// [`Founding::contacts`] has changed.
+    ContactsChanged,
 }
 
 /// The state machine of founding for one process.
@@ -77,6 +81,7 @@ pub struct Founding {
     /// Where this process stands as far as it is persisted: nothing else is ever told.
     told: (Standing, Option<ClusterId>),
     seen: BTreeMap<NodeId, Seen>,
+    discovery: Discovery,
     /// Clusters that this very process granted and was then told to give up.
     given_up: Vec<ClusterId>,
     /// A proposal that waits until every founder was asked for an existing cluster.
@@ -114,6 +119,7 @@ impl Founding {
             told: told(&phase),
             phase,
             seen: BTreeMap::new(),
+            discovery: Discovery::default(),
             given_up: Vec::new(),
             proposal: None,
             next_query: now,
@@ -180,13 +186,17 @@ impl Founding {
     fn reconsider(&mut self, now: Instant) {
         match &self.phase {
             Phase::Seeking => {
+                self.advance_discovery(now);
                 let existing = self.seen.values().find(|seen| seen.standing == Standing::Member && seen.up);
-                if let Some(cluster) = existing.and_then(|seen| seen.cluster) {
+                if let Some((cluster, addr)) = existing.and_then(|seen| Some((seen.cluster?, seen.info.addr)))
+                {
+                    self.remember_member(addr);
+                    self.discovery = Discovery::default();
                     self.proposal = None;
                     self.life.grant = Grant::Joined { cluster };
                     self.save();
                     self.enter(Phase::Standby { cluster });
-                } else if self.all_founders_ready() {
+                } else if self.all_founders_ready() && self.blocker().is_none() {
                     self.grant_or_propose(now);
                 }
             }
@@ -376,15 +386,7 @@ impl Founding {
 
     /// The cluster's map was read: whoever it lists is a member.
     pub fn on_map(&mut self, map: &PartitionMap) {
-        let others = map.nodes.iter().filter(|other| {
-            other.state == NodeState::Up && other.info.node != self.me.node && other.info.addr != self.me.addr
-        });
-        let members: Vec<_> = others.map(|other| other.info.addr).take(MEMBERS_LIMIT).collect();
-        if !members.is_empty() && members != self.life.members {
-            self.life.members = members;
-            // Nobody waits for it: a disk that fails must not end a process that needs none.
-            self.unsaved = true;
-        }
+        self.remember_members(map);
         if let Phase::Standby { cluster } = self.phase
             && cluster == map.cluster
             && !self.gave_up(cluster)

@@ -92,7 +92,7 @@ pub struct Life {
     pub grant: Grant,
     /// Lists that will never be granted here, oldest first.
     pub refused: Vec<ListId>,
-    /// Where other members were when they were last heard of, at most [`MEMBERS_LIMIT`].
+    /// Addresses of the earliest known and of the current members, at most [`MEMBERS_LIMIT`].
     pub members: Vec<SocketAddr>,
 }
 

@@ -67,14 +67,19 @@ impl Node {
             self.config.founders = founders;
         }
         if !seeds.is_empty() {
+            self.founding.set_seeds(&seeds);
             self.config.seeds = seeds;
         }
+        self.update_swim_seeds(now);
+        self.wire_up(now);
+        self.settle(now);
+    }
+
+    fn update_swim_seeds(&mut self, now: Instant) {
         let seeds = self.seeds();
         if let Some(swim) = &mut self.swim {
             swim.set_seeds(now, seeds);
         }
-        self.wire_up(now);
-        self.settle(now);
     }
 
     /// Speaks with the first of these keys from now on, and hears them all: see [`Endpoint::set_keys`].
@@ -175,8 +180,10 @@ impl Node {
         self.unsettled = true;
         match &mut self.swim {
             Some(swim) => swim.handle(now, from, gossip),
-            // Whoever belongs to no cluster has nothing to say; founding goes over links.
-            None => self.stats.drop_no_cluster += 1,
+            None => {
+                self.stats.drop_no_cluster += 1;
+                self.founding.on_gossip(now, from, &gossip);
+            }
         }
     }
 
@@ -287,6 +294,11 @@ impl Node {
             swim::Output::Succeeded { old, by } => self.on_succeeded(now, old, by),
             swim::Output::Beacon { beacon, from } => self.on_beacon(now, beacon, Some(from)),
             swim::Output::Conflict(conflict) => self.on_conflict(now, conflict),
+            swim::Output::Resolved(conflict) => {
+                if let Some(what) = self.conflicts.remove(&conflict) {
+                    info!(self.log, "conflict resolved"; "what" => what);
+                }
+            }
         }
     }
 
@@ -328,7 +340,10 @@ impl Node {
         self.conflicts.retain(|conflict, _| match conflict {
             Conflict::Name { first, second, .. } => *first != ended && *second != ended,
             Conflict::StateDirectory { old, new } => *old != ended && *new != ended,
-            Conflict::Identity { .. } | Conflict::Gone { .. } | Conflict::Exhausted => true,
+            Conflict::Cluster { .. }
+            | Conflict::Identity { .. }
+            | Conflict::Gone { .. }
+            | Conflict::Exhausted => true,
         });
     }
 
@@ -351,6 +366,13 @@ impl Node {
         }
         let name = |node: NodeId| self.called(node);
         let word = match &conflict {
+            Conflict::Cluster { cluster, addr } => format!(
+                "two clusters run under one name: this daemon belongs to cluster {}, and the daemon at {addr} to cluster \
+                 {}. Find the one with your data, then stop all daemons of the other and restart them with empty state \
+                 directories",
+                self.cluster().map(|own| own.short()).unwrap_or_default(),
+                cluster.short()
+            ),
             Conflict::Name { name: taken, first, second } => format!(
                 "two daemons are called `{taken}`: {} and {}. Give one of them another name",
                 name(*first),
@@ -516,6 +538,7 @@ impl Node {
                 }
             }
         }
+        self.update_swim_seeds(now);
         self.tell(now, ClusterEvent::Map { epoch: map.epoch });
     }
 
@@ -553,6 +576,7 @@ impl Node {
         self.detector.set_peers(now, watched.into_iter());
         if self.map.is_none() {
             wanted.extend(self.seeds());
+            wanted.extend(self.founding.contacts());
         }
         wanted.remove(&self.config.advertise);
         for addr in wanted.difference(&self.dialled) {

@@ -526,6 +526,7 @@ impl Node {
                 let peers: Vec<LinkId> = self.peer_links().collect();
                 peers.into_iter().for_each(|link| self.introduce(now, link));
             }
+            founding::Output::ContactsChanged => self.wire_up(now),
             founding::Output::Founded(list) => {
                 info!(self.log, "cluster founded"; "cluster" => list.cluster.short());
                 if directory_replicas(&list).contains(&self.id()) {

@@ -114,7 +114,7 @@ impl Node {
                     self.founding.on_introduce(now, from, remote.addr, &message);
                 }
                 if let Some(why) = self.founding.differs_from(from) {
-                    warn!(self.log, "no founding together with a founder: make the configurations alike"; "why" => why);
+                    warn!(self.log, "cannot bootstrap: founder configurations differ"; "why" => why);
                 }
                 self.note_succession(now, link, from, succeeds);
                 if cluster == self.founding.cluster()

@@ -78,7 +78,8 @@ impl World {
         self.add_to(life, config, predecessors)
     }
 
-    fn add_to(&mut self, mut life: Life, config: Config, predecessors: &[NodeId]) -> usize {
+    fn add_to(&mut self, mut life: Life, mut config: Config, predecessors: &[NodeId]) -> usize {
+        config.bootstrap_delay = Duration::ZERO;
         let at = self.nodes.len();
         let node = NodeId([at as u8 + 1; 16]);
         predecessors.iter().for_each(|node| life.begin(*node));
@@ -387,6 +388,11 @@ fn two_clusters_with_each_others_seeds_stay_two() {
     assert_eq!(clusters(&world), before);
     assert_eq!((world.states(0).len(), world.states(3).len()), (3, 3));
     assert!(world.live().all(|node| node.members().count() == 3));
+    assert!(world.node(0).waits_for().contains(&before.1.short()));
+    assert!(world.node(3).waits_for().contains(&before.0.short()));
+    world.nodes.truncate(3);
+    world.pass(Duration::from_secs(30));
+    assert_eq!(world.node(0).waits_for(), "", "the conflict ends with the other cluster");
 }
 
 #[test]
@@ -401,7 +407,7 @@ fn who_survives_a_lost_majority_says_what_must_come_before_its_data_is_given_up(
             other => panic!("{other:?}"),
         }
     };
-    assert!(ask(&mut world).contains("a living cluster"));
+    assert!(ask(&mut world).contains("a running cluster"));
     (world.nodes[1], world.nodes[2]) = (None, None);
     world.pass(Duration::from_secs(5));
     let why = ask(&mut world);
@@ -410,7 +416,7 @@ fn who_survives_a_lost_majority_says_what_must_come_before_its_data_is_given_up(
             && why.contains("DO NOT STOP THIS DAEMON: `haystackctl recover`"),
         "{why}"
     );
-    assert!(!why.contains("living"), "{why}");
+    assert!(!why.contains("a running cluster"), "{why}");
 }
 
 /// What a daemon that stops says of its groups.

@@ -93,6 +93,8 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let mut node = Config::new(&name, advertise.unwrap_or(listen), founders);
     node.network = NetworkId::of_cluster(&cluster);
     node.seeds = [seeds.concat(), others].concat();
+    let unresolved = settings.seeds.iter().zip(&seeds).filter(|(_, addrs)| addrs.is_empty());
+    node.unresolved_seeds = unresolved.map(|(name, _)| name.clone()).collect();
     let names = Names {
         founders: settings.founders.clone(),
         seeds: settings.seeds.clone(),

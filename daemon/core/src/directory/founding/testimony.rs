@@ -5,7 +5,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{DirectoryMessage, FoundingList, ListId, Testimony};
 
 use super::super::life::{Grant, list_id};
-use super::{Founding, Phase};
+use super::{Discovery, Founding, Phase};
 
 /// Most foundings that one process grants and gives up (judgement: each takes an administrator).
 const GIVEN_UP_MOST: usize = 64;
@@ -103,19 +103,18 @@ impl Founding {
     pub fn abandon(&mut self, now: Instant) -> Result<String, String> {
         match &self.phase {
             Phase::Member { .. } => {
-                Err("this daemon is a member of a living cluster: nothing to abandon".to_owned())
+                Err("this daemon is a member of a running cluster: there is nothing to abandon".to_owned())
             }
             Phase::Standby { cluster } if self.members_in_sight(*cluster) > 0 => Err(format!(
-                "cluster {} lives: {} of its members answer. Stop them first if its data is really to be given up",
+                "cluster {} is still running: {} of its members answer. To discard its data, stop them first",
                 cluster.short(),
                 self.members_in_sight(*cluster)
             )),
             Phase::Seeking | Phase::Counting { .. } => {
-                Ok("there is no old data here; the daemon founds as soon as all founders are ready"
-                    .to_owned())
+                Ok("there is no old data here; bootstrap starts once all founders are ready".to_owned())
             }
             Phase::Standby { .. } | Phase::Granted { .. } if self.given_up.len() >= GIVEN_UP_MOST => {
-                Err("this process gave up too many foundings: restart this daemon".to_owned())
+                Err("this process has abandoned too many bootstrap attempts: restart this daemon".to_owned())
             }
             Phase::Standby { .. } | Phase::Granted { .. } => {
                 if let Grant::Founded { list } | Grant::Granted { list, .. } = &self.life.grant {
@@ -127,10 +126,11 @@ impl Founding {
                     self.life.refuse(list);
                 }
                 self.life.grant = Grant::None;
+                self.discovery = Discovery::default();
                 self.save();
                 self.enter(Phase::Seeking);
                 self.reconsider(now);
-                Ok("the old cluster is given up here; it founds anew once every founder gave it up"
+                Ok("abandoned the old cluster; bootstrap starts once every daemon has abandoned it"
                     .to_owned())
             }
         }

@@ -57,7 +57,8 @@ impl World {
 
     fn start(&mut self, at: usize) {
         let founders = self.hosts.iter().map(|host| host.addr).collect();
-        let config = Config::new(&format!("n{at}"), self.hosts[at].addr, founders);
+        let mut config = Config::new(&format!("n{at}"), self.hosts[at].addr, founders);
+        config.bootstrap_delay = Duration::ZERO;
         let mut life = match &self.hosts[at].disk {
             Some(bytes) => Life::decode(bytes).unwrap(),
             None => Life::fresh(&config.name),
@@ -159,6 +160,7 @@ impl World {
         let mut announce = false;
         while let Some(output) = process.poll_output() {
             match output {
+                Output::ContactsChanged => {}
                 Output::Send { to, message } => self.wire.push((process.me.node, to, message)),
                 Output::Announce(..) => announce = true,
                 Output::Founded(list) => {

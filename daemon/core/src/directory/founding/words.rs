@@ -1,9 +1,34 @@
-//! What a process that does not serve says of itself.
+//! Status messages that explain why a process is not serving yet.
+
+use std::fmt;
 
 use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::directory::Standing;
 
+use super::discovery::{Blocker, SEED_TIMEOUT};
 use super::{Founding, Phase};
+
+impl fmt::Display for Blocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster { cluster, addr } => write!(
+                f,
+                "the daemon at {addr} belongs to cluster {}, so this daemon waits to join that cluster. If all its \
+                 daemons were restarted, the in-memory data is lost: run `haystackctl found --abandon-old-data` to \
+                 start an empty cluster",
+                cluster.short()
+            ),
+            Self::Seeds(seeds) => {
+                write!(
+                    f,
+                    "waiting up to {SEED_TIMEOUT:?} for an existing cluster to answer at {}",
+                    seeds.join(", ")
+                )
+            }
+            Self::Listening => f.write_str("listening for an existing cluster before creating one"),
+        }
+    }
+}
 
 impl Founding {
     /// Why this process does not serve, and what it waits for; empty for a member.
@@ -11,12 +36,12 @@ impl Founding {
         match &self.phase {
             Phase::Member { .. } => String::new(),
             Phase::Standby { cluster } if self.gave_up(*cluster) => format!(
-                "standby: this process was told to give up the founding of cluster {} and so has no vote, but that was \
-                 founded with it. Restart this daemon: it joins as a new process",
+                "standby: this process abandoned the bootstrap of cluster {}, which completed anyway, so it cannot vote. \
+                 Restart this daemon to join as a new process",
                 cluster.short()
             ),
             Phase::Standby { cluster } if self.members_in_sight(*cluster) > 0 => format!(
-                "joining: cluster {} is found, and its coordinator has not admitted this daemon yet",
+                "joining: waiting for the coordinator of cluster {} to admit this daemon",
                 cluster.short()
             ),
             Phase::Standby { cluster } if let Some(strangers) = self.strangers(*cluster) => strangers,
@@ -27,16 +52,16 @@ impl Founding {
                 )
             }
             Phase::Standby { cluster } => format!(
-                "standby: this host was part of cluster {} and no member of it answers; its data was in memory. \
-                 Start the hosts that still run it, or, if all were restarted and the data is given up, run \
-                 `haystackctl found --abandon-old-data`",
+                "standby: this host was part of cluster {}, but no member answers. Check that the remaining members are \
+                 reachable. If all daemons were restarted, the in-memory data is lost: run \
+                 `haystackctl found --abandon-old-data` to start an empty cluster",
                 cluster.short()
             ),
             Phase::Counting { list, grants } => {
                 let missing = list.founders.iter().filter(|founder| !grants.contains(&founder.node));
                 let names: Vec<_> = missing.map(|founder| founder.name.clone()).collect();
                 format!(
-                    "founding: {} of {} have granted, waiting for {}",
+                    "bootstrap: {} of {} founders have accepted the proposal, waiting for {}",
                     grants.len(),
                     list.founders.len(),
                     names.join(", ")
@@ -46,11 +71,11 @@ impl Founding {
                 let proposer = list.founders.iter().find(|founder| founder.node == list.proposer);
                 let name = proposer.map_or("the proposer", |proposer| proposer.name.as_str());
                 if !self.waiting.1 {
-                    return format!("founding: granted, waiting for the word of {name}");
+                    return format!("bootstrap: accepted the proposal, waiting for {name} to confirm it");
                 }
                 format!(
-                    "founding: granted, waiting for the word of {name}. Start it; only if it never comes back, run \
-                     `haystackctl found --abandon-old-data` on the others"
+                    "bootstrap: accepted the proposal, waiting for {name} to confirm it. Start that daemon. If it is \
+                     permanently lost, run `haystackctl found --abandon-old-data` on the others"
                 )
             }
             Phase::Seeking => self.seeking_waits_for(),
@@ -77,7 +102,7 @@ impl Founding {
         }
         let who = format!("{} at {}", seen.info.name, seen.info.addr);
         if seen.founders_hash != self.founders_hash {
-            Some(format!("{who} has another list of founders"))
+            Some(format!("{who} has a different list of founders"))
         } else if seen.terms != self.terms() {
             Some(format!("{who} is {}", self.other_terms(seen.terms)))
         } else {
@@ -93,9 +118,8 @@ impl Founding {
         let names: Vec<_> =
             others.iter().take(3).map(|seen| format!("{} at {}", seen.info.name, seen.info.addr)).collect();
         Some(format!(
-            "standby: the state directory of this daemon is of cluster {}, and those that answer belong to another, {} \
-             ({}). Give it addresses of its own cluster; or, if it is to join the other one, start it with another \
-             `state_dir`",
+            "standby: the state directory belongs to cluster {}, but the daemons that answer belong to cluster {} ({}). \
+             Set `seeds` to members of the former, or restart with an empty `state_dir` to join the latter",
             own.short(),
             cluster.short(),
             names.join(", ")
@@ -105,24 +129,24 @@ impl Founding {
     fn seeking_waits_for(&self) -> String {
         if self.config.founders.is_empty() && !self.config.founder_names.is_empty() {
             return format!(
-                "founding: not all founders have an address. Check DNS or /etc/hosts for {}",
+                "bootstrap: cannot resolve all founders. Check DNS or /etc/hosts for {}",
                 self.config.founder_names.join(", ")
             );
         }
         if self.config.founders.is_empty() {
             let key = if self.config.keys.is_empty() {
-                "does it have a key (then set `key_file`)"
+                "`key_file` is set if the cluster has a key"
             } else {
-                "is `key_file` the cluster's"
+                "`key_file` holds the cluster's key"
             };
             return format!(
-                "joining: no member of a cluster answers at {} yet. Does one run there and hear this daemon? Is \
-                 `cluster` the same in its configuration, and {key}?",
+                "joining: no cluster member answers at {} yet. Check that one is running and reachable, that `cluster` \
+                 matches its configuration, and that {key}",
                 self.config.seed_names.join(", ")
             );
         }
         if let Some(namesake) = self.namesake() {
-            return format!("founding: {namesake}");
+            return format!("bootstrap: {namesake}");
         }
         let mut missing = Vec::new();
         for (addr, name) in self.config.founders.iter().zip(&self.config.founder_names) {
@@ -131,7 +155,7 @@ impl Founding {
             }
             match self.seen_at(*addr) {
                 Some(seen) if seen.up && seen.standing != Standing::Founding => {
-                    missing.push(format!("{name} (belongs to a cluster already)"));
+                    missing.push(format!("{name} (already belongs to a cluster)"));
                 }
                 Some(seen) if seen.up && seen.founders_hash != self.founders_hash => {
                     missing.push(format!("{name} (its list of founders differs)"));
@@ -145,12 +169,13 @@ impl Founding {
         }
         let total = self.config.founders.len();
         if missing.is_empty() {
-            return format!(
-                "founding: {total} of {total} founders are here, waiting for the proposal of one"
-            );
+            return match self.blocker() {
+                Some(blocker) => format!("bootstrap: {blocker}"),
+                None => format!("bootstrap: {total} of {total} founders are ready, waiting for a proposal"),
+            };
         }
         format!(
-            "founding: {} of {total} founders are here, waiting for {}",
+            "bootstrap: {} of {total} founders are ready, waiting for {}",
             total - missing.len(),
             missing.join(", ")
         )

@@ -10,6 +10,7 @@
 mod config;
 mod merge;
 mod output;
+mod presence;
 mod probe;
 mod queue;
 mod succession;
@@ -33,6 +34,7 @@ use crate::stats::Counter;
 pub use config::*;
 use output::Counters;
 pub use output::{Conflict, Output};
+use presence::{ANNOUNCE_PERIOD, ANNOUNCEMENT, Presence};
 use probe::Flight;
 use queue::Queue;
 use sync::Sync;
@@ -66,6 +68,7 @@ pub struct Swim {
     beacon_sends: u32,
     gossiping: bool,
     sync: Sync,
+    presence: Presence,
     /// Pairs of one name, and when to look at them again.
     doubles: VecDeque<(Instant, NodeId, NodeId)>,
     reported: BTreeSet<Conflict>,
@@ -114,6 +117,7 @@ impl Swim {
             beacon_sends: 0,
             gossiping: false,
             sync: Sync::default(),
+            presence: Presence::default(),
             doubles: VecDeque::new(),
             reported: BTreeSet::new(),
             leaving: None,
@@ -132,6 +136,7 @@ impl Swim {
             swim.timers.set(due, timer);
         }
         swim.timers.set(now, Timer::Join);
+        swim.timers.set(now + ANNOUNCE_PERIOD, Timer::Announce);
         swim
     }
 
@@ -149,18 +154,20 @@ impl Swim {
         match gossip.cluster {
             Some(cluster) if cluster != self.cluster => {
                 self.counters.drop_cluster += 1;
+                self.on_foreign(now, from_addr, cluster, &gossip);
                 return;
             }
             None => {
                 self.on_outsider(from_addr, &gossip);
                 return;
             }
-            Some(_) => {}
+            Some(_) => self.on_own_cluster_at(from_addr),
         }
         if from == self.me.node {
             self.counters.drop_self += 1;
             // A seed may be this node's own address by another name, and a predecessor's is its own.
-            if from_addr != self.me.addr && !matches!(gossip.body, GossipBody::Join { .. }) {
+            let is_for_seed = matches!(gossip.body, GossipBody::Join { .. }) || gossip.body == ANNOUNCEMENT;
+            if from_addr != self.me.addr && !is_for_seed {
                 self.report(Conflict::Identity { node: from, addr: from_addr });
             }
             return;
@@ -228,6 +235,7 @@ impl Swim {
                 Timer::Digest => self.compare(now),
                 Timer::Resync => self.resync(now),
                 Timer::Ask => self.ask(now),
+                Timer::Announce => self.announce(now),
                 Timer::Join => self.join(now),
                 Timer::Names => self.look_at_names(now),
                 Timer::Leave => self.say_farewell(now),

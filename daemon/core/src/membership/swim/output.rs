@@ -2,7 +2,7 @@
 
 use core::net::SocketAddr;
 
-use haystack_wire::ids::NodeId;
+use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::membership::{Beacon, Gossip, Member};
 
 use crate::stats::counters;
@@ -47,11 +47,20 @@ pub enum Output {
     },
     /// Two cannot both be right.
     Conflict(Conflict),
+    /// A reported conflict no longer exists.
+    Resolved(Conflict),
 }
 
 /// What an administrator must settle.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Conflict {
+    /// Another cluster runs under the same name and key.
+    Cluster {
+        /// Its id.
+        cluster: ClusterId,
+        /// The address of one of its daemons.
+        addr: SocketAddr,
+    },
     /// Two live members bear one name.
     Name {
         /// The name.

@@ -13,6 +13,7 @@ pub(super) enum Timer {
     Digest,
     Resync,
     Ask,
+    Announce,
     Join,
     Names,
     Leave,

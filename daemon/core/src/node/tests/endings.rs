@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn who_took_its_grant_back_has_no_vote_in_what_was_founded_and_says_so() {
     let mut world = World::new(3);
-    while !world.node(2).waits_for().contains("granted") {
+    while !world.node(2).waits_for().contains("accepted the proposal") {
         world.pass(TURN);
         assert!(world.now < Instant::ZERO + Duration::from_secs(3));
     }

@@ -49,13 +49,13 @@ fn whoever_hears_only_another_cluster_is_told_so_and_not_to_destroy_anything() {
 #[test]
 fn a_grant_that_waits_is_a_reason_to_worry_only_after_a_while() {
     let mut world = World::new(3);
-    while !world.node(2).waits_for().contains("granted") {
+    while !world.node(2).waits_for().contains("accepted the proposal") {
         world.pass(TURN);
     }
     world.cuts = [(0, 2), (1, 2)].into();
     world.pass(Duration::from_secs(4));
     let word = world.node(2).waits_for();
-    assert!(word.contains("the word of n0") && !word.contains("abandon"), "{word}");
+    assert!(word.contains("n0 to confirm") && !word.contains("abandon"), "{word}");
     world.pass(Duration::from_secs(2));
     assert!(world.node(2).waits_for().contains("abandon"));
 }

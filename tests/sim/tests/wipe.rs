@@ -1,0 +1,26 @@
+//! Founders that lost their state directories rejoin the surviving cluster.
+
+use haystack_sim::{Survivors, Wipe};
+
+fn rejoin(survivors: Survivors) {
+    for (seed, (founders, clean_stop)) in (1..).zip([(1, false), (1, true), (3, false), (3, true)]) {
+        let wipe = Wipe { founders, clean_stop, survivors };
+        let violation = wipe.play(seed);
+        assert!(violation.is_none(), "{wipe:?}: {violation:?}");
+    }
+}
+
+#[test]
+fn wiped_founders_without_seeds_rejoin() {
+    rejoin(Survivors::Running);
+}
+
+#[test]
+fn wiped_founders_rejoin_members_that_restarted_meanwhile() {
+    rejoin(Survivors::Restarted);
+}
+
+#[test]
+fn wiped_founders_wait_for_paused_seeds() {
+    rejoin(Survivors::PausedSeeds);
+}
