@@ -303,6 +303,14 @@ impl Connection {
         self.look().client.addresses().to_vec()
     }
 
+    /// The clusters that this connection sees running under one name, if there are several.
+    ///
+    /// If the configured addresses lead to more than one, operations [fail](Error::is_cluster_conflict). If the second
+    /// cluster only appeared later, at an address of the first, they continue on the first and only this method reports it.
+    pub fn cluster_conflict(&self) -> Option<crate::ClusterConflict> {
+        self.look().client.cluster_conflict()
+    }
+
     /// Counters of what happened.
     pub fn stats(&self) -> Stats {
         *self.look().client.stats()

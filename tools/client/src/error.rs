@@ -8,6 +8,11 @@ use haystack_wire::ids::{ClusterId, GroupId, HistoryId, SessionId, Slot};
 use haystack_wire::message::client::Refusal;
 use thiserror::Error;
 
+use crate::ClusterConflict;
+
+/// Marks an [`Error::Io`] as a cluster conflict. No system call fails with this kind.
+const CLUSTER_CONFLICT: io::ErrorKind = io::ErrorKind::InvalidData;
+
 /// Names a write whose outcome is not known, so that it can be settled by a `Resolve`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ticket {
@@ -28,6 +33,7 @@ pub struct Ticket {
 /// | `Refused`, `Unreachable`, `Usage`, `Busy`, `NeverApplied` | surely not |
 /// | `SessionExpired`, `HistoryForked` | only if `maybe_applied` |
 /// | `Unknown` | perhaps, or it will be yet: [`Ticket`] settles it |
+/// | `Io` that [is a cluster conflict](Self::is_cluster_conflict) | surely not |
 /// | `Protocol`, `Io` in the middle of a call | perhaps |
 /// | `Timeout` | not a write: a read, a `Resolve`, or an administrator's request, which may have been done |
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -77,7 +83,8 @@ pub enum Error {
     /// A daemon answered something else than what was asked; its words.
     #[error("a daemon answered out of turn: {0}")]
     Protocol(String),
-    /// The operating system refused something that the client needs.
+    /// The operating system refused something that the client needs, or the addresses lead to
+    /// [several clusters](Self::is_cluster_conflict).
     #[error("{doing}: {reason}")]
     Io {
         /// What the client was doing.
@@ -98,9 +105,15 @@ impl Error {
         }
     }
 
+    /// Whether the operation was rejected because the client's addresses lead to several clusters. The message lists them.
+    pub const fn is_cluster_conflict(&self) -> bool {
+        matches!(self, Self::Io { kind: CLUSTER_CONFLICT, .. })
+    }
+
     /// Whether the operation surely changed nothing and never will.
     pub const fn is_definite(&self) -> bool {
         match self {
+            _ if self.is_cluster_conflict() => true,
             // What an administrator asked for may have been done.
             Self::Unknown(_) | Self::Timeout(_) | Self::Protocol(_) | Self::Io { .. } => false,
             Self::SessionExpired { maybe_applied, .. } | Self::HistoryForked { maybe_applied, .. } => {
@@ -114,6 +127,12 @@ impl Error {
 
     pub(crate) fn io(doing: &'static str, error: &io::Error) -> Self {
         Self::Io { doing, kind: error.kind(), reason: error.to_string() }
+    }
+}
+
+impl From<ClusterConflict> for Error {
+    fn from(conflict: ClusterConflict) -> Self {
+        Self::Io { doing: "cannot choose a cluster", kind: CLUSTER_CONFLICT, reason: conflict.to_string() }
     }
 }
 

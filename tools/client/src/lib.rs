@@ -26,12 +26,14 @@
 //! ```
 
 mod blocking;
+mod conflict;
 pub mod core;
 mod error;
 
 pub use blocking::{
     CasOutcome, Connection, DEFAULT_PORT, Deleted, Options, Page, Resolved, SendErrors, StaleRead,
 };
+pub use conflict::ClusterConflict;
 pub use core::{AdminTarget, Answer, Completion, Limits, OpId, Operation, Timeouts};
 pub use error::{Error, Ticket, Usage, Wait};
 

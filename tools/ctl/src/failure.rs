@@ -145,6 +145,7 @@ fn nobody(how: &Circumstance) -> String {
 
 const fn exit_of(error: &Error, is_write: bool) -> Exit {
     match error {
+        _ if error.is_cluster_conflict() => Exit::Refused,
         // Nobody led in time: for whoever waits for the cluster, the same as no answer.
         Error::Refused(Refusal::NotLeader | Refusal::NotReady) => Exit::Unreachable,
         Error::Refused(_) | Error::Busy | Error::NeverApplied => Exit::Refused,

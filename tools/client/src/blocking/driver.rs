@@ -115,8 +115,11 @@ impl Driver {
     /// Waits until a daemon has told its map.
     pub(super) fn map(&mut self) -> Result<&PartitionMap, Error> {
         let deadline = self.deadline();
-        while self.client.map().is_none() && self.clock.now() < deadline {
+        while (self.client.map().is_none() || self.client.is_selecting()) && self.clock.now() < deadline {
             self.turn(deadline)?;
+        }
+        if let Some(conflict) = self.client.blocking_conflict() {
+            return Err(conflict.clone().into());
         }
         let is_alone = self.client.connected().next().is_none();
         let wait = if is_alone { Wait::Connection } else { Wait::Map };

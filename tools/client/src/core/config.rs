@@ -10,7 +10,8 @@ use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
 /// What a client is told at its start.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Daemons to dial; one that answers is enough. More are learned from the partition map.
+    /// Daemons to dial; one that answers is enough, and silent ones delay the first operation by about 150 ms. All must
+    /// belong to one cluster. More are learned from the partition map.
     pub addresses: Vec<SocketAddr>,
     /// The client key, or the cluster key; empty for a cluster without keys.
     pub keys: KeyRing,

@@ -100,6 +100,9 @@ pub(super) fn ended(map: &PartitionMap, op: &Op) -> Option<HistoryId> {
 impl Client {
     /// Looks for an operation's way: its group, its session, its daemon.
     pub(super) fn route(&mut self, now: Instant, key: Key) {
+        if self.hold_for_selection(now, key) {
+            return;
+        }
         let Some(op) = self.ops.get_mut(key) else { return };
         if matches!(op.work, Work::Admin { .. }) {
             return self.attempt(now, key);
@@ -307,9 +310,12 @@ impl Client {
                 self.list_candidates(GroupId::DIRECTORY, None);
                 let well = self.pick(Suited::Well, turns);
                 let any = || {
-                    let count = self.servers.values().filter(|server| !server.detached).count();
-                    let mut attached = self.servers.iter().filter(|(_, server)| !server.detached);
-                    attached.nth(turns.checked_rem(count)?).map(|(link, _)| *link)
+                    let mut usable = self
+                        .servers
+                        .iter()
+                        .filter(|(_, server)| !server.detached && server.foreign.is_none());
+                    let count = usable.clone().count();
+                    usable.nth(turns.checked_rem(count)?).map(|(link, _)| *link)
                 };
                 well.or_else(any)
             }

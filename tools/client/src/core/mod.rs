@@ -9,6 +9,7 @@ mod dispatch;
 mod groups;
 mod operation;
 mod ops;
+mod selection;
 mod servers;
 mod stats;
 mod wheel;
@@ -35,6 +36,7 @@ use haystack_wire::time::nap;
 use crate::error::{Error, Usage};
 use groups::Group;
 use ops::{Key, Op, Ops, State};
+use selection::Selection;
 use servers::Server;
 use wheel::Wheel;
 
@@ -82,6 +84,7 @@ pub struct Client {
     ops: Ops,
     wheel: Wheel,
     map: Option<PartitionMap>,
+    selection: Selection,
     groups: BTreeMap<GroupId, Group>,
     servers: BTreeMap<LinkId, Server>,
     /// Addresses dialled because the map names them.
@@ -138,6 +141,7 @@ impl Client {
             ops: Ops::default(),
             wheel: Wheel::new(now),
             map: None,
+            selection: Selection::default(),
             groups: BTreeMap::new(),
             servers: BTreeMap::new(),
             dialled: BTreeSet::new(),
@@ -197,6 +201,9 @@ impl Client {
         self.endpoint.handle_timeout(now);
         self.handle_events(now);
         self.ask_what_is_due(now);
+        if self.is_selecting() {
+            self.update_selection(now);
+        }
         while let Some(place) = self.wheel.pop(now) {
             if let Some(key) = self.ops.key_at(place) {
                 self.wake(now, key);
@@ -230,7 +237,7 @@ impl Client {
     /// When something of the operations is due.
     fn own_timeout(&self) -> Option<Instant> {
         let asking = self.servers.values().filter_map(Server::asks_at);
-        asking.chain(self.wheel.next()).min()
+        asking.chain(self.wheel.next()).chain(self.selection_deadline()).min()
     }
 
     /// Ends the sessions that are not needed any more, and tries to tell their groups until `deadline`: else these

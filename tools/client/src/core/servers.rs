@@ -19,6 +19,7 @@ use super::Client;
 use super::dispatch::ended;
 use super::groups::Session;
 use super::ops::{Key, State};
+use super::selection::Foreign;
 use crate::error::{Error, Wait};
 
 /// Most addresses that are dialled because a map names them; the daemons forward to the others. A map of few nodes is
@@ -41,7 +42,11 @@ pub(super) struct Server {
     pub(super) addr: SocketAddr,
     /// Whether it told the map of the cluster that the client works with. Sessions are named by log positions, which
     /// recur in another cluster: nothing is sent to a daemon before it is known to belong to the same.
-    member: bool,
+    pub(super) member: bool,
+    /// Set if it sent the map of another cluster.
+    pub(super) foreign: Option<Foreign>,
+    /// Whether it has answered a map request, with or without a map.
+    pub(super) answered: bool,
     /// Another process answers at its address.
     pub(super) detached: bool,
     /// Whether it was in the map and is not any more.
@@ -125,6 +130,7 @@ impl Client {
             self.config.addresses.push(*addr);
             self.endpoint.connect(now, *addr);
         }
+        self.update_selection(now);
     }
 
     pub(super) fn on_up(&mut self, now: Instant, link: LinkId, node: NodeId, role: Role, addr: SocketAddr) {
@@ -142,6 +148,8 @@ impl Client {
             node,
             addr,
             member: false,
+            foreign: None,
+            answered: false,
             detached: false,
             left: false,
             suspect: None,
@@ -158,6 +166,8 @@ impl Client {
             self.leave(now, old);
         }
         self.drop_detached();
+        self.start_selection(now, link);
+        self.update_selection(now);
         self.unpark(now);
     }
 
@@ -166,6 +176,7 @@ impl Client {
             server.detached = true;
         }
         self.leave(now, link);
+        self.update_selection(now);
         let Some(server) = self.servers.remove(&link) else { return };
         if self.config.addresses.contains(&server.addr) || self.dialled.contains(&server.addr) {
             self.endpoint.connect(now, server.addr);
@@ -185,7 +196,10 @@ impl Client {
         let read = batch::read(message, |message| {
             match message {
                 ServerMessage::Reply(reply) => self.on_reply(now, link, node, reply),
-                ServerMessage::Map { map, .. } => self.on_map(now, link, map.take()),
+                ServerMessage::Map { map, .. } => {
+                    self.on_map(now, link, map.take());
+                    self.update_selection(now);
+                }
                 ServerMessage::Admin { id, reply } => self.on_admin(now, *id, reply.clone()),
             }
             Ok(())
@@ -242,9 +256,11 @@ impl Client {
 
     fn on_map(&mut self, now: Instant, link: LinkId, map: Option<PartitionMap>) {
         let Some(server) = self.servers.get_mut(&link) else { return };
-        server.asking = Asking::No;
+        (server.asking, server.answered) = (Asking::No, true);
         let Some(map) = map else {
-            if !server.member {
+            if server.member {
+                self.note_member_alive();
+            } else {
                 server.asking = Asking::At(now + ASK_AGAIN);
             }
             return;
@@ -258,21 +274,30 @@ impl Client {
         let held = self.map.as_ref().map(|held| (held.cluster, held.history, held.epoch));
         match held {
             Some((cluster, ..)) if cluster != map.cluster => {
-                if self.has_members() {
+                if self.has_members() || self.is_rival(map.cluster) {
                     self.stats.foreign_maps += 1;
                     if let Some(server) = self.servers.get_mut(&link) {
                         (server.member, server.asking) = (false, ask_stranger_again);
                     }
-                    return;
+                    return self.note_foreign(now, link, map.cluster);
                 }
+                self.restart_selection(now, link);
+                self.servers.values_mut().for_each(|server| server.foreign = None);
                 self.adopt(now, map);
                 self.question_others(now, link);
             }
             Some((_, history, epoch)) if (map.history, map.epoch) <= (history, epoch) => {}
-            _ => self.adopt(now, map),
+            Some(_) => self.adopt(now, map),
+            None => {
+                self.restart_selection(now, link);
+                self.adopt(now, map);
+            }
         }
-        let is_new =
-            self.servers.get_mut(&link).is_some_and(|server| !core::mem::replace(&mut server.member, true));
+        self.note_member_alive();
+        let is_new = self.servers.get_mut(&link).is_some_and(|server| {
+            server.foreign = None;
+            !core::mem::replace(&mut server.member, true)
+        });
         self.unpark(now);
         if is_new {
             self.try_with_news(now);

@@ -7,3 +7,4 @@ mod fake;
 mod map;
 mod outcomes;
 mod routing;
+mod selection;

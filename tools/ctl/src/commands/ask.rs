@@ -48,7 +48,9 @@ impl Denial {
     pub(crate) fn failure_of_order(&self, context: &Context) -> Failure {
         match self {
             Self::Unknown(why) => Failure::new(Exit::Unknown, why.clone()),
-            Self::Error(error @ (Error::Timeout(_) | Error::Protocol(_) | Error::Io { .. })) => {
+            Self::Error(error @ (Error::Timeout(_) | Error::Protocol(_) | Error::Io { .. }))
+                if !error.is_definite() =>
+            {
                 let told =
                     "It may have been taken: `haystackctl plans` and `haystackctl status` show what is so";
                 Failure::new(Exit::Unknown, format!("the order was sent, and {error}. {told}"))

@@ -2,9 +2,10 @@
 //! files that they belonged to a cluster, and wait for it. This tells every one of them to give it up.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminRequest, Error, Status, Wait};
+use haystack_client::{AdminReply, AdminRequest, ClusterConflict, Error, Status, Wait};
 use haystack_wire::message::directory::Standing;
 use serde_json::{Value, json};
 
@@ -34,13 +35,27 @@ enum Said {
 pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     // The daemons know their founders and who else waits with them, so that one address is enough.
     let limit = Limit::of(context.timeout);
-    let known = known(context, limit).map_err(|error| context.failure(&error, false))?;
-    let founders = known.iter().flat_map(|(_, status)| status.founders.iter().cloned());
-    let joined = known.iter().flat_map(|(_, status)| &status.nodes);
-    let joined = joined.filter(|row| row.standing == Some(Standing::Standby)).map(|row| row.addr.to_string());
-    let named = known.iter().map(|(address, status)| (address.clone(), own_address(status)));
-    let addresses =
-        whom_to_ask(&context.addresses, founders.chain(joined).collect(), &named.collect::<Vec<_>>());
+    let mut known =
+        statuses(context, &context.addresses, limit).map_err(|error| context.failure(&error, false))?;
+    let further = recipients(&context.addresses, &known).split_off(context.addresses.len());
+    // Daemons that do not answer here are reported below.
+    known.extend(statuses(context, &further, limit.at_most(GRACE.min(limit.left() / 2))).unwrap_or_default());
+    let members = || known.iter().filter(|(_, status)| status.standing == Standing::Member);
+    let clusters = members().filter_map(|(_, status)| Some((status.cluster?, own_address(status)?)));
+    if let Some(conflict) = ClusterConflict::among(clusters) {
+        return Err(context.failure(&conflict.into(), false));
+    }
+    // While a member runs, a founder that is cut off from it must not abandon the cluster. Only the members are asked
+    // then: each refuses and explains what to do. Standby daemons of an earlier cluster may still abandon that one.
+    let running = members().next().map(|(_, status)| status.cluster);
+    let is_safe = |status: &Status| {
+        running.is_some_and(|running| status.standing == Standing::Member || status.cluster != running)
+    };
+    let safe = known.iter().filter(|(_, status)| is_safe(status));
+    let mut addresses: Vec<String> = safe.map(|(address, _)| address.clone()).collect();
+    if addresses.is_empty() {
+        addresses = recipients(&context.addresses, &known);
+    }
     // A person's time to think does not count.
     let left = limit.left();
     confirm(asked.yes, &addresses)?;
@@ -72,19 +87,34 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
+/// The given addresses, followed by the founders and standby daemons that the answers name.
+fn recipients(given: &[String], known: &[(String, Status)]) -> Vec<String> {
+    let founders = known.iter().flat_map(|(_, status)| status.founders.iter().cloned());
+    let joined = known.iter().flat_map(|(_, status)| &status.nodes);
+    let joined = joined.filter(|row| row.standing == Some(Standing::Standby)).map(|row| row.addr.to_string());
+    let named = known
+        .iter()
+        .map(|(address, status)| (address.clone(), own_address(status).map(|own| own.to_string())));
+    whom_to_ask(given, founders.chain(joined).collect(), &named.collect::<Vec<_>>())
+}
+
 /// What the daemons at the given addresses say of themselves, those that answer. Once one has, the others have a little
 /// while.
 ///
 /// # Errors
 /// If none answers: the first reason.
-fn known(context: &Context, mut limit: Limit) -> Result<Vec<(String, Status)>, Error> {
+fn statuses(
+    context: &Context,
+    addresses: &[String],
+    mut limit: Limit,
+) -> Result<Vec<(String, Status)>, Error> {
     let mut answers = Vec::new();
     let mut reason = None;
-    let asked = ask_each(context, &context.addresses, &AdminRequest::Status, context.timeout);
+    let asked = ask_each(context, addresses, &AdminRequest::Status, context.timeout);
     while let Ok((place, answer)) = asked.recv_timeout(limit.left()) {
         match answer {
             Ok(AdminReply::Status(status)) => {
-                answers.push((context.addresses[place].clone(), *status));
+                answers.push((addresses[place].clone(), *status));
                 limit = limit.at_most(GRACE);
             }
             Ok(other) => reason = reason.or(Some(Error::Protocol(format!("{other:?}")))),
@@ -104,9 +134,9 @@ fn silence(error: &Error) -> String {
 }
 
 /// The address under which a daemon's peers know it.
-fn own_address(status: &Status) -> Option<String> {
+fn own_address(status: &Status) -> Option<SocketAddr> {
     let own = status.nodes.iter().find(|node| node.node == Some(status.node));
-    own.map(|node| node.addr.to_string())
+    own.map(|node| node.addr)
 }
 
 /// The given addresses, and the others that are not among them, under the names that they are asked by or know

@@ -81,7 +81,7 @@ pub(crate) fn ask_one(context: &Context) -> Result<View, Failure> {
 /// If no daemon answers.
 pub(crate) fn look(connection: &mut Connection, limit: Duration) -> Result<View, Error> {
     let soon = View::of(survey(connection, limit.min(SOON)));
-    if soon.is_ok() || limit <= SOON {
+    if soon.as_ref().err().is_none_or(Error::is_cluster_conflict) || limit <= SOON {
         return soon;
     }
     say(&format!("waiting: no daemon answers yet (up to {limit:?})"));
@@ -120,6 +120,7 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
         let seen = look(&mut connection, limit.left().min(LOOK_LIMIT));
         let missing = match &seen {
             Ok(view) => health::missing(view).join("; "),
+            Err(error) if error.is_cluster_conflict() => return Err(context.failure(error, false)),
             Err(_) => format!("no daemon answers at {}", context.addresses.join(", ")),
         };
         if let (Ok(view), true) = (&seen, missing.is_empty()) {

@@ -128,8 +128,10 @@ pub(crate) struct Watch {
 impl Watch {
     /// Looks at the cluster once.
     pub(crate) fn look(&mut self, goal: &Goal, connection: &mut Connection, context: &Context) -> Seen {
-        let Ok(view) = look(connection, LOOK_LIMIT) else {
-            return Seen::Nothing(format!("no daemon answers at {}", context.addresses.join(", ")));
+        let view = match look(connection, LOOK_LIMIT) {
+            Ok(view) => view,
+            Err(error) if error.is_cluster_conflict() => return Seen::Nothing(error.to_string()),
+            Err(_) => return Seen::Nothing(format!("no daemon answers at {}", context.addresses.join(", "))),
         };
         connection.set_timeout(LOOK_LIMIT);
         let plans = ask::plans(connection, view.adviser()).and_then(|plans| match goal {

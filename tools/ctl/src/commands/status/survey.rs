@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use haystack_client::{AdminTarget, Connection, Error, NodeId, Status};
+use haystack_client::{AdminTarget, ClusterConflict, Connection, Error, NodeId, Status};
 use haystack_wire::message::directory::Standing;
 
 use super::health::{Health, judge};
@@ -88,7 +88,13 @@ pub(crate) fn survey(daemons: &mut impl Daemons, limit: Duration) -> Survey {
             Err(error) => found.silent.push((address.to_string(), error)),
         }
     }
-    found
+    // A view is built on the best answer, which would pick one of the clusters.
+    let members = found.answers.iter().filter(|(_, status)| status.standing == Standing::Member);
+    let members = members.filter_map(|(address, status)| Some((status.cluster?, address.parse().ok()?)));
+    match ClusterConflict::among(members) {
+        Some(conflict) => Survey { answers: Vec::new(), silent: vec![(String::new(), conflict.into())] },
+        None => found,
+    }
 }
 
 fn is_enough(found: &Survey) -> bool {

@@ -1,0 +1,139 @@
+//! A founder that lost its state directory rejoins its cluster. Where it cannot, the second cluster is reported.
+
+use haystack_e2e::{Cluster, is_whole, text};
+use serde_json::Value;
+
+const JOINERS: [&str; 2] = ["n2", "n3"];
+const ABANDON: [&str; 3] = ["found", "--abandon-old-data", "--yes"];
+
+/// The founder n1 and two joiners, all with a replica of the key `lock`.
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::found(1, &["--partitions=2"]);
+    JOINERS.iter().for_each(|name| cluster.join(name));
+    cluster.order(&["cas", "lock", "--absent", "first"]);
+    await_three_members(&cluster);
+    cluster
+}
+
+fn await_three_members(cluster: &Cluster) {
+    cluster.ask_until(&["status"], |status| {
+        let serves = |node: &&Value| node["state"] == "up" && node["up"] == true && node["replicas"] != 0;
+        is_whole(status) && status["nodes"].as_array().into_iter().flatten().filter(serves).count() == 3
+    });
+    cluster.order(&["rolling-check", "--wait", "--timeout", "60"]);
+}
+
+/// Waits until a daemon's own status contains `phrase`.
+fn await_phrase(cluster: &Cluster, name: &str, phrase: &str) {
+    cluster.ask_until(&["status", "--connect", &cluster.address(name)], |status| {
+        let mut answers = status["answers"].as_array().into_iter().flatten();
+        answers.any(|answer| answer["name"] == name && answer.to_string().contains(phrase))
+    });
+}
+
+fn assert_founder_rejoins(cluster: &Cluster) {
+    let founder = cluster.address("n1");
+    assert_eq!(cluster.order(&["get", "lock", "--connect", &founder, "--timeout", "60"]).trim(), "first");
+    assert_eq!(
+        cluster.ctl(&["cas", "lock", "--absent", "second", "--connect", &founder]).status.code(),
+        Some(1)
+    );
+}
+
+fn start_wiped(cluster: &mut Cluster) {
+    cluster.lose_disk("n1");
+    cluster.start("n1");
+}
+
+fn signal_joiners(cluster: &Cluster, signal: &str) {
+    JOINERS.iter().for_each(|name| cluster.signal(name, signal));
+}
+
+#[test]
+fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
+    let mut cluster = cluster();
+    for end in [Cluster::stop, Cluster::kill] {
+        await_three_members(&cluster);
+        end(&mut cluster, "n1");
+        start_wiped(&mut cluster);
+        assert_founder_rejoins(&cluster);
+    }
+}
+
+#[test]
+fn a_founder_waits_for_paused_members_after_abandoning_and_for_paused_seeds() {
+    let mut cluster = cluster();
+    assert_eq!(cluster.ctl(&ABANDON).status.code(), Some(3));
+    let (founder, seeds) = (cluster.address("n1"), JOINERS.map(|name| cluster.address(name)).join(","));
+    for is_wiped in [false, true] {
+        cluster.kill("n1");
+        signal_joiners(&cluster, "STOP");
+        if is_wiped {
+            cluster.add_flags("n1", &["--seeds", &seeds]);
+            start_wiped(&mut cluster);
+        } else {
+            cluster.start("n1");
+            cluster.order(&[&ABANDON[..], &["--connect", &founder]].concat());
+        }
+        await_phrase(&cluster, "n1", "for an existing cluster to answer");
+        signal_joiners(&cluster, "CONT");
+        assert_founder_rejoins(&cluster);
+    }
+}
+
+#[test]
+fn restarted_joiners_block_the_bootstrap_until_the_data_is_abandoned() {
+    let mut cluster = cluster();
+    cluster.running().iter().for_each(|name| cluster.kill(name));
+    JOINERS.iter().for_each(|name| cluster.start(name));
+    JOINERS.iter().for_each(|name| await_phrase(&cluster, name, "standby"));
+    start_wiped(&mut cluster);
+    await_phrase(&cluster, "n1", "--abandon-old-data");
+    cluster.order(&ABANDON);
+    await_three_members(&cluster);
+    assert_eq!(cluster.ctl(&["get", "lock"]).status.code(), Some(1));
+}
+
+#[test]
+fn a_second_cluster_is_reported_by_daemons_and_commands() {
+    let mut cluster = cluster();
+    cluster.stop("n1");
+    signal_joiners(&cluster, "STOP");
+    start_wiped(&mut cluster);
+    cluster.order(&["wait", "--ready", "--connect", &cluster.address("n1"), "--timeout", "60"]);
+    signal_joiners(&cluster, "CONT");
+    for name in cluster.running() {
+        await_phrase(&cluster, &name, "two clusters");
+    }
+    let refused = [
+        "get lock",
+        "put k v",
+        "cas lock --absent second",
+        "delete lock",
+        "dump",
+        "load -",
+        "members",
+        "partitions",
+        "coordinator",
+        "where lock",
+        "events",
+        "plans",
+        "config get",
+        "rebalance",
+        "drain n2",
+        "rolling-check",
+        "wait --ready",
+        "found --abandon-old-data --yes",
+    ];
+    for (command, code) in refused.into_iter().map(|command| (command, 3)).chain([("status", 5)]) {
+        let output = cluster.ctl(&command.split(' ').collect::<Vec<_>>());
+        let said = text(&output.stderr);
+        assert!(said.contains("two clusters") && said.contains(&cluster.address("n1")), "{command}: {said}");
+        assert_eq!(output.status.code(), Some(code), "{command}: {said}");
+    }
+    assert!(cluster.running().iter().all(|name| cluster.log(name).contains("two clusters")));
+    cluster.kill("n1");
+    start_wiped(&mut cluster);
+    assert_founder_rejoins(&cluster);
+    cluster.ask_until(&["status"], |status| status["health"] == "ok");
+}
