@@ -57,7 +57,7 @@ pub struct Config {
     pub replicas: u32,
     /// How long a node may be silent before the coordinator takes it for down.
     pub repair_after: Duration,
-    /// Bytes of keys and values that this node stores before growing writes are refused.
+    /// Bytes that all replicas on this node may store together before growing writes are refused.
     pub memory_limit: u64,
     /// Largest value in bytes, up to 1.5 MiB.
     pub value_limit: usize,

@@ -81,6 +81,8 @@ counters! {
     requests,
     /// Requests forwarded to a leader.
     forwarded,
+    /// Writes refused because they would exceed the memory limit of a replica's node.
+    writes_refused_full,
 }
 
 #[cfg(test)]

@@ -95,6 +95,9 @@ impl World {
         config.buggify = self.buggify();
         config.read_lease = self.scenario.lease;
         config.session_ttl = self.scenario.session_ttl;
+        if let Some(limit) = self.scenario.memory_limit {
+            config.memory_limit = limit << (host % 3);
+        }
         config.observe = true;
         config.mutations = self.mutations;
         config

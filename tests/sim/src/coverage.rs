@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Counters that no run of whole clusters raises, by the part that they are of.
-const BEYOND: [(&str, &[&str]); 12] = [
+const BEYOND: [(&str, &[&str]); 13] = [
     // Only a broken program comes there. What is damaged or forged is refused before.
     ("broadcast", &["drop_implausible", "drop_misrouted", "drop_stranger"]),
     // A leader writes only to who has promised it, and from where that one has decided.
@@ -17,6 +17,8 @@ const BEYOND: [(&str, &[&str]); 12] = [
     ("client", &["malformed", "foreign_maps", "blocked", "busy"]),
     ("link", &["drop_conflict", "drop_malformed", "violations"]),
     ("client.link", &["drop_conflict", "drop_malformed", "violations"]),
+    // Only with `--memory`.
+    ("node", &["writes_refused_full"]),
     // Bounds far above what a dozen daemons need; the links' own tests come to them. Daemons take every call.
     (
         "link",

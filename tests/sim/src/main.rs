@@ -70,6 +70,9 @@ struct Cli {
     /// Makes every seed five daemons that nothing happens to, under a hundred operations a second: how fast is the simulator?
     #[structopt(long, conflicts_with_all = &["storms", "founding", "churn"])]
     steady: bool,
+    /// Gives the daemons memory limits that the workload reaches, and checks safety only.
+    #[structopt(long, conflicts_with_all = &["storms", "founding", "churn", "steady"])]
+    memory: bool,
     /// Changes the views of one group under troubles, without links and nodes.
     #[structopt(long, conflicts_with_all = &["storms", "founding"])]
     views: bool,
@@ -124,6 +127,7 @@ impl Cli {
             (self.founding, Profile::Founding),
             (self.churn, Profile::Churn),
             (self.steady, Profile::Steady),
+            (self.memory, Profile::Memory),
         ];
         let asked = asked.into_iter().find(|(asked, _)| *asked);
         asked.map_or(Profile::Swarm, |(_, profile)| profile)

@@ -166,13 +166,13 @@ fn run_once(seed: u64, options: &Options) -> Report {
     let mut world = World::new(setting);
     let until = options.until.map_or(u64::MAX, |until| until.as_nanos() as u64);
     let mut looked = Looked::default();
+    let safety_only = options.safety_only || options.profile == Profile::Memory;
     let violation = guard(Subject::Seed(seed), || {
         world.course(until)?;
         last_look(&world, &mut looked)?;
-        if options.until.is_none() && !options.safety_only { world.recover_lost() } else { Ok(()) }
+        if options.until.is_none() && !safety_only { world.recover_lost() } else { Ok(()) }
     });
-    let violation =
-        violation.filter(|violation| !options.safety_only || violation.property != Property::Live);
+    let violation = violation.filter(|violation| !safety_only || violation.property != Property::Live);
     if options.verbose && violation.is_some() {
         println!("{}", world.scene_with(true));
     }

@@ -108,6 +108,8 @@ pub enum Profile {
     Churn,
     /// Little to do, and no troubles.
     Steady,
+    /// Like `Swarm`, with memory limits that the workload reaches. Only safety is checked, as writes are refused.
+    Memory,
 }
 
 /// Everything drawn from a seed.
@@ -128,6 +130,8 @@ pub(crate) struct Scenario {
     /// How groups' messages are mistreated inside the daemons.
     pub(crate) buggify: Buggify,
     pub(crate) session_ttl: Duration,
+    /// The smallest memory limit among the daemons, unless they have the default.
+    pub(crate) memory_limit: Option<u64>,
     /// The network while it misbehaves.
     pub(crate) weather: Weather,
     /// Whether it misbehaves before the cluster is founded.
@@ -194,6 +198,8 @@ impl Scenario {
             churn: false,
             admins: Habits::default(),
             rolling: None,
+            memory_limit: (options.profile == Profile::Memory)
+                .then(|| Dice::new(seed, "memory").magnitude(1 << 10, 16 << 10)),
             addressing: dice
                 .pick(&[Addressing::V4, Addressing::V4, Addressing::V6, Addressing::Loopback])
                 .unwrap_or(Addressing::V4),
@@ -235,7 +241,7 @@ impl Scenario {
             Profile::Churn => churn::stir(seed, true, &mut drawn, &enabled),
             Profile::Storm => storm::brew(seed, true, &mut drawn, &enabled),
             Profile::Steady => steady::calm(&mut drawn),
-            Profile::Swarm => {
+            Profile::Swarm | Profile::Memory => {
                 if enabled("consensus_storm") {
                     storm::brew(seed, false, &mut drawn, &enabled);
                 }

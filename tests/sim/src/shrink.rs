@@ -166,6 +166,7 @@ impl Options {
             Profile::Founding => " --founding",
             Profile::Churn => " --churn",
             Profile::Steady => " --steady",
+            Profile::Memory => " --memory",
         };
         if let Some(until) = self.until {
             line += &format!(" --until {}", until.as_secs_f64());

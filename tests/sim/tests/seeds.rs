@@ -34,6 +34,13 @@ fn what_must_hold_holds_while_the_cluster_changes() {
 }
 
 #[test]
+fn safety_holds_at_the_memory_limit() {
+    let soak = first_seeds(3, &Options { profile: Profile::Memory, ..Options::default() });
+    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    assert!(soak.coverage.get("node", "writes_refused_full") > 0, "no limit was reached");
+}
+
+#[test]
 fn a_list_of_founders_makes_one_cluster_whatever_happens() {
     let options = Options { profile: Profile::Founding, ..Options::default() };
     let soak = first_seeds(100, &options);

@@ -7,6 +7,7 @@ pub mod directory;
 pub mod election;
 mod format;
 pub mod membership;
+pub mod memory;
 pub mod plan;
 pub mod snapshot;
 pub mod view;
@@ -24,6 +25,7 @@ use election::GroupHeartbeat;
 pub use format::COUNTER_LIMIT;
 use format::{Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use membership::{Beat, Gossip};
+use memory::MemoryReport;
 use snapshot::Part;
 use view::ViewMessage;
 
@@ -144,6 +146,8 @@ pub enum PeerMessage {
         /// The answer.
         reply: AdminReply,
     },
+    /// The sender's memory limit and usage. Class 1: each report replaces the previous one.
+    Memory(MemoryReport),
 }
 
 /// Where the answer to a forwarded request goes. Opaque to everyone but its maker, which so keeps no table.
@@ -227,6 +231,7 @@ tagged!(PeerMessage {
     14 => Ordered { mark: Mark, reply: Plain },
     15 => SnapshotShare { group: Plain, snapshot: Plain },
     16 => SnapshotGone { group: Plain, snapshot: Plain },
+    17 => Memory(report: Plain),
 });
 
 tagged!(ClientMessage {

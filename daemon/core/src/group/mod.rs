@@ -5,6 +5,7 @@
 
 mod changes;
 mod machine;
+mod memory;
 mod outputs;
 mod reads;
 pub mod recover;
@@ -43,6 +44,7 @@ use crate::store::{Activity, Limits, Pending, Remains, Store};
 use changes::Wanted;
 pub use machine::Machine;
 use machine::Shape;
+pub use memory::Headroom;
 use reads::Reads;
 use transfer::Transfer;
 pub use types::{Handled, Heard, Origin, Out, Sink};
@@ -94,6 +96,9 @@ pub struct Group {
     waiting: VecDeque<Waiting>,
     /// Has an entry for each that waits.
     pending: Pending,
+    headroom: Option<Headroom>,
+    /// Stored bytes at the last [`Self::take_size_change`].
+    last_size: u64,
     /// Only of the present leadership: what other leaders saw is not known here.
     activity: Activity,
     session_ttl: Duration,
@@ -192,6 +197,8 @@ impl Group {
             shape,
             waiting: VecDeque::new(),
             pending: Pending::default(),
+            headroom: None,
+            last_size: 0,
             activity: Activity::new(config.session_ttl),
             session_ttl: config.session_ttl,
             reads: Reads::default(),

@@ -78,10 +78,7 @@ impl Group {
         command: &Bytes,
         sink: &mut Sink,
     ) -> Handled {
-        let Machine::Data(store) = &self.machine else {
-            return self.refuse(origin, id, Refusal::Malformed, sink);
-        };
-        let admission = match store.admit(command, &mut self.pending) {
+        let admission = match self.admit(command) {
             Ok(Admitted::Append(admission)) => admission,
             Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if std::mem::take(&mut self.forgets) => {
                 Admission::default()

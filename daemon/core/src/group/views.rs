@@ -87,14 +87,6 @@ impl Group {
         self.broadcast.learners()
     }
 
-    /// How many bytes the state may take.
-    pub fn set_memory(&mut self, memory: u64) {
-        self.shape.limits.memory = memory;
-        if let Machine::Data(store) = &mut self.machine {
-            store.set_limits(self.shape.limits);
-        }
-    }
-
     /// Whether fewer replicas answer than the settings ask for: how many do, and how many should.
     pub(super) fn lacks_writers(&self) -> Option<(u32, u32)> {
         let needed = self.writers.min(self.replicas().len() as u32);

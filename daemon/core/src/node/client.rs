@@ -76,9 +76,13 @@ impl Node {
     pub(super) fn on_request(&mut self, now: Instant, origin: Origin, rights: Rights, request: &Request) {
         self.note_served(now);
         let (id, group_id) = (request.id, request.group);
+        let is_command = matches!(request.body, RequestBody::Command(_));
+        let headroom = if is_command { self.limiter.headroom(&self.groups, group_id) } else { None };
         let leader = match self.groups.get_mut(&group_id) {
             Some(group) => {
                 self.dirty.insert(group_id);
+                group.set_headroom(headroom);
+                let reserved = group.reserved_bytes();
                 let gremlin = self.outbox.gremlin.as_mut();
                 let handled = match gremlin.and_then(|gremlin| gremlin.forgets().then_some(gremlin)) {
                     None => group.on_request(now, origin, rights, request, &mut self.sink),
@@ -89,6 +93,12 @@ impl Node {
                         handled
                     }
                 };
+                if group.reserved_bytes() > reserved {
+                    self.limiter.handle_admitted(group, group.reserved_bytes() - reserved);
+                } else if headroom.is_some() && self.sink.back().is_some_and(is_refused_as_full) {
+                    self.stats.writes_refused_full += 1;
+                    self.limiter.handle_refused(now, group, self.map.as_ref());
+                }
                 match handled {
                     Handled::Taken if self.sink.is_empty() => return,
                     Handled::Taken => {
@@ -279,6 +289,10 @@ const fn is_order(message: &ClientMessage) -> bool {
         request,
         AdminRequest::Order { .. } | AdminRequest::AbandonOldData | AdminRequest::Recover { .. }
     )
+}
+
+const fn is_refused_as_full(out: &Out) -> bool {
+    matches!(out, Out::Reply { reply: Reply { outcome: Outcome::Refused(Refusal::Full), .. }, .. })
 }
 
 fn forbidden() -> AdminReply {

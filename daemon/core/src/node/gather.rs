@@ -89,7 +89,9 @@ impl Node {
     }
 
     fn answer_status(&mut self, now: Instant, link: LinkId, id: u64, reports: &Reports) {
-        let reply = AdminReply::Status(Box::new(self.status_with(now, reports)));
+        let mut status = self.status_with(now, reports);
+        status.counters.extend(self.usage_counters(reports));
+        let reply = AdminReply::Status(Box::new(status));
         self.send_server(link, &ServerMessage::Admin { id, reply });
     }
 

@@ -8,6 +8,7 @@ use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Role;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::directory::Standing;
+use haystack_wire::message::memory::MemoryUsage;
 
 use super::Node;
 use crate::group::{Group, Machine};
@@ -27,6 +28,8 @@ pub struct Measures {
     pub peers: Vec<PeerMeasures>,
     /// Its replicas.
     pub replicas: Vec<ReplicaMeasures>,
+    /// Its stored bytes and their limit.
+    pub memory: MemoryUsage,
     /// How long its answers took.
     pub served: Served,
 }
@@ -122,6 +125,7 @@ impl Node {
             counters: self.counted(),
             peers: self.peer_measures(now),
             replicas: self.groups.values().map(replica).collect(),
+            memory: self.limiter.usage(&self.groups),
             served: self.served,
         }
     }

@@ -1,10 +1,59 @@
-//! Where a node's memory goes.
+//! Where a node's memory goes, and how it is limited.
+
+mod budget;
+mod limiter;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use haystack_wire::Instant;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::memory::MemoryUsage;
 
 use super::Node;
+use super::gather::Reports;
 use crate::group::{Group, Machine};
 use crate::stats::Counter;
+pub(super) use limiter::MemoryLimiter;
+
+/// A limit is enforced in this many steps: a node reports a change of one step at once, and each leader may have one
+/// step in flight however little is free.
+const STEPS: u64 = 256;
+
+type Groups = BTreeMap<GroupId, Group>;
 
 impl Node {
+    /// Sends the memory reports that are due.
+    pub(super) fn review_memory(&mut self, now: Instant) {
+        if !self.limiter.is_review_due() {
+            return;
+        }
+        let peers: BTreeMap<_, _> =
+            self.peer_links().filter_map(|link| Some((self.links.get(&link)?.node, link))).collect();
+        // Reports must not pile up on the link to a silent peer.
+        let live: BTreeSet<_> =
+            peers.iter().filter(|(node, _)| self.hears(now, **node)).map(|(_, link)| *link).collect();
+        self.limiter.review(&self.groups, self.map.as_ref(), &peers, |link, report| {
+            live.contains(&link) && {
+                let bytes = self.outbox.encode(&PeerMessage::Memory(report.clone()));
+                self.endpoint.send(now, link, Class::Broadcast, bytes).is_ok()
+            }
+        });
+    }
+
+    /// The usage of every node that reported, for a status. Full nodes come first, as a long list is truncated.
+    pub(super) fn usage_counters(&self, reports: &Reports) -> Vec<(String, u64)> {
+        let usages = reports.iter().filter_map(|(node, replicas)| {
+            let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
+            Some((*node, MemoryUsage { used, limit: self.limiter.limit_of(*node)? }))
+        });
+        let mut usages: Vec<_> = usages.collect();
+        usages.sort_by_key(|(_, usage)| Reverse(usage.pressure()));
+        usages.into_iter().flat_map(|(node, usage)| usage.to_counters(node)).collect()
+    }
+
     /// The driver keeps so many bytes in buffers, to be told with the rest.
     pub const fn note_driver_memory(&mut self, bytes: u64) {
         self.driver_bytes = bytes;

@@ -142,6 +142,7 @@ pub struct Node {
     relays: relay::Relays,
     orders: orders::Orders,
     allowance: Allowance,
+    limiter: memory::MemoryLimiter,
     sink: Sink,
     outbox: Outbox,
     /// Groups that may have something to flush.
@@ -187,9 +188,11 @@ impl Node {
         let founding = Founding::new(&config, identity.node, identity.life, now, rng.fork());
         let mut outbox = Outbox::default();
         outbox.gremlin = Gremlin::new(config.buggify, &mut rng);
+        let log = log.new(o!("node" => identity.node.short()));
         let mut node = Self {
             identity: local,
-            log: log.new(o!("node" => identity.node.short())),
+            limiter: memory::MemoryLimiter::new(identity.node, config.memory_limit, log.clone()),
+            log,
             rng,
             endpoint,
             links: BTreeMap::new(),
@@ -408,6 +411,7 @@ impl Node {
             while let Some(id) = self.dirty.pop_first() {
                 if let Some(group) = self.groups.get_mut(&id) {
                     group.flush(now, &mut self.sink);
+                    self.limiter.handle_flushed(group.take_size_change());
                     self.timers.set(Source::Group(id), group.poll_timeout());
                 }
                 self.note_copying(now, id);
@@ -418,6 +422,7 @@ impl Node {
             }
             self.settle(now);
         }
+        self.review_memory(now);
         self.outbox.flush(now, &mut self.endpoint, &mut self.stats);
     }
 
@@ -460,6 +465,7 @@ impl Node {
         if role == Role::Peer {
             self.unsettled = true;
             self.detector.restarted(now, node);
+            self.limiter.invalidate();
             self.introduce(now, link);
             self.events.push_back(Event::Peer { node, addr, up: true });
             info!(self.log, "peer is up"; "peer" => node.short(), "addr" => %addr);

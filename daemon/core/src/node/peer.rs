@@ -101,6 +101,7 @@ impl Node {
             PeerMessage::View(message) => self.on_view_message(now, from, message),
             PeerMessage::Order { mark, request } => self.on_order(now, Asker::Peer { link, mark }, &request),
             PeerMessage::Ordered { mark, reply } => self.on_ordered(now, mark, reply),
+            PeerMessage::Memory(report) => self.limiter.handle_report(from, report),
             PeerMessage::ReportPull { mark } => self.on_report_pull(now, link, mark),
             PeerMessage::Report { mark, replicas } => self.on_report(now, from, mark, replicas),
         }
@@ -188,6 +189,8 @@ impl Node {
     /// before a dead link.
     pub(super) fn give_signs_of_life(&mut self, now: Instant) {
         self.timers.set(Source::SignOfLife, Some(now + SIGN_OF_LIFE_PERIOD));
+        // The periodic memory review shares this timer, so that an idle node wakes no more often.
+        self.limiter.invalidate();
         let bytes = self.outbox.encode(&PeerMessage::Heartbeats(Vec::new()));
         let watched: BTreeSet<NodeId> = self.detector.peers().collect();
         let peers: Vec<_> =

@@ -15,6 +15,7 @@ mod cuts;
 mod endings;
 mod leaving;
 mod links;
+mod memory;
 mod orders;
 mod recover;
 mod restarts;

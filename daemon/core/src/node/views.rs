@@ -42,7 +42,9 @@ impl Node {
                 if !relayed {
                     self.relay_change(now, from, &change);
                 }
-                if let Some(known) = self.groups.get_mut(&group) {
+                if self.limiter.admits_change(now, &self.groups, &change, self.map.as_ref())
+                    && let Some(known) = self.groups.get_mut(&group)
+                {
                     known.on_change(now, change, &mut self.sink);
                 }
             }
@@ -228,6 +230,7 @@ impl Node {
     pub(super) fn on_entered(&mut self, now: Instant, start: ViewStart) {
         let (group, view) = (start.group, start.view);
         self.events.push_back(Event::View(start));
+        self.limiter.invalidate();
         self.tell(now, ClusterEvent::View { group, view });
         self.wire_up(now);
     }
@@ -259,8 +262,8 @@ impl Node {
                 self.start_group(now, start);
             }
         }
-        self.divide_memory();
         self.note_readiness(now);
+        self.limiter.invalidate();
         self.wire_up(now);
     }
 
@@ -275,7 +278,7 @@ impl Node {
         self.seat(now, group);
     }
 
-    /// Of a partition that begins here; its part of the memory is known when it has its seat.
+    /// The limits of a new replica. Memory is limited per node, not here.
     pub(super) fn store_limits(&self) -> store::Limits {
         store::Limits {
             value: self.config.value_limit,
@@ -289,15 +292,8 @@ impl Node {
             group.on_map(map, &mut self.sink);
         }
         self.add_group(now, group);
-        self.divide_memory();
+        self.limiter.invalidate();
         self.wire_up(now);
-    }
-
-    /// Every partition here may take an equal part of the memory.
-    pub(super) fn divide_memory(&mut self) {
-        let partitions = self.groups.keys().filter(|group| **group != GroupId::DIRECTORY).count();
-        let each = self.config.memory_limit / partitions.max(1) as u64;
-        self.groups.values_mut().for_each(|group| group.set_memory(each));
     }
 
     /// Who makes up a group, by the newest word of it.

@@ -21,6 +21,7 @@ use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
 use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LEASE_MOST};
+use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{COUNTER_LIMIT, ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
 use crate::slot::{SLOTS, even_partitions};
@@ -435,6 +436,8 @@ pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
         1 => (token(), request()).prop_map(|(token, request)| Forward { token, request }),
         1 => (token(), reply()).prop_map(|(token, reply)| Forwarded { token, reply }),
         1 => any::<bool>().prop_map(|exiting| Stopping { exiting }),
+        1 => (amount(), vec((group(), amount()).prop_map(|(group, bytes)| PartitionSize { group, bytes }), 0..4))
+            .prop_map(|(limit, unshared)| Memory(MemoryReport { limit, unshared })),
         1 => amount().prop_map(|mark| ReportPull { mark }),
         1 => (amount(), vec(report(), 0..5)).prop_map(|(mark, replicas)| Report { mark, replicas }),
         4 => membership::gossip().prop_map(|gossip| Gossip(Box::new(gossip))),

@@ -19,6 +19,7 @@ use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
 use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody};
+use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
 use crate::slot::even_partitions;
@@ -324,6 +325,13 @@ fn peers() -> Vec<(PeerMessage, String)> {
         (PeerMessage::Forward { token, request }, "06 3132333435363738 404d 05 00 02 03 'key' 00".to_owned()),
         (PeerMessage::Forwarded { token, reply }, "07 3132333435363738 404d 00 06".to_owned()),
         (PeerMessage::Stopping { exiting: true }, "12 01".to_owned()),
+        (
+            PeerMessage::Memory(MemoryReport {
+                limit: 77,
+                unshared: vec![PartitionSize { group: GroupId(2), bytes: 9 }],
+            }),
+            "11 404d 01 02 09".to_owned(),
+        ),
         (PeerMessage::ReportPull { mark: 77 }, "0a 404d".to_owned()),
         (
             PeerMessage::Report { mark: 77, replicas: vec![report(); 2] },

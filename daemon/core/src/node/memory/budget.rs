@@ -1,0 +1,188 @@
+//! Admission control that keeps every node within its memory limit (docs/ARCHITECTURE.md, "Memory limits").
+
+use std::collections::BTreeMap;
+
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::memory::{MemoryReport, MemoryUsage, WRITE_GROWTH_MAX};
+
+use super::{Groups, STEPS};
+use crate::group::{Group, Headroom};
+
+/// This node's estimate of the memory of one node that shares a partition with it, or of itself.
+#[derive(Clone, Copy, Debug)]
+struct Account {
+    usage: MemoryUsage,
+    /// Bytes that writes in flight from this node may add.
+    reserved: u64,
+    /// No growing write is admitted while this many bytes are reserved.
+    window: u64,
+}
+
+impl Account {
+    fn headroom(&self) -> Headroom {
+        let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let total = signed(self.usage.limit) - signed(self.usage.used);
+        let unreserved = total.saturating_sub(signed(self.reserved));
+        Headroom {
+            total,
+            available: if self.reserved < self.window { unreserved } else { unreserved.min(0) },
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Peer {
+    report: MemoryReport,
+    /// The limit of a node that is down blocks no writes.
+    is_down: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// The accounts must be recomputed before the next write.
+    Stale,
+    /// Any write fits on every node until `credit` bytes are spent. The accounts are not maintained.
+    Ample { credit: u64 },
+    /// Some node is near its limit, so each write is checked against the accounts.
+    Tight,
+}
+
+/// Decides how much the partitions led by this node may grow.
+#[derive(Debug)]
+pub(super) struct Budget {
+    me: NodeId,
+    limit: u64,
+    /// At most one entry per peer link. Releases that send no report have none, and limit nothing.
+    peers: BTreeMap<NodeId, Peer>,
+    accounts: BTreeMap<NodeId, Account>,
+    mode: Mode,
+}
+
+impl Budget {
+    pub(super) const fn new(me: NodeId, limit: u64) -> Self {
+        Self { me, limit, peers: BTreeMap::new(), accounts: BTreeMap::new(), mode: Mode::Stale }
+    }
+
+    pub(super) fn handle_report(&mut self, from: NodeId, report: MemoryReport) {
+        self.peers.insert(from, Peer { report, is_down: false });
+        self.invalidate();
+    }
+
+    /// Forgets peers without a link, and notes which of the others are down.
+    pub(super) fn update_peers(
+        &mut self,
+        is_linked: impl Fn(NodeId) -> bool,
+        is_down: impl Fn(NodeId) -> bool,
+    ) {
+        self.peers.retain(|node, _| is_linked(*node));
+        self.peers.iter_mut().for_each(|(node, peer)| peer.is_down = is_down(*node));
+        self.invalidate();
+    }
+
+    pub(super) const fn invalidate(&mut self) {
+        self.mode = Mode::Stale;
+    }
+
+    /// Stored or reserved bytes have changed, and grown by at most `bytes`.
+    pub(super) const fn spend(&mut self, bytes: u64) {
+        self.mode = match self.mode {
+            Mode::Ample { credit } if credit >= bytes => Mode::Ample { credit: credit - bytes },
+            _ => Mode::Stale,
+        };
+    }
+
+    /// A write to `group` was admitted that may add `bytes`.
+    pub(super) fn reserve(&mut self, group: &Group, bytes: u64) {
+        if self.mode != Mode::Tight {
+            return self.spend(bytes);
+        }
+        for node in group.holders() {
+            self.accounts.entry(node).and_modify(|account| account.reserved += bytes);
+        }
+    }
+
+    /// The headroom of a partition: the least among its holders. `None` if any write fits.
+    #[inline]
+    pub(super) fn headroom(&mut self, groups: &Groups, group: GroupId) -> Option<Headroom> {
+        if self.mode == Mode::Stale {
+            self.recompute(groups);
+        }
+        if self.mode != Mode::Tight {
+            return None;
+        }
+        let accounts = groups.get(&group)?.holders().filter_map(|node| self.accounts.get(&node));
+        accounts
+            .map(Account::headroom)
+            .reduce(|a, b| Headroom { total: a.total.min(b.total), available: a.available.min(b.available) })
+    }
+
+    /// The holder of `group` with the least free memory, as of the last [`Self::headroom`].
+    pub(super) fn fullest(&self, group: &Group) -> Option<(NodeId, MemoryUsage)> {
+        let accounts = group.holders().filter_map(|node| Some((node, self.accounts.get(&node)?)));
+        accounts
+            .min_by_key(|(_, account)| account.headroom().total)
+            .map(|(node, account)| (node, account.usage))
+    }
+
+    pub(super) fn limit_of(&self, node: NodeId) -> Option<u64> {
+        if node == self.me { Some(self.limit) } else { self.peers.get(&node).map(|peer| peer.report.limit) }
+    }
+
+    /// Estimates a peer's usage without its replica of `except`, which an interrupted copy may have left there.
+    pub(super) fn usage_without(
+        &self,
+        groups: &Groups,
+        node: NodeId,
+        except: GroupId,
+    ) -> Option<MemoryUsage> {
+        let peer = self.peers.get(&node)?;
+        let shared = groups.values().filter(|group| is_shared(group, node)).map(Group::stored_bytes).sum();
+        let usage = peer.usage(groups, node, shared);
+        let left = peer.report.unshared.iter().find(|size| size.group == except).map_or(0, |size| size.bytes);
+        Some(MemoryUsage { used: usage.used.saturating_sub(left), ..usage })
+    }
+
+    #[cold]
+    fn recompute(&mut self, groups: &Groups) {
+        let mut shared: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
+        for group in groups.values().filter(|group| group.id() != GroupId::DIRECTORY) {
+            let others = group.holders().filter(|node| *node != self.me && group.votes());
+            for node in others.chain([self.me]) {
+                let (stored, reserved) = shared.entry(node).or_default();
+                *stored += group.stored_bytes();
+                *reserved += group.reserved_bytes();
+            }
+        }
+        // Each of these nodes may lead writes into the same free memory, and sees those of the others about two round
+        // trips late. Together they take at most a quarter per round trip, which converges despite that delay.
+        let shares = 4 * shared.len() as u64;
+        let mut credit = u64::MAX;
+        self.accounts.clear();
+        for (node, (stored, reserved)) in shared {
+            let usage = match self.peers.get(&node) {
+                _ if node == self.me => MemoryUsage { used: stored, limit: self.limit },
+                Some(peer) if !peer.is_down => peer.usage(groups, node, stored),
+                _ => continue,
+            };
+            let share = usage.limit.saturating_sub(usage.used) / shares;
+            credit = credit.min(share.saturating_sub(reserved));
+            self.accounts.insert(node, Account { usage, reserved, window: share.max(usage.limit / STEPS) });
+        }
+        self.mode = credit.checked_sub(WRITE_GROWTH_MAX).map_or(Mode::Tight, |credit| Mode::Ample { credit });
+    }
+}
+
+impl Peer {
+    /// Adds the reported partitions to the `shared` bytes. A report may predate a reconfiguration, and list shared ones.
+    fn usage(&self, groups: &Groups, node: NodeId, shared: u64) -> MemoryUsage {
+        let is_counted = |group| groups.get(&group).is_some_and(|group| is_shared(group, node));
+        let unshared = self.report.unshared.iter().filter(|size| !is_counted(size.group));
+        let used = unshared.fold(shared, |sum, size| sum.saturating_add(size.bytes));
+        MemoryUsage { used, limit: self.report.limit }
+    }
+}
+
+/// Whether the local replica has the size that the one on `node` has, or will have once it has caught up.
+fn is_shared(group: &Group, node: NodeId) -> bool {
+    group.votes() && group.holders().any(|holder| holder == node)
+}

@@ -1,0 +1,161 @@
+//! Memory limits across nodes.
+
+use haystack_wire::ids::SessionId;
+use haystack_wire::message::client::{Command, Request, RequestBody, Write};
+use haystack_wire::message::memory::{MemoryUsage, Pressure};
+use haystack_wire::message::plan::Order;
+use haystack_wire::slot::slot_of;
+
+use super::*;
+use crate::group::Origin;
+
+const MIB: u64 = 1 << 20;
+const VALUE: usize = 1000;
+
+/// A cluster, and a client that submits writes directly to the leaders.
+struct Fixture {
+    world: World,
+    /// The session of each partition, and its last sequence number.
+    sessions: BTreeMap<GroupId, (SessionId, u64)>,
+    next_key: usize,
+}
+
+impl Fixture {
+    fn new(limits: &[u64], partitions: u32) -> Self {
+        let mut world = World::new(0);
+        for (at, limit) in limits.iter().enumerate() {
+            let config = Config::new(&format!("n{at}"), addr(at), (0..limits.len()).map(addr).collect());
+            world.add(Config { partitions, memory_limit: *limit, ..config }, &[]);
+        }
+        world.pass(Duration::from_secs(5));
+        world.until_whole(3);
+        Self { world, sessions: BTreeMap::new(), next_key: 0 }
+    }
+
+    fn join(&mut self, name: &str, memory_limit: u64, predecessors: &[NodeId]) -> usize {
+        let config = Config::new(name, addr(self.world.nodes.len()), Vec::new());
+        self.world.add(Config { seeds: vec![addr(0)], memory_limit, ..config }, predecessors)
+    }
+
+    /// Whether the leader appends the write.
+    fn write(&mut self, key: &str, value: Option<usize>) -> bool {
+        let group = self.world.node(0).map().unwrap().group_of(slot_of(key.as_bytes())).unwrap();
+        let now = self.world.now;
+        let leads = |node: &&mut Node| node.groups.get(&group).is_some_and(Group::leads);
+        let Some(leader) = self.world.nodes.iter_mut().flatten().find(leads) else { return false };
+        let mut submit = |command| {
+            let index = leader.groups[&group].broadcast().len();
+            let body = RequestBody::Command(RequestBody::command(&command));
+            let origin = Origin { link: LinkId(u64::MAX), token: None, since: now };
+            leader.on_request(
+                now,
+                origin,
+                Rights::ALL,
+                &Request { id: 1, group, history: HistoryId(0), body },
+            );
+            (leader.groups[&group].broadcast().len() > index).then_some(index)
+        };
+        let open = || (SessionId { group, index: submit(Command::OpenSession).unwrap() }, 0);
+        let (session, seq) = self.sessions.entry(group).or_insert_with(open);
+        *seq += 1;
+        let key = Bytes::from(key.to_owned());
+        let write = match value {
+            Some(len) => Write::Put { key, value: vec![0; len].into() },
+            None => Write::Delete { key },
+        };
+        submit(Command::Write { session: *session, seq: *seq, ack_below: *seq, write }).is_some()
+    }
+
+    /// Offers 400 kB of new keys in every turn for 2.5 seconds, and returns those that were accepted.
+    fn flood(&mut self, prefix: &str) -> Vec<String> {
+        let mut accepted = Vec::new();
+        for _ in 0..250 {
+            let keys = (self.next_key..).take(400).map(|number| format!("{prefix}{number}"));
+            self.next_key += 400;
+            accepted.extend(keys.filter(|key| self.write(key, Some(VALUE))));
+            self.world.pass(TURN);
+        }
+        self.world.pass(Duration::from_secs(1));
+        accepted
+    }
+
+    fn usage(&self, at: usize) -> MemoryUsage {
+        self.world.node(at).measures(self.world.now).memory
+    }
+
+    #[track_caller]
+    fn assert_filled(&self, at: usize) {
+        let usage = self.usage(at);
+        assert!(usage.used.abs_diff(usage.limit) <= usage.limit / 25, "node {at}: {usage:?}");
+        assert_eq!(usage.pressure(), Pressure::Full);
+    }
+}
+
+#[test]
+fn one_partition_may_use_the_whole_limit_and_deletes_free_it_for_others() {
+    let mut cluster = Fixture::new(&[MIB; 3], 16);
+    let keys = cluster.flood("{tag}");
+    (0..3).for_each(|at| cluster.assert_filled(at));
+    assert!(cluster.flood("other").is_empty());
+    assert!(cluster.write(&keys[0], Some(VALUE)) && cluster.write(&keys[1], Some(1)));
+    assert!(keys.iter().all(|key| cluster.write(key, None)));
+    cluster.world.pass(Duration::from_secs(1));
+    assert_eq!(cluster.usage(0).pressure(), Pressure::Normal);
+    cluster.flood("other");
+    (0..3).for_each(|at| cluster.assert_filled(at));
+}
+
+#[test]
+fn many_leaders_respect_a_small_follower_that_also_holds_other_partitions() {
+    let mut limits = [u64::MAX; 7];
+    limits[6] = MIB;
+    let mut cluster = Fixture::new(&limits, 21);
+    cluster.flood("k");
+    cluster.assert_filled(6);
+    assert!(cluster.usage(0).used > 2 * MIB, "partitions without a replica there keep growing");
+}
+
+#[test]
+fn writes_in_flight_do_not_make_a_node_full() {
+    let mut cluster = Fixture::new(&[MIB; 3], 1);
+    let accepted = (0..2000).filter(|_| cluster.write("same", Some(VALUE))).count();
+    assert!((1..1000).contains(&accepted), "{accepted}");
+    assert!(cluster.world.live().all(|node| node.stats().writes_refused_full == 0));
+}
+
+#[test]
+fn a_full_cluster_splits_and_repairs() {
+    let mut cluster = Fixture::new(&[MIB; 3], 4);
+    cluster.flood("k");
+    cluster.world.order(Order::Split { group: GroupId(1) });
+    cluster.world.pass(Duration::from_secs(3));
+    assert_eq!(cluster.world.node(0).map().unwrap().partitions.len(), 5);
+    let old = cluster.world.nodes[2].take().unwrap().id();
+    let restarted = cluster.join("n2", MIB, &[old]);
+    cluster.world.until_whole(3);
+    cluster.flood("k");
+    [0, 1, restarted].into_iter().for_each(|at| cluster.assert_filled(at));
+}
+
+#[test]
+fn repair_passes_over_a_node_that_is_too_small() {
+    let mut cluster = Fixture::new(&[2 * MIB; 3], 1);
+    cluster.flood("k");
+    let old = cluster.world.nodes[2].take().unwrap().id();
+    let small = cluster.join("n2", MIB, &[old]);
+    cluster.world.pass(Duration::from_secs(20));
+    assert_eq!(cluster.usage(small).used, 0);
+    let large = cluster.join("n3", 2 * MIB, &[]);
+    cluster.world.until_whole(3);
+    cluster.assert_filled(large);
+}
+
+#[test]
+fn a_full_node_that_is_down_blocks_no_writes() {
+    let mut cluster = Fixture::new(&[4 * MIB, 4 * MIB, MIB], 2);
+    cluster.flood("k");
+    assert!(!cluster.write("more", Some(2 * VALUE)));
+    cluster.world.nodes[2] = None;
+    cluster.world.pass(Duration::from_secs(45));
+    assert!(cluster.write("more", Some(2 * VALUE)));
+}
