@@ -67,6 +67,9 @@ pub(crate) struct Dev {
     /// Cluster key file; enables encryption and authentication
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
+    /// Memory limit of each node [default: as for `run`, with this host's memory divided among the nodes]
+    #[structopt(long, value_name = "SIZE")]
+    pub(crate) memory_limit: Option<crate::config::Size>,
     /// Read lease duration, as for `run`
     #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
     pub(crate) read_lease: Option<u32>,

@@ -6,6 +6,7 @@
 mod dns;
 pub(crate) mod file;
 mod local_address;
+pub(crate) mod memory;
 mod names;
 pub(crate) mod resolve;
 #[cfg(test)]
@@ -85,7 +86,8 @@ pub(crate) struct Settings {
     /// Directory for the node's identity file [default: /var/lib/haystack]
     #[structopt(long, value_name = "DIR", parse(from_os_str))]
     pub(crate) state_dir: Option<PathBuf>,
-    /// Memory for keys, values and the replies remembered for clients; beyond it writes that grow are refused [default: 4GiB]
+    /// Memory for the keys, values and sessions of all partitions on this node; beyond it, writes that add data are
+    /// refused [default: about half of the RAM or cgroup limit, at most 4GiB]
     #[structopt(long, value_name = "SIZE")]
     pub(crate) memory_limit: Option<Size>,
     /// Maximum value size [default: 1MiB]

@@ -133,8 +133,14 @@ fn tell_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
     info!(log, "listening";
         "addr" => %socket.local_addr().unwrap_or(resolved.listen),
         "advertise" => %node.advertise, "founders" => node.founder_names.join(","),
-        "cluster" => &resolved.cluster, "sealed" => !node.keys.is_empty(),
+        "cluster" => &resolved.cluster, "sealed" => !node.keys.is_empty(), "memory_limit_bytes" => node.memory_limit,
         "state_dir" => %resolved.state_dir.display(), "version" => env!("CARGO_PKG_VERSION"));
+    let available = config::memory::available();
+    let largest = config::memory::largest_limit(available);
+    if node.memory_limit > largest {
+        warn!(log, "memory_limit does not fit into the RAM or cgroup limit; lower it, or the kernel may kill the daemon";
+            "limit_bytes" => node.memory_limit, "available_bytes" => available, "largest_safe_bytes" => largest);
+    }
     if node.founders.len() < node.founder_names.len() {
         warn!(log, "founders: {}", config::NOT_ALL_PRESENT);
     }
@@ -163,8 +169,14 @@ fn remove_state(state_dir: &Path) {
 /// Checks a configuration and prints what it comes to.
 pub(crate) fn check_config(file: &Path) -> Result<(), Failure> {
     let resolved = config::load(Some(file), config::Settings::default())?;
+    let largest = config::Size(config::memory::largest_limit(config::memory::available()));
+    let warning = if resolved.node.memory_limit > largest.0 {
+        format!("\n# warning: memory_limit does not fit into the RAM or cgroup limit; lower it to {largest}")
+    } else {
+        String::new()
+    };
     crate::report::try_print(format_args!(
-        "{}: correct. On this host it comes to:\n{resolved}",
+        "{}: correct. On this host it comes to:\n{resolved}{warning}",
         file.display()
     ))
     .map_err(Failure::system("write to standard output"))

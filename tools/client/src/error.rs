@@ -223,9 +223,9 @@ impl fmt::Display for Reason<'_> {
             }
             Refusal::Overloaded => f.write_str("the partition is overloaded; try again later"),
             Refusal::Full => f.write_str(
-                "the partition's memory limit is reached: keys, values, open sessions and the replies that are \
-                 remembered for them count; delete something, end idle clients, or raise `memory_limit` in the \
-                 configuration of the daemons",
+                "the memory limit is reached on a node that holds this partition (`haystackctl status` shows which): \
+                 keys, values, sessions and the replies that are remembered for them count; delete something, add \
+                 nodes, or raise `memory_limit` on that node",
             ),
             Refusal::TooLarge { limit } => write!(
                 f,

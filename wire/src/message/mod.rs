@@ -225,13 +225,13 @@ tagged!(PeerMessage {
     11 => Report { mark: Mark, replicas: Many::of(HEARTBEATS_LIMIT, admin::REPORT_LEAST, Plain) },
     8 => Gossip(gossip: Boxed),
     9 => Beat(beat: Plain),
-    18 => Stopping { exiting: Flag },
     12 => View(message: Plain),
     13 => Order { mark: Mark, request: Plain },
     14 => Ordered { mark: Mark, reply: Plain },
     15 => SnapshotShare { group: Plain, snapshot: Plain },
     16 => SnapshotGone { group: Plain, snapshot: Plain },
     17 => Memory(report: Plain),
+    18 => Stopping { exiting: Flag },
 });
 
 tagged!(ClientMessage {

@@ -42,6 +42,8 @@ pub(crate) struct Host {
     pub(crate) lookup: fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
     /// Whether an address is one of this host's.
     pub(crate) owns: fn(IpAddr) -> bool,
+    /// Bytes of memory that the daemon may use.
+    pub(crate) memory: fn() -> u64,
     /// The host's name.
     pub(crate) name: fn() -> String,
     /// Whether the daemon with this state directory belongs to a cluster already.
@@ -54,6 +56,7 @@ impl Host {
         Self {
             lookup: |name, port| (name, port).to_socket_addrs().map(Iterator::collect),
             owns: is_local,
+            memory: super::memory::available,
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
             belongs: life::belongs,
         }
@@ -131,6 +134,8 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     if let Some(Size(limit)) = settings.memory_limit {
         check.range("memory_limit", limit, MEMORY_LIMIT_LEAST, u64::MAX, |n| Size(n).to_string());
         node.memory_limit = limit;
+    } else {
+        node.memory_limit = super::memory::default_limit((host.memory)());
     }
     if let Some(Size(limit)) = settings.value_limit {
         check.range("value_limit", limit, 1, VALUE_LIMIT as u64, |n| Size(n).to_string());

@@ -25,6 +25,7 @@ fn host() -> Host {
             Ok(ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), port)).collect())
         },
         owns: |ip| ip == IpAddr::from([10, 0, 0, 2]),
+        memory: || 16 << 30,
         name: || "thishost".to_owned(),
         belongs: |state_dir| state_dir.ends_with("member"),
     }

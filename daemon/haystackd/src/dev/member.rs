@@ -11,7 +11,7 @@ use mio::{Interest, Registry, Token};
 
 use super::outlook::Replicas;
 use crate::cli::Dev;
-use crate::config::Settings;
+use crate::config::{Settings, Size, memory};
 use crate::report::{Report, signal_name};
 
 /// Replicas of every partition, where there are as many daemons.
@@ -64,12 +64,14 @@ pub(super) fn settings(
     all: &[SocketAddr],
     state: &Path,
 ) -> Settings {
+    let share = || Size(memory::default_limit(memory::available() / all.len().max(1) as u64));
     Settings {
         name: Some(name.to_owned()),
         listen: Some(addr.to_string()),
         founders: all.iter().map(SocketAddr::to_string).collect(),
         partitions: Some(options.partitions),
         replicas: Some(options.replicas.unwrap_or_else(|| DEV_REPLICAS.min(all.len() as u32))),
+        memory_limit: Some(options.memory_limit.unwrap_or_else(share)),
         key_file: options.key_file.clone(),
         state_dir: Some(state.join(name)),
         read_lease: options.read_lease,
@@ -96,6 +98,7 @@ impl Member {
         flag(&mut command, "--founders", Some(settings.founders.join(",")));
         flag(&mut command, "--partitions", settings.partitions.map(|count| count.to_string()));
         flag(&mut command, "--replicas", settings.replicas.map(|count| count.to_string()));
+        flag(&mut command, "--memory-limit", settings.memory_limit.map(|size| size.to_string()));
         flag(&mut command, "--key-file", settings.key_file.as_deref());
         flag(&mut command, "--state-dir", settings.state_dir.as_deref());
         flag(&mut command, "--read-lease", settings.read_lease.map(|millis| millis.to_string()));

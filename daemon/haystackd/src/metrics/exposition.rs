@@ -6,6 +6,7 @@ use std::fmt;
 use haystack_core::node::{PartCounter, PeerMeasures, ReplicaMeasures};
 use haystack_core::stats::{Counter, Durations};
 use haystack_wire::message::directory::Standing;
+use haystack_wire::message::memory::Pressure;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
@@ -92,6 +93,14 @@ impl Collector for Page {
             if let Some(bytes) = process_bytes(field) {
                 page.gauge(name, about, [(&PLAIN, bytes as f64)])?;
             }
+        }
+        let is_full = measures.memory.pressure() == Pressure::Full;
+        for (name, about, value) in [
+            ("memory_limit_bytes", "The memory limit of this node.", measures.memory.limit as f64),
+            ("memory_used_bytes", "Bytes that count towards the memory limit.", measures.memory.used as f64),
+            ("memory_full", "Whether writes that add data are refused, or about to be.", f64::from(is_full)),
+        ] {
+            page.gauge(name, about, [(&PLAIN, value)])?;
         }
         page.durations("turn_duration_seconds", "Turns of the event loop.", [("kind", "all", turns)])?;
         let served = &measures.served;

@@ -1,4 +1,4 @@
-//! `partitions`: which slots are served by which nodes.
+//! `partitions`: which slots are served by which nodes, and how much they hold.
 
 use haystack_client::{GroupStatus, NodeId};
 use haystack_wire::message::admin::ReplicaStatus;
@@ -12,6 +12,7 @@ use crate::cli::Partitions;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Column};
+use crate::units;
 
 /// Shows the directory and the partitions, or those that a node has a replica of.
 ///
@@ -44,16 +45,21 @@ fn text(view: &View, shown: &[&GroupStatus]) -> String {
         Column::left("leader"),
         Column::right("view"),
         Column::left("replicas"),
+        Column::right("keys"),
+        Column::right("size"),
     ];
     let is_changing = shown.iter().any(|group| view.plan_of(group.group).is_some());
     columns.extend(is_changing.then(|| Column::left("change")));
     let rows = shown.iter().map(|group| {
+        let stored = group.slots.and(view.facts(group).best);
         let mut cells = vec![
             group.slots.map_or_else(|| "directory".to_owned(), |_| group.group.to_string()),
             group.slots.map_or_else(|| "-".to_owned(), |slots| format!("{}-{}", slots.first, slots.last)),
             group.leader.map_or_else(|| "NONE".to_owned(), |ballot| view.name_of(ballot.node)),
             group.view.to_string(),
             replicas(view, group),
+            stored.map_or_else(|| "-".to_owned(), |report| report.keys.to_string()),
+            stored.map_or_else(|| "-".to_owned(), |report| units::about(report.bytes)),
         ];
         cells.extend(
             is_changing
@@ -104,12 +110,29 @@ mod tests {
         let mut status = without(status_of(1), 3);
         let replica = &mut status.groups[2].replicas[0];
         replica.report.iter_mut().for_each(|report| report.applied = LogIndex(7));
+        for report in status
+            .groups
+            .iter_mut()
+            .flat_map(|group| &mut group.replicas)
+            .flat_map(|replica| &mut replica.report)
+        {
+            (report.keys, report.bytes) = (7, 500);
+        }
         let view = view_of([status]);
         let text = text(&view, &shown(&view, None));
         let lines = words(&text);
-        assert_eq!(lines[1], ["directory", "-", "n1", "0", "n1,", "n2,", "n3", "(silent)"], "{text}");
-        assert_eq!(lines[2], ["1", "0-8191", "n1", "0", "n1,", "n2,", "n3", "(silent)"], "{text}");
-        let last = ["2", "8192-16383", "n2", "0", "n1", "(lag", "3),", "n2,", "n3", "(silent)"];
+        assert_eq!(
+            lines[1],
+            ["directory", "-", "n1", "0", "n1,", "n2,", "n3", "(silent)", "-", "-"],
+            "{text}"
+        );
+        assert_eq!(
+            lines[2],
+            ["1", "0-8191", "n1", "0", "n1,", "n2,", "n3", "(silent)", "7", "500", "B"],
+            "{text}"
+        );
+        let last =
+            ["2", "8192-16383", "n2", "0", "n1", "(lag", "3),", "n2,", "n3", "(silent)", "7", "500", "B"];
         assert_eq!(lines[3], last, "{text}");
         assert!(text.ends_with("\nas n1 sees it"), "{text}");
     }

@@ -3,6 +3,7 @@
 mod changes;
 mod facts;
 mod health;
+mod memory;
 mod roster;
 mod show;
 mod survey;

@@ -56,6 +56,7 @@ pub(crate) fn judge(view: &View) -> Report {
     problems.extend(of_nodes(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(strangers(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(to_settle(view).map(|problem| (Health::Degraded, problem)));
+    problems.extend(super::memory::problems(view).map(|problem| (Health::Degraded, problem)));
     problems.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
     let health = problems.first().map_or(Health::Ok, |(health, _)| *health);
     Report { health, problems: problems.into_iter().map(|(_, problem)| problem).collect() }

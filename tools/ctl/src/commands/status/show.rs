@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::changes;
 use super::facts::{Deficit, lag};
 use super::health::{Health, Report, cause};
+use super::memory;
 use super::roster::{Row, rows};
 use super::view::View;
 use crate::failure::Failure;
@@ -35,6 +36,9 @@ pub(crate) fn text(view: &View, report: &Report, all_groups: bool) -> String {
     }
     if report.health != Health::Ok && !view.silent.is_empty() {
         text.push_str(&format!("no answer from {}\n", view.silent.join(", ")));
+    }
+    for warning in memory::warnings(view) {
+        text.push_str(&format!("warning: {warning}\n"));
     }
     for problem in &report.problems {
         text.push_str(&format!("- {problem}\n"));
@@ -159,6 +163,8 @@ fn nodes(view: &View) -> String {
     columns.extend(has_hosts.then(|| Column::left("host")));
     columns.extend(["state", "up"].map(Column::left));
     columns.extend(["replicas", "leads", "rtt", "loss"].map(Column::right));
+    let has_memory = memory::is_reported(view);
+    columns.extend(has_memory.then(|| Column::right("memory")));
     let loads = loads(view);
     let rows = rows(view).into_iter().map(|row| {
         let node = row.current;
@@ -177,6 +183,7 @@ fn nodes(view: &View) -> String {
         cells.push(load.leads.to_string());
         cells.push(measured(format!("{:.2} ms", node.rtt_us as f64 / 1000.0)));
         cells.push(measured(format!("{:.2} %", f64::from(node.loss_ppm) / 10_000.0)));
+        cells.extend(has_memory.then(|| memory::cell(view, node)));
         cells
     });
     output::table(&columns, rows)
@@ -281,6 +288,7 @@ pub(crate) fn json(view: &View, report: &Report) -> Value {
     json!({
         "health": report.health.word(),
         "problems": report.problems,
+        "warnings": memory::warnings(view),
         "ready": view.is_ready(),
         "cluster": base.cluster.map(|cluster| cluster.to_string()),
         "history": base.history.0,
@@ -360,6 +368,7 @@ fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
         "replicas": load.replicas,
         "reported_replicas": load.reported,
         "leads": load.leads,
+        "memory": memory::json(view, node),
         "rtt_us": node.rtt_us,
         "loss_ppm": node.loss_ppm,
         "answered": view.answered(node.node),
