@@ -12,7 +12,6 @@ use thiserror::Error;
 
 use crate::broadcast::Limits;
 use crate::mutation::Mutations;
-use crate::node::Buggify;
 
 /// Shortest lease in milliseconds: it is renewed ten times a second.
 pub const LEASE_LEAST: u16 = 200;
@@ -70,8 +69,6 @@ pub struct Config {
     pub limits: Limits,
     /// Idle time after which a client session may be expired.
     pub session_ttl: Duration,
-    /// How groups' messages are mistreated on purpose; not at all in a daemon.
-    pub buggify: Buggify,
     /// Bounds of the links.
     pub links: haystack_wire::link::Limits,
     /// Whether every applied entry is reported as an event, for checkers.
@@ -143,7 +140,6 @@ impl Config {
             read_lease: Duration::ZERO,
             limits: Limits::default(),
             session_ttl: Duration::from_secs(15 * 60),
-            buggify: Buggify::default(),
             links: haystack_wire::link::Limits::default(),
             observe: false,
             mutations: Mutations::none(),

@@ -7,6 +7,7 @@ pub mod config;
 pub mod digest;
 pub mod directory;
 pub mod election;
+pub mod faults;
 pub mod group;
 pub mod membership;
 pub mod mutation;

@@ -14,6 +14,14 @@ macro_rules! counters {
             $($(#[doc = $doc])+ $vis $name: u64,)*
         }
 
+        impl ::std::ops::Add for $Counters {
+            type Output = Self;
+
+            fn add(self, other: Self) -> Self {
+                Self { $($name: self.$name + other.$name,)* }
+            }
+        }
+
         impl $Counters {
             /// The counters by name with what each of them counts, in a fixed order.
             $vis fn iter(&self) -> impl Iterator<Item = $crate::stats::Counter> + use<> {

@@ -228,7 +228,7 @@ impl EventLoop {
     pub(crate) fn run(mut self) -> Result<End, Failure> {
         while self.phase != Phase::Over {
             let next = self.parts.node.poll_wakeup(self.now);
-            if next.is_some_and(|(_, why)| why == Wakeup::Copying) {
+            if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
                 // Whoever else wants this core, other daemons or a client, is waited for by somebody.
                 std::thread::yield_now();
             }
@@ -342,7 +342,7 @@ impl EventLoop {
     fn snapshot(&self, now: Instant) -> Snapshot {
         Snapshot {
             ready: self.ready && self.phase == Phase::Running,
-            measures: self.parts.node.measures(now),
+            measures: self.parts.node.metrics(now),
             counters: self.counters.iter().chain(self.inflow.arrivals.iter()).collect(),
             turns: self.took,
         }
@@ -382,7 +382,7 @@ impl EventLoop {
         if let Some(lsn) = self.writer.poll_persisted(now)? {
             self.parts.node.handle_persisted(now, lsn);
         }
-        while let Some(record) = self.parts.node.poll_persist() {
+        while let Some(record) = self.parts.node.poll_persist(self.parts.clock.now()) {
             self.writer.submit(now, record);
         }
         Ok(())

@@ -14,7 +14,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-use haystack_core::node::Measures;
+use haystack_core::node::Metrics;
 use haystack_core::stats::{Counter, Durations};
 use mio::Waker;
 use slog::{Logger, error};
@@ -32,7 +32,7 @@ pub(crate) struct Snapshot {
     /// Whether every partition has a leader, and the daemon is not about to end.
     pub(crate) ready: bool,
     /// The node's numbers.
-    pub(crate) measures: Measures,
+    pub(crate) measures: Metrics,
     /// What the event loop counts.
     pub(crate) counters: Vec<Counter>,
     /// How long its turns took.

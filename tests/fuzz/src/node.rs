@@ -325,7 +325,7 @@ impl World {
     fn collect(&mut self) -> Vec<(SocketAddr, SocketAddr, Vec<u8>)> {
         let (mut sent, mut buf) = (Vec::new(), Vec::new());
         for (number, node) in (0..).zip(&mut self.nodes) {
-            while let Some(Record::Life { lsn, .. }) = node.poll_persist() {
+            while let Some(Record::Life { lsn, .. }) = node.poll_persist(self.now) {
                 node.handle_persisted(self.now, lsn);
             }
             while node.poll_event().is_some() {}

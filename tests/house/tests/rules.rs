@@ -175,7 +175,7 @@ fn what_the_simulators_document_names_exists() {
     let mut known = BTreeSet::new();
     for dir in ["wire", "daemon", "tools", "tests"] {
         for path in sources(&root().join(dir)) {
-            let counts = path.ends_with("mutation.rs") || path.ends_with("buggify.rs");
+            let counts = path.ends_with("mutation.rs") || path.ends_with("faults/enabled.rs");
             for (_, line) in code(&path) {
                 let line = line.trim();
                 let function = line.strip_prefix("fn ").and_then(|line| line.split(['(', '<']).next());

@@ -40,7 +40,8 @@ impl World {
             }
             let identity = self.disks[host].begin(&config.name, &mut self.dice);
             let local = self.hosts[host].clock.at(now);
-            let node = Node::new(config, identity, local, rng, self.log.clone());
+            let mut node = Node::new(config, identity, local, rng, self.log.clone());
+            node.set_fault_rates(self.buggify());
             Process::Daemon(Box::new(Daemon::new(node, later)))
         } else if self.administrators().contains(&host) {
             Process::Admin(Box::new(self.new_administrator(host, now, rng)))
@@ -92,7 +93,6 @@ impl World {
         config.replicas = shape.degree;
         config.limits = self.scenario.limits;
         config.links = self.scenario.links;
-        config.buggify = self.buggify();
         config.read_lease = self.scenario.lease;
         config.session_ttl = self.scenario.session_ttl;
         if let Some(limit) = self.scenario.memory_limit {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
-use haystack_core::node::Buggify;
+use haystack_core::faults::FaultRates;
 use haystack_wire::ids::GroupId;
 use haystack_wire::link;
 
@@ -67,7 +67,7 @@ pub(crate) fn bend(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -
     scenario.weather.burst_begins = 0;
     scenario.limits = Limits::default();
     scenario.links = link::Limits::default();
-    scenario.buggify = Buggify::default();
+    scenario.buggify = FaultRates::default();
     scenario.load = Load {
         clients: 1,
         contacts: Contacts::Some,

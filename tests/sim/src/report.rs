@@ -51,7 +51,7 @@ pub(crate) fn count_daemon(coverage: &mut Coverage, daemon: &Daemon) {
         }
     }
     coverage.add_all("standing", [(standing(daemon), 1)].into_iter());
-    coverage.add_all("fault", node.mischief().copied().unwrap_or_default().iter());
+    coverage.add_all("fault", node.fault_counters().iter());
     let links = node.endpoint().stats();
     coverage.add("fault", "unknown_frames", links.unknown_frames);
     coverage.add("fault", "versions", u64::from(daemon.later && links.handshakes > 0));

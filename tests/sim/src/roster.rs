@@ -97,7 +97,7 @@ impl World {
     /// What is wrong with a process's word of the directory.
     fn word_fault(&self, who: &str, node: &Node) -> Option<String> {
         let leads = |node: &Node| {
-            node.groups().any(|group| group.id() == GroupId::DIRECTORY && group.in_office().is_some())
+            node.groups().any(|group| group.id() == GroupId::DIRECTORY && group.as_coordinator().is_some())
         };
         let office = self.nodes().find(|(_, node)| leads(node)).map(|(_, node)| node.id());
         let named = node.coordinator().map(|ballot| ballot.node);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
 use haystack_core::config::LEASE_LEAST;
-use haystack_core::node::Buggify;
+use haystack_core::faults::FaultRates;
 use haystack_wire::frame::Class;
 use haystack_wire::link;
 use haystack_wire::message::election::LEASE_MOST;
@@ -128,7 +128,7 @@ pub(crate) struct Scenario {
     pub(crate) limits: Limits,
     pub(crate) links: link::Limits,
     /// How groups' messages are mistreated inside the daemons.
-    pub(crate) buggify: Buggify,
+    pub(crate) buggify: FaultRates,
     pub(crate) session_ttl: Duration,
     /// The smallest memory limit among the daemons, unless they have the default.
     pub(crate) memory_limit: Option<u64>,
@@ -206,7 +206,7 @@ impl Scenario {
             sealed: dice.chance(300_000),
             limits: limits(dice),
             links: links(dice),
-            buggify: if enabled("buggify") { buggify(dice) } else { Buggify::default() },
+            buggify: if enabled("buggify") { buggify(dice) } else { FaultRates::default() },
             session_ttl: Duration::from_millis(if dice.chance(150_000) {
                 dice.range(1_500, 6_000)
             } else {
@@ -305,9 +305,9 @@ pub(crate) fn lease(seed: u64, enabled: &impl Fn(&str) -> bool) -> Duration {
 }
 
 /// Half of the points at a time, each at a rate of its own.
-pub(crate) fn buggify(dice: &mut Dice) -> Buggify {
+pub(crate) fn buggify(dice: &mut Dice) -> FaultRates {
     let mut rate = |most: u64| if dice.coin() { dice.magnitude(1_000, most) as Ppm } else { 0 };
-    Buggify {
+    FaultRates {
         lose: rate(100_000),
         repeat: rate(200_000),
         hold: rate(200_000),

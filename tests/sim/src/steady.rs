@@ -2,7 +2,7 @@
 //! what a cluster costs that has little to do.
 
 use haystack_core::broadcast::Limits;
-use haystack_core::node::Buggify;
+use haystack_core::faults::FaultRates;
 use haystack_wire::link;
 
 use crate::scenario::{Contacts, Load, Losses, MICROS, MILLIS, SECONDS, Scenario};
@@ -21,7 +21,7 @@ pub(crate) fn calm(scenario: &mut Scenario) {
     scenario.founding_in_storm = false;
     scenario.limits = Limits::default();
     scenario.links = link::Limits::default();
-    scenario.buggify = Buggify::default();
+    scenario.buggify = FaultRates::default();
     scenario.weather = scenario.weather.calm();
     scenario.weather.delay = (50 * MICROS, 100 * MICROS);
     scenario.weather.jitter = 20 * MICROS;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use haystack_core::node::Buggify;
+use haystack_core::faults::FaultRates;
 
 use crate::dice::{Dice, Ppm};
 use crate::faults::Fault;
@@ -69,7 +69,7 @@ pub(crate) fn brew(seed: u64, always: bool, scenario: &mut Scenario, enabled: &i
         // Where hardly a word gets through, who wanted to lead is overtaken before anybody knows.
         let lost = if dice.chance(150_000) { 900_000 } else { 400_000 };
         let mut rate = |most: u64| if dice.chance(700_000) { dice.magnitude(10_000, most) as Ppm } else { 0 };
-        scenario.buggify = Buggify {
+        scenario.buggify = FaultRates {
             lose: rate(lost),
             repeat: rate(300_000),
             hold: rate(400_000),

@@ -427,7 +427,7 @@ impl World {
             }
         }
         let who = Rc::clone(&self.hosts[at].name);
-        while let Some(record) = daemon.node.poll_persist() {
+        while let Some(record) = daemon.node.poll_persist(local) {
             let lsn = daemon.write(record);
             self.begin_write(at, lsn);
         }

@@ -96,7 +96,7 @@ impl World {
             if node.poll_timeout().is_some_and(|(due, _)| due <= self.now) {
                 node.handle_timeout(self.now);
             }
-            while let Some(Record::Life { lsn, .. }) = node.poll_persist() {
+            while let Some(Record::Life { lsn, .. }) = node.poll_persist(self.now) {
                 node.handle_persisted(self.now, lsn);
             }
             while node.poll_event().is_some() {}

@@ -16,10 +16,10 @@ pub const TOGETHER_LIMIT: usize = 64;
 pub enum DirectoryCommand {
     /// The first map. Any later one of this kind is void.
     Found(PartitionMap),
-    /// Takes a node into the table, as [`NodeState::Joining`]. Void if it is there, was gone, or its name is taken by
+    /// Takes a node into the table, as [`NodeState::Joining`]. Rejection if it is there, was gone, or its name is taken by
     /// one that may still be alive.
     Admit(NodeInfo),
-    /// Decides something about a node of the table. Void for a node that is gone; one that is drained can only go.
+    /// Decides something about a node of the table. Rejection for a node that is gone; one that is drained can only go.
     Decide {
         /// The node.
         node: NodeId,

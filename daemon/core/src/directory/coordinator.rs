@@ -16,7 +16,8 @@ use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeS
 use haystack_wire::message::plan::{PlanId, Plans};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
-use super::machine::{DirectoryCommand, DirectoryMachine, Void, name_taken, named};
+use super::health::{Health, MemberStatus};
+use super::machine::{DirectoryCommand, DirectoryMachine, Rejection, name_taken, named};
 use changes::Changes;
 use leaders::LeaderBalancer;
 
@@ -25,30 +26,6 @@ const PROPOSED_AGAIN: Duration = Duration::from_secs(1);
 /// How long a node must be silent, or heard of, before that is decided (judgement: a path that comes and goes must not
 /// fill the log, and a new coordinator must hear of everybody first).
 const STEADY: Duration = Duration::from_secs(2);
-
-/// What membership knows of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// It answers.
-    Alive,
-    /// Somebody doubts it.
-    Doubtful,
-    /// The members take it for dead.
-    Silent,
-    /// It left, or its successor proved its end.
-    Ended,
-}
-
-/// A node as membership knows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sighting {
-    /// Who and where it is.
-    pub info: NodeInfo,
-    /// How it is.
-    pub health: Health,
-    /// For how long the coordinator itself has heard nothing of it, if its failure detector suspects it; else zero.
-    pub silence: Duration,
-}
 
 /// What was last proposed about something, so that it is not proposed at every turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +72,7 @@ impl Coordinator {
         &mut self,
         now: Instant,
         directory: &DirectoryMachine,
-        members: &BTreeMap<NodeId, Sighting>,
+        members: &BTreeMap<NodeId, MemberStatus>,
     ) -> Vec<(GroupId, NodeId)> {
         directory.map().map_or_else(Vec::new, |map| self.leaders.poll(now, map, members))
     }
@@ -129,7 +106,7 @@ impl Coordinator {
         directory: &DirectoryMachine,
         health: &BTreeMap<NodeId, Health>,
         command: Option<&DirectoryCommand>,
-    ) -> Result<Plans, Void> {
+    ) -> Result<Plans, Rejection> {
         self.changes.foresee(directory, health, command)
     }
 
@@ -151,7 +128,7 @@ impl Coordinator {
         &mut self,
         now: Instant,
         directory: &DirectoryMachine,
-        sightings: &BTreeMap<NodeId, Sighting>,
+        members: &BTreeMap<NodeId, MemberStatus>,
     ) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
         let mut wanted = self.changes.views(directory);
@@ -159,16 +136,16 @@ impl Coordinator {
         let drained = drained(map);
         for record in map.nodes.iter().filter(|record| record.state != NodeState::Gone) {
             let node = record.info.node;
-            let (health, silence) = sightings
+            let (health, silence) = members
                 .get(&node)
-                .map_or((Health::Silent, Duration::ZERO), |sighting| (sighting.health, sighting.silence));
+                .map_or((Health::Silent, Duration::ZERO), |member| (member.health, member.silence));
             let state = self.state(now, node, record.state, health, (silence, hold_down));
             // Nothing is left that could be missed when it comes back.
             let over = || drained.contains(&node) && self.is_silent(now, node, hold_down);
             if let Some(state) = state.or_else(|| over().then_some(NodeState::Gone)) {
                 wanted.push(DirectoryCommand::Decide { node, state });
             }
-            if let Some(Sighting { info, health: Health::Alive, .. }) = sightings.get(&node)
+            if let Some(MemberStatus { info, health: Health::Alive, .. }) = members.get(&node)
                 && *info != record.info
             {
                 // As long as its name is another's, all but that.
@@ -181,18 +158,18 @@ impl Coordinator {
                 }
             }
         }
-        for (node, sighting) in sightings {
+        for (node, member) in members {
             let newcomer = map.record(*node).is_none() && !directory.is_gone(*node);
             // What would be void is not proposed: it would fill the log for as long as the other one lives.
-            let void = map.nodes.len() >= NODES_LIMIT || self.is_taken(now, map, &sighting.info, hold_down);
-            if newcomer && sighting.health == Health::Alive && !void {
-                wanted.push(DirectoryCommand::Admit(sighting.info.clone()));
+            let void = map.nodes.len() >= NODES_LIMIT || self.is_taken(now, map, &member.info, hold_down);
+            if newcomer && member.health == Health::Alive && !void {
+                wanted.push(DirectoryCommand::Admit(member.info.clone()));
             }
         }
         self.since.retain(|node, _| map.record(*node).is_some());
         self.proposed.retain(|_, (_, at)| now.saturating_since(*at) < PROPOSED_AGAIN);
         wanted.retain(|command| self.is_new(now, command));
-        let health = sightings.iter().map(|(node, sighting)| (*node, sighting.health)).collect();
+        let health = members.iter().map(|(node, member)| (*node, member.health)).collect();
         wanted.extend(self.changes.judge(now, directory, health));
         wanted
     }

@@ -15,7 +15,7 @@ use haystack_wire::message::plan::{PLANS_LIMIT, Plan, PlanId};
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use super::command::{DirectoryCommand, Proposal};
-pub use super::void::Void;
+pub use super::rejection::Rejection;
 
 /// Processes that are gone and named by no group any more, of which the newest are remembered so that none of them
 /// is admitted again. Their ids are random: after this many others nobody speaks for them (judgement).
@@ -39,7 +39,7 @@ pub struct Effect {
     pub map: bool,
     /// The plan that was opened, if one was; or why nothing came of the entry. Of several commands the last that
     /// changed something speaks, else the first.
-    pub verdict: Result<Option<PlanId>, Void>,
+    pub verdict: Result<Option<PlanId>, Rejection>,
     /// What became of plans.
     pub news: Vec<News>,
 }
@@ -63,7 +63,7 @@ pub struct DirectoryMachine {
 }
 
 /// What a command did: whether to the map, and the plan that it opened.
-type Changed = Result<(bool, Option<PlanId>), Void>;
+type Changed = Result<(bool, Option<PlanId>), Rejection>;
 
 impl DirectoryMachine {
     /// The map in force, once founding is decided.
@@ -95,12 +95,12 @@ impl DirectoryMachine {
 
     /// Applies an entry, and says what came of it.
     pub fn execute(&mut self, body: &Bytes) -> Effect {
-        let mut effect = Effect { map: false, verdict: Err(Void::Unreadable), news: Vec::new() };
+        let mut effect = Effect { map: false, verdict: Err(Rejection::Unreadable), news: Vec::new() };
         let Ok(command) = decode_whole::<DirectoryCommand>(body, "directory command") else { return effect };
         let commands = match command {
             DirectoryCommand::Found(map) => {
                 effect.map = self.found(map);
-                effect.verdict = if effect.map { Ok(None) } else { Err(Void::Founding) };
+                effect.verdict = if effect.map { Ok(None) } else { Err(Rejection::Founding) };
                 return effect;
             }
             DirectoryCommand::All(commands) => commands,
@@ -142,9 +142,9 @@ impl DirectoryMachine {
     }
 
     fn carry_out(&mut self, command: DirectoryCommand, news: &mut Vec<News>) -> Changed {
-        let map = |done: Result<(), Void>| done.map(|()| (true, None));
+        let map = |done: Result<(), Rejection>| done.map(|()| (true, None));
         match command {
-            DirectoryCommand::Found(_) | DirectoryCommand::All(_) => Err(Void::Unreadable),
+            DirectoryCommand::Found(_) | DirectoryCommand::All(_) => Err(Rejection::Unreadable),
             DirectoryCommand::Admit(info) => map(self.admit(info)),
             DirectoryCommand::Decide { node, state } => map(self.decide(node, state)),
             DirectoryCommand::Describe(info) => map(self.describe(info)),
@@ -159,59 +159,59 @@ impl DirectoryMachine {
         }
     }
 
-    fn founded(&mut self) -> Result<&mut PartitionMap, Void> {
-        self.map.as_mut().ok_or(Void::Founding)
+    fn founded(&mut self) -> Result<&mut PartitionMap, Rejection> {
+        self.map.as_mut().ok_or(Rejection::Founding)
     }
 
     /// The row of a node that is not gone.
-    fn row(&mut self, node: NodeId) -> Result<&mut NodeRecord, Void> {
+    fn row(&mut self, node: NodeId) -> Result<&mut NodeRecord, Rejection> {
         let gone = self.gone.contains(&node);
         let map = self.founded()?;
         match map.nodes.binary_search_by_key(&node, |record| record.info.node) {
             Ok(at) if map.nodes[at].state != NodeState::Gone => Ok(&mut map.nodes[at]),
-            Err(_) if !gone => Err(Void::NodeUnknown),
-            _ => Err(Void::NodeGone),
+            Err(_) if !gone => Err(Rejection::NodeUnknown),
+            _ => Err(Rejection::NodeGone),
         }
     }
 
-    fn admit(&mut self, info: NodeInfo) -> Result<(), Void> {
+    fn admit(&mut self, info: NodeInfo) -> Result<(), Rejection> {
         if self.is_gone(info.node) {
-            return Err(Void::NodeGone);
+            return Err(Rejection::NodeGone);
         }
         let map = self.founded()?;
         let Err(at) = map.nodes.binary_search_by_key(&info.node, |record| record.info.node) else {
-            return Err(Void::Unchanged);
+            return Err(Rejection::Unchanged);
         };
         if map.nodes.len() >= NODES_LIMIT {
-            return Err(Void::NodesFull);
+            return Err(Rejection::NodesFull);
         }
         if name_taken(map, &info) {
-            return Err(Void::NameTaken);
+            return Err(Rejection::NameTaken);
         }
         map.nodes.insert(at, NodeRecord { info, state: NodeState::Joining });
         Ok(())
     }
 
-    fn decide(&mut self, node: NodeId, state: NodeState) -> Result<(), Void> {
+    fn decide(&mut self, node: NodeId, state: NodeState) -> Result<(), Rejection> {
         let record = self.row(node)?;
         // What an administrator drains is neither up nor down any more, only there or gone.
         let drained = record.state == NodeState::Draining || state == NodeState::Draining;
         if record.state == state || (drained && state != NodeState::Gone) {
-            return Err(Void::Unchanged);
+            return Err(Rejection::Unchanged);
         }
         record.state = state;
         Ok(())
     }
 
-    fn describe(&mut self, info: NodeInfo) -> Result<(), Void> {
+    fn describe(&mut self, info: NodeInfo) -> Result<(), Rejection> {
         self.row(info.node)?;
         let map = self.founded()?;
         if name_taken(map, &info) {
-            return Err(Void::NameTaken);
+            return Err(Rejection::NameTaken);
         }
         let record = self.row(info.node)?;
         if record.info == info {
-            return Err(Void::Unchanged);
+            return Err(Rejection::Unchanged);
         }
         record.info = info;
         Ok(())

@@ -1,14 +1,15 @@
 //! The directory: how a cluster comes to be, who serves what in it, and how that changes.
 
+pub mod bootstrap;
 pub mod command;
 pub mod coordinator;
 #[cfg(test)]
 mod fixture;
-pub mod founding;
+pub mod health;
 pub mod history;
 pub mod life;
 pub mod machine;
 pub mod orders;
 pub mod placement;
 pub mod planner;
-pub mod void;
+pub mod rejection;

@@ -9,13 +9,13 @@ use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::plan::{Order, Purpose};
 
-use super::coordinator::Health;
-use super::machine::{DirectoryCommand, DirectoryMachine, Proposal, Void, named};
+use super::health::Health;
+use super::machine::{DirectoryCommand, DirectoryMachine, Proposal, Rejection, named};
 use super::placement::balanced_leaders;
 
 /// What an order comes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Errand {
+pub enum Action {
     /// A command that is to be decided.
     Decide {
         /// The command.
@@ -38,14 +38,14 @@ pub enum Errand {
 ///
 /// # Errors
 /// If it cannot be done: why, and what to do.
-pub fn errand(
+pub fn action_for(
     order: &Order,
     directory: &DirectoryMachine,
     health: &BTreeMap<NodeId, Health>,
-) -> Result<Errand, String> {
-    let map = directory.map().ok_or_else(|| Void::Founding.to_string())?;
+) -> Result<Action, String> {
+    let map = directory.map().ok_or_else(|| Rejection::Founding.to_string())?;
     let desk = Desk { map, directory, health };
-    let decide = |command, done: String| Ok(Errand::Decide { command, done });
+    let decide = |command, done: String| Ok(Action::Decide { command, done });
     match order {
         Order::Drain { node } => {
             let name = desk.known(*node)?;
@@ -77,7 +77,7 @@ pub fn errand(
         Order::Degree { degree } => {
             let nodes = map.nodes.iter().filter(|record| desk.fit(record.info.node)).count();
             if *degree as usize > nodes && *degree > map.degree {
-                return Err(Void::TooFewNodes { nodes }.to_string());
+                return Err(Rejection::TooFewNodes { nodes }.to_string());
             }
             let done =
                 format!("every partition is to have {degree} replicas: the plans show how far that is");
@@ -109,9 +109,9 @@ impl Desk<'_> {
     fn known(&self, node: NodeId) -> Result<String, String> {
         match self.map.record(node) {
             Some(record) if record.state != NodeState::Gone => Ok(record.info.name.clone()),
-            Some(_) => Err(Void::NodeGone.to_string()),
-            None if self.directory.is_gone(node) => Err(Void::NodeGone.to_string()),
-            None => Err(Void::NodeUnknown.to_string()),
+            Some(_) => Err(Rejection::NodeGone.to_string()),
+            None if self.directory.is_gone(node) => Err(Rejection::NodeGone.to_string()),
+            None => Err(Rejection::NodeUnknown.to_string()),
         }
     }
 
@@ -124,24 +124,24 @@ impl Desk<'_> {
     /// Whether the other nodes can hold what a node has.
     fn may_leave(&self, node: NodeId) -> Result<(), String> {
         if self.map.record(node).is_some_and(|record| record.state == NodeState::Draining) {
-            return Err(Void::Drained.to_string());
+            return Err(Rejection::Drained.to_string());
         }
         let others = self.map.nodes.iter().map(|record| record.info.node);
         let others = others.filter(|other| *other != node && self.fit(*other)).count();
         if others < self.map.degree as usize && named(self.map).any(|named| named == node) {
-            return Err(Void::NoSpare { others, degree: self.map.degree }.to_string());
+            return Err(Rejection::NoSpare { others, degree: self.map.degree }.to_string());
         }
         Ok(())
     }
 
-    fn remove(&self, node: NodeId, accept_data_loss: bool) -> Result<Errand, String> {
+    fn remove(&self, node: NodeId, accept_data_loss: bool) -> Result<Action, String> {
         let name = self.known(node)?;
         match self.health(node) {
             Health::Alive => {
                 return Err(format!("{name} answers: drain it, and stop it when the plans are done"));
             }
             Health::Doubtful => {
-                return Ok(Errand::Wait(format!("{name} was heard a moment ago, and may still run")));
+                return Ok(Action::Wait(format!("{name} was heard a moment ago, and may still run")));
             }
             Health::Silent | Health::Ended => {}
         }
@@ -159,17 +159,17 @@ impl Desk<'_> {
         let command = DirectoryCommand::Decide { node, state: NodeState::Gone };
         let done =
             format!("{name} is given up: what it had is replaced, and a daemon started there is a new node");
-        Ok(Errand::Decide { command, done })
+        Ok(Action::Decide { command, done })
     }
 
-    fn split(&self, group: GroupId) -> Result<Errand, String> {
+    fn split(&self, group: GroupId) -> Result<Action, String> {
         if group == GroupId::DIRECTORY {
-            return Err(Void::Slots.to_string());
+            return Err(Rejection::Slots.to_string());
         }
-        let partition = self.map.partition(group).ok_or_else(|| Void::GroupUnknown.to_string())?;
+        let partition = self.map.partition(group).ok_or_else(|| Rejection::GroupUnknown.to_string())?;
         let slots = partition.last.0 - partition.first.0 + 1;
         if slots == 1 {
-            return Err(Void::Slots.to_string());
+            return Err(Rejection::Slots.to_string());
         }
         let at = Slot(partition.first.0 + slots.div_ceil(2));
         let proposal = Proposal {
@@ -181,12 +181,12 @@ impl Desk<'_> {
         };
         let done =
             format!("partition {group} is being divided at slot {at}: the plans show when that is done");
-        Ok(Errand::Decide { command: DirectoryCommand::Open(proposal), done })
+        Ok(Action::Decide { command: DirectoryCommand::Open(proposal), done })
     }
 
-    fn lead(&self, group: GroupId, node: NodeId) -> Result<Errand, String> {
+    fn lead(&self, group: GroupId, node: NodeId) -> Result<Action, String> {
         let name = self.known(node)?;
-        let replicas = self.map.replicas_of(group).ok_or_else(|| Void::GroupUnknown.to_string())?;
+        let replicas = self.map.replicas_of(group).ok_or_else(|| Rejection::GroupUnknown.to_string())?;
         if !replicas.contains(&node) {
             let names: Vec<&str> = replicas
                 .iter()
@@ -201,11 +201,11 @@ impl Desk<'_> {
         if self.health(node) != Health::Alive {
             return Err(format!("{name} does not answer: choose another replica, or start it first"));
         }
-        Ok(Errand::Lead { leaders: vec![(group, node)], done: format!("{name} is asked to lead") })
+        Ok(Action::Lead { leaders: vec![(group, node)], done: format!("{name} is asked to lead") })
     }
 
     /// As many leaderships on every node as on any other, near to how they are preferred.
-    fn rebalance(&self) -> Errand {
+    fn rebalance(&self) -> Action {
         let fit: Vec<NodeId> =
             self.map.nodes.iter().map(|record| record.info.node).filter(|node| self.fit(*node)).collect();
         let leaders = balanced_leaders(self.map, &fit);
@@ -213,7 +213,7 @@ impl Desk<'_> {
             "leaderships are being levelled; replicas follow where some nodes have more than others, as the \
                     plans show"
                 .to_owned();
-        Errand::Lead { leaders, done }
+        Action::Lead { leaders, done }
     }
 }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::plan::{Plan, PlanId, Purpose};
 
-use super::coordinator::Health;
+use super::health::Health;
 use super::machine::{DirectoryMachine, Proposal};
 use super::placement::directory_degree;
 use survey::{Next, Survey};

@@ -63,6 +63,13 @@ pub(super) enum Collected {
 pub(super) struct Unusable;
 
 impl Machine {
+    pub(super) const fn store(&self) -> Option<&Store> {
+        match self {
+            Self::Directory { .. } => None,
+            Self::Data(store) => Some(store),
+        }
+    }
+
     /// An empty directory.
     pub fn directory() -> Self {
         Self::Directory { machine: DirectoryMachine::default(), frozen: None }

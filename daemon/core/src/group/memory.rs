@@ -27,7 +27,7 @@ impl Group {
 
     /// Upper bound on the bytes that this leader's writes in flight will add.
     pub const fn reserved_bytes(&self) -> u64 {
-        self.pending.growth
+        self.proposals.reserved_bytes()
     }
 
     /// By how much [`Self::stored_bytes`] has changed, in either direction, since the previous call.
@@ -50,12 +50,12 @@ impl Group {
     pub(super) fn admit(&mut self, command: &Bytes) -> Result<Admitted, Refusal> {
         let Machine::Data(store) = &mut self.machine else { return Err(Refusal::Malformed) };
         let Some(Headroom { total, available }) = self.headroom else {
-            return store.admit(command, &mut self.pending);
+            return store.admit(command, self.proposals.reservations());
         };
-        let (limits, size) = (*store.limits(), store.bytes() + self.pending.growth);
+        let (limits, size) = (*store.limits(), store.bytes() + self.proposals.reserved_bytes());
         let mut admit_within = |headroom| {
             store.set_limits(Limits { memory: size.saturating_add_signed(headroom), ..limits });
-            store.admit(command, &mut self.pending)
+            store.admit(command, self.proposals.reservations())
         };
         let verdict = match admit_within(available) {
             Err(Refusal::Full) if available < total => admit_within(total).and(Err(Refusal::Overloaded)),

@@ -7,7 +7,9 @@ mod changes;
 mod machine;
 mod memory;
 mod outputs;
+mod proposals;
 mod reads;
+mod reconfiguration;
 pub mod recover;
 mod requests;
 #[cfg(test)]
@@ -25,10 +27,10 @@ use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, Vi
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
-use haystack_wire::message::client::{Command, RequestBody, RouteHint};
+use haystack_wire::message::client::RouteHint;
 use haystack_wire::message::directory::{FoundingList, PartitionMap};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
-use haystack_wire::message::view::{Division, ViewStart};
+use haystack_wire::message::view::ViewStart;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
@@ -39,31 +41,20 @@ use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
 use crate::directory::placement::{directory_replicas, founding_map};
 use crate::election::{self, Election};
 use crate::mutation::Mutations;
-use crate::store::{Activity, Limits, Pending, Remains, Store};
+use crate::store::{Limits, Remains, Store};
 
-use changes::Wanted;
 pub use machine::Machine;
 use machine::Shape;
 pub use memory::Headroom;
+use proposals::Proposals;
 use reads::Reads;
+use reconfiguration::Reconfiguration;
+pub(crate) use requests::is_permitted;
 use transfer::Transfer;
-pub use types::{Handled, Heard, Origin, Out, Sink};
-
-/// How often a leader looks for idle sessions.
-const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
-/// Sessions looked at each time: all 100,000 within two minutes, some tens of microseconds at once.
-const EXPIRY_BUDGET: usize = 1_000;
+pub use types::{Handled, Heard, Out, ReplyTo, Sink};
 
 /// Bytes of decided log that the target of a leader transfer may lack. The group serves nothing while it fetches them.
 const TRANSFER_LAG_MAX: u64 = 8 << 20;
-
-/// A proposed entry for whose outcome somebody waits.
-#[derive(Clone, Copy, Debug)]
-struct Waiting {
-    index: LogIndex,
-    origin: Origin,
-    id: u64,
-}
 
 /// A replica of one group.
 #[derive(Debug)]
@@ -76,50 +67,35 @@ pub struct Group {
     broadcast: Broadcast,
     /// None for a learner, which has no vote.
     election: Option<Election>,
-    /// What the coordinator wants changed, while this replica leads.
-    wanted: Option<Wanted>,
-    /// What this replica prepares to give away.
-    divides: Option<Division>,
+    reconfiguration: Reconfiguration,
     /// Groups that were split off, until they are taken.
     halves: VecDeque<(ViewStart, Store)>,
     /// How many replicas must answer for writes, by the settings.
     writers: u32,
-    /// The view, and the slots, that the map has of this group.
-    recorded: Option<views::Recorded>,
-    /// What this replica, as the leader, has told the coordinator last.
-    told: Option<views::Recorded>,
     /// What elections of all views have in common.
     elects: election::Config,
     rng: Rng,
     machine: Machine,
     shape: Shape,
-    waiting: VecDeque<Waiting>,
-    /// Has an entry for each that waits.
-    pending: Pending,
+    proposals: Proposals,
     headroom: Option<Headroom>,
     /// Stored bytes at the last [`Self::take_size_change`].
     last_size: u64,
-    /// Only of the present leadership: what other leaders saw is not known here.
-    activity: Activity,
-    session_ttl: Duration,
     reads: Reads,
     transfer: Transfer,
     /// For group 0 until the map is decided: what to found.
-    founding: Option<PartitionMap>,
-    founding_proposed: bool,
+    initial_map: Option<PartitionMap>,
+    initial_map_proposed: bool,
     leader: Option<Ballot>,
     /// Who was named to lead a view that nobody leads yet, and since when this replica is in it.
     heir: Option<(Option<NodeId>, Instant)>,
     leader_heard: Instant,
     /// When anybody of the view was last heard.
     heard: Instant,
-    next_expiry: Instant,
-    /// When newcomers and the coordinator are told again how things stand.
-    next_tell: Instant,
+    /// When learners and the coordinator are told again how things stand.
+    next_resend: Instant,
     observe: bool,
     may_lead: bool,
-    /// Only in tests: the next command is written down although its answer is known.
-    forgets: bool,
     mutations: Mutations,
 }
 
@@ -128,7 +104,7 @@ impl Group {
     pub fn directory(config: &Config, me: NodeId, list: &FoundingList, now: Instant, rng: Rng) -> Self {
         let start = first_view(GroupId::DIRECTORY, directory_replicas(list), None);
         let mut group = Self::new(config, me, start, Limits::default(), now, rng);
-        group.founding = Some(founding_map(list));
+        group.initial_map = Some(founding_map(list));
         group
     }
 
@@ -144,7 +120,7 @@ impl Group {
         let (at, chain) = (start.start, start.chain);
         let mut group = Self::new(config, me, start, Limits::default(), now, rng);
         group.broadcast.begin_at(at, chain);
-        group.founding = Some(map);
+        group.initial_map = Some(map);
         group
     }
 
@@ -185,35 +161,27 @@ impl Group {
             epoch: Epoch(0),
             broadcast,
             election,
-            wanted: None,
-            divides: None,
+            reconfiguration: Reconfiguration::default(),
             halves: VecDeque::new(),
             writers: 1,
-            recorded: None,
-            told: None,
             elects,
             rng,
             machine: shape.machine(),
             shape,
-            waiting: VecDeque::new(),
-            pending: Pending::default(),
+            proposals: Proposals::new(now, config.session_ttl),
             headroom: None,
             last_size: 0,
-            activity: Activity::new(config.session_ttl),
-            session_ttl: config.session_ttl,
             reads: Reads::default(),
             transfer: Transfer::default(),
-            founding: None,
-            founding_proposed: false,
+            initial_map: None,
+            initial_map_proposed: false,
             leader: None,
             heir: None,
             leader_heard: now,
             heard: now,
-            next_expiry: now + EXPIRY_PERIOD,
-            next_tell: now,
+            next_resend: now,
             observe: config.observe,
             may_lead: true,
-            forgets: false,
             mutations: config.mutations,
             began,
         }
@@ -264,6 +232,11 @@ impl Group {
         &self.machine
     }
 
+    /// The store, unless this is the directory.
+    pub const fn store(&self) -> Option<&Store> {
+        self.machine.store()
+    }
+
     /// How many replicas answer, this one included.
     pub fn live(&self) -> usize {
         self.election.as_ref().map_or(0, Election::live)
@@ -279,7 +252,7 @@ impl Group {
 
     /// The directory's state, if this is the directory and this replica is the coordinator in office: it leads, and
     /// everything that its predecessors may have decided is applied.
-    pub fn in_office(&self) -> Option<(Ballot, &DirectoryMachine)> {
+    pub fn as_coordinator(&self) -> Option<(Ballot, &DirectoryMachine)> {
         let Machine::Directory { machine, .. } = &self.machine else { return None };
         let Role::Leader { ballot, ready: true } = self.broadcast.role() else { return None };
         let settled = self.broadcast.read_floor().is_some_and(|floor| self.broadcast.applied() >= floor);
@@ -389,12 +362,6 @@ impl Group {
         heard
     }
 
-    /// Whether the next command is written down although its answer is known; returns what was said before, if no command
-    /// has made use of it since. For simulations.
-    pub fn forget_an_answer(&mut self, forgets: bool) -> bool {
-        std::mem::replace(&mut self.forgets, forgets)
-    }
-
     /// Who leads, for clients.
     pub fn hint(&self) -> RouteHint {
         let leader = if self.leads() { Some(self.me) } else { self.leader_elsewhere() };
@@ -434,9 +401,10 @@ impl Group {
         self.pump(now, sink);
         // Reads are for `flush`, whose time is later than their arrival.
         self.view_timeout(now, sink);
-        if now >= self.next_expiry {
-            self.next_expiry = now + EXPIRY_PERIOD;
-            self.expire_sessions(now);
+        let store = self.machine.store().filter(|_| self.leads());
+        if let Some(body) = self.proposals.poll_expiry(now, store) {
+            // If the log is full, the sessions are found idle again later.
+            let _ = self.broadcast.propose(Entry { kind: EntryKind::Command, body });
         }
     }
 
@@ -446,24 +414,11 @@ impl Group {
             self.election.as_ref().and_then(Election::poll_timeout),
             self.broadcast.poll_timeout(),
             self.transfer.poll_timeout(),
-            self.leads().then_some(self.next_expiry),
-            (self.leads() && self.changes()).then_some(self.next_tell),
+            self.leads().then_some(self.proposals.poll_timeout()),
+            (self.leads() && self.is_reconfiguring()).then_some(self.next_resend),
             self.learner_deadline(),
-            self.divides.map(|_| self.heard),
+            self.reconfiguration.is_preparing_split().then_some(self.heard),
         ])
-    }
-
-    fn expire_sessions(&mut self, now: Instant) {
-        if !self.leads() {
-            return;
-        }
-        let Machine::Data(store) = &self.machine else { return };
-        let sessions = self.activity.idle(now, store, EXPIRY_BUDGET);
-        if !sessions.is_empty() {
-            let body = RequestBody::command(&Command::ExpireSessions { sessions });
-            // Refused for lack of room: they are found idle again.
-            let _ = self.broadcast.propose(Entry { kind: EntryKind::Command, body });
-        }
     }
 
     /// Stops leading on purpose: asks a replica that answers to take over, another one at every `turn`.
@@ -504,7 +459,7 @@ impl Group {
     }
 
     /// Another node asks for, or sends, a piece of a snapshot. Whoever knows which one is frozen was offered it: only the
-    /// leader knows its newcomers. False if it has no business here.
+    /// leader knows its learners. False if it has no business here.
     pub fn on_bulk(&mut self, now: Instant, from: NodeId, message: PeerMessage, sink: &mut Sink) -> bool {
         let asks = matches!(message, PeerMessage::SnapshotPull { .. });
         if !asks && !self.takes_part(from) {

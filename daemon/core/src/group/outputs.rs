@@ -7,13 +7,12 @@ use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::{PeerMessage, SnapshotId};
-use haystack_wire::queue::Queue as _;
 
 use super::machine::Machine;
 use super::{Group, Out, Sink};
 use crate::directory::machine::DirectoryCommand;
 use crate::mutation::mutated;
-use crate::store::{Activity, FrozenId, Pending};
+use crate::store::FrozenId;
 use crate::{broadcast, election};
 
 impl Group {
@@ -28,7 +27,7 @@ impl Group {
                 break;
             }
         }
-        self.found();
+        self.propose_initial_map();
     }
 
     fn on_election(&mut self, now: Instant, output: election::Output, sink: &mut Sink) {
@@ -91,17 +90,14 @@ impl Group {
             broadcast::Output::Role(_) => {
                 // Whoever waits here no longer learns from this replica what became of the entry: the
                 // client asks again under the same number. Reads have no effect, so they are refused.
-                for waiting in std::mem::take(&mut self.waiting) {
+                for waiting in self.proposals.reset() {
                     if mutated!(self, AppendedToldFailed) {
-                        self.refuse(waiting.origin, waiting.id, Refusal::NotLeader, sink);
+                        self.refuse(waiting.reply_to, waiting.id, Refusal::NotLeader, sink);
                     }
                 }
-                self.pending = Pending::default();
-                // Other leaders saw sessions at work that this one last saw long ago: each gets a whole idle time.
-                self.activity = Activity::new(self.session_ttl);
-                self.founding_proposed = false;
+                self.initial_map_proposed = false;
                 for read in self.reads.drain() {
-                    self.refuse(read.origin, read.id, Refusal::NotLeader, sink);
+                    self.refuse(read.reply_to, read.id, Refusal::NotLeader, sink);
                 }
             }
         }
@@ -118,7 +114,7 @@ impl Group {
     fn freeze(&mut self, now: Instant, sink: &mut Sink) {
         let index = self.broadcast.freezable();
         let Some(chain) = self.broadcast.chain(index) else { return };
-        // Newcomers of a leader before this one go on with what they have of its snapshot.
+        // Learners of a leader before this one go on with what they have of its snapshot.
         let known = self.transfer.giving().helps();
         if let Some(snapshot) =
             known.filter(|known| (self.broadcast.compacted()..=index).contains(&known.index))
@@ -141,7 +137,7 @@ impl Group {
         self.broadcast.snapshot_frozen(now, snapshot);
     }
 
-    /// The leader has frozen this state for newcomers.
+    /// The leader has frozen this state for learners.
     pub fn on_share(&mut self, now: Instant, from: NodeId, snapshot: SnapshotId) -> bool {
         let known = self.replicas().contains(&from);
         if known && !self.leads() {
@@ -203,25 +199,23 @@ impl Group {
 
     /// Tells whoever proposed the entry at `index` what came of it.
     fn answer(&mut self, index: LogIndex, outcome: Outcome, sink: &mut Sink) {
-        let Some(waiting) = self.waiting.front().copied().filter(|waiting| waiting.index == index) else {
-            return;
-        };
-        self.waiting.pop_oldest();
-        self.pending.pop();
-        self.reply(waiting.origin, waiting.id, outcome, sink);
+        if let Some(proposal) = self.proposals.complete(index) {
+            self.reply(proposal.reply_to, proposal.id, outcome, sink);
+        }
     }
 
     /// The leader of a directory without a map proposes the first one, once it knows that none is on its way.
-    pub(super) fn found(&mut self) {
-        let Some(map) = &self.founding else { return };
+    pub(super) fn propose_initial_map(&mut self) {
+        let Some(map) = &self.initial_map else { return };
         if self.map().is_some() {
-            self.founding = None;
+            self.initial_map = None;
             return;
         }
         let settled = self.broadcast.read_floor().is_some_and(|floor| self.broadcast.decided() >= floor);
-        if self.leads() && settled && !self.founding_proposed {
+        if self.leads() && settled && !self.initial_map_proposed {
             let body = DirectoryCommand::Found(map.clone()).to_bytes();
-            self.founding_proposed = self.broadcast.propose(Entry { kind: EntryKind::Command, body }).is_ok();
+            self.initial_map_proposed =
+                self.broadcast.propose(Entry { kind: EntryKind::Command, body }).is_ok();
         }
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::admin::SlotRange;
 
-use super::Origin;
+use super::ReplyTo;
 use crate::store::PAGE_LIMIT;
 
 /// Reads that may wait in one group, the bound of its memory (judgement: 16 rounds of 4,096 clients).
@@ -50,7 +50,7 @@ impl What {
 #[derive(Clone, Debug)]
 pub(super) struct Read {
     /// Who asked.
-    pub(super) origin: Origin,
+    pub(super) reply_to: ReplyTo,
     /// The request's mark.
     pub(super) id: u64,
     /// What is read.
@@ -149,13 +149,12 @@ impl Reads {
 #[cfg(test)]
 mod tests {
     use haystack_wire::ids::Slot;
-    use haystack_wire::link::LinkId;
 
     use super::*;
 
     fn read(id: u64, bytes: usize) -> Read {
-        let origin = Origin { link: LinkId(1), token: None, since: haystack_wire::Instant::ZERO };
-        Read { origin, id, what: What::Get(Bytes::from(vec![b'k'; bytes])) }
+        let reply_to = ReplyTo { handle: [1, 0], forwarded: false, received: haystack_wire::Instant::ZERO };
+        Read { reply_to, id, what: What::Get(Bytes::from(vec![b'k'; bytes])) }
     }
 
     #[test]

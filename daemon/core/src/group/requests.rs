@@ -7,42 +7,60 @@ use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
 
 use super::machine::Machine;
+use super::proposals::Proposal;
 use super::reads::{self, Read};
-use super::{Group, Handled, Origin, Out, Sink, Waiting};
+use super::{Group, Handled, Out, ReplyTo, Sink};
 use crate::broadcast::{ProposeError, Role};
 use crate::mutation::mutated;
 use crate::store::{Admission, Admitted};
+
+/// Whether a key with these rights may make the request.
+pub(crate) const fn is_permitted(rights: Rights, request: &Request) -> bool {
+    match request.body {
+        RequestBody::Command(_) => rights.write,
+        RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
+    }
+}
 
 impl Group {
     /// A request. The caller forwards what this replica does not lead.
     pub fn on_request(
         &mut self,
         now: Instant,
-        origin: Origin,
+        reply_to: ReplyTo,
         rights: Rights,
         request: &Request,
         sink: &mut Sink,
     ) -> Handled {
+        self.submit(now, reply_to, rights, request, || false, sink)
+    }
+
+    /// [`Self::on_request`] with a fault hook: if `forgets_reply`, a retry is appended although its reply is known.
+    pub(crate) fn submit(
+        &mut self,
+        now: Instant,
+        reply_to: ReplyTo,
+        rights: Rights,
+        request: &Request,
+        forgets_reply: impl FnMut() -> bool,
+        sink: &mut Sink,
+    ) -> Handled {
         let id = request.id;
         if request.history != self.history() {
-            return self.refuse(origin, id, Refusal::HistoryForked { history: self.history() }, sink);
+            return self.refuse(reply_to, id, Refusal::HistoryForked { history: self.history() }, sink);
         }
-        let allowed = match &request.body {
-            RequestBody::Command(_) => rights.write,
-            RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
-        };
-        if !allowed {
-            return self.refuse(origin, id, Refusal::Forbidden, sink);
+        if !is_permitted(rights, request) {
+            return self.refuse(reply_to, id, Refusal::Forbidden, sink);
         }
         let Machine::Data(store) = &self.machine else {
-            return self.refuse(origin, id, Refusal::Malformed, sink);
+            return self.refuse(reply_to, id, Refusal::Malformed, sink);
         };
-        // A newcomer that has not got everything yet would call keys absent that are years old.
+        // A learner that has not got everything yet would call keys absent that are years old.
         if let RequestBody::Get { key, stale: true } = &request.body
             && self.broadcast.can_lead()
         {
             if let Err(refusal) = store.owned_slot(key) {
-                return self.refuse(origin, id, self.with_epoch(refusal), sink);
+                return self.refuse(reply_to, id, self.with_epoch(refusal), sink);
             }
             let outcome = Outcome::Stale {
                 view: self.view(),
@@ -50,22 +68,22 @@ impl Group {
                 age_ms: now.saturating_since(self.leader_heard).as_millis() as u64,
                 found: store.get(key),
             };
-            self.reply(origin, id, outcome, sink);
+            self.reply(reply_to, id, outcome, sink);
             return Handled::Taken;
         }
         match self.broadcast.role() {
             Role::Follower { .. } => return Handled::NotLeader(self.leader_elsewhere()),
-            Role::Leader { ready: false, .. } => return self.refuse(origin, id, Refusal::NotReady, sink),
+            Role::Leader { ready: false, .. } => return self.refuse(reply_to, id, Refusal::NotReady, sink),
             Role::Leader { ready: true, .. } => {}
         }
         match &request.body {
-            RequestBody::Command(command) => self.on_command(now, origin, id, command, sink),
+            RequestBody::Command(command) => self.on_command(now, reply_to, id, command, forgets_reply, sink),
             RequestBody::Get { key, .. } => {
-                self.on_read(now, origin, id, reads::What::Get(key.clone()), sink)
+                self.on_read(now, reply_to, id, reads::What::Get(key.clone()), sink)
             }
             RequestBody::Scan { slots, after, limit } => {
                 let what = reads::What::Scan { slots: *slots, after: after.clone(), limit: *limit };
-                self.on_read(now, origin, id, what, sink)
+                self.on_read(now, reply_to, id, what, sink)
             }
         }
     }
@@ -73,37 +91,32 @@ impl Group {
     fn on_command(
         &mut self,
         now: Instant,
-        origin: Origin,
+        reply_to: ReplyTo,
         id: u64,
         command: &Bytes,
+        mut forgets_reply: impl FnMut() -> bool,
         sink: &mut Sink,
     ) -> Handled {
         let admission = match self.admit(command) {
             Ok(Admitted::Append(admission)) => admission,
-            Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if std::mem::take(&mut self.forgets) => {
-                Admission::default()
-            }
+            Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if forgets_reply() => Admission::default(),
             Ok(Admitted::Answer(outcome)) => {
-                self.reply(origin, id, outcome, sink);
+                self.reply(reply_to, id, outcome, sink);
                 return Handled::Taken;
             }
-            Err(refusal) => return self.refuse(origin, id, self.with_epoch(refusal), sink),
+            Err(refusal) => return self.refuse(reply_to, id, self.with_epoch(refusal), sink),
         };
         if let Some((answer, needed)) = self.lacks_writers() {
-            return self.refuse(origin, id, Refusal::TooFewReplicas { answer, needed }, sink);
+            return self.refuse(reply_to, id, Refusal::TooFewReplicas { answer, needed }, sink);
         }
         match self.broadcast.propose(Entry { kind: EntryKind::Command, body: command }) {
             Ok(index) => {
-                if let Some(session) = admission.session {
-                    self.activity.note(now, session);
-                }
-                self.pending.push(admission);
-                self.waiting.push_back(Waiting { index, origin, id });
+                self.proposals.push(now, Proposal { index, reply_to, id }, admission);
                 Handled::Taken
             }
-            Err(ProposeError::Overloaded) => self.refuse(origin, id, Refusal::Overloaded, sink),
+            Err(ProposeError::Overloaded) => self.refuse(reply_to, id, Refusal::Overloaded, sink),
             Err(ProposeError::NotLeader | ProposeError::Stopped) => {
-                self.refuse(origin, id, Refusal::NotReady, sink)
+                self.refuse(reply_to, id, Refusal::NotReady, sink)
             }
         }
     }
@@ -111,12 +124,12 @@ impl Group {
     fn on_read(
         &mut self,
         now: Instant,
-        origin: Origin,
+        reply_to: ReplyTo,
         id: u64,
         what: reads::What,
         sink: &mut Sink,
     ) -> Handled {
-        let read = Read { origin, id, what };
+        let read = Read { reply_to, id, what };
         let early = mutated!(self, LeaseCheckedEarly) && self.has_lease(now);
         if mutated!(self, ReadUnconfirmed) || early {
             self.serve(reads::Asked { at: self.broadcast.applied(), reads: [read].into() }, sink);
@@ -124,7 +137,7 @@ impl Group {
         }
         match self.reads.push(read, mutated!(self, ReadNonceReused)) {
             Ok(()) => Handled::Taken,
-            Err(_) => self.refuse(origin, id, Refusal::Overloaded, sink),
+            Err(_) => self.refuse(reply_to, id, Refusal::Overloaded, sink),
         }
     }
 
@@ -162,16 +175,16 @@ impl Group {
         }
     }
 
-    pub(super) fn refuse(&self, origin: Origin, id: u64, refusal: Refusal, sink: &mut Sink) -> Handled {
-        self.reply(origin, id, Outcome::Refused(refusal), sink);
+    pub(super) fn refuse(&self, reply_to: ReplyTo, id: u64, refusal: Refusal, sink: &mut Sink) -> Handled {
+        self.reply(reply_to, id, Outcome::Refused(refusal), sink);
         Handled::Taken
     }
 
-    pub(super) fn reply(&self, origin: Origin, id: u64, outcome: Outcome, sink: &mut Sink) {
+    pub(super) fn reply(&self, reply_to: ReplyTo, id: u64, outcome: Outcome, sink: &mut Sink) {
         // Only a forwarded or refused request needs to learn the way.
         let lost = matches!(&outcome, Outcome::Refused(Refusal::NotLeader | Refusal::NotReady));
-        let hint = (origin.token.is_some() || lost).then(|| self.hint());
-        sink.push_back(Out::Reply { origin, reply: Reply { id, hint, outcome } });
+        let hint = (reply_to.forwarded || lost).then(|| self.hint());
+        sink.push_back(Out::Reply { reply_to, reply: Reply { id, hint, outcome } });
     }
 
     /// Serves reads whose round proved that this leader was the leader after they arrived.
@@ -179,7 +192,7 @@ impl Group {
         if self.is_over() {
             // Others may write in the next view already.
             for read in asked.reads {
-                self.refuse(read.origin, read.id, Refusal::NotReady, sink);
+                self.refuse(read.reply_to, read.id, Refusal::NotReady, sink);
             }
             return;
         }
@@ -203,7 +216,7 @@ impl Group {
                     Outcome::Refused(Refusal::WrongGroup { slot, epoch: self.epoch })
                 }
             };
-            self.reply(read.origin, read.id, outcome, sink);
+            self.reply(read.reply_to, read.id, outcome, sink);
         }
     }
 }

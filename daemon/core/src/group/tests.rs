@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::keys::Rights;
-use haystack_wire::link::LinkId;
-use haystack_wire::message::client::{Outcome, Refusal, Request, Write};
+use haystack_wire::message::client::{Command, Outcome, Refusal, Request, RequestBody, Write};
 use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::view::{Change, ViewMessage};
 use haystack_wire::slot::slot_of;
@@ -14,7 +13,7 @@ use super::*;
 mod division;
 mod leases;
 
-const ORIGIN: Origin = Origin { link: LinkId(7), token: None, since: Instant::ZERO };
+const ORIGIN: ReplyTo = ReplyTo { handle: [7, 0], forwarded: false, received: Instant::ZERO };
 
 struct Alone {
     group: Group,
@@ -57,7 +56,7 @@ impl Alone {
         assert_eq!(handled, Handled::Taken);
         self.group.flush(self.now, &mut self.sink);
         let answer = self.sink.iter().find_map(|out| match out {
-            Out::Reply { origin: ORIGIN, reply } => Some(reply.outcome.clone()),
+            Out::Reply { reply_to: ORIGIN, reply } => Some(reply.outcome.clone()),
             _ => None,
         });
         answer.expect("an answer")
@@ -181,7 +180,7 @@ fn only_a_change_of_this_view_that_says_something_new_is_begun() {
         let (plan, group) = (PlanId(1), GroupId(1));
         let change = Change { plan, group, view, replicas: replicas.to_vec(), division: None };
         alone.group.on_change(alone.now, change, &mut alone.sink);
-        alone.group.changes()
+        alone.group.is_reconfiguring()
     };
     assert!(!begins(ViewId(view.0 + 1), &[me, other]));
     assert!(!begins(view, &[]) && !begins(view, &[other, other]) && !begins(view, &[me]));

@@ -13,15 +13,15 @@ use haystack_wire::message::view::{GroupReport, ViewMessage, ViewStart};
 
 use crate::directory::machine::Effect;
 
-/// Who waits for an answer. Opaque to the group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin {
-    /// The link on which the request came.
-    pub link: haystack_wire::link::LinkId,
-    /// The forwarder's token, if it came from another daemon.
-    pub token: Option<haystack_wire::message::ForwardToken>,
-    /// When it came.
-    pub since: Instant,
+/// Where the reply to a request goes. The group returns it with the reply, and knows nothing about transports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplyTo {
+    /// Meaningful only to the submitter.
+    pub handle: [u64; 2],
+    /// Whether the request came through another node. The reply then names the leader.
+    pub forwarded: bool,
+    /// When the request arrived.
+    pub received: Instant,
 }
 
 /// What a group wants done.
@@ -53,7 +53,7 @@ pub enum Out {
     /// Answer a request.
     Reply {
         /// To whom.
-        origin: Origin,
+        reply_to: ReplyTo,
         /// What.
         reply: Reply,
     },
@@ -73,8 +73,13 @@ pub enum Out {
     /// This replica takes part in this view from now on.
     Entered(ViewStart),
     /// The group has given slots to another, of which this node is to have a replica: see [`take_half`](super::Group::take_half).
-    Divided {
+    Split {
         /// The group that did.
+        group: GroupId,
+    },
+    /// The node has created a replica.
+    Created {
+        /// The group.
         group: GroupId,
     },
     /// This replica is of no use any more: let it go.

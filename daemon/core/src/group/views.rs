@@ -1,6 +1,6 @@
 //! From view to view (CONSENSUS, section 3): what the coordinator wants, the stop-sign, and the next view.
 //!
-//! The leader lets newcomers learn the log, and appends the stop-sign once they are near its end. It *closes* the view
+//! The leader lets learners learn the log, and appends the stop-sign once they are near its end. It *closes* the view
 //! when two things are true: the stop-sign is decided, and a majority of the next view's replicas has the whole log.
 //! From then on nothing that this view has decided depends on it, so that everybody who is told may leave it for good:
 //! the replicas of the next view take part in that only, the others let go of everything.
@@ -17,13 +17,14 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
+use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, Slot, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::view::{Division, StopSign, ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
+use super::reconfiguration::Placement;
 use super::{Group, Machine, Out, Sink};
 use crate::broadcast::Role;
 use crate::config::Config;
@@ -37,20 +38,6 @@ const LEARNER_PATIENCE: Duration = Duration::from_secs(30);
 const LEARNER_DOUBT: Duration = Duration::from_secs(1);
 /// A view without a leader is told to be so after this time: usually it gets one within a few round trips.
 const HEIR_PATIENCE: Duration = Duration::from_millis(500);
-
-/// What the map says of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Recorded {
-    pub(super) history: HistoryId,
-    pub(super) view: ViewId,
-    pub(super) slots: Option<SlotRange>,
-}
-
-impl Recorded {
-    pub(super) const fn of(start: &ViewStart) -> Self {
-        Self { history: start.history, view: start.view, slots: start.slots }
-    }
-}
 
 /// The election of a replica that votes, in a view of these `replicas`; all else is as in `before`. The first replicas are
 /// preferred for leading.
@@ -139,6 +126,12 @@ impl Group {
         self.stop_sign().filter(|_| ended).map(|(_, sign)| sign.replicas).unwrap_or_default()
     }
 
+    /// Whether the view has ended, and the next cannot begin because no majority of its voters responds.
+    pub fn is_stuck(&self, responds: impl Fn(NodeId) -> bool) -> bool {
+        let next = self.awaits();
+        !next.is_empty() && 2 * next.iter().filter(|node| responds(**node)).count() <= next.len()
+    }
+
     /// A view has begun, as another replica says.
     pub fn on_begun(&mut self, now: Instant, start: ViewStart, heir: Option<NodeId>, sink: &mut Sink) {
         if (start.history, start.view) > (self.history(), self.view()) {
@@ -185,8 +178,7 @@ impl Group {
         let passed = self.stop_sign().filter(|(stop, _)| self.broadcast.applied() > *stop);
         self.broadcast.enter(now, &start.replicas, start.start, start.chain);
         self.election = election(&self.elects, &start.replicas, now, &mut self.rng);
-        self.wanted = None;
-        self.divides = None;
+        self.reconfiguration.handle_new_view();
         self.heard = now;
         self.leader = None;
         self.began = start;
@@ -218,7 +210,7 @@ impl Group {
             slots: Some(half.slots()),
         };
         self.halves.push_back((start, half));
-        sink.push_back(Out::Divided { group: self.id });
+        sink.push_back(Out::Split { group: self.id });
     }
 
     /// The groups that were split off here and have no replica yet, with their state.
@@ -259,7 +251,7 @@ impl Group {
 
     pub(super) fn refuse_reads(&mut self, why: &Refusal, sink: &mut Sink) {
         for read in self.reads.drain() {
-            self.refuse(read.origin, read.id, why.clone(), sink);
+            self.refuse(read.reply_to, read.id, why.clone(), sink);
         }
     }
 
@@ -278,11 +270,11 @@ impl Group {
             }
             // The map does not know of a split yet, or is of a directory that has forgotten it.
             None => {
-                self.recorded = None;
+                self.reconfiguration.set_mapped(None);
                 return;
             }
         };
-        self.recorded = Some(Recorded { history, view, slots });
+        self.reconfiguration.set_mapped(Some(Placement { history, view, slots }));
         if (history, view) > (self.history(), self.view()) && !replicas.contains(&self.me) {
             self.retire(None, sink);
         }
@@ -300,14 +292,14 @@ impl Group {
         if !self.votes() {
             return self.learner_timeout(now, sink);
         }
-        self.remind(now, sink);
+        self.reconfiguration_timeout(now, sink);
     }
 
     /// When a learner that hears nothing is to do something about it.
     pub(super) fn learner_deadline(&self) -> Option<Instant> {
         match (self.votes(), self.broadcast.stopped()) {
             (true, _) => None,
-            (false, true) => Some(self.next_tell.max(self.heard + LEARNER_DOUBT)),
+            (false, true) => Some(self.next_resend.max(self.heard + LEARNER_DOUBT)),
             (false, false) => Some(self.heard + LEARNER_PATIENCE),
         }
     }
@@ -320,7 +312,7 @@ impl Group {
             return;
         }
         let Some((_, sign)) = self.stop_sign() else { return self.retire(None, sink) };
-        self.next_tell = now + LEARNER_DOUBT;
+        self.next_resend = now + LEARNER_DOUBT;
         let all: BTreeSet<NodeId> = self.replicas().iter().chain(&sign.replicas).copied().collect();
         let to = all.into_iter().filter(|node| *node != self.me).collect();
         sink.push_back(Out::View { to, message: ViewMessage::Ask { group: self.id } });

@@ -1,14 +1,20 @@
 //! Whole nodes on a perfect network, where what is held is about several of their parts at once.
 
-use haystack_wire::ids::{Boot, Epoch, HistoryId, Slot};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use haystack_wire::frame::Class;
+use haystack_wire::ids::{Boot, Epoch, GroupId, HistoryId, Slot};
 use haystack_wire::keys::Rights;
-use haystack_wire::message::admin::{AdminReply, AdminRequest};
+use haystack_wire::link::{self, EndpointConfig, LinkEvent};
+use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
 use haystack_wire::message::directory::{DirectoryMessage, NodeInfo, NodeState};
 use haystack_wire::message::membership::{Accused, Beacon, Gossip, GossipBody, MemberState, Update};
 
 use super::*;
 use crate::directory::life::Life;
 use crate::directory::machine::DirectoryCommand;
+use probe::Probe;
 
 mod batches;
 mod cuts;
@@ -17,6 +23,7 @@ mod leaving;
 mod links;
 mod memory;
 mod orders;
+mod probe;
 mod recover;
 mod restarts;
 mod succession;
@@ -108,9 +115,9 @@ impl World {
     }
 
     /// What an administrator at a node is told, with the reports of all who answer.
-    fn gathered(&self, at: usize) -> haystack_wire::message::admin::Status {
-        let reports = self.live().map(|node| (node.id(), node.report(self.now))).collect();
-        self.node(at).status_with(self.now, &reports)
+    fn gathered(&mut self, at: usize) -> Status {
+        let AdminReply::Status(status) = self.ask(at, AdminRequest::Status) else { panic!("no status") };
+        *status
     }
 
     fn pass(&mut self, time: Duration) {
@@ -121,7 +128,7 @@ impl World {
             for (at, node) in self.nodes.iter_mut().enumerate() {
                 let Some(node) = node else { continue };
                 node.handle_timeout(self.now);
-                while let Some(Record::Life { lsn, .. }) = node.poll_persist() {
+                while let Some(Record::Life { lsn, .. }) = node.poll_persist(self.now) {
                     node.handle_persisted(self.now, lsn);
                 }
                 self.events[at].extend(core::iter::from_fn(|| node.poll_event()));
@@ -248,7 +255,7 @@ fn founders_have_their_part_though_the_first_map_they_hear_of_is_a_later_one() {
     map.epoch = Epoch(map.epoch.0 + 2);
     let now = world.now;
     let late =
-        world.nodes.iter_mut().flatten().find(|node| node.map.is_none()).expect("one that waits for a map");
+        world.nodes.iter_mut().flatten().find(|node| node.map().is_none()).expect("one that waits for a map");
     late.adopt_map(now, map);
     let held = late.groups().filter(|group| group.id() != GroupId::DIRECTORY).count();
     assert!((21..=22).contains(&held), "64 times 3 replicas on 9: {held}");
@@ -259,12 +266,14 @@ fn one_member_with_a_map_is_enough_for_all_that_are_told_of_it() {
     let mut world = World::founders(9, 9, 1);
     world.pass(Duration::from_secs(2));
     let map = world.node(0).map().cloned().expect("the cluster is founded");
-    let told: Vec<usize> =
-        (0..9).filter(|at| !world.node(*at).groups.contains_key(&GroupId::DIRECTORY)).collect();
+    let told: Vec<usize> = (0..9).filter(|at| !world.node(*at).hosts(GroupId::DIRECTORY)).collect();
     assert_eq!(told.len(), 4);
     // The first word of it was lost.
     for at in (0..9).filter(|at| *at != told[0]) {
-        world.nodes[at].as_mut().expect("it runs").map = None;
+        world.nodes[at]
+            .as_mut()
+            .expect("it runs")
+            .with_cluster(world.now, |cluster, cx| cluster.forget_map(cx));
     }
     world.pass(Duration::from_secs(20));
     assert!(told.iter().all(|at| world.node(*at).map() == Some(&map)));
@@ -282,8 +291,6 @@ fn a_map_alone_makes_nobody_begin_the_new_half_of_a_partition_that_was_divided()
     map.partitions[1].last = Slot(half.first.0 - 1);
     map.partitions.push(half);
     map.epoch.0 += 1;
-    // Who joined has another number in its configuration, which says nothing.
-    node.config.partitions = 64;
     node.adopt_map(now, map);
     assert_eq!(node.groups().map(|group| group.id().0).collect::<Vec<_>>(), [0, 1, 2]);
 }
@@ -403,7 +410,7 @@ fn who_survives_a_lost_majority_says_what_must_come_before_its_data_is_given_up(
     let ask = |world: &mut World| {
         let now = world.now;
         let node = world.nodes[0].as_mut().unwrap();
-        match node.on_admin(now, Rights::ALL, &AdminRequest::AbandonOldData) {
+        match node.admin(now, &AdminRequest::AbandonOldData).unwrap() {
             AdminReply::Refused(why) => why,
             other => panic!("{other:?}"),
         }
@@ -413,7 +420,7 @@ fn who_survives_a_lost_majority_says_what_must_come_before_its_data_is_given_up(
     world.pass(Duration::from_secs(5));
     let why = ask(&mut world);
     assert!(
-        why.contains("no majority of replicas answers")
+        why.contains("no reachable majority")
             && why.contains("DO NOT STOP THIS DAEMON: `haystackctl recover`"),
         "{why}"
     );
@@ -464,9 +471,7 @@ fn a_daemon_that_stops_leaves_and_is_gone_at_once() {
 fn admit_ghost(world: &mut World, at: usize, host: u8) {
     let info = NodeInfo::new(NodeId([host; 16]), &format!("ghost-{host}"), addr(host.into()));
     let node = world.nodes[at].as_mut().unwrap();
-    let group = node.groups.get_mut(&GroupId::DIRECTORY).unwrap();
-    group.propose_directory(&DirectoryCommand::Admit(info));
-    node.dirty.insert(GroupId::DIRECTORY);
+    node.worker.propose_directory(&DirectoryCommand::Admit(info));
 }
 
 /// `from` passes on to `to` that `node` has left.
@@ -479,7 +484,10 @@ fn tell_farewell(world: &mut World, from: usize, to: usize, node: NodeId) {
         updates: vec![Update::Left { whom: Accused { node, boot: Boot::default(), incarnation: 0 } }],
     };
     let now = world.now;
-    world.nodes[to].as_mut().unwrap().take_gossip(now, addr(from), gossip);
+    world.nodes[to]
+        .as_mut()
+        .unwrap()
+        .with_cluster(now, |cluster, _| cluster.handle_gossip(now, addr(from), gossip));
 }
 
 #[test]
@@ -508,13 +516,13 @@ fn one_that_leaves_before_the_coordinator_met_it_is_gone_and_not_just_silent() {
 fn who_has_left_is_called_no_more_though_nobody_can_decide_that() {
     let mut world = World::founders(3, 3, 2);
     world.pass(Duration::from_secs(3));
-    assert_eq!(world.node(0).dialled, [addr(1), addr(2)].into());
+    assert_eq!(*world.node(0).transport.dialed(), [addr(1), addr(2)].into());
     let gone = world.node(2).id();
     (world.nodes[1], world.nodes[2]) = (None, None);
     tell_farewell(&mut world, 1, 0, gone);
     world.pass(Duration::from_secs(1));
     assert_eq!(world.states(0), [NodeState::Up; 3]);
-    assert_eq!(world.node(0).dialled, [addr(1)].into());
+    assert_eq!(*world.node(0).transport.dialed(), [addr(1)].into());
 }
 
 /// What the first of two founders says it waits for beside a second one that is set up otherwise.
@@ -586,7 +594,7 @@ fn who_gives_a_cluster_up_forgets_its_map_and_its_coordinator() {
     for at in 0..3 {
         let now = world.now;
         let node = world.nodes[at].as_mut().unwrap();
-        let told = node.on_admin(now, Rights::ALL, &AdminRequest::AbandonOldData);
+        let told = node.admin(now, &AdminRequest::AbandonOldData).unwrap();
         assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
     }
     world.pass(Duration::from_secs(10));
@@ -631,9 +639,9 @@ fn a_process_that_the_cluster_gave_up_says_so() {
     let mut world = World::founders(3, 3, 4);
     world.pass(Duration::from_secs(3));
     let (old, now) = (world.node(2).id(), world.now);
-    world.nodes[0].as_mut().unwrap().note_proven_end(now, old);
+    world.nodes[0].as_mut().unwrap().with_cluster(now, |cluster, cx| cluster.declare_gone(cx, old));
     world.pass(Duration::from_secs(30));
     assert_eq!(world.node(1).map().unwrap().record(old).map(|record| record.state), Some(NodeState::Gone));
     let word = world.node(2).waits_for();
-    assert!(word.contains("has given this process up"), "{word:?}");
+    assert!(word.contains("was removed from the cluster"), "{word:?}");
 }

@@ -1,5 +1,6 @@
-//! What a node and its driver say to each other, and what is known of a link.
+//! The types that a node and its driver exchange.
 
+use std::fmt;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -11,14 +12,14 @@ use haystack_wire::message::view::ViewStart;
 
 use crate::directory::life::Life;
 
-/// Who this process is.
+/// The identity of this process.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// New for every life in memory mode.
+    /// New for every process in memory mode.
     pub node: NodeId,
     /// 0 in memory mode.
     pub boot: Boot,
-    /// The life file, in which this life has begun.
+    /// The identity file, which already records this process.
     pub life: Life,
 }
 
@@ -26,28 +27,28 @@ pub struct Identity {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lsn(pub u64);
 
-/// What must be on disk before the node speaks of it.
+/// State that the driver must write to disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// The whole new contents of the life file.
+    /// The complete new contents of the identity file.
     Life {
         /// The record's number, to be handed to [`super::Node::handle_persisted`].
         lsn: Lsn,
-        /// Whether the node waits for it. Else only those who tell a later life where the cluster is are others now: the
-        /// node goes on whether that can be written or not, and wants no answer.
+        /// Whether the node waits for it. If not, only the list of member addresses has changed: the write is best
+        /// effort and is not reported back.
         awaited: bool,
         /// The contents.
         bytes: Vec<u8>,
     },
 }
 
-/// What the operator of the process wants.
+/// A command from the operator of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Wait for any repair that the exit depends on, transfer leadership, then emit [`Event::Stopped`]. A second `Stop` ends
     /// the wait.
     Stop,
-    /// Have this node drained by the coordinator, then say [`Event::Leaves`]. It goes on serving until it is told to stop.
+    /// Ask the coordinator to drain this node, then emit [`Event::Leaves`]. The node serves until it is stopped.
     Leave,
 }
 
@@ -59,20 +60,20 @@ pub enum Rejected {
     Stopping,
 }
 
-/// What the node has to tell its driver. Nothing depends on its being heard.
+/// A notification for the driver. Correctness does not depend on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The node serves requests. The first time, it is also safe to stop another node.
     Ready,
     /// The node is no longer ready, or is unready for a new reason.
-    NotReady(super::Unready),
+    NotReady(Unready),
     /// The shutdown would cost a group its majority, and waits for a repair.
     AwaitingRepair,
     /// The shutdown has begun to transfer leadership.
     HandingOver,
-    /// Where the node stands and what it waits for changed.
+    /// The node's phase, or its reason for waiting, has changed.
     Standing {
-        /// Where it stands.
+        /// The phase.
         standing: Standing,
         /// What it waits for; empty for a member.
         waits_for: String,
@@ -112,7 +113,7 @@ pub enum Event {
         /// The entry's body.
         body: Bytes,
     },
-    /// This node was to leave: it holds nothing any more, or it cannot leave; why, and what to do.
+    /// The outcome of [`Command::Leave`]: the node is drained, or the reason why it cannot be.
     Leaves(Result<(), String>),
     /// Leadership is handed over, or nobody took it in time: the process may end.
     Stopped {
@@ -144,4 +145,43 @@ impl Outlook {
             Self::Fine
         }
     }
+}
+
+/// Why a node is not ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unready {
+    /// The cluster has not admitted the node.
+    NotMember,
+    /// A local replica has no leader.
+    NoLeader,
+    /// The node holds no replica and cannot reach a majority of the directory.
+    Isolated,
+    /// Stopping another node could lose data.
+    UnderReplicated,
+}
+
+impl fmt::Display for Unready {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotMember => "this node has not joined the cluster yet",
+            Self::NoLeader => "some partitions have no reachable leader",
+            Self::Isolated => "this node cannot reach a majority of the directory's replicas",
+            Self::UnderReplicated => {
+                "some partitions are under-replicated, so it is not safe to stop another node; see `haystackctl status`"
+            }
+        })
+    }
+}
+
+/// The owner of the next deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wakeup {
+    /// Retransmissions, acknowledgements and handshakes.
+    Links,
+    /// Elections and replication.
+    Groups,
+    /// A step of a snapshot transfer.
+    Snapshots,
+    /// Bootstrap, membership, the coordinator, admin requests and shutdown.
+    Control,
 }

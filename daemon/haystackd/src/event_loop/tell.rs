@@ -1,11 +1,11 @@
-//! What the node has to tell, in the words of the log and of whoever started the daemon.
+//! Reports the node's events to the log, and to systemd or `haystackd dev`.
 
-use haystack_core::node::Event;
+use haystack_core::node::{Event, Node};
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::membership::{Member, MemberState};
-use slog::{Logger, debug, info, warn};
+use slog::{Logger, debug, info, o, warn};
 
 use super::{EventLoop, Parts, Phase};
 use crate::stopped;
@@ -37,17 +37,16 @@ impl EventLoop {
                 Event::HandingOver => info!(log, "stopping: handing leadership over first"),
                 Event::Standing { standing, waits_for } => self.tell_standing(standing, &waits_for),
                 Event::Peer { node, addr, up } => {
-                    debug!(log, "peer"; "peer" => node.short(), "addr" => %addr, "up" => up);
+                    debug!(log, "peer link changed"; "peer" => self.parts.node.name_of(node), "addr" => %addr, "up" => up);
                 }
                 Event::Leader { group, leader } => {
-                    let leader = leader.map(|ballot| ballot.node.short());
-                    debug!(log, "leader"; "group" => group.0, "leader" => leader);
+                    log_cluster_event(log, &self.parts.node, &ClusterEvent::Leader { group, leader });
                 }
                 Event::Cluster(event) => {
                     if let (ClusterEvent::Map { .. }, Some(map)) = (&event, self.parts.node.map()) {
                         reporter.replicas(map);
                     }
-                    tell_cluster(log, &event);
+                    log_cluster_event(log, &self.parts.node, &event);
                 }
                 // For checkers; what people want to know of views is told as an event of the cluster.
                 Event::Applied { .. } | Event::View(_) => {}
@@ -72,45 +71,46 @@ impl EventLoop {
                 warn!(log, "standby: this daemon has no vote"; "waits_for" => waits_for)
             }
             (_, "") => info!(log, "member of the cluster"),
-            (_, waits_for) => info!(log, "waiting"; "for" => waits_for),
+            (_, waits_for) => info!(log, "waiting"; "reason" => waits_for),
         }
         if !self.ready {
-            reporter.waits(if waits_for.is_empty() { "leaders of all partitions" } else { waits_for });
+            reporter.waits(if waits_for.is_empty() { "waiting for leaders and replicas" } else { waits_for });
         }
     }
 }
 
-/// Logs what happened in the cluster.
-fn tell_cluster(log: &Logger, event: &ClusterEvent) {
+/// Peers are logged by name. The id tells apart the processes of a restarted node.
+fn log_cluster_event(log: &Logger, local: &Node, event: &ClusterEvent) {
+    let name = |node: &NodeId| local.name_of(*node);
+    let about = |node: &NodeId| log.new(o!("peer" => name(node), "peer_id" => node.short()));
     match event {
-        ClusterEvent::Alive { info } => {
-            info!(log, "alive"; "peer" => info.node.short(), "name" => &info.name, "addr" => %info.addr);
-        }
-        ClusterEvent::Suspect { node } => warn!(log, "suspected"; "peer" => node.short()),
-        ClusterEvent::Restore { node } => info!(log, "restored"; "peer" => node.short()),
-        ClusterEvent::Dead { node } => warn!(log, "dead, as the members agree"; "peer" => node.short()),
-        ClusterEvent::Left { node } => info!(log, "left"; "peer" => node.short()),
-        ClusterEvent::Decided { node, state } => {
-            info!(log, "decided by the directory"; "peer" => node.short(), "state" => ?state);
-        }
+        ClusterEvent::Alive { info } => info!(about(&info.node), "peer is alive"; "addr" => %info.addr),
+        ClusterEvent::Suspect { node } => warn!(about(node), "peer is not responding"),
+        ClusterEvent::Restore { node } => info!(about(node), "peer is responding again"),
+        ClusterEvent::Dead { node } => warn!(about(node), "peer declared dead"),
+        ClusterEvent::Left { node } => info!(about(node), "peer left the cluster"),
+        ClusterEvent::Decided { node, state } => info!(about(node), "node state changed"; "state" => ?state),
         ClusterEvent::Leader { group, leader } => {
-            let leader = leader.map(|ballot| ballot.node.short());
-            debug!(log, "leader"; "group" => group.0, "leader" => leader);
+            debug!(log, "leader changed"; "group" => group.0, "leader" => leader.map(|ballot| name(&ballot.node)));
         }
-        ClusterEvent::View { group, view } => info!(log, "view"; "group" => group.0, "view" => view.0),
+        ClusterEvent::View { group, view } => {
+            info!(log, "entered a new view"; "group" => group.0, "view" => view.0)
+        }
         ClusterEvent::Coordinator { leader } => {
-            info!(log, "coordinator"; "node" => leader.node.short());
+            info!(log, "coordinator elected"; "coordinator" => name(&leader.node))
         }
-        ClusterEvent::Map { epoch } => debug!(log, "map"; "epoch" => epoch.0),
-        ClusterEvent::Conflict(what) => warn!(log, "conflict: {what}"),
+        ClusterEvent::Map { epoch } => debug!(log, "partition map updated"; "epoch" => epoch.0),
+        ClusterEvent::Conflict(what) => warn!(log, "conflict detected"; "what" => what),
         ClusterEvent::Planned { plan, group, purpose, replicas } => {
-            let replicas: Vec<String> = replicas.iter().map(NodeId::short).collect();
-            info!(log, "planned"; "plan" => plan.0, "group" => group.0, "purpose" => ?purpose,
+            let replicas: Vec<String> = replicas.iter().map(name).collect();
+            info!(log, "plan started"; "plan" => plan.0, "group" => group.0, "purpose" => ?purpose,
                 "replicas" => replicas.join(" "));
         }
-        ClusterEvent::Done { plan, group } => info!(log, "plan done"; "plan" => plan.0, "group" => group.0),
+        ClusterEvent::Done { plan, group } => {
+            info!(log, "plan completed"; "plan" => plan.0, "group" => group.0)
+        }
         ClusterEvent::Aborted { plan, group } => {
-            info!(log, "plan given up"; "plan" => plan.0, "group" => group.0);
+            info!(log, "plan aborted"; "plan" => plan.0, "group" => group.0)
         }
     }
 }

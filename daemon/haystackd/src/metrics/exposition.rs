@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use haystack_core::node::{PartCounter, PeerMeasures, ReplicaMeasures};
+use haystack_core::node::{PartCounter, PeerMetrics, ReplicaMetrics};
 use haystack_core::stats::{Counter, Durations};
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::memory::Pressure;
@@ -103,7 +103,7 @@ impl Collector for Page {
             page.gauge(name, about, [(&PLAIN, value)])?;
         }
         page.durations("turn_duration_seconds", "Turns of the event loop.", [("kind", "all", turns)])?;
-        let served = &measures.served;
+        let served = &measures.latencies;
         page.durations(
             "request_duration_seconds",
             "Requests that a replica here answered, from their arrival at this daemon.",
@@ -182,11 +182,11 @@ impl Families<'_> {
         })
     }
 
-    fn peers(&mut self, peers: &[PeerMeasures]) -> Result<(), fmt::Error> {
+    fn peers(&mut self, peers: &[PeerMetrics]) -> Result<(), fmt::Error> {
         // Of a restarted daemon there may be two for a moment, the old process and the new one.
         let labels: Vec<_> =
             peers.iter().map(|peer| [("peer", peer.name.clone()), ("process", peer.node.short())]).collect();
-        let gauges: [Gauge<PeerMeasures>; 3] = [
+        let gauges: [Gauge<PeerMetrics>; 3] = [
             ("peer_up", "Whether a daemon answers.", |peer| f64::from(peer.up)),
             ("peer_rtt_seconds", "Smoothed round trip to a daemon.", |peer| peer.rtt.as_secs_f64()),
             ("peer_loss_ratio", "Datagrams of a daemon that get lost on their way here.", |peer| {
@@ -202,7 +202,7 @@ impl Families<'_> {
         self.counter("peer_sent_bytes", "Bytes of datagrams sent to a daemon.", sent)
     }
 
-    fn replicas(&mut self, replicas: &[ReplicaMeasures]) -> Result<(), fmt::Error> {
+    fn replicas(&mut self, replicas: &[ReplicaMetrics]) -> Result<(), fmt::Error> {
         let groups: Vec<String> = replicas.iter().map(|replica| replica.group.to_string()).collect();
         let labels: Vec<_> = groups.iter().map(|group| [("group", group.as_str())]).collect();
         let roles: Vec<_> = groups
@@ -215,7 +215,7 @@ impl Families<'_> {
             "What the replica here is: leader, follower, or learner without a vote. Group 0 is the directory.",
             roles.iter().map(|role| (role, 1.0)),
         )?;
-        let gauges: [Gauge<ReplicaMeasures>; 6] = [
+        let gauges: [Gauge<ReplicaMetrics>; 6] = [
             ("group_view", "The view that the replica takes part in.", |replica| replica.view.0 as f64),
             ("group_ballot", "The highest ballot that the replica has promised.", |replica| {
                 replica.ballot.n as f64

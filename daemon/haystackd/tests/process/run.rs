@@ -126,9 +126,8 @@ fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
         err.contains("handing leadership over") && err.contains("ONE MORE STOP WOULD LOSE DATA"),
         "{err}"
     );
-    // With leaders spread, some partitions were without one for a moment at most.
     let others: Vec<Daemon> = daemons.collect();
-    others.iter().for_each(|daemon| drop(daemon.logs_until("ready: every partition")));
+    others.iter().for_each(|daemon| drop(daemon.logs_until("peer left the cluster")));
     start(0).logs_until("standby: this daemon has no vote");
     let second = others.into_iter().next().unwrap();
     second.signal(Signal::TERM);

@@ -7,13 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_core::broadcast::Limits;
 use haystack_core::config::Config;
-use haystack_core::group::{Group, Handled, Origin, Out, Sink, first_view};
+use haystack_core::group::{Group, Handled, Out, ReplyTo, Sink, first_view};
 use haystack_core::mutation::Mutations;
 use haystack_core::store;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId, SessionId, Slot};
 use haystack_wire::keys::Rights;
-use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Command, Outcome, Request, RequestBody, Write};
@@ -314,7 +313,8 @@ impl Stage {
                 | Out::View { .. }
                 | Out::Report(_)
                 | Out::Directory { .. }
-                | Out::Divided { .. }
+                | Out::Split { .. }
+                | Out::Created { .. }
                 | Out::Entered(_)
                 | Out::Retired { .. } => {}
             }
@@ -332,7 +332,7 @@ impl Stage {
     fn ask(&mut self, at: usize, body: RequestBody) -> Result<bool, crate::check::Violation> {
         self.asked += 1;
         let request = Request { id: self.asked, group: GROUP, history: HistoryId(0), body };
-        let origin = Origin { link: LinkId(1), token: None, since: Instant::ZERO };
+        let origin = ReplyTo { handle: [1, 0], forwarded: false, received: Instant::ZERO };
         let mut taken = false;
         self.turn(at, |group, now, sink| {
             taken = group.on_request(now, origin, Rights::ALL, &request, sink) == Handled::Taken;

@@ -256,7 +256,8 @@ impl Stand {
                 .map(|(_, node)| node.coordinator().map(|ballot| ballot.node))
                 .collect();
             let in_office = self.world.nodes().filter(|(at, node)| {
-                let held = |group: &Group| group.id() == GroupId::DIRECTORY && group.in_office().is_some();
+                let held =
+                    |group: &Group| group.id() == GroupId::DIRECTORY && group.as_coordinator().is_some();
                 self.world.hosts[*at].runs() && !self.is_cut_off(*at) && node.groups().any(held)
             });
             let in_office: BTreeSet<_> = in_office.map(|(_, node)| Some(node.id())).collect();

@@ -9,8 +9,8 @@ mod views;
 
 use std::collections::BTreeMap;
 
+use haystack_core::faults::FaultRates;
 use haystack_core::group::Group;
-use haystack_core::node::Buggify;
 use haystack_wire::ids::GroupId;
 
 use crate::dice::Dice;
@@ -112,16 +112,16 @@ impl World {
     }
 
     /// How daemons mistreat their groups' messages now: at founding only if that is in the storm too.
-    pub(crate) fn buggify(&self) -> Buggify {
+    pub(crate) fn buggify(&self) -> FaultRates {
         let storms = self.nemesis.begun_storm && !self.nemesis.calm;
-        if storms { self.scenario.buggify } else { Buggify::default() }
+        if storms { self.scenario.buggify } else { FaultRates::default() }
     }
 
     fn set_buggify(&mut self) {
         let rates = self.buggify();
         for host in &mut self.hosts {
             if let Process::Daemon(daemon) = &mut host.process {
-                daemon.node.set_buggify(rates);
+                daemon.node.set_fault_rates(rates);
             }
         }
     }

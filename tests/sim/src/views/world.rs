@@ -4,13 +4,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use haystack_core::config::Config;
-use haystack_core::group::{Group, Handled, Origin, Out, Sink, first_view};
+use haystack_core::group::{Group, Handled, Out, ReplyTo, Sink, first_view};
 use haystack_core::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
 use haystack_wire::keys::Rights;
-use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Reply, Request};
 use haystack_wire::message::directory::{GroupView, Partition, PartitionMap};
@@ -502,7 +501,7 @@ impl World {
     }
 
     fn on_request(&mut self, to: usize, request: &Request) -> Check {
-        let origin = Origin { link: LinkId(request.id >> 40), token: None, since: Instant::ZERO };
+        let origin = ReplyTo { handle: [request.id >> 40, 0], forwarded: false, received: Instant::ZERO };
         let mut handled = Handled::NotLeader(None);
         self.turn(to, |host, now, sink| {
             if let Some(group) = &mut host.group {

@@ -9,7 +9,7 @@ use haystack_wire::message::directory::{GROUPS_LIMIT, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Plan, PlanId, PlanStatus, Plans, Settings};
 use haystack_wire::message::view::{Change, Division, GroupReport, ViewMessage};
 
-use super::super::machine::{DirectoryCommand, DirectoryMachine, News, Proposal, Void};
+use super::super::machine::{DirectoryCommand, DirectoryMachine, News, Proposal, Rejection};
 use super::super::planner::{self, Calm, Intent, Situation};
 use super::{Health, PROPOSED_AGAIN};
 
@@ -217,7 +217,7 @@ impl Changes {
         directory: &DirectoryMachine,
         health: &BTreeMap<NodeId, Health>,
         command: Option<&DirectoryCommand>,
-    ) -> Result<Plans, Void> {
+    ) -> Result<Plans, Rejection> {
         let mut after = directory.clone();
         let mut plans = Vec::new();
         if let Some(command) = command {

@@ -11,7 +11,7 @@ use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 
 use super::super::placement::balanced_leaders;
-use super::{Health, Sighting};
+use super::{Health, MemberStatus};
 
 /// How long the cluster must be stable before the first round. Each further round waits twice as long.
 const FIRST_ROUND_AFTER: Duration = Duration::from_secs(3);
@@ -40,7 +40,7 @@ impl LeaderBalancer {
         &mut self,
         now: Instant,
         map: &PartitionMap,
-        members: &BTreeMap<NodeId, Sighting>,
+        members: &BTreeMap<NodeId, MemberStatus>,
     ) -> Vec<(GroupId, NodeId)> {
         let responds = |node: &NodeId| {
             members.get(node).is_some_and(|member| member.health == Health::Alive && member.silence.is_zero())

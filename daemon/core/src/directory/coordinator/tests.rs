@@ -17,14 +17,14 @@ struct Office {
     now: Instant,
     coordinator: Coordinator,
     directory: DirectoryMachine,
-    sightings: BTreeMap<NodeId, Sighting>,
+    members: BTreeMap<NodeId, MemberStatus>,
     proposed: Vec<DirectoryCommand>,
     /// Whether what is proposed is decided.
     decides: bool,
 }
 
-const fn sighting(info: NodeInfo, health: Health) -> Sighting {
-    Sighting { info, health, silence: Duration::ZERO }
+const fn member(info: NodeInfo, health: Health) -> MemberStatus {
+    MemberStatus { info, health, silence: Duration::ZERO }
 }
 
 impl Office {
@@ -33,7 +33,7 @@ impl Office {
             now: Instant::ZERO,
             coordinator: Coordinator::new(HOLD_DOWN),
             directory: founded(),
-            sightings: BTreeMap::new(),
+            members: BTreeMap::new(),
             proposed: Vec::new(),
             decides: true,
         };
@@ -42,14 +42,14 @@ impl Office {
     }
 
     fn see(&mut self, number: u8, health: Health) {
-        self.sightings.insert(NodeId([number; 16]), sighting(info(number), health));
+        self.members.insert(NodeId([number; 16]), member(info(number), health));
     }
 
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
             self.now += TICK;
-            let commands = self.coordinator.judge(self.now, &self.directory, &self.sightings);
+            let commands = self.coordinator.judge(self.now, &self.directory, &self.members);
             for command in commands {
                 if self.decides {
                     self.directory.apply(&command.to_bytes());
@@ -96,10 +96,10 @@ fn the_hold_down_counts_from_when_the_coordinator_heard_a_node_last() {
     office.see(2, Health::Silent);
     // The members took so long to agree.
     let late = HOLD_DOWN - STEADY - TICK;
-    office.sightings.get_mut(&NodeId([2; 16])).unwrap().silence = late;
+    office.members.get_mut(&NodeId([2; 16])).unwrap().silence = late;
     office.pass(STEADY + TICK);
     assert_eq!(office.state(2), Some(NodeState::Suspect), "steady first, however long the silence");
-    office.sightings.get_mut(&NodeId([2; 16])).unwrap().silence = HOLD_DOWN;
+    office.members.get_mut(&NodeId([2; 16])).unwrap().silence = HOLD_DOWN;
     office.pass(TICK);
     assert_eq!(office.state(2), Some(NodeState::Down));
 }
@@ -128,7 +128,7 @@ fn a_newcomer_is_admitted_and_then_up_unless_its_name_is_taken() {
     let mut office = Office::new();
     office.see(4, Health::Alive);
     let namesake = NodeInfo { name: "n1".to_owned(), ..info(5) };
-    office.sightings.insert(namesake.node, sighting(namesake, Health::Alive));
+    office.members.insert(namesake.node, member(namesake, Health::Alive));
     office.pass(TICK);
     assert_eq!(office.state(4), Some(NodeState::Joining));
     office.pass(TICK);
@@ -144,7 +144,7 @@ fn who_is_drained_and_silent_keeps_no_name_from_its_replacement() {
     let drain = DirectoryCommand::Drain { node: NodeId([1; 16]), heir: None };
     assert!(office.directory.apply(&drain.to_bytes()));
     let namesake = NodeInfo { name: "n1".to_owned(), ..info(5) };
-    office.sightings.insert(namesake.node, sighting(namesake, Health::Alive));
+    office.members.insert(namesake.node, member(namesake, Health::Alive));
     office.pass(2 * HOLD_DOWN);
     assert_eq!(office.state(5), None);
     // Without a fourth node nobody else can take what it has, and it is never gone.
@@ -170,7 +170,7 @@ fn what_is_not_decided_is_proposed_again_but_not_at_every_turn() {
 fn a_new_address_is_described() {
     let mut office = Office::new();
     let moved = NodeInfo { addr: SocketAddr::from(([10, 9, 9, 9], 7400)), ..info(2) };
-    office.sightings.insert(moved.node, sighting(moved.clone(), Health::Alive));
+    office.members.insert(moved.node, member(moved.clone(), Health::Alive));
     office.pass(TICK);
     assert_eq!(office.directory.map().unwrap().record(moved.node).unwrap().info, moved);
 }
@@ -179,7 +179,7 @@ fn a_new_address_is_described() {
 fn who_has_to_wait_for_its_name_is_found_at_its_address_meanwhile() {
     let mut office = Office::new();
     let moved = NodeInfo { addr: SocketAddr::from(([10, 9, 9, 9], 7400)), name: "n1".to_owned(), ..info(2) };
-    office.sightings.insert(moved.node, sighting(moved.clone(), Health::Alive));
+    office.members.insert(moved.node, member(moved.clone(), Health::Alive));
     office.pass(TICK);
     let record = office.directory.map().unwrap().record(moved.node).unwrap();
     assert_eq!((&*record.info.name, record.info.addr), ("n2", moved.addr));
@@ -201,7 +201,7 @@ fn what_would_be_void_is_not_proposed() {
     let namesake = NodeInfo { name: "n1".to_owned(), ..info(5) };
     let renamed = NodeInfo { name: "n1".to_owned(), ..info(2) };
     for info in [namesake, renamed] {
-        office.sightings.insert(info.node, sighting(info, Health::Alive));
+        office.members.insert(info.node, member(info, Health::Alive));
     }
     office.pass(60 * PROPOSED_AGAIN);
     assert_eq!(office.proposed, []);
@@ -218,7 +218,7 @@ fn two_wishes_about_one_node_do_not_hide_each_other() {
         .apply(&DirectoryCommand::Decide { node: NodeId([2; 16]), state: NodeState::Suspect }.to_bytes());
     office.proposed.clear();
     let moved = NodeInfo { addr: SocketAddr::from(([10, 9, 9, 9], 7400)), ..info(2) };
-    office.sightings.insert(moved.node, sighting(moved, Health::Alive));
+    office.members.insert(moved.node, member(moved, Health::Alive));
     office.pass(STEADY + 3 * PROPOSED_AGAIN);
     assert!(office.proposed.len() <= 10, "{}", office.proposed.len());
 }

@@ -10,7 +10,7 @@ use haystack_wire::message::directory::{
 use haystack_wire::message::plan::{Plan, PlanId, Purpose, Settings};
 use haystack_wire::message::view::GroupReport;
 
-use super::{DirectoryMachine, News, Proposal, Void, named};
+use super::{DirectoryMachine, News, Proposal, Rejection, named};
 use crate::directory::history;
 
 /// Whether a node may hold replicas for all that the table says: it takes part, or has only just fallen silent.
@@ -24,21 +24,21 @@ fn partners(map: &PartitionMap, without: Option<NodeId>) -> usize {
 }
 
 impl DirectoryMachine {
-    pub(super) fn drain(&mut self, node: NodeId, heir: Option<NodeId>) -> Result<(), Void> {
+    pub(super) fn drain(&mut self, node: NodeId, heir: Option<NodeId>) -> Result<(), Rejection> {
         let drained = self.row(node)?.state == NodeState::Draining;
         if drained && (heir.is_none() || self.heirs.get(&node) == heir.as_ref()) {
-            return Err(Void::Drained);
+            return Err(Rejection::Drained);
         }
         let map = self.founded()?;
         if let Some(heir) = heir {
             let up = map.record(heir).is_some_and(|record| record.state == NodeState::Up);
             if heir == node || !up {
-                return Err(Void::HeirNotUp);
+                return Err(Rejection::HeirNotUp);
             }
         }
         let others = partners(map, Some(node));
         if others < map.degree as usize && named(map).any(|named| named == node) {
-            return Err(Void::NoSpare { others, degree: map.degree });
+            return Err(Rejection::NoSpare { others, degree: map.degree });
         }
         self.row(node)?.state = NodeState::Draining;
         if let Some(heir) = heir {
@@ -47,10 +47,10 @@ impl DirectoryMachine {
         Ok(())
     }
 
-    pub(super) fn keep(&mut self, node: NodeId) -> Result<(), Void> {
+    pub(super) fn keep(&mut self, node: NodeId) -> Result<(), Rejection> {
         let record = self.row(node)?;
         if record.state != NodeState::Draining {
-            return Err(Void::Unchanged);
+            return Err(Rejection::Unchanged);
         }
         // If it is silent that will be found out again.
         record.state = NodeState::Up;
@@ -58,71 +58,71 @@ impl DirectoryMachine {
         Ok(())
     }
 
-    pub(super) fn set_degree(&mut self, degree: u32) -> Result<(), Void> {
+    pub(super) fn set_degree(&mut self, degree: u32) -> Result<(), Rejection> {
         let map = self.founded()?;
         let least = map.settings.min_replicas_for_writes;
         let nodes = partners(map, None);
         if !(1..=REPLICAS_LIMIT as u32).contains(&degree) {
-            return Err(Void::Degree);
+            return Err(Rejection::Degree);
         }
         if map.degree == degree {
-            return Err(Void::Unchanged);
+            return Err(Rejection::Unchanged);
         }
         // Less than now is always possible.
         if nodes < degree as usize && degree > map.degree {
-            return Err(Void::TooFewNodes { nodes });
+            return Err(Rejection::TooFewNodes { nodes });
         }
         if least > degree {
-            return Err(Void::LeastReplicas { degree, least });
+            return Err(Rejection::LeastReplicas { degree, least });
         }
         map.degree = degree;
         Ok(())
     }
 
-    pub(super) fn set(&mut self, settings: Settings) -> Result<(), Void> {
+    pub(super) fn set(&mut self, settings: Settings) -> Result<(), Rejection> {
         let map = self.founded()?;
         let (degree, least) = (map.degree, settings.min_replicas_for_writes);
         if least == 0 || settings.max_concurrent_repairs == 0 {
-            return Err(Void::Settings);
+            return Err(Rejection::Settings);
         }
         if least > degree {
-            return Err(Void::LeastReplicas { degree, least });
+            return Err(Rejection::LeastReplicas { degree, least });
         }
         if map.settings == settings {
-            return Err(Void::Unchanged);
+            return Err(Rejection::Unchanged);
         }
         map.settings = settings;
         Ok(())
     }
 
-    pub(super) fn open(&mut self, proposal: Proposal, news: &mut Vec<News>) -> Result<PlanId, Void> {
+    pub(super) fn open(&mut self, proposal: Proposal, news: &mut Vec<News>) -> Result<PlanId, Rejection> {
         let Proposal { group, view, replicas, purpose, split } = proposal;
-        let map = self.map.as_ref().ok_or(Void::Founding)?;
+        let map = self.map.as_ref().ok_or(Rejection::Founding)?;
         let (now, present) = match group {
             GroupId::DIRECTORY => (map.directory.view, &map.directory.replicas),
             _ => {
-                let partition = map.partition(group).ok_or(Void::GroupUnknown)?;
+                let partition = map.partition(group).ok_or(Rejection::GroupUnknown)?;
                 (partition.view, &partition.replicas)
             }
         };
         if view != now {
-            return Err(Void::ViewPassed);
+            return Err(Rejection::ViewPassed);
         }
         if let Some(open) = self.plans.get(&group) {
-            return Err(Void::PlanOpen(open.id));
+            return Err(Rejection::PlanOpen(open.id));
         }
         let here = |node| map.record(node).is_some_and(|record| record.state != NodeState::Gone);
         if !is_view(&replicas) || !replicas.iter().all(|node| here(*node)) && split.is_none() {
-            return Err(Void::Replicas);
+            return Err(Rejection::Replicas);
         }
         if (replicas == *present) != split.is_some() {
-            return Err(Void::Unchanged);
+            return Err(Rejection::Unchanged);
         }
         // Who leaves on purpose leaves no gap. The coordinator may have planned before more replicas were asked for.
         let kept = present.len().min(map.degree as usize);
         let leaves = matches!(purpose, Purpose::Drain | Purpose::Replace) && group != GroupId::DIRECTORY;
         if leaves && replicas.len() < kept {
-            return Err(Void::DegreePassed);
+            return Err(Rejection::DegreePassed);
         }
         let split = match split {
             Some(at) => Some(self.new_partition(map, group, at)?),
@@ -140,25 +140,25 @@ impl DirectoryMachine {
 
     /// The partition that a group gives its slots from `at` on to. One that the group has heard of in this view stays
     /// the one: it may exist already.
-    fn new_partition(&self, map: &PartitionMap, group: GroupId, at: Slot) -> Result<Partition, Void> {
+    fn new_partition(&self, map: &PartitionMap, group: GroupId, at: Slot) -> Result<Partition, Rejection> {
         if let Some(loose) = self.loose.get(&group).and_then(|plan| plan.split.clone()) {
             return Ok(loose);
         }
-        let old = map.partition(group).ok_or(Void::Slots)?;
+        let old = map.partition(group).ok_or(Rejection::Slots)?;
         if at <= old.first || at > old.last {
-            return Err(Void::Slots);
+            return Err(Rejection::Slots);
         }
         let coming = self.plans.values().chain(self.loose.values()).filter(|plan| plan.split.is_some());
         if map.partitions.len() + coming.count() >= GROUPS_LIMIT {
-            return Err(Void::GroupsFull);
+            return Err(Rejection::GroupsFull);
         }
-        let number = self.last_group.checked_add(1).ok_or(Void::GroupsFull)?;
+        let number = self.last_group.checked_add(1).ok_or(Rejection::GroupsFull)?;
         Ok(Partition { group: GroupId(number), view: ViewId(0), first: at, ..old.clone() })
     }
 
-    pub(super) fn abort(&mut self, id: PlanId, news: &mut Vec<News>) -> Result<(), Void> {
+    pub(super) fn abort(&mut self, id: PlanId, news: &mut Vec<News>) -> Result<(), Rejection> {
         let group = self.plans.values().find(|plan| plan.id == id).map(|plan| plan.group);
-        let plan = group.and_then(|group| self.plans.remove(&group)).ok_or(Void::PlanUnknown)?;
+        let plan = group.and_then(|group| self.plans.remove(&group)).ok_or(Rejection::PlanUnknown)?;
         if plan.split.is_some() {
             self.loose.insert(plan.group, plan.clone());
         }
@@ -173,27 +173,27 @@ impl DirectoryMachine {
         report: &GroupReport,
         new: &[GroupReport],
         news: &mut Vec<News>,
-    ) -> Result<(), Void> {
+    ) -> Result<(), Rejection> {
         let group = report.group;
         if !is_view(&report.replicas) {
-            return Err(Void::Replicas);
+            return Err(Rejection::Replicas);
         }
-        let map = self.map.as_ref().ok_or(Void::Founding)?;
+        let map = self.map.as_ref().ok_or(Rejection::Founding)?;
         let told = (report.history, report.view);
         let known = match map.partition(group) {
             _ if group == GroupId::DIRECTORY => (map.history, map.directory.view),
             Some(partition) => (partition.history, partition.view),
-            None => return Err(Void::GroupUnknown),
+            None => return Err(Rejection::GroupUnknown),
         };
         let parts = parts(map, report, new)?;
         if told < known || (told == known && parts.is_empty()) {
-            return Err(Void::Unchanged);
+            return Err(Rejection::Unchanged);
         }
         let newer = told > known;
         let named = report.replicas.iter().chain(parts.iter().flat_map(|part| &part.replicas)).copied();
         let strangers: BTreeSet<NodeId> = named.filter(|node| map.record(*node).is_none()).collect();
         if map.nodes.len() + strangers.len() > NODES_LIMIT {
-            return Err(Void::NodesFull);
+            return Err(Rejection::NodesFull);
         }
         let divided = !parts.is_empty();
         if group == GroupId::DIRECTORY && report.history > map.history {
@@ -235,22 +235,22 @@ impl DirectoryMachine {
 }
 
 /// The partitions that have what a group has given away: none if it has what the map says.
-fn parts(map: &PartitionMap, old: &GroupReport, new: &[GroupReport]) -> Result<Vec<Partition>, Void> {
+fn parts(map: &PartitionMap, old: &GroupReport, new: &[GroupReport]) -> Result<Vec<Partition>, Rejection> {
     let Some(known) = map.partition(old.group) else { return Ok(Vec::new()) };
-    let slots = old.slots.ok_or(Void::Slots)?;
+    let slots = old.slots.ok_or(Rejection::Slots)?;
     if slots == known.slots() {
         return Ok(Vec::new());
     }
     if map.partitions.len() + new.len() > GROUPS_LIMIT {
-        return Err(Void::GroupsFull);
+        return Err(Rejection::GroupsFull);
     }
     let mut last = slots.last;
     let mut parts = Vec::with_capacity(new.len());
     for report in new {
-        let slots = report.slots.ok_or(Void::Slots)?;
+        let slots = report.slots.ok_or(Rejection::Slots)?;
         let follows = u32::from(last.0) + 1 == u32::from(slots.first.0) && slots.first <= slots.last;
         if !follows || map.partition(report.group).is_some() || !is_view(&report.replicas) {
-            return Err(Void::Slots);
+            return Err(Rejection::Slots);
         }
         last = slots.last;
         parts.push(Partition {
@@ -263,7 +263,7 @@ fn parts(map: &PartitionMap, old: &GroupReport, new: &[GroupReport]) -> Result<V
         });
     }
     let whole = slots.first == known.first && !parts.is_empty() && last == known.last;
-    if whole { Ok(parts) } else { Err(Void::Slots) }
+    if whole { Ok(parts) } else { Err(Rejection::Slots) }
 }
 
 /// Whether these may be the replicas of a view.

@@ -11,7 +11,7 @@ fn apply(machine: &mut DirectoryMachine, command: DirectoryCommand) -> bool {
     execute(machine, command).is_ok()
 }
 
-fn execute(machine: &mut DirectoryMachine, command: DirectoryCommand) -> Result<Option<PlanId>, Void> {
+fn execute(machine: &mut DirectoryMachine, command: DirectoryCommand) -> Result<Option<PlanId>, Rejection> {
     let before = machine.clone();
     assert_eq!(decode_whole::<DirectoryCommand>(&command.to_bytes(), "command").as_ref(), Ok(&command));
     let effect = machine.execute(&command.to_bytes());

@@ -22,9 +22,9 @@ fn cluster() -> (DirectoryMachine, BTreeMap<NodeId, Health>) {
 
 fn refusal(order: &Order) -> String {
     let (directory, health) = cluster();
-    match errand(order, &directory, &health) {
+    match action_for(order, &directory, &health) {
         Err(why) => why,
-        Ok(Errand::Decide { command, .. }) => {
+        Ok(Action::Decide { command, .. }) => {
             let verdict = directory.clone().execute(&command.to_bytes()).verdict;
             verdict.expect_err("refused when it is applied").to_string()
         }
@@ -60,11 +60,11 @@ fn every_refusal_says_why_and_what_to_do() {
 fn a_drain_is_refused_where_no_node_is_spare() {
     let (directory, mut health) = cluster();
     let drain = Order::Drain { node: node(1) };
-    assert!(errand(&drain, &directory, &health).is_ok());
+    assert!(action_for(&drain, &directory, &health).is_ok());
     health.extend([(node(4), Health::Silent), (node(5), Health::Silent)]);
-    let told = errand(&drain, &directory, &health).unwrap_err();
+    let told = action_for(&drain, &directory, &health).unwrap_err();
     assert!(told.contains("only 2") && told.contains("add a node"), "{told}");
-    assert!(errand(&Order::Drain { node: node(5) }, &directory, &health).is_ok(), "it has nothing");
+    assert!(action_for(&Order::Drain { node: node(5) }, &directory, &health).is_ok(), "it has nothing");
 }
 
 #[test]
@@ -72,23 +72,25 @@ fn a_node_that_partitions_need_for_a_majority_is_removed_only_with_their_data() 
     let (directory, mut health) = cluster();
     let remove = |accept_data_loss| Order::Remove { node: node(1), accept_data_loss };
     health.insert(node(1), Health::Doubtful);
-    let Ok(Errand::Wait(why)) = errand(&remove(true), &directory, &health) else {
+    let Ok(Action::Wait(why)) = action_for(&remove(true), &directory, &health) else {
         panic!("it may still run")
     };
     assert!(why.contains("n1 was heard"), "{why}");
     health.insert(node(1), Health::Silent);
-    assert!(errand(&remove(false), &directory, &health).is_ok());
+    assert!(action_for(&remove(false), &directory, &health).is_ok());
     health.insert(node(2), Health::Silent);
-    let told = errand(&remove(false), &directory, &health).unwrap_err();
+    let told = action_for(&remove(false), &directory, &health).unwrap_err();
     assert!(told.contains("4 partitions") && told.contains("Bring it back"), "{told}");
-    assert!(errand(&remove(true), &directory, &health).is_ok());
+    assert!(action_for(&remove(true), &directory, &health).is_ok());
 }
 
 #[test]
 fn leaderships_are_levelled_between_those_that_answer() {
     let (directory, mut health) = cluster();
     health.insert(node(3), Health::Silent);
-    let Ok(Errand::Lead { leaders, .. }) = errand(&Order::Rebalance, &directory, &health) else { panic!() };
+    let Ok(Action::Lead { leaders, .. }) = action_for(&Order::Rebalance, &directory, &health) else {
+        panic!()
+    };
     let count = |number| leaders.iter().filter(|(_, leader)| *leader == node(number)).count();
     assert_eq!((count(1), count(2), count(3)), (2, 2, 0));
 }
@@ -96,7 +98,8 @@ fn leaderships_are_levelled_between_those_that_answer() {
 #[test]
 fn a_partition_is_divided_in_the_middle() {
     let (mut directory, health) = cluster();
-    let Ok(Errand::Decide { command, .. }) = errand(&Order::Split { group: GroupId(1) }, &directory, &health)
+    let Ok(Action::Decide { command, .. }) =
+        action_for(&Order::Split { group: GroupId(1) }, &directory, &health)
     else {
         panic!()
     };

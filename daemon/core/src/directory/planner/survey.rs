@@ -6,7 +6,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::directory::{NodeInfo, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Plan, Purpose};
 
-use super::super::coordinator::Health;
+use super::super::health::Health;
 use super::super::placement::{closeness, nearness, shuffle};
 use super::{Calm, Situation};
 

@@ -4,6 +4,7 @@ use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::{GroupView, Partition};
 use haystack_wire::message::plan::{PlanId, Settings};
 use haystack_wire::message::view::Change;
+use haystack_wire::message::view::Division;
 use haystack_wire::message::view::GroupReport;
 
 use super::*;

@@ -1,4 +1,4 @@
-//! The newcomer's side: which parts are asked of whom.
+//! The learner's side: which parts are asked of whom.
 //!
 //! Every giver is asked for as much at a time as it answers without delay, so that whoever is near and idle gives most,
 //! and no queue grows in front of other messages. A part that does not come is asked of somebody else as well, and

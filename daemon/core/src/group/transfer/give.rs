@@ -11,9 +11,9 @@ use haystack_wire::message::{PeerMessage, SnapshotId};
 use super::{Machine, frozen_id, is_at};
 use crate::store::Chunk;
 
-/// Questions that wait to be answered: those of several newcomers. Whoever is not heard asks again.
+/// Questions that wait to be answered: those of several learners. Whoever is not heard asks again.
 const PULLS_LIMIT: usize = 256;
-/// A state that was frozen for a leader's newcomers is let go of when nobody asked for so long (judgement: as long as
+/// A state that was frozen for a leader's learners is let go of when nobody asked for so long (judgement: as long as
 /// a leader keeps its own).
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -29,7 +29,7 @@ pub(super) struct Pull {
 #[derive(Clone, Copy, Debug)]
 struct Frozen {
     snapshot: SnapshotId,
-    /// For a leader's newcomers: when it was last asked for. Else the broadcast says how long it is kept.
+    /// For a leader's learners: when it was last asked for. Else the broadcast says how long it is kept.
     helps: Option<Instant>,
 }
 
@@ -69,7 +69,7 @@ impl Giving {
         }
     }
 
-    /// Lets go of what is frozen for others' newcomers only: the replica needs to freeze another state, or leaves the
+    /// Lets go of what is frozen for others' learners only: the replica needs to freeze another state, or leaves the
     /// view.
     pub(in crate::group) fn stop_helping(&mut self, machine: &mut Machine) {
         self.coming = None;
@@ -78,7 +78,7 @@ impl Giving {
         }
     }
 
-    /// What is frozen for others' newcomers.
+    /// What is frozen for others' learners.
     pub(in crate::group) fn helps(&self) -> Option<SnapshotId> {
         self.frozen.filter(|frozen| frozen.helps.is_some()).map(|frozen| frozen.snapshot)
     }

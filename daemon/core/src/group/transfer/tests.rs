@@ -1,4 +1,4 @@
-//! A newcomer and givers that die, drop what they have, or never had it.
+//! A learner and givers that die, drop what they have, or never had it.
 
 use bytes::Bytes;
 use haystack_wire::ids::{SessionId, Slot};

@@ -6,7 +6,7 @@ use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::{ClientMessage, ServerMessage};
 
 use super::*;
-use crate::node::allowance::{AHEAD_BYTES, QUESTIONS};
+use crate::node::router::{AHEAD_BYTES, QUERIES};
 
 /// A batch of so many reads, with `more` bytes at its end.
 fn reads(count: u64, more: &[u8]) -> Bytes {
@@ -37,7 +37,7 @@ fn answered(count: u64, more: &[u8]) -> (Vec<u64>, Stats) {
         }));
     }
     ids.sort_unstable();
-    (ids, *world.node(0).stats())
+    (ids, world.node(0).stats())
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn flooded(datagram: usize, message: &Bytes) -> Stats {
             node.on_client_bytes(world.now, LinkId(u64::MAX), Rights::ALL, message);
         }
     }
-    *world.node(0).stats()
+    world.node(0).stats()
 }
 
 #[test]
@@ -90,11 +90,11 @@ fn a_flood_of_questions_is_cut_short_and_keeps_out_no_order_and_no_other_datagra
     world.pass(Duration::from_secs(1));
     let (now, node) = (world.now, world.nodes[0].as_mut().unwrap());
     let is_taken = |node: &mut Node, request| {
-        let (before, message) = (node.stats.drop_excess, ClientMessage::Admin { id: 7, request });
+        let (before, message) = (node.stats().drop_excess, ClientMessage::Admin { id: 7, request });
         node.on_client_bytes(now, LinkId(u64::MAX), Rights::ALL, &encode_whole(&message));
-        node.stats.drop_excess == before
+        node.stats().drop_excess == before
     };
-    assert_eq!((0..1000).filter(|_| is_taken(node, AdminRequest::Status)).count(), QUESTIONS);
+    assert_eq!((0..1000).filter(|_| is_taken(node, AdminRequest::Status)).count(), QUERIES);
     assert!(is_taken(node, AdminRequest::AbandonOldData));
     node.handle_datagram(now, addr(DESK), &mut [0; 30]);
     assert_eq!([(); 2].map(|()| is_taken(node, AdminRequest::Status)), [true, false]);

@@ -4,7 +4,7 @@ use haystack_wire::message::client::{Command, Request, RequestBody};
 use haystack_wire::message::plan::Order;
 
 use super::*;
-use crate::group::{Machine, Origin};
+use crate::group::Machine;
 
 const GROUP: GroupId = GroupId(1);
 
@@ -19,7 +19,7 @@ impl World {
     }
 
     fn leader(&self) -> usize {
-        let leads = |at: &usize| self.node(*at).groups.get(&GROUP).is_some_and(Group::leads);
+        let leads = |at: &usize| self.node(*at).worker.group(GROUP).is_some_and(Group::leads);
         (0..self.nodes.len()).find(leads).unwrap()
     }
 
@@ -35,11 +35,11 @@ impl World {
             let now = self.now;
             let body = RequestBody::Command(RequestBody::command(&Command::OpenSession));
             let request = Request { id: 1, group: GROUP, history: HistoryId(0), body };
-            let origin = Origin { link: LinkId(0), token: None, since: now };
+            let origin = Requester::Client(LinkId(0));
             self.nodes[at].as_mut().unwrap().on_request(now, origin, Rights::ALL, &request);
             self.pass(Duration::from_millis(300));
         }
-        let machines = self.live().filter_map(|node| node.groups.get(&GROUP)).map(Group::machine);
+        let machines = self.live().filter_map(|node| node.worker.group(GROUP)).map(Group::machine);
         machines.into_iter().any(|machine| matches!(machine, Machine::Data(store) if store.sessions() > 0))
     }
 }
@@ -50,12 +50,12 @@ fn who_was_told_of_a_map_finds_the_one_that_has_it_though_the_directory_has_ende
         let mut world = World::founders(9, 9, 1);
         world.pass(Duration::from_secs(2));
         let (directory, told): (Vec<usize>, Vec<usize>) =
-            (0..9).partition(|at| world.node(*at).groups.contains_key(&GroupId::DIRECTORY));
+            (0..9).partition(|at| world.node(*at).hosts(GroupId::DIRECTORY));
         // A link that began anew comes last.
         let (now, other) = (world.now, world.node(told[2]).id());
         let node = world.nodes[told[1]].as_mut().unwrap();
-        let link = node.endpoint.link_to(other).unwrap();
-        node.endpoint.close(now, link);
+        let link = node.transport.endpoint_mut().link_to(other).unwrap();
+        node.transport.endpoint_mut().close(now, link);
         world.pass(Duration::from_secs(2));
         let mut map = world.node(0).map().cloned().unwrap();
         map.epoch.0 += 1;
@@ -66,9 +66,11 @@ fn who_was_told_of_a_map_finds_the_one_that_has_it_though_the_directory_has_ende
             if *at == told[holder] {
                 node.adopt_map(now, map.clone());
             } else {
-                // What it was told when it asked was lost.
-                node.beacon.epoch = map.epoch;
-                node.raise_beacon(now);
+                // Its first pull goes to a node that has ended.
+                node.with_cluster(now, |cluster, cx| {
+                    let beacon = Beacon { epoch: map.epoch, ..Beacon::default() };
+                    cluster.on_beacon(cx, beacon, Some(map.directory.replicas[0]));
+                });
             }
         }
         world.pass(Duration::from_secs(20));
@@ -88,7 +90,7 @@ fn a_split_is_known_though_the_first_to_pass_it_on_does_not_reach_the_coordinato
     }
     let (leader, new) = (world.leader(), GroupId(2));
     world.order(Order::Split { group: GROUP });
-    while !world.live().any(|node| node.groups.contains_key(&new)) {
+    while !world.live().any(|node| node.hosts(new)) {
         world.pass(TURN);
     }
     let directory = world.node(0).map().unwrap().directory.replicas.clone();
@@ -104,7 +106,7 @@ fn a_split_is_known_though_the_first_to_pass_it_on_does_not_reach_the_coordinato
 fn a_request_is_passed_on_though_the_first_replica_does_not_reach_the_leader() {
     let mut world = World::founders(5, 5, 1);
     world.pass(Duration::from_secs(3));
-    let asked = (0..5).find(|at| !world.node(*at).groups.contains_key(&GROUP)).unwrap();
+    let asked = (0..5).find(|at| !world.node(*at).hosts(GROUP)).unwrap();
     let (leader, first) = (world.leader(), world.followers()[0]);
     world.part(asked, leader);
     world.part(first, leader);
@@ -116,10 +118,10 @@ fn a_request_is_passed_on_though_the_first_replica_does_not_reach_the_leader() {
 fn a_request_is_passed_on_though_the_old_leader_answers_and_is_cut_off_from_the_new_one() {
     let mut world = World::founders(5, 5, 1);
     world.pass(Duration::from_secs(3));
-    let asked = (0..5).find(|at| !world.node(*at).groups.contains_key(&GROUP)).unwrap();
+    let asked = (0..5).find(|at| !world.node(*at).hosts(GROUP)).unwrap();
     let old = world.leader();
     let id = world.node(old).id();
-    world.nodes[asked].as_mut().unwrap().routes.insert(GROUP, id);
+    world.nodes[asked].as_mut().unwrap().router.set_route(GROUP, id);
     world.followers().into_iter().for_each(|other| world.part(old, other));
     world.pass(Duration::from_secs(5));
     assert!(world.serves(asked));

@@ -15,7 +15,7 @@ fn who_took_its_grant_back_has_no_vote_in_what_was_founded_and_says_so() {
     world.pass(Duration::from_secs(3));
     assert_eq!(world.node(0).standing(), Standing::Member);
     let now = world.now;
-    let told = world.nodes[2].as_mut().unwrap().on_admin(now, Rights::ALL, &AdminRequest::AbandonOldData);
+    let told = world.nodes[2].as_mut().unwrap().admin(now, &AdminRequest::AbandonOldData).unwrap();
     assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
     world.cuts.clear();
     world.pass(Duration::from_secs(20));
@@ -39,7 +39,7 @@ fn who_is_gone_gets_no_link_to_those_who_came_later() {
     let (old, late) = (world.node(2).id(), world.node(1).id());
     let paused = world.nodes[2].take();
     let now = world.now;
-    world.nodes[0].as_mut().unwrap().note_proven_end(now, old);
+    world.nodes[0].as_mut().unwrap().with_cluster(now, |cluster, cx| cluster.declare_gone(cx, old));
     world.pass(Duration::from_secs(5));
     assert_eq!(world.state_of(old), Some(NodeState::Gone));
     // At the address of the second one a new process begins, which never was linked with it.
@@ -60,7 +60,7 @@ fn who_is_gone_gets_no_link_to_those_who_came_later() {
         world.pass(Duration::from_millis(100));
         assert!(world.node(1).endpoint().link_to(old).is_none(), "at {:?}", world.now);
     }
-    assert!(world.node(2).waits_for().contains("has given this process up"));
+    assert!(world.node(2).waits_for().contains("was removed from the cluster"));
 }
 
 #[test]
@@ -77,8 +77,8 @@ fn who_left_before_its_admission_was_applied_is_remembered_until_it_is() {
     world.pass(Duration::from_secs(5));
     // The farewell first, another map, and then the admission.
     let founder = world.nodes[0].as_mut().unwrap();
-    founder.note_node_table(now, Some(&before), &before);
-    founder.note_node_table(now, Some(&before), &after);
+    founder.with_cluster(now, |cluster, cx| cluster.apply_node_states(cx, Some(&before), &before));
+    founder.with_cluster(now, |cluster, cx| cluster.apply_node_states(cx, Some(&before), &after));
     assert!(founder.has_ended(node));
 }
 
@@ -111,7 +111,7 @@ fn a_daemon_that_moved_introduces_itself_with_its_new_address() {
     world.pass(Duration::from_secs(3));
     let now = world.now;
     world.nodes[2].as_mut().unwrap().set_addr(now, addr(50));
-    let told = world.node(2).founding.introduction();
+    let told = world.node(2).control.cluster().bootstrap().introduction();
     let DirectoryMessage::Introduce { info, .. } = told else { panic!("{told:?}") };
     assert_eq!(info.addr, addr(50));
 }

@@ -7,7 +7,6 @@ use haystack_wire::message::plan::Order;
 use haystack_wire::slot::slot_of;
 
 use super::*;
-use crate::group::Origin;
 
 const MIB: u64 = 1 << 20;
 const VALUE: usize = 1000;
@@ -41,19 +40,19 @@ impl Fixture {
     fn write(&mut self, key: &str, value: Option<usize>) -> bool {
         let group = self.world.node(0).map().unwrap().group_of(slot_of(key.as_bytes())).unwrap();
         let now = self.world.now;
-        let leads = |node: &&mut Node| node.groups.get(&group).is_some_and(Group::leads);
+        let leads = |node: &&mut Node| node.worker.group(group).is_some_and(Group::leads);
         let Some(leader) = self.world.nodes.iter_mut().flatten().find(leads) else { return false };
         let mut submit = |command| {
-            let index = leader.groups[&group].broadcast().len();
+            let index = leader.worker.group(group).unwrap().broadcast().len();
             let body = RequestBody::Command(RequestBody::command(&command));
-            let origin = Origin { link: LinkId(u64::MAX), token: None, since: now };
+            let origin = Requester::Client(LinkId(u64::MAX));
             leader.on_request(
                 now,
                 origin,
                 Rights::ALL,
                 &Request { id: 1, group, history: HistoryId(0), body },
             );
-            (leader.groups[&group].broadcast().len() > index).then_some(index)
+            (leader.worker.group(group).unwrap().broadcast().len() > index).then_some(index)
         };
         let open = || (SessionId { group, index: submit(Command::OpenSession).unwrap() }, 0);
         let (session, seq) = self.sessions.entry(group).or_insert_with(open);
@@ -80,7 +79,7 @@ impl Fixture {
     }
 
     fn usage(&self, at: usize) -> MemoryUsage {
-        self.world.node(at).measures(self.world.now).memory
+        self.world.node(at).metrics(self.world.now).memory
     }
 
     #[track_caller]

@@ -19,7 +19,7 @@ impl World {
             local,
             role: Role::Client(Rights::ALL),
             network: NetworkId::of_cluster(haystack_wire::ids::DEFAULT_CLUSTER_NAME),
-            keys: haystack_wire::keys::KeyRing::empty(),
+            keys: KeyRing::empty(),
             accepts: false,
             limits: link::Limits::default(),
         };
@@ -50,7 +50,7 @@ impl World {
                         }
                     }
                     LinkEvent::Deliver { message, .. } => {
-                        for message in haystack_wire::batch::messages(&message) {
+                        for message in batch::messages(&message) {
                             match message.unwrap() {
                                 ServerMessage::Admin { id, reply } => drop(answers.insert(id, reply)),
                                 other => panic!("{other:?}"),
@@ -114,7 +114,9 @@ fn settings_are_told_by_the_coordinator_and_not_from_an_old_map() {
     let settings = world.node(coordinator).map().unwrap().settings;
     let other = (coordinator + 1) % 4;
     let old = Settings { pause_repairs: !settings.pause_repairs, ..settings };
-    world.nodes[other].as_mut().unwrap().map.as_mut().unwrap().settings = old;
+    let map = world.node(other).map().unwrap().clone();
+    let stale = PartitionMap { settings: old, epoch: Epoch(map.epoch.0 + 1), ..map };
+    world.nodes[other].as_mut().unwrap().adopt_map(world.now, stale);
     for at in [coordinator, other] {
         assert_eq!(world.ask(at, AdminRequest::Settings), AdminReply::Settings(settings));
     }
@@ -168,7 +170,7 @@ fn a_dry_order_tells_the_plans_and_changes_nothing() {
     let mut world = World::founders(4, 4, 4);
     world.pass(Duration::from_secs(8));
     let drain = Order::Drain { node: NodeId([1; 16]) };
-    let epoch = world.node(0).epoch();
+    let epoch = world.node(0).map().unwrap().epoch;
     let AdminReply::Plans(plans) = world.ask(2, AdminRequest::Order { order: drain, dry: true }) else {
         panic!()
     };
@@ -177,7 +179,7 @@ fn a_dry_order_tells_the_plans_and_changes_nothing() {
     };
     assert!(plans.plans.iter().filter(moved).count() >= 3, "{plans:?}");
     assert_eq!(world.plans(1), Plans::default());
-    assert_eq!(world.node(0).epoch(), epoch);
+    assert_eq!(world.node(0).map().unwrap().epoch, epoch);
 }
 
 #[test]

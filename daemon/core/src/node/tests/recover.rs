@@ -13,7 +13,7 @@ fn recover_all(world: &mut World, at: usize) -> Vec<AdminReply> {
     let map = node.map().unwrap();
     let mut groups = vec![(GroupId::DIRECTORY, map.history)];
     groups.extend(map.partitions.iter().map(|partition| (partition.group, partition.history)));
-    let ask = |(group, history)| node.on_admin(now, Rights::ALL, &AdminRequest::Recover { group, history });
+    let ask = |(group, history)| node.admin(now, &AdminRequest::Recover { group, history }).unwrap();
     groups.into_iter().map(ask).collect()
 }
 
@@ -50,13 +50,13 @@ impl World {
         let now = self.now;
         let node = self.nodes[at].as_mut().unwrap();
         let group = GroupId(group);
-        let history = node.newest_view(group).map_or(HistoryId(0), |start| start.history);
-        node.on_admin(now, Rights::ALL, &AdminRequest::Recover { group, history })
+        let history = node.worker.newest_view(group).map_or(HistoryId(0), |start| start.history);
+        node.admin(now, &AdminRequest::Recover { group, history }).unwrap()
     }
 
     /// Which history a group has, wherever there is a replica of it.
     fn histories(&self, group: GroupId) -> BTreeSet<HistoryId> {
-        self.live().filter_map(|node| Some(node.groups.get(&group)?.history())).collect()
+        self.live().filter_map(|node| Some(node.worker.group(group)?.history())).collect()
     }
 }
 
@@ -83,7 +83,7 @@ fn a_partition_that_lost_everything_begins_empty_and_says_so() {
     let again = world.recover(at, 1);
     assert!(matches!(&again, AdminReply::Refused(told) if told.contains("nothing is lost")), "{again:?}");
     world.pass(Duration::from_secs(3));
-    let group = &world.node(at).groups[&GroupId(1)];
+    let group = world.node(at).worker.group(GroupId(1)).unwrap();
     assert!(group.leads() && group.history() > HistoryId(0));
     let part = world.node(at).map().unwrap().partition(GroupId(1)).unwrap().clone();
     assert_eq!(part.history, group.history(), "the map says so too");
@@ -104,11 +104,11 @@ fn who_has_nothing_leaves_it_to_who_has_something() {
     world.pass(Duration::from_secs(3));
     assert!(told(&world.recover(stranger, 1)).contains("recover it there"));
     let left = world.at(replicas[2]);
-    assert!(told(&world.recover(left, 1)).contains("with what it has"));
+    assert!(told(&world.recover(left, 1)).contains("from its local replica"));
     let (now, old) = (world.now, HistoryId(0));
     let late = AdminRequest::Recover { group: GroupId(1), history: old };
-    let reply = world.nodes[left].as_mut().unwrap().on_admin(now, Rights::ALL, &late);
-    assert!(told(&reply).contains("look again"), "{reply:?}");
+    let reply = world.nodes[left].as_mut().unwrap().admin(now, &late).unwrap();
+    assert!(told(&reply).contains("already been recovered"), "{reply:?}");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn of_two_administrators_at_once_one_prevails_everywhere() {
         assert_eq!(world.histories(group).len(), 1, "{group}");
         let map = world.node(3).map().unwrap();
         assert_eq!(world.node(4).map(), Some(map));
-        assert!(world.live().any(|node| node.groups.get(&group).is_some_and(Group::leads)), "{group}");
+        assert!(world.live().any(|node| node.worker.group(group).is_some_and(Group::leads)), "{group}");
     }
 }
 
@@ -146,9 +146,8 @@ fn a_replica_that_missed_a_division_goes_on_with_both_halves() {
     world.cut_off(at, true);
     world.pass(Duration::from_secs(2));
     let (now, place) = (world.now, world.at(coordinator));
-    let asker = super::super::orders::Asker::Client { link: LinkId(0), id: 0 };
     let order = AdminRequest::Order { order: Order::Split { group: GroupId(1) }, dry: false };
-    world.nodes[place].as_mut().unwrap().on_order(now, asker, &order);
+    world.nodes[place].as_mut().unwrap().admin(now, &order);
     world.pass(Duration::from_secs(3));
     assert_eq!(world.node(place).map().unwrap().partitions.len(), 2);
     for node in replicas.iter().filter(|node| **node != late) {
@@ -162,7 +161,7 @@ fn a_replica_that_missed_a_division_goes_on_with_both_halves() {
     world.pass(Duration::from_secs(3));
     let map = world.node(at).map().unwrap();
     for part in &map.partitions {
-        let group = &world.node(at).groups[&part.group];
+        let group = world.node(at).worker.group(part.group).unwrap();
         assert!(group.leads() && part.history > HistoryId(0) && group.history() == part.history);
         assert_eq!(group.began().slots, Some(part.slots()));
     }
@@ -180,15 +179,15 @@ fn who_was_admitted_while_the_recovered_directory_slept_lives_on_with_its_data()
     world.cut_off(2, true);
     world.pass(Duration::from_secs(30));
     let node = world.node(at).id();
-    let held: Vec<GroupId> = world.node(at).groups.keys().copied().collect();
+    let held: Vec<GroupId> = world.node(at).groups().map(Group::id).collect();
     assert!(!held.is_empty());
     (world.nodes[0], world.nodes[1]) = (None, None);
     world.cut_off(2, false);
     world.pass(Duration::from_secs(4));
     assert_eq!(world.node(2).map().unwrap().record(node), None, "its directory is older");
-    assert!(told(&world.recover(2, 0)).contains("with what it has"));
+    assert!(told(&world.recover(2, 0)).contains("from its local replica"));
     for group in &held {
-        assert!(told(&world.recover(at, group.0)).contains("with what it has"), "{group}");
+        assert!(told(&world.recover(at, group.0)).contains("from its local replica"), "{group}");
     }
     world.pass(Duration::from_secs(30));
     assert_eq!(world.node(at).waits_for(), "");
@@ -197,7 +196,7 @@ fn who_was_admitted_while_the_recovered_directory_slept_lives_on_with_its_data()
     assert_eq!((record.state, &*record.info.name, record.info.addr), (NodeState::Up, "m0", addr(at)));
     for group in held {
         assert!(map.partition(group).unwrap().replicas.contains(&node));
-        assert!(world.live().any(|node| node.groups.get(&group).is_some_and(Group::leads)));
+        assert!(world.live().any(|node| node.worker.group(group).is_some_and(Group::leads)));
     }
 }
 
@@ -232,12 +231,12 @@ fn who_has_all_of_a_partition_in_a_view_that_the_map_does_not_know_is_found() {
     let replicas = &before.partition(group).unwrap().replicas;
     let has = |at: &usize| replicas.contains(&world.node(*at).id());
     let (old, others): (Vec<usize>, Vec<usize>) = (0..5).partition(has);
-    let leader = *old.iter().find(|at| world.node(**at).groups[&group].leads()).unwrap();
+    let leader = *old.iter().find(|at| world.node(**at).worker.group(group).unwrap().leads()).unwrap();
     let stays = *old.iter().find(|at| **at != leader).unwrap();
     let (comes, stranger) = (others[0], others[1]);
     let next = [leader, stays, comes].map(|at| world.node(at).id()).to_vec();
     let change = Change { plan: PlanId(77), group, view: ViewId(0), replicas: next, division: None };
-    while !world.node(comes).groups.get(&group).is_some_and(Group::votes) {
+    while !world.node(comes).worker.group(group).is_some_and(Group::votes) {
         let message = ViewMessage::Change { change: change.clone(), relayed: false };
         let (now, from) = (world.now, world.node(stranger).id());
         world.nodes[leader].as_mut().unwrap().on_view_message(now, from, message);
@@ -251,5 +250,7 @@ fn who_has_all_of_a_partition_in_a_view_that_the_map_does_not_know_is_found() {
     let left: Vec<NodeId> =
         told.replicas.iter().filter(|replica| replica.report.is_some()).map(|replica| replica.node).collect();
     assert_eq!(left, [world.node(comes).id()]);
-    assert!(matches!(world.recover(comes, 1), AdminReply::Done(told) if told.contains("with what it has")));
+    assert!(
+        matches!(world.recover(comes, 1), AdminReply::Done(told) if told.contains("from its local replica"))
+    );
 }

@@ -65,8 +65,11 @@ fn a_copied_state_directory_is_told_while_both_run() {
 #[test]
 fn who_began_in_a_copy_writes_down_that_its_predecessor_is_none() {
     let (world, old, copy) = copied();
-    assert_eq!(world.node(copy).founding.predecessors(), []);
-    assert!(!world.node(copy).founding.is_member(old) || world.node(0).founding.successor_of(old).is_none());
+    assert_eq!(world.node(copy).control.cluster().bootstrap().predecessors(), []);
+    assert!(
+        !world.node(copy).control.cluster().bootstrap().is_member(old)
+            || world.node(0).control.cluster().bootstrap().successor_of(old).is_none()
+    );
 }
 
 #[test]

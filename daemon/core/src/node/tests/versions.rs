@@ -22,9 +22,12 @@ fn a_node_of_a_later_release_takes_its_part_and_what_only_it_knows_is_dropped_an
     let (now, ids) = (world.now, [0, 1, 2].map(|at| world.node(at).id()));
     let node = world.nodes[later].as_mut().unwrap();
     for id in ids {
-        let link = node.endpoint.link_to(id).unwrap();
+        let link = node.transport.endpoint_mut().link_to(id).unwrap();
         for class in Class::ALL {
-            node.endpoint.send(now, link, class, Bytes::from_static(b"\xfe of a later release")).unwrap();
+            node.transport
+                .endpoint_mut()
+                .send(now, link, class, Bytes::from_static(b"\xfe of a later release"))
+                .unwrap();
         }
     }
     world.pass(Duration::from_secs(5));

@@ -4,14 +4,12 @@ use std::collections::BTreeSet;
 
 use haystack_wire::ids::{HistoryId, LogIndex, SessionId, ViewId};
 use haystack_wire::keys::Rights;
-use haystack_wire::link::LinkId;
 use haystack_wire::message::client::{Command, Request, RequestBody, Write};
 use haystack_wire::message::plan::{Order, PlanId, Settings};
 use haystack_wire::message::view::{Change, ViewMessage};
 
-use super::super::orders::Asker;
 use super::*;
-use crate::group::{Handled, Origin};
+use crate::group::ReplyTo;
 
 impl World {
     /// An administrator orders something of the coordinator.
@@ -19,20 +17,20 @@ impl World {
         let coordinator = self.live().find(|node| !node.cuts_off()).and_then(Node::coordinator).unwrap().node;
         let now = self.now;
         let node = self.nodes.iter_mut().flatten().find(|node| node.id() == coordinator).unwrap();
-        let asker = Asker::Client { link: LinkId(0), id: 0 };
-        node.on_order(now, asker, &AdminRequest::Order { order, dry: false });
+        node.admin(now, &AdminRequest::Order { order, dry: false });
     }
 
     /// Everything is as it should be: every group is led, by the map, and has so many replicas, all of them here.
     fn is_whole(&self, degree: usize) -> bool {
         let map = self.live().filter_map(Node::map).max_by_key(|map| map.epoch).unwrap();
         let holds = |node: &NodeId, group| {
-            self.live().any(|other| other.id() == *node && other.groups.get(&group).is_some_and(Group::votes))
+            self.live()
+                .any(|other| other.id() == *node && other.worker.group(group).is_some_and(Group::votes))
         };
         map.partitions.iter().all(|partition| {
             partition.replicas.len() == degree
                 && partition.replicas.iter().all(|node| holds(node, partition.group))
-                && self.live().any(|node| node.groups.get(&partition.group).is_some_and(Group::leads))
+                && self.live().any(|node| node.worker.group(partition.group).is_some_and(Group::leads))
         })
     }
 
@@ -129,14 +127,14 @@ fn whoever_refuses_clients_of_slots_that_were_given_away_knows_the_new_map_at_on
     let mut world = World::founders(7, 7, 4);
     world.pass(Duration::from_secs(3));
     world.order(Order::Split { group: GroupId(1) });
-    let holds = |world: &World| world.live().any(|node| node.groups.contains_key(&GroupId(5)));
+    let holds = |world: &World| world.live().any(|node| node.hosts(GroupId(5)));
     let knows = |node: &Node| node.map().unwrap().partition(GroupId(5)).is_some();
     while !holds(&world) {
         world.pass(TURN);
     }
     // A leader, its followers' word that they have the state, a report, a decision and the map take nine ways.
     world.pass(10 * TURN);
-    assert!(world.live().filter(|node| node.groups.contains_key(&GroupId(1))).all(knows));
+    assert!(world.live().filter(|node| node.hosts(GroupId(1))).all(knows));
 }
 
 /// Two daemons go on after all whom a third was told of are gone, and that one starts anew.
@@ -153,7 +151,7 @@ fn restarted(drained: bool) -> World {
         world.order(Order::Drain { node: old });
         world.pass(Duration::from_secs(20));
     }
-    let members = world.nodes[5].as_ref().unwrap().founding.members().to_vec();
+    let members = world.nodes[5].as_ref().unwrap().control.cluster().bootstrap().members().to_vec();
     (0..3).chain([5]).for_each(|at| world.nodes[at] = None);
     let mut config = Config::new("m2", addr(5), Vec::new());
     config.seeds = vec![addr(0), addr(1)];
@@ -182,14 +180,14 @@ impl World {
     /// Has a group's leader carry out a command.
     fn propose(&mut self, group: GroupId, command: &Command) {
         let now = self.now;
-        let leads = |node: &&mut Node| node.groups.get(&group).is_some_and(Group::leads);
+        let leads = |node: &&mut Node| node.worker.group(group).is_some_and(Group::leads);
         let node = self.nodes.iter_mut().flatten().find(leads).unwrap();
         let body = RequestBody::Command(RequestBody::command(command));
         let request = Request { id: 1, group, history: HistoryId(0), body };
-        let origin = Origin { link: LinkId(0), token: None, since: now };
-        let led = node.groups.get_mut(&group).unwrap();
-        assert_eq!(led.on_request(now, origin, Rights::ALL, &request, &mut node.sink), Handled::Taken);
-        node.dirty.insert(group);
+        assert_eq!(
+            node.worker.handle_request(now, ReplyTo::default(), Rights::ALL, &request),
+            Handled::Taken
+        );
         self.pass(Duration::from_millis(500));
     }
 }
@@ -213,7 +211,7 @@ fn who_comes_to_a_divided_partition_and_goes_through_its_log_has_the_same_state(
     world.until_whole(3);
     let states: BTreeSet<u128> = world
         .live()
-        .filter_map(|node| node.groups.get(&group))
+        .filter_map(|node| node.worker.group(group))
         .map(|group| group.machine().digest())
         .collect();
     assert_eq!(states.len(), 1, "one state");
@@ -238,13 +236,16 @@ fn two_that_left_a_group_do_not_send_its_clients_to_each_other() {
     let mut world = World::founders(5, 5, 1);
     world.pass(Duration::from_secs(3));
     let group = GroupId(1);
-    let without: Vec<usize> = (0..5).filter(|at| !world.node(*at).groups.contains_key(&group)).collect();
+    let without: Vec<usize> = (0..5).filter(|at| !world.node(*at).hosts(group)).collect();
     let [one, other] = without[..] else { panic!("three of five have a replica") };
     for (at, named) in [(one, other), (other, one)] {
         let named = world.node(named).id();
-        world.nodes[at].as_mut().unwrap().routes.insert(group, named);
-        let asked = world.nodes[at].as_mut().unwrap().any_replica(world.now, group).unwrap();
-        assert!(world.node(at).replicas_of(group).contains(&asked));
+        world.nodes[at].as_mut().unwrap().router.set_route(group, named);
+        let Node { router, transport, worker, control, .. } = world.nodes[at].as_mut().unwrap();
+        let asked = router
+            .guess_leader(&Context { now: world.now, transport, worker }, control.cluster(), group)
+            .unwrap();
+        assert!(world.node(at).worker.voters_of(group).contains(&asked));
     }
 }
 
@@ -254,14 +255,14 @@ fn a_replica_that_the_map_ended_never_votes_in_its_view_again() {
     world.pass(Duration::from_secs(3));
     let now = world.now;
     let node = world.nodes[2].as_mut().unwrap();
-    let start = node.groups[&GroupId(1)].began();
+    let start = node.worker.group(GroupId(1)).unwrap().began();
     let old = node.map().unwrap().clone();
     let mut map = old.clone();
     map.epoch.0 += 1;
     map.partitions[0].view = ViewId(1);
     map.partitions[0].replicas.retain(|other| *other != node.id());
     node.adopt_map(now, map);
-    assert!(!node.groups.contains_key(&GroupId(1)));
+    assert!(!node.hosts(GroupId(1)));
     // The directory is recovered with an older map.
     let mut recovered = old;
     recovered.epoch.0 = 1 << 48;
@@ -270,7 +271,7 @@ fn a_replica_that_the_map_ended_never_votes_in_its_view_again() {
         node.adopt_map(now, recovered.clone());
     }
     node.on_view_message(now, NodeId([1; 16]), ViewMessage::Begun { start, leader: None });
-    assert!(!node.groups.contains_key(&GroupId(1)), "it voted there, and has forgotten what it promised");
+    assert!(!node.hosts(GroupId(1)), "it voted there, and has forgotten what it promised");
 }
 
 #[test]
@@ -279,10 +280,10 @@ fn what_a_split_left_is_found_by_who_recovers() {
     world.pass(Duration::from_secs(3));
     world.order(Order::Split { group: GroupId(1) });
     let new = GroupId(2);
-    while !world.live().any(|node| node.groups.contains_key(&new)) {
+    while !world.live().any(|node| node.hosts(new)) {
         world.pass(TURN);
     }
-    let keeps = (0..3).find(|at| world.node(*at).groups.contains_key(&new)).unwrap();
+    let keeps = (0..3).find(|at| world.node(*at).hosts(new)).unwrap();
     assert!(world.node(keeps).map().unwrap().partition(new).is_none());
     (0..3).filter(|other| *other != keeps).for_each(|other| world.nodes[other] = None);
     world.pass(Duration::from_secs(15));
@@ -293,7 +294,7 @@ fn what_a_split_left_is_found_by_who_recovers() {
     let node = world.nodes[keeps].as_mut().unwrap();
     for group in core::iter::once(GroupId::DIRECTORY).chain(groups) {
         let history = HistoryId(0);
-        node.on_admin(now, Rights::ALL, &AdminRequest::Recover { group, history });
+        node.admin(now, &AdminRequest::Recover { group, history }).unwrap();
     }
     world.pass(Duration::from_secs(60));
     let node = world.node(keeps);
@@ -307,14 +308,15 @@ fn a_view_whose_next_one_lost_its_majority_can_be_recovered() {
     world.pass(Duration::from_secs(3));
     let group = GroupId(1);
     let leads =
-        |world: &World| (0..7).find(|at| world.node(*at).groups.get(&group).is_some_and(Group::leads));
+        |world: &World| (0..7).find(|at| world.node(*at).worker.group(group).is_some_and(Group::leads));
     let at = leads(&world).unwrap();
-    let (leader, view) = (world.node(at).id(), world.node(at).groups[&group].view());
-    let stays = *world.node(at).groups[&group].replicas().iter().find(|node| **node != leader).unwrap();
+    let (leader, view) = (world.node(at).id(), world.node(at).worker.group(group).unwrap().view());
+    let stays =
+        *world.node(at).worker.group(group).unwrap().replicas().iter().find(|node| **node != leader).unwrap();
     let replicas = vec![leader, stays];
     // From three to two, as when the degree is lowered.
     let change = Change { plan: PlanId(77), group, view, replicas, division: None };
-    while !world.node(at).groups[&group].broadcast().stopped() {
+    while !world.node(at).worker.group(group).unwrap().broadcast().stopped() {
         let now = world.now;
         world.nodes[at].as_mut().unwrap().on_view_message(
             now,
@@ -329,9 +331,9 @@ fn a_view_whose_next_one_lost_its_majority_can_be_recovered() {
     world.pass(Duration::from_secs(120));
     let now = world.now;
     let node = world.nodes[at].as_mut().unwrap();
-    let own = &node.groups[&group];
+    let own = node.worker.group(group).unwrap();
     let serves = own.leads() && !own.broadcast().stopped();
-    let reply = node.on_admin(now, Rights::ALL, &AdminRequest::Recover { group, history: HistoryId(0) });
+    let reply = node.admin(now, &AdminRequest::Recover { group, history: HistoryId(0) }).unwrap();
     assert!(serves || matches!(reply, AdminReply::Done(_)), "{reply:?}");
 }
 
@@ -343,8 +345,7 @@ fn a_newcomer_that_dies_at_the_stop_sign_leaves_a_cure() {
     let ends = |world: &World| {
         world
             .node(0)
-            .groups
-            .values()
+            .groups()
             .find(|group| group.id() != GroupId::DIRECTORY && group.broadcast().stopped())
             .map(Group::id)
     };
@@ -359,9 +360,9 @@ fn a_newcomer_that_dies_at_the_stop_sign_leaves_a_cure() {
     world.pass(Duration::from_secs(300));
     let now = world.now;
     let node = world.nodes[0].as_mut().unwrap();
-    let own = &node.groups[&group];
+    let own = node.worker.group(group).unwrap();
     let serves = own.leads() && !own.broadcast().stopped();
-    let reply = node.on_admin(now, Rights::ALL, &AdminRequest::Recover { group, history: HistoryId(0) });
+    let reply = node.admin(now, &AdminRequest::Recover { group, history: HistoryId(0) }).unwrap();
     assert!(serves || matches!(reply, AdminReply::Done(_)), "{reply:?}");
 }
 
@@ -373,16 +374,16 @@ fn a_split_is_known_though_its_leader_does_not_reach_the_coordinator() {
     let coordinator = world.node(0).coordinator().unwrap().node;
     let place = |world: &World, id: NodeId| (0..7).find(|at| world.node(*at).id() == id).unwrap();
     let replicas = world.node(0).map().unwrap().partition(group).unwrap().replicas.clone();
-    if world.node(place(&world, coordinator)).groups.get(&group).is_some_and(Group::leads) {
+    if world.node(place(&world, coordinator)).worker.group(group).is_some_and(Group::leads) {
         let node = *replicas.iter().find(|id| **id != coordinator).unwrap();
         world.order(Order::Lead { group, node });
         world.pass(Duration::from_secs(2));
     }
-    let leader = (0..7).find(|at| world.node(*at).groups.get(&group).is_some_and(Group::leads)).unwrap();
+    let leader = (0..7).find(|at| world.node(*at).worker.group(group).is_some_and(Group::leads)).unwrap();
     let office = place(&world, coordinator);
     assert_ne!(leader, office);
     world.order(Order::Split { group });
-    while !world.live().any(|node| node.groups.contains_key(&new)) {
+    while !world.live().any(|node| node.hosts(new)) {
         world.pass(TURN);
     }
     world.cuts.insert((leader.min(office), leader.max(office)));

@@ -27,7 +27,7 @@ fn proposal(group: GroupId, view: u32, replicas: &[u8]) -> Proposal {
     Proposal { group, view: ViewId(view), replicas: nodes(replicas), purpose: Purpose::Repair, split: None }
 }
 
-fn open(machine: &mut DirectoryMachine, view: u32, replicas: &[u8]) -> Result<Option<PlanId>, Void> {
+fn open(machine: &mut DirectoryMachine, view: u32, replicas: &[u8]) -> Result<Option<PlanId>, Rejection> {
     execute(machine, DirectoryCommand::Open(proposal(GROUP, view, replicas)))
 }
 
@@ -43,7 +43,7 @@ fn report(machine: &DirectoryMachine, group: GroupId, view: u32, replicas: &[u8]
     }
 }
 
-fn record(machine: &mut DirectoryMachine, view: u32, replicas: &[u8]) -> Result<Option<PlanId>, Void> {
+fn record(machine: &mut DirectoryMachine, view: u32, replicas: &[u8]) -> Result<Option<PlanId>, Rejection> {
     let report = report(machine, GROUP, view, replicas);
     execute(machine, DirectoryCommand::Record(report))
 }
@@ -57,9 +57,12 @@ fn a_group_has_one_plan_at_most_and_no_number_is_used_twice() {
     let mut machine = five();
     let before = machine.map().cloned();
     assert_eq!(open(&mut machine, 0, &[1, 2, 4]), Ok(Some(PlanId(1))));
-    assert_eq!(open(&mut machine, 0, &[1, 2, 5]), Err(Void::PlanOpen(PlanId(1))));
+    assert_eq!(open(&mut machine, 0, &[1, 2, 5]), Err(Rejection::PlanOpen(PlanId(1))));
     assert!(apply(&mut machine, DirectoryCommand::Abort { plan: PlanId(1) }));
-    assert_eq!(execute(&mut machine, DirectoryCommand::Abort { plan: PlanId(1) }), Err(Void::PlanUnknown));
+    assert_eq!(
+        execute(&mut machine, DirectoryCommand::Abort { plan: PlanId(1) }),
+        Err(Rejection::PlanUnknown)
+    );
     assert_eq!(open(&mut machine, 0, &[1, 2, 5]), Ok(Some(PlanId(2))));
     assert_eq!(machine.map().cloned(), before, "plans are no news for those who route by the map");
 }
@@ -68,15 +71,15 @@ fn a_group_has_one_plan_at_most_and_no_number_is_used_twice() {
 fn plans_that_make_no_sense_are_void() {
     let mut machine = five();
     let now = replicas(&machine, GROUP);
-    assert_eq!(open(&mut machine, 1, &[1, 2, 4]), Err(Void::ViewPassed));
-    assert_eq!(open(&mut machine, 0, &now), Err(Void::Unchanged));
+    assert_eq!(open(&mut machine, 1, &[1, 2, 4]), Err(Rejection::ViewPassed));
+    assert_eq!(open(&mut machine, 0, &now), Err(Rejection::Unchanged));
     for bad in [&[1, 1, 2][..], &[1, 2, 9], &[]] {
-        assert_eq!(open(&mut machine, 0, bad), Err(Void::Replicas), "{bad:?}");
+        assert_eq!(open(&mut machine, 0, bad), Err(Rejection::Replicas), "{bad:?}");
     }
     let unknown = DirectoryCommand::Open(proposal(GroupId(77), 0, &[1]));
-    assert_eq!(execute(&mut machine, unknown), Err(Void::GroupUnknown));
+    assert_eq!(execute(&mut machine, unknown), Err(Rejection::GroupUnknown));
     assert!(decide(&mut machine, 1, NodeState::Gone));
-    assert_eq!(open(&mut machine, 0, &[1, 2, 4]), Err(Void::Replicas), "n1 is gone");
+    assert_eq!(open(&mut machine, 0, &[1, 2, 4]), Err(Rejection::Replicas), "n1 is gone");
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn a_drain_that_was_planned_for_fewer_replicas_is_void() {
     assert_eq!((replicas(&machine, GROUP).len(), machine.map().unwrap().degree), (3, 3));
     let drop_one = |purpose| DirectoryCommand::Open(Proposal { purpose, ..proposal(GROUP, 0, &[1, 2]) });
     for purpose in [Purpose::Drain, Purpose::Replace] {
-        assert_eq!(execute(&mut machine, drop_one(purpose)), Err(Void::DegreePassed));
+        assert_eq!(execute(&mut machine, drop_one(purpose)), Err(Rejection::DegreePassed));
     }
     assert!(apply(&mut machine, DirectoryCommand::Degree { degree: 2 }));
     assert!(execute(&mut machine, drop_one(Purpose::Drain)).is_ok());
@@ -99,7 +102,7 @@ fn what_a_group_decides_is_recorded_planned_or_not_and_never_backwards() {
     assert!(machine.plans().is_empty());
     assert_eq!(replicas(&machine, GROUP), [1, 2, 4]);
     for view in [0, 1] {
-        assert_eq!(record(&mut machine, view, &[1, 2, 3]), Err(Void::Unchanged));
+        assert_eq!(record(&mut machine, view, &[1, 2, 3]), Err(Rejection::Unchanged));
     }
     assert!(open(&mut machine, 1, &[1, 4, 5]).is_ok());
     let late = report(&machine, GROUP, 3, &[2, 3]);
@@ -140,7 +143,7 @@ fn of_whom_a_view_names_and_nobody_knows_it_is_not_known_that_it_ended() {
     assert_eq!(machine.map().unwrap().record(NodeId([9; 16])).unwrap().info, info(9));
 }
 
-fn split(machine: &mut DirectoryMachine, at: u16) -> Result<Option<PlanId>, Void> {
+fn split(machine: &mut DirectoryMachine, at: u16) -> Result<Option<PlanId>, Rejection> {
     let partition = machine.map().unwrap().partition(GROUP).unwrap().clone();
     execute(
         machine,
@@ -159,8 +162,8 @@ fn a_split_is_recorded_in_one_step_though_its_plan_was_aborted() {
     for abort in [false, true] {
         let mut machine = five();
         let old = machine.map().unwrap().partition(GROUP).unwrap().clone();
-        assert_eq!(split(&mut machine, old.first.0), Err(Void::Slots));
-        assert_eq!(split(&mut machine, old.last.0 + 1), Err(Void::Slots));
+        assert_eq!(split(&mut machine, old.first.0), Err(Rejection::Slots));
+        assert_eq!(split(&mut machine, old.last.0 + 1), Err(Rejection::Slots));
         let at = old.first.0 + 100;
         let plan = split(&mut machine, at).unwrap().unwrap();
         let new = machine.plans()[&GROUP].split.clone().unwrap();
@@ -174,7 +177,7 @@ fn a_split_is_recorded_in_one_step_though_its_plan_was_aborted() {
         let mut told = report(&machine, GROUP, 1, &[1, 2, 4]);
         told.slots = Some(SlotRange { first: old.first, last: Slot(at - 1) });
         // Nobody knows yet whether the new group has what was given to it.
-        assert_eq!(execute(&mut machine, DirectoryCommand::Record(told.clone())), Err(Void::Slots));
+        assert_eq!(execute(&mut machine, DirectoryCommand::Record(told.clone())), Err(Rejection::Slots));
         let own = GroupReport {
             group: new.group,
             history: HistoryId(0),
@@ -191,7 +194,7 @@ fn a_split_is_recorded_in_one_step_though_its_plan_was_aborted() {
             SlotRange { first: Slot(at + 1), last: old.last },
             SlotRange { first: Slot(at), last: Slot(old.last.0 - 1) },
         ] {
-            assert_eq!(execute(&mut machine, divide(wrong)), Err(Void::Slots));
+            assert_eq!(execute(&mut machine, divide(wrong)), Err(Rejection::Slots));
         }
         assert!(apply(&mut machine, divide(new.slots())));
         assert!(!apply(&mut machine, divide(new.slots())));
@@ -209,11 +212,11 @@ fn a_drain_needs_a_spare_node_and_ends_with_keep_or_gone() {
     let drain =
         |heir: Option<u8>| DirectoryCommand::Drain { node, heir: heir.map(|heir| NodeId([heir; 16])) };
     let mut machine = founded();
-    assert_eq!(execute(&mut machine, drain(None)), Err(Void::NoSpare { others: 2, degree: 3 }));
+    assert_eq!(execute(&mut machine, drain(None)), Err(Rejection::NoSpare { others: 2, degree: 3 }));
     let mut machine = five();
-    assert_eq!(execute(&mut machine, drain(Some(9))), Err(Void::HeirNotUp));
+    assert_eq!(execute(&mut machine, drain(Some(9))), Err(Rejection::HeirNotUp));
     assert!(apply(&mut machine, drain(None)));
-    assert_eq!(execute(&mut machine, drain(None)), Err(Void::Drained));
+    assert_eq!(execute(&mut machine, drain(None)), Err(Rejection::Drained));
     assert!(!decide(&mut machine, 1, NodeState::Up), "only an administrator keeps it");
     assert!(apply(&mut machine, drain(Some(4))));
     assert_eq!(machine.heirs().get(&node), Some(&NodeId([4; 16])));
@@ -229,8 +232,8 @@ fn a_drain_needs_a_spare_node_and_ends_with_keep_or_gone() {
 fn settings_and_degree_are_held_to_what_can_be_kept() {
     let mut machine = five();
     let degree = |degree| DirectoryCommand::Degree { degree };
-    assert_eq!(execute(&mut machine, degree(0)), Err(Void::Degree));
-    assert_eq!(execute(&mut machine, degree(6)), Err(Void::TooFewNodes { nodes: 5 }));
+    assert_eq!(execute(&mut machine, degree(0)), Err(Rejection::Degree));
+    assert_eq!(execute(&mut machine, degree(6)), Err(Rejection::TooFewNodes { nodes: 5 }));
     assert!(apply(&mut machine, degree(5)));
     let settings = |least, most| {
         DirectoryCommand::Set(Settings {
@@ -239,12 +242,12 @@ fn settings_and_degree_are_held_to_what_can_be_kept() {
             ..Settings::default()
         })
     };
-    assert_eq!(execute(&mut machine, settings(0, 8)), Err(Void::Settings));
-    assert_eq!(execute(&mut machine, settings(1, 0)), Err(Void::Settings));
-    assert_eq!(execute(&mut machine, settings(6, 8)), Err(Void::LeastReplicas { degree: 5, least: 6 }));
+    assert_eq!(execute(&mut machine, settings(0, 8)), Err(Rejection::Settings));
+    assert_eq!(execute(&mut machine, settings(1, 0)), Err(Rejection::Settings));
+    assert_eq!(execute(&mut machine, settings(6, 8)), Err(Rejection::LeastReplicas { degree: 5, least: 6 }));
     assert!(apply(&mut machine, settings(3, 4)));
     assert!(!apply(&mut machine, settings(3, 4)));
-    assert_eq!(execute(&mut machine, degree(2)), Err(Void::LeastReplicas { degree: 2, least: 3 }));
+    assert_eq!(execute(&mut machine, degree(2)), Err(Rejection::LeastReplicas { degree: 2, least: 3 }));
 }
 
 #[test]

@@ -1,0 +1,165 @@
+//! The search for an existing cluster that precedes a bootstrap.
+//!
+//! An empty state directory does not prove that there is no cluster: every founder may have lost its disk while nodes that
+//! joined later still hold the data. So a founder neither proposes nor grants until
+//!
+//! 1. it has listened for [`Config::bootstrap_delay`], during which surviving members probe its address;
+//! 2. every seed and every remembered member has answered, or [`SEED_TIMEOUT`] has passed;
+//! 3. no daemon that it hears belongs to a cluster.
+//!
+//! [`Config::bootstrap_delay`]: crate::config::Config::bootstrap_delay
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{ClusterId, NodeId};
+use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::message::membership::Gossip;
+
+use super::{Bootstrap, Output, Phase, QUERY_PERIOD};
+use crate::directory::life::MEMBERS_LIMIT;
+
+/// How long a silent or unresolved seed delays a bootstrap. Covers a second name lookup, which comes after 10 s.
+pub(super) const SEED_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long one gossip message blocks a bootstrap. Longer than the 10 s between SWIM's requests to a seed.
+const CONTACT_TTL: Duration = Duration::from_secs(15);
+/// Maximum number of gossip senders that are dialled. One that answers is enough.
+const CONTACTS_MAX: usize = 16;
+/// Number of member addresses that are never forgotten. The earliest ones are kept, as those are likely the founders'.
+const EARLIEST_MEMBERS: usize = MEMBERS_LIMIT / 2;
+
+/// Progress of the search.
+#[derive(Debug, Default)]
+pub(super) struct Discovery {
+    /// Time spent listening while all founders were reachable.
+    elapsed: Duration,
+    /// Up to when `elapsed` is counted; `None` while a founder is missing.
+    counted_until: Option<Instant>,
+    contacts: BTreeMap<SocketAddr, Contact>,
+}
+
+/// A daemon whose gossip named a cluster.
+#[derive(Debug)]
+struct Contact {
+    node: NodeId,
+    cluster: ClusterId,
+    expires: Instant,
+}
+
+/// Why a bootstrap must wait.
+#[derive(Debug)]
+pub(super) enum Blocker {
+    /// The daemon at `addr` belongs to a cluster.
+    Cluster { cluster: ClusterId, addr: SocketAddr },
+    /// These seeds have not answered.
+    Seeds(Vec<String>),
+    /// The bootstrap delay has not passed.
+    Listening,
+}
+
+impl Bootstrap {
+    /// Handles gossip that arrives before this process belongs to a cluster. The sender is dialled, because only its
+    /// introduction tells whether it is a member.
+    pub fn on_gossip(&mut self, now: Instant, from: SocketAddr, gossip: &Gossip) {
+        let Some(cluster) = gossip.cluster.filter(|_| self.phase == Phase::Seeking) else { return };
+        let contacts = &mut self.discovery.contacts;
+        if contacts.len() >= CONTACTS_MAX && !contacts.contains_key(&from) {
+            return;
+        }
+        if contacts.insert(from, Contact { node: gossip.from, cluster, expires: now + CONTACT_TTL }).is_none()
+        {
+            self.push(Output::ContactsChanged);
+        }
+    }
+
+    /// Addresses to dial in addition to the seeds.
+    pub fn contacts(&self) -> impl Iterator<Item = SocketAddr> {
+        self.discovery.contacts.keys().copied()
+    }
+
+    /// Replaces the seed addresses. A new one gets at least the bootstrap delay to answer.
+    pub fn set_seeds(&mut self, seeds: &[SocketAddr]) {
+        if seeds.iter().any(|seed| !self.config.seeds.contains(seed)) {
+            let latest = SEED_TIMEOUT.saturating_sub(self.config.bootstrap_delay);
+            self.discovery.elapsed = self.discovery.elapsed.min(latest);
+        }
+        self.config.seeds = seeds.to_vec();
+    }
+
+    /// Counts the time spent listening and expires contacts.
+    pub(super) fn advance_discovery(&mut self, now: Instant) {
+        let counted_until = self.all_founders_ready().then_some(now);
+        let discovery = &mut self.discovery;
+        if let Some(since) = core::mem::replace(&mut discovery.counted_until, counted_until) {
+            // A longer gap means that the process was paused, and could not hear anything.
+            discovery.elapsed += now.saturating_since(since).min(2 * QUERY_PERIOD);
+        }
+        if discovery.contacts.extract_if(.., |_, contact| contact.expires <= now).count() > 0 {
+            self.push(Output::ContactsChanged);
+        }
+    }
+
+    /// Why this process must not bootstrap yet, apart from missing founders.
+    pub(super) fn blocker(&self) -> Option<Blocker> {
+        if self.config.bootstrap_delay.is_zero() {
+            return None;
+        }
+        if let Some((cluster, addr)) = self.existing_cluster() {
+            return Some(Blocker::Cluster { cluster, addr });
+        }
+        let silent = self.silent_seeds();
+        if !silent.is_empty() && self.discovery.elapsed < SEED_TIMEOUT {
+            return Some(Blocker::Seeds(silent));
+        }
+        (self.discovery.elapsed < self.config.bootstrap_delay).then_some(Blocker::Listening)
+    }
+
+    fn existing_cluster(&self) -> Option<(ClusterId, SocketAddr)> {
+        let linked = self.seen.values().filter(|seen| seen.up);
+        let linked = linked.filter_map(|seen| Some((seen.cluster?, seen.info.addr)));
+        // The introduction of a linked peer overrides its gossip: it may have abandoned the cluster since.
+        let contacts = self.discovery.contacts.iter();
+        let unlinked =
+            contacts.filter(|(_, contact)| !self.seen.get(&contact.node).is_some_and(|seen| seen.up));
+        linked.chain(unlinked.map(|(addr, contact)| (contact.cluster, *addr))).next()
+    }
+
+    fn silent_seeds(&self) -> Vec<String> {
+        let seeds: BTreeSet<_> = self.config.seeds.iter().chain(&self.life.members).copied().collect();
+        let answers = |addr| addr == self.me.addr || self.seen_at(addr).is_some_and(|seen| seen.up);
+        let silent = seeds.into_iter().filter(|addr| !answers(*addr)).map(|addr| addr.to_string());
+        silent.chain(self.config.unresolved_seeds.iter().map(|name| format!("{name} (unresolved)"))).collect()
+    }
+
+    /// Remembers the member through which the cluster was found: a founder may have no other seed.
+    pub(super) fn remember_member(&mut self, addr: SocketAddr) {
+        if !self.life.members.contains(&addr) {
+            self.life.members.truncate(MEMBERS_LIMIT - 1);
+            self.life.members.push(addr);
+        }
+    }
+
+    /// Remembers the current members for the next restart. The earliest addresses stay even after their nodes are removed,
+    /// so that SWIM keeps probing them.
+    pub(super) fn remember_members(&mut self, map: &PartitionMap) {
+        let mut members: Vec<_> = self.life.members.iter().copied().take(EARLIEST_MEMBERS).collect();
+        for record in &map.nodes {
+            let info = &record.info;
+            let wanted = record.state == NodeState::Up || members.len() < EARLIEST_MEMBERS;
+            let is_other = info.node != self.me.node && info.addr != self.me.addr && info.is_located();
+            if wanted && is_other && members.len() < MEMBERS_LIMIT && !members.contains(&info.addr) {
+                members.push(info.addr);
+            }
+        }
+        if members != self.life.members {
+            self.life.members = members;
+            // Not awaited: a failing disk must not stop a running daemon.
+            self.unsaved = true;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+use haystack_wire::message::membership::{Beacon, GossipBody};
+use haystack_wire::rng::Rng;
+
+use super::*;
+use crate::config::{BOOTSTRAP_DELAY, Config};
+use crate::directory::life::{Grant, Life};
+
+const START: Instant = Instant::ZERO;
+const OLD: ClusterId = ClusterId([9; 16]);
+
+fn addr(host: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, host], 7400))
+}
+
+/// A process that is its own only founder.
+fn process(host: u8, change: impl Fn(&mut Config, &mut Life)) -> Bootstrap {
+    let mut config = Config::new(&format!("n{host}"), addr(host), vec![addr(host)]);
+    let (node, mut life) = (NodeId([host; 16]), Life::fresh(&config.name));
+    life.begin(node);
+    change(&mut config, &mut life);
+    Bootstrap::new(&config, node, life, START, Rng::from_u64(1))
+}
+
+fn introduce(other: &Bootstrap, to: &mut Bootstrap) {
+    to.on_introduce(START, other.me.node, other.me.addr, &other.introduction());
+}
+
+/// When it bootstraps, if it does within 100 periods.
+fn bootstraps_after(founder: &mut Bootstrap) -> Option<Duration> {
+    (0..100).map(|step| QUERY_PERIOD * step).find(|time| {
+        founder.handle_timeout(START + *time);
+        matches!(founder.phase, Phase::Member { .. })
+    })
+}
+
+#[test]
+fn seeds_without_a_cluster_add_no_delay() {
+    let mut founder = process(1, |config, _| config.seeds = vec![addr(1), addr(2)]);
+    introduce(&process(2, |_, _| {}), &mut founder);
+    assert_eq!(bootstraps_after(&mut founder), Some(BOOTSTRAP_DELAY));
+}
+
+#[test]
+fn silent_and_unresolved_seeds_are_named_and_awaited() {
+    let silent = process(1, |config, _| config.seeds = vec![addr(2)]);
+    let unresolved = process(1, |config, _| config.unresolved_seeds = vec!["n2".to_owned()]);
+    for (mut founder, name) in [(silent, "10.0.0.2:7400"), (unresolved, "n2 (unresolved)")] {
+        assert!(founder.waits_for().contains(name), "{}", founder.waits_for());
+        assert_eq!(bootstraps_after(&mut founder), Some(SEED_TIMEOUT));
+    }
+}
+
+#[test]
+fn a_pause_does_not_count_as_listening() {
+    let mut founder = process(1, |_, _| {});
+    founder.handle_timeout(START + 10 * BOOTSTRAP_DELAY);
+    assert_eq!(founder.phase, Phase::Seeking);
+}
+
+#[test]
+fn gossip_blocks_the_bootstrap_until_it_expires() {
+    let mut founder = process(1, |_, _| {});
+    let (from, beacon) = (NodeId([2; 16]), Beacon::default());
+    let gossip = Gossip { cluster: Some(OLD), from, beacon, body: GossipBody::Delta, updates: Vec::new() };
+    founder.on_gossip(START, addr(2), &gossip);
+    assert!(founder.contacts().eq([addr(2)]));
+    assert_eq!(bootstraps_after(&mut founder), Some(CONTACT_TTL));
+}
+
+#[test]
+fn a_standby_daemon_blocks_the_bootstrap() {
+    let mut founder = process(1, |_, _| {});
+    introduce(&process(2, |_, life| life.grant = Grant::Joined { cluster: OLD }), &mut founder);
+    assert_eq!(bootstraps_after(&mut founder), None);
+    assert!(founder.waits_for().contains(&OLD.short()), "{}", founder.waits_for());
+}
+
+#[test]
+fn members_of_an_abandoned_cluster_get_time_to_answer() {
+    let mut founder =
+        process(1, |_, life| (life.grant, life.members) = (Grant::Joined { cluster: OLD }, vec![addr(2)]));
+    founder.abandon(START).unwrap();
+    assert_eq!(bootstraps_after(&mut founder), Some(SEED_TIMEOUT));
+}

@@ -1,0 +1,183 @@
+//! Status messages that explain why a process is not serving yet.
+
+use std::fmt;
+
+use haystack_wire::ids::{ClusterId, NodeId};
+use haystack_wire::message::directory::Standing;
+
+use super::discovery::{Blocker, SEED_TIMEOUT};
+use super::{Bootstrap, Phase};
+
+impl fmt::Display for Blocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster { cluster, addr } => write!(
+                f,
+                "the daemon at {addr} belongs to cluster {}, so this daemon waits to join that cluster. If all its \
+                 daemons were restarted, the in-memory data is lost: run `haystackctl found --abandon-old-data` to \
+                 start an empty cluster",
+                cluster.short()
+            ),
+            Self::Seeds(seeds) => {
+                write!(
+                    f,
+                    "waiting up to {SEED_TIMEOUT:?} for an existing cluster to answer at {}",
+                    seeds.join(", ")
+                )
+            }
+            Self::Listening => f.write_str("listening for an existing cluster before creating one"),
+        }
+    }
+}
+
+impl Bootstrap {
+    /// Why this process does not serve, and what it waits for; empty for a member.
+    pub fn waits_for(&self) -> String {
+        match &self.phase {
+            Phase::Member { .. } => String::new(),
+            Phase::Standby { cluster } if self.gave_up(*cluster) => format!(
+                "standby: this process abandoned the bootstrap of cluster {}, which completed anyway, so it cannot vote. \
+                 Restart this daemon to join as a new process",
+                cluster.short()
+            ),
+            Phase::Standby { cluster } if self.members_in_sight(*cluster) > 0 => format!(
+                "joining: waiting for the coordinator of cluster {} to admit this daemon",
+                cluster.short()
+            ),
+            Phase::Standby { cluster } if let Some(strangers) = self.strangers(*cluster) => strangers,
+            Phase::Standby { cluster } if !self.waiting.1 => {
+                format!(
+                    "standby: looking for members of cluster {}, to which this host belongs",
+                    cluster.short()
+                )
+            }
+            Phase::Standby { cluster } => format!(
+                "standby: this host was part of cluster {}, but no member answers. Check that the remaining members are \
+                 reachable. If all daemons were restarted, the in-memory data is lost: run \
+                 `haystackctl found --abandon-old-data` to start an empty cluster",
+                cluster.short()
+            ),
+            Phase::Counting { list, grants } => {
+                let missing = list.founders.iter().filter(|founder| !grants.contains(&founder.node));
+                let names: Vec<_> = missing.map(|founder| founder.name.clone()).collect();
+                format!(
+                    "bootstrap: {} of {} founders have accepted the proposal, waiting for {}",
+                    grants.len(),
+                    list.founders.len(),
+                    names.join(", ")
+                )
+            }
+            Phase::Granted { list } => {
+                let proposer = list.founders.iter().find(|founder| founder.node == list.proposer);
+                let name = proposer.map_or("the proposer", |proposer| proposer.name.as_str());
+                if !self.waiting.1 {
+                    return format!("bootstrap: accepted the proposal, waiting for {name} to confirm it");
+                }
+                format!(
+                    "bootstrap: accepted the proposal, waiting for {name} to confirm it. Start that daemon. If it is \
+                     permanently lost, run `haystackctl found --abandon-old-data` on the others"
+                )
+            }
+            Phase::Seeking => self.seeking_waits_for(),
+        }
+    }
+
+    fn other_terms(&self, (partitions, replicas): (u32, u32)) -> String {
+        let counts = |partitions, replicas| format!("partitions = {partitions} and replicas = {replicas}");
+        let (own_partitions, own_replicas) = self.terms();
+        format!(
+            "configured with {}, and this daemon with {}",
+            counts(partitions, replicas),
+            counts(own_partitions, own_replicas)
+        )
+    }
+
+    /// Why this process cannot found a cluster together with a founder with which it is linked, if that is so.
+    pub fn differs_from(&self, node: NodeId) -> Option<String> {
+        let seen = self.seen.get(&node)?;
+        let founder =
+            self.config.founders.contains(&seen.at) || self.config.founders.contains(&seen.info.addr);
+        if self.phase != Phase::Seeking || !founder || seen.standing != Standing::Founding {
+            return None;
+        }
+        let who = format!("{} at {}", seen.info.name, seen.info.addr);
+        if seen.founders_hash != self.founders_hash {
+            Some(format!("{who} has a different list of founders"))
+        } else if seen.terms != self.terms() {
+            Some(format!("{who} is {}", self.other_terms(seen.terms)))
+        } else {
+            None
+        }
+    }
+
+    /// Members of other clusters that answer, with the id of one.
+    fn strangers(&self, own: ClusterId) -> Option<String> {
+        let others = self.seen.values().filter(|seen| seen.up && seen.standing == Standing::Member);
+        let others: Vec<_> = others.filter(|seen| seen.cluster.is_some_and(|other| other != own)).collect();
+        let cluster = others.first()?.cluster?;
+        let names: Vec<_> =
+            others.iter().take(3).map(|seen| format!("{} at {}", seen.info.name, seen.info.addr)).collect();
+        Some(format!(
+            "standby: the state directory belongs to cluster {}, but the daemons that answer belong to cluster {} ({}). \
+             Set `seeds` to members of the former, or restart with an empty `state_dir` to join the latter",
+            own.short(),
+            cluster.short(),
+            names.join(", ")
+        ))
+    }
+
+    fn seeking_waits_for(&self) -> String {
+        if self.config.founders.is_empty() && !self.config.founder_names.is_empty() {
+            return format!(
+                "bootstrap: cannot resolve all founders. Check DNS or /etc/hosts for {}",
+                self.config.founder_names.join(", ")
+            );
+        }
+        if self.config.founders.is_empty() {
+            let key = if self.config.keys.is_empty() {
+                "`key_file` is set if the cluster has a key"
+            } else {
+                "`key_file` holds the cluster's key"
+            };
+            return format!(
+                "joining: no cluster member answers at {} yet. Check that one is running and reachable, that `cluster` \
+                 matches its configuration, and that {key}",
+                self.config.seed_names.join(", ")
+            );
+        }
+        if let Some(namesake) = self.namesake() {
+            return format!("bootstrap: {namesake}");
+        }
+        let mut missing = Vec::new();
+        for (addr, name) in self.config.founders.iter().zip(&self.config.founder_names) {
+            if *addr == self.me.addr {
+                continue;
+            }
+            match self.seen_at(*addr) {
+                Some(seen) if seen.up && seen.standing != Standing::Founding => {
+                    missing.push(format!("{name} (already belongs to a cluster)"));
+                }
+                Some(seen) if seen.up && seen.founders_hash != self.founders_hash => {
+                    missing.push(format!("{name} (its list of founders differs)"));
+                }
+                Some(seen) if seen.up && seen.terms != self.terms() => {
+                    missing.push(format!("{name} ({})", self.other_terms(seen.terms)));
+                }
+                Some(seen) if seen.up => {}
+                _ => missing.push(format!("{name} (missing)")),
+            }
+        }
+        let total = self.config.founders.len();
+        if missing.is_empty() {
+            return match self.blocker() {
+                Some(blocker) => format!("bootstrap: {blocker}"),
+                None => format!("bootstrap: {total} of {total} founders are ready, waiting for a proposal"),
+            };
+        }
+        format!(
+            "bootstrap: {} of {total} founders are ready, waiting for {}",
+            total - missing.len(),
+            missing.join(", ")
+        )
+    }
+}

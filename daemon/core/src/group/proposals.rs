@@ -1,0 +1,96 @@
+//! A leader's client commands between admission and apply, and the sessions that it has seen at work.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::client::{Command, RequestBody};
+use haystack_wire::queue::Queue as _;
+
+use super::types::ReplyTo;
+use crate::store::{Activity, Admission, Pending, Store};
+
+/// How often a leader looks for idle sessions.
+const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
+/// Sessions checked each time: tens of microseconds of work, and all 100,000 within two minutes.
+const EXPIRY_BUDGET: usize = 1_000;
+
+/// An appended command whose client waits for the outcome.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Proposal {
+    pub(super) index: LogIndex,
+    pub(super) reply_to: ReplyTo,
+    pub(super) id: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Proposals {
+    /// In log order.
+    queue: VecDeque<Proposal>,
+    /// The resources that `queue` has reserved, entry for entry.
+    reserved: Pending,
+    activity: Activity,
+    session_ttl: Duration,
+    next_expiry: Instant,
+}
+
+impl Proposals {
+    pub(super) fn new(now: Instant, session_ttl: Duration) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            reserved: Pending::default(),
+            activity: Activity::new(session_ttl),
+            session_ttl,
+            next_expiry: now + EXPIRY_PERIOD,
+        }
+    }
+
+    /// The reservations that the store admits the next command against.
+    pub(super) const fn reservations(&mut self) -> &mut Pending {
+        &mut self.reserved
+    }
+
+    /// Upper bound on the bytes that the proposals will add.
+    pub(super) const fn reserved_bytes(&self) -> u64 {
+        self.reserved.growth
+    }
+
+    pub(super) fn push(&mut self, now: Instant, proposal: Proposal, admission: Admission) {
+        if let Some(session) = admission.session {
+            self.activity.note(now, session);
+        }
+        self.reserved.push(admission);
+        self.queue.push_back(proposal);
+    }
+
+    /// Removes the proposal for an entry that was just applied, if this leader made it.
+    pub(super) fn complete(&mut self, index: LogIndex) -> Option<Proposal> {
+        self.queue.front().filter(|proposal| proposal.index == index)?;
+        self.reserved.pop();
+        self.queue.pop_oldest()
+    }
+
+    /// Forgets everything after a change of role, and returns the proposals whose outcome is now unknown. Sessions get a full
+    /// idle period again, because they may have been active under other leaders.
+    pub(super) fn reset(&mut self) -> VecDeque<Proposal> {
+        self.reserved = Pending::default();
+        self.activity = Activity::new(self.session_ttl);
+        std::mem::take(&mut self.queue)
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Instant {
+        self.next_expiry
+    }
+
+    /// The command that expires idle sessions, if one is due. `store` is `None` unless this replica leads a partition.
+    pub(super) fn poll_expiry(&mut self, now: Instant, store: Option<&Store>) -> Option<Bytes> {
+        if now < self.next_expiry {
+            return None;
+        }
+        self.next_expiry = now + EXPIRY_PERIOD;
+        let sessions = self.activity.idle(now, store?, EXPIRY_BUDGET);
+        (!sessions.is_empty()).then(|| RequestBody::command(&Command::ExpireSessions { sessions }))
+    }
+}

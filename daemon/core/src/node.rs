@@ -1,0 +1,456 @@
+//! A whole node: four components and the wiring between them.
+//!
+//! | component | owns | calls |
+//! |---|---|---|
+//! | `transport` | the links, and messages waiting for the end of the loop iteration | nothing |
+//! | `worker` | the replicas, their timers, snapshot transfers, the memory limit | nothing |
+//! | `control` | bootstrap, membership, the partition map, the coordinator, admin requests, shutdown | transport, worker |
+//! | `router` | access checks, cached routes, forwarded requests | transport, worker; reads control |
+
+mod control;
+mod metrics;
+mod router;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod types;
+mod worker;
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use haystack_wire::codec::{DecodeError, decode_whole};
+use haystack_wire::ids::{Ballot, ClusterId, LinkEnd, NodeId};
+use haystack_wire::keys::{KeyRing, Rights, Role};
+use haystack_wire::link::{Endpoint, LinkId, Transmit};
+use haystack_wire::message::admin::Status;
+use haystack_wire::message::client::Request;
+use haystack_wire::message::directory::{PartitionMap, Standing};
+use haystack_wire::message::membership::Member;
+use haystack_wire::message::view::ViewMessage;
+use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
+use haystack_wire::rng::Rng;
+use haystack_wire::seal::SealError;
+use haystack_wire::time::nap;
+use haystack_wire::{Instant, batch};
+use slog::{Logger, o};
+
+use crate::config::Config;
+#[cfg(feature = "fault-injection")]
+use crate::faults::{FaultCounters, FaultRates};
+use crate::group::{Group, Handled, Out};
+use crate::stats::Stats;
+pub use control::REPAIR_WAIT_MAX;
+use control::{Context, Control};
+pub use metrics::{Metrics, PartCounter, PeerMetrics, ReplicaMetrics};
+pub use router::Latencies;
+use router::{Requester, Router};
+use transport::{Incoming, Transport};
+pub use types::{Command, Event, Identity, Lsn, Outlook, Record, Rejected, Unready, Wakeup};
+use worker::Worker;
+
+/// A node as a deterministic state machine.
+///
+/// # The driver's contract
+/// In every loop iteration, in this order:
+///
+/// 1. [`handle_datagram`](Self::handle_datagram) for each datagram that is ready, up to a bound.
+/// 2. [`handle_timeout`](Self::handle_timeout), if it is due.
+/// 3. [`poll_persist`](Self::poll_persist) until `None`. Report each awaited record to
+///    [`handle_persisted`](Self::handle_persisted) once it is on disk.
+/// 4. [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event) until `None`.
+/// 5. Sleep until [`poll_wakeup`](Self::poll_wakeup) or the next input.
+///
+/// Time never goes back. The `now` of steps 3 and 4 must be read after the last input arrived, because read leases are
+/// checked against it. Batching follows from the order: the requests of one iteration leave in one Accept per group.
+#[derive(Debug)]
+pub struct Node {
+    transport: Transport,
+    router: Router,
+    worker: Worker,
+    control: Control,
+    /// Bytes in the driver's buffers, for the metrics.
+    driver_bytes: u64,
+}
+
+impl Node {
+    /// Starts a node.
+    ///
+    /// # Panics
+    /// If `identity.life` does not record `identity.node` as the current process.
+    pub fn new(config: Config, identity: Identity, now: Instant, mut rng: Rng, log: Logger) -> Self {
+        let local = LinkEnd { node: identity.node, boot: identity.boot };
+        let log = log.new(o!("node" => local.node.short()));
+        let mut node = Self {
+            transport: Transport::new(&config, local, now, rng.fork()),
+            control: Control::new(config.clone(), identity, now, &mut rng, log.clone()),
+            router: Router::new(rng.fork()),
+            worker: Worker::new(config, local.node, rng, log),
+            driver_bytes: 0,
+        };
+        node.with_control(now, Control::start);
+        node
+    }
+
+    /// Takes in one datagram, which is decrypted in place.
+    pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
+        self.router.handle_arrival(datagram.len());
+        self.transport.handle_datagram(now, from, datagram);
+        self.drain_transport(now);
+    }
+
+    /// Fires the timers that are due. A spurious call does nothing.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        self.transport.handle_timeout(now);
+        loop {
+            if self.control.poll_timeout() <= now {
+                self.with_control(now, Control::handle_timeout);
+            } else if self.worker.handle_group_timeout(now, |voters| self.transport.majority_delays(voters))
+                || self.worker.handle_snapshot_timeout(now, |peer| self.transport.bulk_capacity(peer))
+            {
+                self.drain_worker(now);
+            } else {
+                break;
+            }
+        }
+        self.drain_transport(now);
+    }
+
+    /// Starts a command from the operator of the process.
+    ///
+    /// # Errors
+    /// If the node is already stopping.
+    pub fn handle_command(&mut self, now: Instant, command: Command) -> Result<(), Rejected> {
+        self.with_control(now, |control, cx| control.handle_command(cx, command))
+    }
+
+    /// All records up to and including `upto` are on disk.
+    pub fn handle_persisted(&mut self, now: Instant, upto: Lsn) {
+        self.with_control(now, |control, cx| control.handle_persisted(cx, upto));
+    }
+
+    /// Sets the addresses that the names of founders and seeds resolve to. An empty list is a failed lookup, and is ignored.
+    pub fn set_seeds(&mut self, now: Instant, founders: Vec<SocketAddr>, seeds: Vec<SocketAddr>) {
+        self.with_control(now, |control, cx| control.set_seeds(cx, founders, seeds));
+    }
+
+    /// Changes the advertised address.
+    pub fn set_addr(&mut self, now: Instant, addr: SocketAddr) {
+        self.with_control(now, |control, cx| control.set_addr(cx, addr));
+    }
+
+    /// Makes the first key primary and accepts all of them: see [`Endpoint::set_keys`].
+    ///
+    /// # Errors
+    /// If none is a cluster key, or the node was started without keys. Nothing has changed then.
+    pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
+        self.transport.set_keys(now, keys)
+    }
+
+    /// Records the size of the driver's buffers, for the metrics.
+    pub const fn note_driver_memory(&mut self, bytes: u64) {
+        self.driver_bytes = bytes;
+    }
+
+    /// The next record to write. Groups are flushed first, so the records cover everything that this iteration will send.
+    pub fn poll_persist(&mut self, now: Instant) -> Option<Record> {
+        self.flush_groups(now);
+        self.control.poll_persist()
+    }
+
+    /// Replaces the contents of `buf` with the next datagram to send.
+    pub fn poll_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
+        buf.clear();
+        self.append_transmit(now, buf)
+    }
+
+    /// Appends the next datagram to `buf`.
+    pub fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
+        self.router.end_iteration();
+        self.flush_groups(now);
+        if self.worker.is_memory_review_due() {
+            let peers = self.transport.peers().map(|(link, node)| (node, link)).collect();
+            self.worker.review_memory(&peers, |link, report| self.transport.send_if_heard(now, link, report));
+        }
+        self.transport.append_transmit(now, buf)
+    }
+
+    /// The next event for the driver.
+    pub fn poll_event(&mut self) -> Option<Event> {
+        self.control.poll_event()
+    }
+
+    /// When [`handle_timeout`](Self::handle_timeout) is due, and why.
+    pub fn poll_timeout(&self) -> Option<(Instant, Wakeup)> {
+        let mut next = (self.control.poll_timeout(), Wakeup::Control);
+        let mut consider = |at: Option<Instant>, why| {
+            if let Some(at) = at.filter(|at| *at <= next.0) {
+                next = (at, why);
+            }
+        };
+        consider(self.worker.poll_snapshot_timeout(), Wakeup::Snapshots);
+        consider(self.worker.poll_group_timeout(), Wakeup::Groups);
+        consider(self.endpoint().poll_timeout(), Wakeup::Links);
+        Some(next)
+    }
+
+    /// Until when the driver may sleep. Short sleeps are expensive and most deadlines can slip a little: see [`nap`].
+    pub fn poll_wakeup(&self, now: Instant) -> Option<(Instant, Wakeup)> {
+        let (due, why) = self.poll_timeout()?;
+        let is_exact = self.endpoint().is_pacing(now) || self.worker.poll_snapshot_timeout().is_some();
+        Some((if is_exact { due } else { nap(now, due) }, why))
+    }
+
+    /// The id of this process.
+    pub const fn id(&self) -> NodeId {
+        self.control.cluster().me()
+    }
+
+    /// The cluster that the identity file assigns this node to.
+    pub const fn cluster(&self) -> Option<ClusterId> {
+        self.control.cluster().id()
+    }
+
+    /// The node's phase.
+    pub const fn standing(&self) -> Standing {
+        self.control.cluster().phase()
+    }
+
+    /// Whether the node is ready.
+    ///
+    /// # Errors
+    /// The reason why it is not.
+    pub const fn readiness(&self) -> Result<(), Unready> {
+        self.control.readiness()
+    }
+
+    /// The partition map, once it is known.
+    pub fn map(&self) -> Option<&PartitionMap> {
+        self.control.cluster().map()
+    }
+
+    /// The ballot of the latest known coordinator.
+    pub fn coordinator(&self) -> Option<Ballot> {
+        self.control.cluster().coordinator()
+    }
+
+    /// The known members, this node first.
+    pub fn members(&self) -> impl Iterator<Item = &Member> {
+        self.control.cluster().membership().members()
+    }
+
+    /// The name of a current or recent node, or else its short id.
+    pub fn name_of(&self, node: NodeId) -> String {
+        self.control.cluster().name_of(node)
+    }
+
+    /// Whether names should be resolved again because no member responds.
+    pub fn wants_seeds(&self) -> bool {
+        self.control.cluster().membership().wants_seeds()
+    }
+
+    /// The role of the process last seen at an address.
+    pub fn role_at(&self, addr: SocketAddr) -> Option<Role> {
+        // In a large cluster, members gossip without a link.
+        let member = || self.control.cluster().membership().is_member_at(addr).then_some(Role::Peer);
+        self.endpoint().role_at(addr).or_else(member)
+    }
+
+    /// The local replicas.
+    pub fn groups(&self) -> impl Iterator<Item = &Group> {
+        self.worker.groups()
+    }
+
+    /// The links.
+    pub const fn endpoint(&self) -> &Endpoint {
+        self.transport.endpoint()
+    }
+
+    /// The counters of the four components, summed.
+    pub fn stats(&self) -> Stats {
+        self.metrics_source().stats()
+    }
+
+    /// The node's metrics.
+    pub fn metrics(&self, now: Instant) -> Metrics {
+        self.metrics_source().metrics(now)
+    }
+
+    /// The cluster's status without reports from other nodes.
+    pub fn status(&self, now: Instant) -> Status {
+        let mut status = self.control.local_status(now, &self.transport, &self.worker);
+        self.metrics_source().add_counters(&mut status);
+        status
+    }
+
+    /// Injects faults at these rates from now on.
+    #[cfg(feature = "fault-injection")]
+    pub fn set_fault_rates(&mut self, rates: FaultRates) {
+        self.transport.set_fault_rates(rates);
+        self.worker.set_fault_rates(rates);
+    }
+
+    /// The faults injected so far.
+    #[cfg(feature = "fault-injection")]
+    pub fn fault_counters(&self) -> FaultCounters {
+        self.transport.fault_counters() + self.worker.fault_counters()
+    }
+
+    const fn metrics_source(&self) -> metrics::Source<'_> {
+        let Self { transport, router, worker, control, driver_bytes } = self;
+        metrics::Source { transport, router, worker, control, driver_bytes: *driver_bytes }
+    }
+
+    /// Passes an input to control, and routes the resulting outputs.
+    fn with_control<T>(
+        &mut self,
+        now: Instant,
+        input: impl FnOnce(&mut Control, &mut Context<'_>) -> T,
+    ) -> T {
+        let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+        let result = input(&mut self.control, cx);
+        self.drain_worker(now);
+        while let Some(mut reply) = self.control.poll_status() {
+            self.metrics_source().add_counters(&mut reply.status);
+            reply.send(&mut self.transport);
+        }
+        result
+    }
+
+    fn drain_transport(&mut self, now: Instant) {
+        while let Some(incoming) = self.transport.poll_incoming() {
+            match incoming {
+                Incoming::Client { link, rights, bytes } => self.on_client_bytes(now, link, rights, &bytes),
+                Incoming::Peer { link, from, bytes } => match decode_whole(&bytes, "peer message") {
+                    Ok(message) => self.on_peer_message(now, link, from, message),
+                    Err(_) => self.transport.count_malformed(),
+                },
+                Incoming::Unblocked { link, peer } => {
+                    self.worker.handle_writable(now, peer, self.transport.take_blocked(peer));
+                    self.with_control(now, |control, cx| control.handle_writable(cx, link));
+                }
+                Incoming::Membership(event) => {
+                    self.with_control(now, |control, cx| control.handle_peer_event(cx, event))
+                }
+            }
+        }
+    }
+
+    /// A client's link delivers either one message or a batch of requests.
+    fn on_client_bytes(&mut self, now: Instant, link: LinkId, rights: Rights, bytes: &Bytes) {
+        let is_batch = batch::is_batch(bytes);
+        if is_batch && !self.router.admits_batch(bytes.len()) {
+            return;
+        }
+        let decoded = batch::read(bytes, |message| {
+            match message {
+                ClientMessage::Request(request) => {
+                    self.router.count_request();
+                    self.on_request(now, Requester::Client(link), rights, request);
+                }
+                _ if is_batch => return Err(DecodeError::Invalid("batch")),
+                _ if !self.router.admits_query(&mut self.transport, link, rights, message) => {}
+                ClientMessage::MapRequest { id, held } => {
+                    self.control.handle_map_request(&mut self.transport, link, *id, *held);
+                }
+                ClientMessage::Admin { id, request } => {
+                    let reply =
+                        self.with_control(now, |control, cx| control.handle_admin(cx, link, *id, request));
+                    if let Some(reply) = reply {
+                        self.transport.reply_to_client(link, &ServerMessage::Admin { id: *id, reply });
+                    }
+                }
+            }
+            Ok(())
+        });
+        if decoded.is_err() {
+            self.router.count_undecodable(bytes);
+        }
+    }
+
+    fn on_request(&mut self, now: Instant, from: Requester, rights: Rights, request: &Request) {
+        match self.worker.handle_request(now, from.reply_to(now), rights, request) {
+            Handled::Taken if self.worker.has_output() => self.drain_worker(now),
+            Handled::Taken => {}
+            Handled::NotLeader(leader) => {
+                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+                self.router.forward(cx, self.control.cluster(), from, rights, request, leader);
+            }
+        }
+    }
+
+    fn on_peer_message(&mut self, now: Instant, link: LinkId, from: NodeId, message: PeerMessage) {
+        match message {
+            PeerMessage::Broadcast { group, view, message } => {
+                self.worker.handle_broadcast(now, from, group, view, message);
+            }
+            PeerMessage::Heartbeats(heartbeats) => self.worker.handle_heartbeats(now, from, &heartbeats),
+            PeerMessage::SnapshotPull { group, .. }
+            | PeerMessage::SnapshotPiece { group, .. }
+            | PeerMessage::SnapshotGone { group, .. }
+            | PeerMessage::SnapshotShare { group, .. } => {
+                self.worker.handle_snapshot(now, from, group, message)
+            }
+            PeerMessage::Memory(report) => self.worker.handle_memory_report(from, report),
+            PeerMessage::View(message) => self.on_view_message(now, from, message),
+            // The forwarding node has checked its client's rights.
+            PeerMessage::Forward { token, request } => {
+                self.on_request(now, Requester::Peer(link, token), Rights::ALL, &request);
+            }
+            PeerMessage::Forwarded { token, reply } => {
+                self.router.handle_forwarded(now, &mut self.transport, self.control.cluster(), token, reply);
+            }
+            other => self.with_control(now, |control, cx| control.handle_peer_message(cx, link, from, other)),
+        }
+        self.drain_worker(now);
+    }
+
+    fn on_view_message(&mut self, now: Instant, from: NodeId, message: ViewMessage) {
+        match message {
+            ViewMessage::Report { report, relayed } => {
+                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+                self.control.handle_group_report(cx, report, relayed);
+            }
+            other => self.worker.handle_view_message(now, from, other),
+        }
+    }
+
+    fn flush_groups(&mut self, now: Instant) {
+        while self.worker.flush_next(now) {
+            self.drain_worker(now);
+        }
+    }
+
+    fn drain_worker(&mut self, now: Instant) {
+        while self.worker.has_output() {
+            self.worker.drain_replies(|to, reply| {
+                self.router.try_reply_in_place(now, &mut self.transport, to, reply)
+            });
+            match self.worker.poll_output(now) {
+                None => {}
+                Some(Out::Broadcast { to, message }) => self.transport.send_consensus(now, &to, &message),
+                Some(Out::Heartbeat { to, heartbeat, urgent }) => {
+                    self.transport.queue_heartbeat(to, heartbeat, urgent)
+                }
+                Some(Out::Bulk { to, message }) => self.transport.send_bulk(now, to, &message),
+                Some(Out::Reply { reply_to: to, reply }) => {
+                    self.router.handle_reply(now, &mut self.transport, to, reply)
+                }
+                Some(Out::View { to, message }) => {
+                    let local = to.contains(&self.id()).then(|| message.clone());
+                    self.transport.send_control(now, &to, &PeerMessage::View(message));
+                    if let Some(message) = local {
+                        self.on_view_message(now, self.id(), message);
+                    }
+                }
+                Some(output) => {
+                    if let Out::Retired { group, by: Some((_, Some(leader))) } = output {
+                        self.router.set_route(group, leader);
+                    }
+                    let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+                    self.control.handle_group_output(cx, output);
+                }
+            }
+        }
+    }
+}

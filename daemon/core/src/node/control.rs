@@ -1,0 +1,328 @@
+//! Everything that exists once per daemon and is off the data path.
+//!
+//! [`Cluster`] holds what the node knows about the cluster. The other parts read it and own their own state. Every input
+//! ends in [`Control::settle`], which carries out what the parts have queued and computes the next deadline.
+
+mod admin;
+mod cluster;
+mod coordinator;
+mod leave;
+mod quorum_guard;
+mod readiness;
+mod shutdown;
+mod status;
+
+use std::net::SocketAddr;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Epoch, GroupId, NodeId};
+use haystack_wire::link::LinkId;
+use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, Status};
+use haystack_wire::message::view::{GroupReport, ViewMessage};
+use haystack_wire::message::{PeerMessage, ServerMessage};
+use haystack_wire::rng::Rng;
+use slog::Logger;
+
+use super::transport::{PeerEvent, Transport};
+use super::types::{Command, Event, Identity, Lsn, Record, Rejected, Unready};
+use super::worker::Worker;
+use crate::config::Config;
+use crate::group::{Group, Out};
+use admin::{AdminRequests, Caller};
+pub(super) use cluster::Cluster;
+use coordinator::CoordinatorRole;
+use leave::Leave;
+pub use quorum_guard::REPAIR_WAIT_MAX;
+use readiness::Readiness;
+use shutdown::Shutdown;
+use status::{StatusCollector, StatusReply};
+
+/// The current time and the components that an input may act on.
+pub(super) struct Context<'a> {
+    pub(super) now: Instant,
+    pub(super) transport: &'a mut Transport,
+    pub(super) worker: &'a mut Worker,
+}
+
+#[derive(Debug)]
+pub(super) struct Control {
+    cluster: Cluster,
+    coordinator: CoordinatorRole,
+    admin: AdminRequests,
+    status: StatusCollector,
+    readiness: Readiness,
+    leave: Leave,
+    shutdown: Shutdown,
+    /// The earliest deadline of the parts. It is cached because the driver asks in every loop iteration.
+    deadline: Instant,
+}
+
+impl Control {
+    pub(super) fn new(config: Config, identity: Identity, now: Instant, rng: &mut Rng, log: Logger) -> Self {
+        Self {
+            coordinator: CoordinatorRole::new(config.repair_after),
+            admin: AdminRequests::default(),
+            status: StatusCollector::default(),
+            readiness: Readiness::default(),
+            leave: Leave::default(),
+            shutdown: Shutdown::new(log.clone()),
+            cluster: Cluster::new(config, identity, now, rng, log),
+            deadline: now,
+        }
+    }
+
+    pub(super) fn start(&mut self, cx: &mut Context<'_>) {
+        self.cluster.start(cx);
+        self.settle(cx);
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+        self.cluster.handle_timeout(cx);
+        self.coordinator.handle_timeout(cx, &mut self.cluster);
+        self.admin.handle_timeout(cx);
+        self.status.handle_timeout(cx, &self.cluster);
+        if let Some(drain) = self.leave.handle_timeout(cx, &mut self.cluster) {
+            self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, Caller::Local, &drain);
+        }
+        self.shutdown.handle_timeout(cx, &mut self.cluster);
+        self.settle(cx);
+    }
+
+    pub(super) fn handle_command(&mut self, cx: &mut Context<'_>, command: Command) -> Result<(), Rejected> {
+        match command {
+            Command::Leave if self.shutdown.has_begun() => return Err(Rejected::Stopping),
+            Command::Leave => self.leave.begin(cx.now),
+            Command::Stop => self.shutdown.request(cx, &mut self.cluster)?,
+        }
+        self.handle_timeout(cx);
+        Ok(())
+    }
+
+    pub(super) fn handle_peer_event(&mut self, cx: &mut Context<'_>, event: PeerEvent) {
+        match event {
+            PeerEvent::Up { link, node, addr } => self.cluster.handle_link_up(cx, link, node, addr),
+            PeerEvent::Down { link, node, addr } => {
+                self.cluster.handle_link_down(link, node, addr);
+                self.shutdown.forget_peer(node);
+            }
+            PeerEvent::Gossip { from, gossip } => self.cluster.handle_gossip(cx.now, from, *gossip),
+        }
+        self.settle(cx);
+    }
+
+    pub(super) fn handle_writable(&mut self, cx: &mut Context<'_>, link: LinkId) {
+        self.cluster.handle_writable(cx, link);
+    }
+
+    pub(super) fn handle_peer_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: LinkId,
+        from: NodeId,
+        message: PeerMessage,
+    ) {
+        match message {
+            PeerMessage::Order { mark, request } => {
+                self.admin.handle_request(
+                    cx,
+                    &self.cluster,
+                    &mut self.coordinator,
+                    Caller::Peer { link, mark },
+                    &request,
+                );
+            }
+            PeerMessage::Ordered { mark, reply } => self.admin.handle_reply(cx, mark, reply),
+            PeerMessage::ReportPull { mark } => {
+                let replicas =
+                    status::replica_reports(cx.worker, self.cluster.liveness(cx.now, cx.transport));
+                cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Report { mark, replicas });
+            }
+            PeerMessage::Report { mark, replicas } => {
+                self.status.handle_report(cx, &self.cluster, from, mark, replicas)
+            }
+            PeerMessage::Stopping { exiting } => self.shutdown.handle_peer_stopping(from, exiting),
+            other => self.cluster.handle_peer_message(cx, link, from, other),
+        }
+        self.settle(cx);
+    }
+
+    pub(super) fn handle_map_request(&self, transport: &mut Transport, link: LinkId, id: u64, held: Epoch) {
+        let map = self.cluster.map().filter(|map| map.epoch > held).cloned();
+        transport.reply_to_client(link, &ServerMessage::Map { id, map });
+    }
+
+    /// Handles a client's admin request, whose rights the router has checked. Returns the reply unless it is sent later.
+    pub(super) fn handle_admin(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: LinkId,
+        id: u64,
+        request: &AdminRequest,
+    ) -> Option<AdminReply> {
+        let to_reply =
+            |result: Result<String, String>| Some(result.map_or_else(AdminReply::Refused, AdminReply::Done));
+        let reply = match request {
+            AdminRequest::Status => {
+                self.status.handle_request(cx, &self.cluster, link, id);
+                None
+            }
+            AdminRequest::Order { .. } | AdminRequest::Plans | AdminRequest::Settings => {
+                self.admin.handle_request(
+                    cx,
+                    &self.cluster,
+                    &mut self.coordinator,
+                    Caller::Client { link, id },
+                    request,
+                );
+                None
+            }
+            AdminRequest::Events { from } => {
+                Some(AdminReply::Events(self.cluster.events().since(cx.now, *from)))
+            }
+            AdminRequest::AbandonOldData => to_reply(self.cluster.abandon(cx)),
+            AdminRequest::Recover { group, history } => {
+                let peers = self.cluster.liveness(cx.now, cx.transport);
+                to_reply(cx.worker.recover(cx.now, *group, *history, &|node| peers.responds(node)))
+            }
+        };
+        self.settle(cx);
+        reply
+    }
+
+    /// Handles a leader's report to the coordinator, and relays it once if this node is not the coordinator.
+    pub(super) fn handle_group_report(&mut self, cx: &mut Context<'_>, report: GroupReport, relayed: bool) {
+        if let Some(ballot) =
+            self.cluster.coordinator().filter(|ballot| !relayed && ballot.node != self.cluster.me())
+        {
+            cx.worker
+                .send_view(vec![ballot.node], ViewMessage::Report { report: report.clone(), relayed: true });
+        }
+        self.coordinator.handle_report(cx, &self.cluster, report);
+        self.settle(cx);
+    }
+
+    /// Handles a worker output that is neither a message nor a reply.
+    pub(super) fn handle_group_output(&mut self, cx: &mut Context<'_>, output: Out) {
+        let now = cx.now;
+        match output {
+            Out::Leader(group, leader) => {
+                self.cluster.events().leader_changed(now, group, leader);
+                self.readiness.set_leaderless(now, group, leader.is_none());
+            }
+            Out::Created { group } | Out::Retired { group, .. } => {
+                let is_leaderless = cx.worker.voter(group).is_some_and(|own| own.leader().is_none());
+                self.readiness.set_leaderless(now, group, is_leaderless);
+                if group == GroupId::DIRECTORY {
+                    self.coordinator.wake(now);
+                }
+                self.cluster.update_links(cx);
+            }
+            Out::Entered(start) => {
+                let event = ClusterEvent::View { group: start.group, view: start.view };
+                self.cluster.events().emit(Event::View(start));
+                self.cluster.events().publish(now, event);
+                self.cluster.update_links(cx);
+            }
+            Out::Map => {
+                if let Some(map) = cx.worker.group(GroupId::DIRECTORY).and_then(Group::map).cloned() {
+                    self.cluster.adopt_map(cx, map);
+                }
+            }
+            Out::Report(report) => self.cluster.send_to_coordinator(cx, report),
+            Out::Directory { index, body, effect } => {
+                self.admin.handle_applied(cx, index, &body, &effect);
+                self.coordinator.handle_applied(now, &mut self.cluster, effect);
+            }
+            Out::Applied { group, index, kind, chain, digest, body } => {
+                return self.cluster.events().emit(Event::Applied {
+                    group,
+                    index,
+                    kind,
+                    chain,
+                    digest,
+                    body,
+                });
+            }
+            Out::Split { .. }
+            | Out::Broadcast { .. }
+            | Out::Bulk { .. }
+            | Out::Heartbeat { .. }
+            | Out::Reply { .. }
+            | Out::View { .. } => return,
+        }
+        self.settle(cx);
+    }
+
+    pub(super) fn handle_persisted(&mut self, cx: &mut Context<'_>, upto: Lsn) {
+        self.cluster.handle_persisted(upto);
+        self.settle(cx);
+    }
+
+    pub(super) fn set_seeds(
+        &mut self,
+        cx: &mut Context<'_>,
+        founders: Vec<SocketAddr>,
+        seeds: Vec<SocketAddr>,
+    ) {
+        self.cluster.set_seeds(cx, founders, seeds);
+        self.settle(cx);
+    }
+
+    pub(super) fn set_addr(&mut self, cx: &mut Context<'_>, addr: SocketAddr) {
+        self.cluster.set_addr(cx.now, addr);
+        self.settle(cx);
+    }
+
+    pub(super) fn poll_persist(&mut self) -> Option<Record> {
+        self.cluster.poll_persist()
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<Event> {
+        self.cluster.events().poll()
+    }
+
+    /// A finished status, which lacks only the node's counters.
+    pub(super) fn poll_status(&mut self) -> Option<StatusReply> {
+        self.status.poll_reply()
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Instant {
+        self.deadline
+    }
+
+    pub(super) const fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    #[cfg(test)]
+    pub(super) const fn cluster_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
+    pub(super) const fn readiness(&self) -> Result<(), Unready> {
+        self.readiness.state()
+    }
+
+    pub(super) fn local_status(&self, now: Instant, transport: &Transport, worker: &Worker) -> Status {
+        let own = status::replica_reports(worker, self.cluster.liveness(now, transport));
+        status::assemble(now, transport, worker, &self.cluster, &[(self.cluster.me(), own)].into())
+    }
+
+    fn settle(&mut self, cx: &mut Context<'_>) {
+        self.cluster.settle(cx);
+        while let Some(reply) = self.admin.poll_local_reply() {
+            self.leave.handle_reply(reply);
+        }
+        if let Some(state) = self.readiness.update(cx, &self.cluster) {
+            self.cluster.events().emit(state.map_or_else(Event::NotReady, |()| Event::Ready));
+        }
+        let deadlines = [
+            self.coordinator.poll_timeout(),
+            self.admin.poll_timeout(),
+            self.status.poll_timeout(),
+            self.leave.poll_timeout(),
+            self.shutdown.poll_timeout(),
+        ];
+        self.deadline = deadlines.into_iter().flatten().fold(self.cluster.poll_timeout(), Instant::min);
+    }
+}

@@ -1,0 +1,207 @@
+//! Admin requests for the coordinator. Any node accepts them, and the reply is sent once the command is applied.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::link::LinkId;
+use haystack_wire::message::admin::{AdminReply, AdminRequest};
+use haystack_wire::message::{PeerMessage, ServerMessage};
+
+use super::Context;
+use super::cluster::Cluster;
+use super::coordinator::{CoordinatorRole, Decision};
+use crate::directory::machine::{DirectoryCommand, Effect};
+
+/// Most proposed requests, and most forwarded ones.
+const PENDING_MAX: usize = 64;
+/// A decision takes milliseconds, or a second or two with an election.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The sender of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Caller {
+    Client {
+        link: LinkId,
+        id: u64,
+    },
+    /// A node that forwarded the request. It is not forwarded again.
+    Peer {
+        link: LinkId,
+        mark: u64,
+    },
+    /// This node, to drain itself.
+    Local,
+}
+
+#[derive(Debug)]
+struct Proposed {
+    caller: Caller,
+    deadline: Instant,
+    /// A different command at the same log position means that this one was not decided.
+    command: Bytes,
+    done: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct AdminRequests {
+    last_mark: u64,
+    forwarded: BTreeMap<u64, (Caller, Instant)>,
+    proposed: BTreeMap<LogIndex, Proposed>,
+    local_replies: VecDeque<AdminReply>,
+}
+
+impl AdminRequests {
+    pub(super) fn handle_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        cluster: &Cluster,
+        coordinator: &mut CoordinatorRole,
+        caller: Caller,
+        request: &AdminRequest,
+    ) {
+        let reply = match (coordinator.handle_request(cx, cluster, request), caller) {
+            (Some(Decision::Reply(reply)), _) => Some(reply),
+            (Some(Decision::Propose { command, done }), _) => self.propose(cx, caller, &command, done).err(),
+            (None, Caller::Peer { .. }) => Some(no_coordinator(cx, cluster)),
+            (None, Caller::Client { .. } | Caller::Local) => self.forward(cx, cluster, caller, request).err(),
+        };
+        if let Some(reply) = reply {
+            self.reply(cx, caller, reply);
+        }
+    }
+
+    /// The coordinator has replied to a forwarded request.
+    pub(super) fn handle_reply(&mut self, cx: &mut Context<'_>, mark: u64, reply: AdminReply) {
+        if let Some((caller, _)) = self.forwarded.remove(&mark) {
+            self.reply(cx, caller, reply);
+        }
+    }
+
+    /// The local replica of the directory has applied a command.
+    pub(super) fn handle_applied(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: LogIndex,
+        command: &Bytes,
+        effect: &Effect,
+    ) {
+        let Some(request) = self.proposed.remove(&index) else { return };
+        let reply = match &effect.verdict {
+            _ if request.command != *command => {
+                AdminReply::Again("the coordinator changed before the request was decided".to_owned())
+            }
+            Ok(Some(plan)) => AdminReply::Done(format!("plan {plan}: {}", request.done)),
+            Ok(None) => AdminReply::Done(request.done),
+            Err(rejection) => AdminReply::Refused(rejection.to_string()),
+        };
+        self.reply(cx, request.caller, reply);
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+        let now = cx.now;
+        let forwarded =
+            self.forwarded.extract_if(.., |_, (_, deadline)| *deadline <= now).map(|(_, (caller, _))| caller);
+        let proposed = self
+            .proposed
+            .extract_if(.., |_, request| request.deadline <= now)
+            .map(|(_, request)| request.caller);
+        for caller in forwarded.chain(proposed).collect::<Vec<_>>() {
+            let text = "the coordinator did not answer in time and may still carry out the request; check \
+                        `haystackctl plans` and `haystackctl status` before you retry";
+            self.reply(cx, caller, AdminReply::Unknown(text.to_owned()));
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let forwarded = self.forwarded.values().map(|(_, deadline)| *deadline);
+        forwarded.chain(self.proposed.values().map(|request| request.deadline)).min()
+    }
+
+    /// The next reply for [`Caller::Local`].
+    pub(super) fn poll_local_reply(&mut self) -> Option<AdminReply> {
+        self.local_replies.pop_front()
+    }
+
+    fn propose(
+        &mut self,
+        cx: &mut Context<'_>,
+        caller: Caller,
+        command: &DirectoryCommand,
+        done: String,
+    ) -> Result<(), AdminReply> {
+        if self.proposed.len() >= PENDING_MAX {
+            return Err(overloaded());
+        }
+        let index = cx.worker.propose_directory(command).ok_or_else(overloaded)?;
+        self.proposed.insert(
+            index,
+            Proposed { caller, deadline: cx.now + TIMEOUT, command: command.to_bytes(), done },
+        );
+        Ok(())
+    }
+
+    fn forward(
+        &mut self,
+        cx: &mut Context<'_>,
+        cluster: &Cluster,
+        caller: Caller,
+        request: &AdminRequest,
+    ) -> Result<(), AdminReply> {
+        let peers = cluster.liveness(cx.now, cx.transport);
+        let coordinator =
+            cluster.coordinator().filter(|ballot| ballot.node != cluster.me() && peers.responds(ballot.node));
+        let link = coordinator
+            .and_then(|ballot| cx.transport.link_to(ballot.node))
+            .ok_or_else(|| no_coordinator(cx, cluster))?;
+        self.last_mark += 1;
+        let message = PeerMessage::Order { mark: self.last_mark, request: request.clone() };
+        if self.forwarded.len() >= PENDING_MAX
+            || !cx.transport.try_send(cx.now, link, Class::Client, &message)
+        {
+            return Err(overloaded());
+        }
+        self.forwarded.insert(self.last_mark, (caller, cx.now + TIMEOUT));
+        Ok(())
+    }
+
+    fn reply(&mut self, cx: &mut Context<'_>, caller: Caller, reply: AdminReply) {
+        match caller {
+            Caller::Client { link, id } => {
+                cx.transport.reply_to_client(link, &ServerMessage::Admin { id, reply })
+            }
+            Caller::Peer { link, mark } => {
+                cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Ordered { mark, reply })
+            }
+            Caller::Local => self.local_replies.push_back(reply),
+        }
+    }
+}
+
+fn overloaded() -> AdminReply {
+    AdminReply::Again("too many admin requests are in progress".to_owned())
+}
+
+fn no_coordinator(cx: &Context<'_>, cluster: &Cluster) -> AdminReply {
+    let Some(map) = cluster.map() else {
+        let text =
+            "the cluster has no partition map yet, and so no coordinator; `haystackctl status` shows why";
+        return AdminReply::Refused(text.to_owned());
+    };
+    let (replicas, peers) = (&map.directory.replicas, cluster.liveness(cx.now, cx.transport));
+    let missing: Vec<String> =
+        replicas.iter().filter(|node| !peers.responds(**node)).map(|node| cluster.name_of(*node)).collect();
+    if 2 * missing.len() < replicas.len() {
+        return AdminReply::Again("the coordinator is being elected".to_owned());
+    }
+    AdminReply::Refused(format!(
+        "there is no coordinator: {} of the directory's {} replicas are needed, and {} cannot be reached from here. \
+         Restore connectivity. If those daemons were stopped or restarted, their replicas are lost; see `haystackctl recover`",
+        replicas.len() / 2 + 1,
+        replicas.len(),
+        missing.join(", ")
+    ))
+}

@@ -1,0 +1,388 @@
+//! What this node knows about its cluster: whether it belongs to one, the members, the coordinator and the partition map.
+//!
+//! The three sources inform each other. Bootstrap names the cluster, gossip then finds the members and the latest epoch, and
+//! the map says which members are gone and which peers to link to.
+
+mod bootstrap;
+mod conflicts;
+mod events;
+mod map;
+mod membership;
+mod names;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, LinkEnd, NodeId};
+use haystack_wire::link::LinkId;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::admin::ClusterEvent;
+use haystack_wire::message::directory::{NodeState, PartitionMap, Standing};
+use haystack_wire::message::membership::{Beacon, Gossip};
+use haystack_wire::rng::Rng;
+use slog::{Logger, debug, info, warn};
+
+use super::Context;
+use crate::config::Config;
+use crate::directory::bootstrap::Bootstrap;
+use crate::group::Group;
+use crate::membership::detector;
+use crate::membership::swim::{self, Conflict};
+use crate::node::transport::Transport;
+use crate::node::types::{Event, Identity};
+use crate::stats::Stats;
+use conflicts::Conflicts;
+use events::EventLog;
+use membership::Membership;
+pub(in crate::node) use membership::{Liveness, node_info};
+use names::Names;
+
+/// Period of keepalives to peers that the failure detector does not watch: three within the time for which a peer counts as
+/// heard.
+const KEEPALIVE_PERIOD: Duration = Duration::from_millis(300);
+/// Clusters up to this size are fully meshed. In larger ones, nodes link to the directory's replicas and to the nodes that
+/// they share a group with.
+const FULL_MESH_MAX: usize = 16;
+
+#[derive(Debug)]
+pub(in crate::node) struct Cluster {
+    config: Config,
+    local: LinkEnd,
+    log: Logger,
+    rng: Rng,
+    bootstrap: Bootstrap,
+    /// Links that had no room for the latest introduction.
+    unintroduced: BTreeSet<LinkId>,
+    /// Before bootstrap: processes whose successor has appeared at the same address, and when.
+    superseded: BTreeMap<NodeId, Instant>,
+    /// The phase and the reason for waiting, as last reported to the driver.
+    reported: (Standing, String),
+    membership: Membership,
+    conflicts: Conflicts,
+    names: Names,
+    /// The latest known epoch and coordinator.
+    beacon: Beacon,
+    map: Option<Arc<PartitionMap>>,
+    next_map_check: Instant,
+    next_keepalive: Instant,
+    events: EventLog,
+    stats: Stats,
+}
+
+impl Cluster {
+    pub(super) fn new(config: Config, identity: Identity, now: Instant, rng: &mut Rng, log: Logger) -> Self {
+        let mut names = Names::default();
+        names.remember(&config.info(identity.node));
+        Self {
+            bootstrap: Bootstrap::new(&config, identity.node, identity.life, now, rng.fork()),
+            config,
+            local: LinkEnd { node: identity.node, boot: identity.boot },
+            log,
+            rng: rng.fork(),
+            unintroduced: BTreeSet::new(),
+            superseded: BTreeMap::new(),
+            reported: (Standing::Founding, String::new()),
+            membership: Membership::new(identity.node, now),
+            conflicts: Conflicts::default(),
+            names,
+            beacon: Beacon::default(),
+            map: None,
+            next_map_check: now + map::CHECK_PERIOD,
+            next_keepalive: now + KEEPALIVE_PERIOD,
+            events: EventLog::default(),
+            stats: Stats::default(),
+        }
+    }
+
+    pub(super) fn start(&mut self, cx: &mut Context<'_>) {
+        // The identity file may already name a cluster.
+        self.follow_cluster_id(cx);
+        self.update_links(cx);
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+        if self.bootstrap.poll_timeout().is_some_and(|at| at <= cx.now) {
+            self.bootstrap.handle_timeout(cx.now);
+        }
+        self.membership.handle_timeout(cx);
+        if self.next_map_check <= cx.now {
+            self.drop_superseded(cx);
+            self.probe_predecessors(cx.now);
+            self.check_map(cx);
+        }
+        if self.next_keepalive <= cx.now {
+            self.next_keepalive = cx.now + KEEPALIVE_PERIOD;
+            self.membership.send_keepalives(cx);
+            for (_, node) in cx.transport.peers() {
+                self.bootstrap.on_heard(cx.now, node, cx.transport.hears(cx.now, node));
+            }
+            // The memory review shares this timer, so that an idle node wakes no more often.
+            cx.worker.schedule_memory_review();
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Instant {
+        let deadlines = [self.bootstrap.poll_timeout(), self.membership.poll_timeout()];
+        deadlines.into_iter().flatten().fold(self.next_map_check.min(self.next_keepalive), Instant::min)
+    }
+
+    pub(super) fn handle_link_up(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: LinkId,
+        node: NodeId,
+        addr: SocketAddr,
+    ) {
+        if self.state_of(node) == Some(NodeState::Gone) || self.membership.is_proven_gone(node) {
+            // The process learns why through gossip, which needs no link.
+            return cx.transport.reject(link);
+        }
+        self.membership.handle_link_up(cx.now, node);
+        cx.worker.schedule_memory_review();
+        self.introduce(cx, link);
+        self.events.emit(Event::Peer { node, addr, up: true });
+    }
+
+    pub(super) fn handle_link_down(&mut self, link: LinkId, node: NodeId, addr: SocketAddr) {
+        self.unintroduced.remove(&link);
+        self.membership.handle_link_down(link);
+        self.bootstrap.on_down(node);
+        self.events.emit(Event::Peer { node, addr, up: false });
+    }
+
+    pub(super) fn handle_peer_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: LinkId,
+        from: NodeId,
+        message: PeerMessage,
+    ) {
+        match message {
+            PeerMessage::Directory(message) => self.on_directory_message(cx, link, from, message),
+            PeerMessage::Beat(beat) => self.membership.handle_beat(cx.now, from, beat),
+            PeerMessage::Gossip(gossip) if gossip.from == from => {
+                if let Some(path) = cx.transport.endpoint().remote(link) {
+                    self.handle_gossip(cx.now, path.addr, *gossip);
+                }
+            }
+            // Gossip in another node's name.
+            _ => self.stats.drop_stranger += 1,
+        }
+    }
+
+    pub(in crate::node) fn handle_gossip(&mut self, now: Instant, from: SocketAddr, gossip: Gossip) {
+        if let Some(swim) = self.membership.swim() {
+            swim.handle(now, from, gossip);
+        } else {
+            self.stats.drop_no_cluster += 1;
+            self.bootstrap.on_gossip(now, from, &gossip);
+        }
+    }
+
+    /// Announces that this process is ending.
+    pub(super) fn leave(&mut self, cx: &mut Context<'_>) {
+        if let Some(swim) = self.membership.swim() {
+            swim.leave(cx.now);
+        }
+        self.settle(cx);
+    }
+
+    /// Carries out the outputs of bootstrap, gossip and the failure detector until all three are quiet.
+    pub(super) fn settle(&mut self, cx: &mut Context<'_>) {
+        loop {
+            if let Some(output) = self.bootstrap.poll_output() {
+                self.on_bootstrap_output(cx, output);
+            } else if let Some(output) = self.membership.swim().and_then(swim::Swim::poll_output) {
+                self.on_swim_output(cx, output);
+            } else if let Some(output) = self.membership.poll_detector() {
+                self.on_detector_output(cx, output);
+            } else {
+                break;
+            }
+        }
+        self.publish_phase(cx);
+    }
+
+    /// Dials and watches exactly the peers that this node needs.
+    pub(super) fn update_links(&mut self, cx: &mut Context<'_>) {
+        let records = self.map.iter().flat_map(|map| &map.nodes).filter(|record| record.info.is_located());
+        let mut addrs: BTreeMap<NodeId, SocketAddr> =
+            records.map(|record| (record.info.node, record.info.addr)).collect();
+        addrs.extend(self.membership.members().map(|member| (member.node, member.addr)));
+        addrs.retain(|node, _| {
+            *node != self.me()
+                && self.state_of(*node) != Some(NodeState::Gone)
+                && !self.membership.has_ended(*node)
+        });
+        let mut watched: BTreeSet<NodeId> = addrs.keys().copied().collect();
+        if addrs.len() >= FULL_MESH_MAX {
+            watched = &watched & &cx.worker.groups().flat_map(Group::holders).collect();
+        }
+        if cx.worker.group(GroupId::DIRECTORY).is_none() {
+            let directory = self.map().map_or(&[][..], |map| &map.directory.replicas);
+            addrs.retain(|node, _| watched.contains(node) || directory.contains(node));
+        }
+        let mut dialed: BTreeSet<SocketAddr> = addrs.into_values().collect();
+        if self.map.is_none() {
+            dialed.extend(self.seeds().into_iter().chain(self.bootstrap.contacts()));
+        }
+        dialed.remove(&self.config.advertise);
+        self.membership.watch(cx.now, watched);
+        cx.transport.dial(cx.now, dialed);
+    }
+
+    /// Spreads proof that a process has ended.
+    pub(in crate::node) fn declare_gone(&mut self, cx: &mut Context<'_>, node: NodeId) {
+        if let Some(swim) = self.membership.swim() {
+            swim.gone(cx.now, node);
+        }
+        self.update_links(cx);
+    }
+
+    pub(in crate::node) const fn me(&self) -> NodeId {
+        self.local.node
+    }
+
+    pub(in crate::node) const fn id(&self) -> Option<ClusterId> {
+        self.bootstrap.cluster()
+    }
+
+    pub(in crate::node) const fn phase(&self) -> Standing {
+        self.bootstrap.standing()
+    }
+
+    pub(in crate::node) fn map(&self) -> Option<&PartitionMap> {
+        self.map.as_deref()
+    }
+
+    pub(in crate::node) fn epoch(&self) -> Epoch {
+        self.map().map_or(Epoch(0), |map| map.epoch)
+    }
+
+    pub(in crate::node) fn coordinator(&self) -> Option<Ballot> {
+        (self.beacon.coordinator != Ballot::default()).then_some(self.beacon.coordinator)
+    }
+
+    /// A node's state in the map.
+    pub(super) fn state_of(&self, node: NodeId) -> Option<NodeState> {
+        Some(self.map()?.record(node)?.state)
+    }
+
+    pub(in crate::node) fn name_of(&self, node: NodeId) -> String {
+        self.names.name(node)
+    }
+
+    pub(in crate::node) const fn liveness<'a>(
+        &'a self,
+        now: Instant,
+        transport: &'a Transport,
+    ) -> Liveness<'a> {
+        self.membership.liveness(now, transport)
+    }
+
+    pub(in crate::node) const fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    pub(in crate::node) const fn bootstrap(&self) -> &Bootstrap {
+        &self.bootstrap
+    }
+
+    pub(in crate::node) const fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(in crate::node) const fn stats(&self) -> Stats {
+        self.stats
+    }
+
+    pub(super) const fn events(&mut self) -> &mut EventLog {
+        &mut self.events
+    }
+
+    fn on_detector_output(&mut self, cx: &mut Context<'_>, output: detector::Output) {
+        match output {
+            detector::Output::Send { to, beat } => {
+                cx.transport.send_keepalive(cx.now, to, &PeerMessage::Beat(beat))
+            }
+            detector::Output::Suspect(node) => self.events.publish(cx.now, ClusterEvent::Suspect { node }),
+            detector::Output::Restore(node) => self.events.publish(cx.now, ClusterEvent::Restore { node }),
+            detector::Output::OneWay { node, deaf: true } => {
+                warn!(self.log, "one-way connectivity: peer does not receive this node's packets"; "peer" => self.name_of(node));
+            }
+            detector::Output::OneWay { node, deaf: false } => {
+                info!(self.log, "two-way connectivity restored"; "peer" => self.name_of(node));
+            }
+        }
+    }
+
+    fn on_swim_output(&mut self, cx: &mut Context<'_>, output: swim::Output) {
+        let now = cx.now;
+        match output {
+            swim::Output::Send { to, node, gossip, reliable } => {
+                self.membership.send_gossip(cx, to, node, gossip, reliable)
+            }
+            swim::Output::Alive(member) => {
+                self.names.remember(&node_info(&member));
+                self.events.publish(now, ClusterEvent::Alive { info: node_info(&member) });
+                for conflict in self.membership.cloned_directories(member.node) {
+                    self.on_conflict(now, conflict);
+                }
+                self.update_links(cx);
+            }
+            swim::Output::Changed(member) => {
+                self.names.remember(&node_info(&member));
+                self.update_links(cx);
+            }
+            // A suspicion is published only once it is confirmed.
+            swim::Output::Suspect(_) => {}
+            swim::Output::Dead(node) => {
+                self.events.publish(now, ClusterEvent::Dead { node });
+                self.conflicts.forget_node(node);
+                self.probe_predecessors(now);
+            }
+            swim::Output::Left(node) => {
+                self.events.publish(now, ClusterEvent::Left { node });
+                self.conflicts.forget_node(node);
+                self.update_links(cx);
+            }
+            swim::Output::Succeeded { old, by } => {
+                // Silence proves nothing to an isolated node. It probes again later.
+                if self.map().is_some_and(|map| {
+                    self.liveness(now, cx.transport).majority_responds(&map.directory.replicas)
+                }) {
+                    debug!(self.log, "peer was restarted"; "peer" => self.name_of(old), "old_id" => old.short(), "new_id" => by.short());
+                    self.declare_gone(cx, old);
+                }
+            }
+            swim::Output::Beacon { beacon, from } => self.on_beacon(cx, beacon, Some(from)),
+            swim::Output::Conflict(conflict) => self.on_conflict(now, conflict),
+            swim::Output::Resolved(conflict) => {
+                if let Some(text) = self.conflicts.remove(&conflict) {
+                    info!(self.log, "conflict resolved"; "what" => text);
+                }
+            }
+        }
+    }
+
+    fn on_conflict(&mut self, now: Instant, conflict: Conflict) {
+        if let Conflict::StateDirectory { old, new } = conflict
+            && new == self.me()
+        {
+            self.bootstrap.disown(old);
+        }
+        // Gossip can report a conflict before it reports the members involved.
+        self.membership.members().for_each(|member| self.names.remember(&node_info(member)));
+        if let Some(text) = self.conflicts.insert(conflict, self.bootstrap.cluster(), &self.names) {
+            self.events.publish(now, ClusterEvent::Conflict(text));
+        }
+    }
+
+    /// Probes, one last time, each dead member whose successor is linked.
+    fn probe_predecessors(&mut self, now: Instant) {
+        self.membership.probe_predecessors(now, |old| self.bootstrap.successor_of(old));
+    }
+}

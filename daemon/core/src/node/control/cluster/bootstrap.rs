@@ -1,0 +1,278 @@
+//! Drives the bootstrap state machine: introductions, seeds, the identity file, and joining or abandoning a cluster.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::datagram::DropReason;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::NodeId;
+use haystack_wire::link::LinkId;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::directory::{DirectoryMessage, Standing};
+use haystack_wire::message::membership::{Beacon, Meta};
+use slog::{info, warn};
+
+use super::conflicts::Conflicts;
+use super::{Cluster, map};
+use crate::directory::bootstrap::Output;
+use crate::membership::swim;
+use crate::node::control::Context;
+use crate::node::transport::Transport;
+use crate::node::types::{Event, Lsn, Record};
+
+/// How long a process must stay silent after its successor appeared before its link is dropped.
+const SUPERSEDED_AFTER: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    pub(in crate::node) fn poll_persist(&mut self) -> Option<Record> {
+        let (lsn, bytes) = self.bootstrap.poll_persist()?;
+        Some(Record::Life { lsn: Lsn(lsn), awaited: self.bootstrap.awaits(lsn), bytes })
+    }
+
+    pub(in crate::node) fn handle_persisted(&mut self, upto: Lsn) {
+        self.bootstrap.handle_persisted(upto.0);
+    }
+
+    pub(in crate::node) fn handle_writable(&mut self, cx: &mut Context<'_>, link: LinkId) {
+        if self.unintroduced.contains(&link) {
+            self.introduce(cx, link);
+        }
+    }
+
+    pub(in crate::node) fn set_seeds(
+        &mut self,
+        cx: &mut Context<'_>,
+        founders: Vec<SocketAddr>,
+        seeds: Vec<SocketAddr>,
+    ) {
+        let all_resolved = !founders.is_empty() && self.config.founder_names.len() == founders.len();
+        if all_resolved && (self.bootstrap.is_settled() || self.bootstrap.set_founders(cx.now, &founders)) {
+            self.config.founders = founders;
+        }
+        if !seeds.is_empty() {
+            self.bootstrap.set_seeds(&seeds);
+            self.config.seeds = seeds;
+        }
+        self.update_gossip_seeds(cx.now);
+        self.update_links(cx);
+    }
+
+    pub(in crate::node) fn set_addr(&mut self, now: Instant, addr: SocketAddr) {
+        if self.config.advertise == addr {
+            return;
+        }
+        self.config.advertise = addr;
+        self.bootstrap.set_addr(addr);
+        if let Some(swim) = self.membership.swim() {
+            swim.set_addr(now, addr);
+        }
+    }
+
+    /// Abandons the cluster named in the identity file, so that a new one can be bootstrapped.
+    ///
+    /// # Errors
+    /// If that cluster still has members or data.
+    pub(in crate::node) fn abandon(&mut self, cx: &Context<'_>) -> Result<String, String> {
+        let lost = cx.worker.groups().filter(|group| 2 * group.live() <= group.replicas().len()).count();
+        if lost > 0 {
+            return Err(format!(
+                "this daemon still holds data, and {lost} of its {} groups have no reachable majority. If the other \
+                 daemons are only disconnected, restore connectivity and nothing is lost. If they are gone for good, DO NOT \
+                 STOP THIS DAEMON: `haystackctl recover` continues from its data. To discard all data, restart every \
+                 daemon that still runs, then retry",
+                cx.worker.groups().count()
+            ));
+        }
+        let had_data = self.bootstrap.has_old_data();
+        let done = self.bootstrap.abandon(cx.now)?;
+        if had_data {
+            warn!(self.log, "previous cluster abandoned by an administrator");
+        }
+        Ok(done)
+    }
+
+    /// What keeps the node from being a member, or what an administrator must resolve. Empty if nothing does.
+    pub(in crate::node) fn waits_for(&self, transport: &Transport) -> String {
+        let reason = self.bootstrap.waits_for();
+        let hint = if self.bootstrap.is_settled() { None } else { mismatch_hint(transport) };
+        let sentences = [Some(reason.as_str()), hint, self.conflicts.first()];
+        sentences.into_iter().flatten().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(". ")
+    }
+
+    /// Passes the current phase to the worker, and to the driver if it has changed.
+    pub(super) fn publish_phase(&mut self, cx: &mut Context<'_>) {
+        cx.worker.set_may_host(self.id().is_some_and(|id| !self.bootstrap.gave_up(id)));
+        let current = (self.phase(), self.waits_for(cx.transport));
+        // A node whose membership is not on disk yet waits for no peer, but is not a member either.
+        let is_reportable = current.0 == Standing::Member || !current.1.is_empty();
+        if is_reportable && current != self.reported {
+            self.events.emit(Event::Standing { standing: current.0, waits_for: current.1.clone() });
+            self.reported = current;
+        }
+    }
+
+    pub(super) fn on_bootstrap_output(&mut self, cx: &mut Context<'_>, output: Output) {
+        match output {
+            Output::Send { to, message } => send(cx, to, message),
+            Output::Announce(..) => {
+                self.follow_cluster_id(cx);
+                for (link, _) in cx.transport.peers().collect::<Vec<_>>() {
+                    self.introduce(cx, link);
+                }
+            }
+            Output::ContactsChanged => self.update_links(cx),
+            Output::Founded(list) => {
+                info!(self.log, "cluster bootstrapped"; "cluster" => list.cluster.short());
+                cx.worker.handle_bootstrapped(cx.now, &list);
+                self.next_map_check = cx.now + map::FIRST_CHECK_PERIOD;
+            }
+        }
+    }
+
+    pub(super) fn on_directory_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: LinkId,
+        from: NodeId,
+        message: DirectoryMessage,
+    ) {
+        match message {
+            DirectoryMessage::Introduce { ref info, ref succeeds, standing, cluster, .. } => {
+                self.names.remember(info);
+                if let Some(path) = cx.transport.endpoint().remote(link) {
+                    self.bootstrap.on_introduce(cx.now, from, path.addr, &message);
+                }
+                if let Some(why) = self.bootstrap.differs_from(from) {
+                    warn!(self.log, "cannot bootstrap: founder configurations differ"; "why" => why);
+                }
+                match self.membership.swim() {
+                    // Each member probes the predecessors itself instead of trusting the claim.
+                    Some(swim) if cluster == self.bootstrap.cluster() => {
+                        swim.succeeded(cx.now, from, succeeds)
+                    }
+                    Some(_) => {}
+                    None => self.note_superseded(cx, from, succeeds),
+                }
+                if standing == Standing::Member && self.map.is_none() {
+                    send(cx, from, DirectoryMessage::MapPull { held: self.epoch() });
+                }
+            }
+            DirectoryMessage::MapPull { held } => {
+                if let Some(map) = self.map().filter(|map| map.epoch > held) {
+                    send(cx, from, DirectoryMessage::Map(map.clone()));
+                }
+            }
+            DirectoryMessage::Map(map) => self.on_map_from_peer(cx, map),
+            other => self.bootstrap.on_message(cx.now, from, other),
+        }
+    }
+
+    /// Introductions use an ordered class, so an older one never overtakes a newer one.
+    pub(super) fn introduce(&mut self, cx: &mut Context<'_>, link: LinkId) {
+        let message = PeerMessage::Directory(self.bootstrap.introduction());
+        if cx.transport.try_send(cx.now, link, Class::Broadcast, &message) {
+            self.unintroduced.remove(&link);
+        } else {
+            self.stats.drop_backpressure += 1;
+            self.unintroduced.insert(link);
+        }
+    }
+
+    /// Starts gossip when the node joins a cluster, and forgets a cluster that it abandons.
+    pub(super) fn follow_cluster_id(&mut self, cx: &mut Context<'_>) {
+        if self.id() == self.membership.cluster() {
+            return;
+        }
+        if self.membership.cluster().is_some() {
+            self.forget_map(cx);
+            self.beacon = Beacon::default();
+        }
+        self.conflicts = Conflicts::default();
+        let config = &self.config;
+        let mut meta =
+            Meta { zone: config.zone.clone(), host: config.host.clone(), tags: config.tags.clone() };
+        meta.cut();
+        let gossip = self.id().map(|cluster| swim::Config {
+            node: self.local.node,
+            boot: self.local.boot,
+            addr: config.advertise,
+            versions: (config.links.versions.min, config.links.versions.max),
+            name: config.name.clone(),
+            meta,
+            cluster,
+            seeds: self.seeds(),
+            succeeds: self.bootstrap.predecessors(),
+            founders_hash: self.bootstrap.founders_hash(),
+            timing: swim::Timing::default(),
+        });
+        self.membership.restart_gossip(cx.now, gossip, self.rng.fork());
+        if self.id().is_some() {
+            self.update_beacon(cx);
+        }
+        self.update_links(cx);
+    }
+
+    pub(in crate::node) fn forget_map(&mut self, cx: &mut Context<'_>) {
+        self.map = None;
+        cx.worker.forget_cluster();
+    }
+
+    /// The configured addresses and the last known members, since all configured hosts may have been replaced.
+    pub(super) fn seeds(&self) -> Vec<SocketAddr> {
+        let all = self.config.founders.iter().chain(&self.config.seeds).chain(self.bootstrap.members());
+        let distinct: BTreeSet<SocketAddr> =
+            all.copied().filter(|addr| *addr != self.config.advertise).collect();
+        distinct.into_iter().collect()
+    }
+
+    pub(super) fn update_gossip_seeds(&mut self, now: Instant) {
+        let seeds = self.seeds();
+        if let Some(swim) = self.membership.swim() {
+            swim.set_seeds(now, seeds);
+        }
+    }
+
+    /// Before gossip runs, only the successor's introduction shows that a linked process has ended. A successor at another
+    /// address runs in a copy of the state directory and proves nothing.
+    fn note_superseded(&mut self, cx: &Context<'_>, successor: NodeId, predecessors: &[NodeId]) {
+        let addr = |node| cx.transport.path_to(node).map(|path| path.addr);
+        for node in predecessors.iter().copied().filter(|node| *node != successor) {
+            if addr(node).is_some() && addr(node) == addr(successor) {
+                self.superseded.entry(node).or_insert(cx.now);
+            }
+        }
+    }
+
+    pub(super) fn drop_superseded(&mut self, cx: &mut Context<'_>) {
+        let now = cx.now;
+        for (node, since) in self.superseded.extract_if(.., |_, since| *since + SUPERSEDED_AFTER <= now) {
+            if cx.transport.path_to(node).is_some_and(|path| path.last_heard > since) {
+                info!(self.log, "peer still responds although another process claims to succeed it"; "peer" => self.names.name(node));
+            } else {
+                cx.transport.drop_peer(node);
+            }
+        }
+    }
+}
+
+fn send(cx: &mut Context<'_>, to: NodeId, message: DirectoryMessage) {
+    cx.transport.send_control(cx.now, &[to], &PeerMessage::Directory(message));
+}
+
+/// The configuration mismatch that dropped datagrams point to.
+fn mismatch_hint(transport: &Transport) -> Option<&'static str> {
+    let dropped = |reason: DropReason| transport.endpoint().stats().dropped[reason.index()] > 0;
+    if dropped(DropReason::Network) {
+        Some("Received datagrams for another cluster name: set the same `cluster` on all nodes")
+    } else if dropped(DropReason::Unsealed) {
+        Some("Received unencrypted datagrams: set `key_file` on all daemons and clients")
+    } else if dropped(DropReason::Sealed) {
+        Some("Received encrypted datagrams, but this daemon has no key: set `key_file` as on the other nodes")
+    } else if dropped(DropReason::UnknownKey) || dropped(DropReason::Authentic) {
+        Some("Received datagrams encrypted with another key: `key_file` must hold the same key on all nodes")
+    } else {
+        None
+    }
+}

@@ -1,0 +1,88 @@
+//! Conflicts between processes that only an administrator can resolve.
+
+use std::collections::BTreeMap;
+
+use haystack_wire::ids::{ClusterId, NodeId};
+
+use super::names::Names;
+use crate::membership::swim::Conflict;
+
+const CONFLICTS_MAX: usize = 16;
+
+/// The open conflicts with their descriptions.
+#[derive(Debug, Default)]
+pub(super) struct Conflicts(BTreeMap<Conflict, String>);
+
+impl Conflicts {
+    /// Returns the description if the conflict is new.
+    pub(super) fn insert(
+        &mut self,
+        conflict: Conflict,
+        own: Option<ClusterId>,
+        names: &Names,
+    ) -> Option<String> {
+        let text = describe(&conflict, own, names);
+        let is_new = self.0.insert(conflict, text.clone()).is_none();
+        if self.0.len() > CONFLICTS_MAX {
+            self.0.pop_first();
+        }
+        is_new.then_some(text)
+    }
+
+    pub(super) fn remove(&mut self, conflict: &Conflict) -> Option<String> {
+        self.0.remove(conflict)
+    }
+
+    /// Closes the conflicts that end with this process.
+    pub(super) fn forget_node(&mut self, ended: NodeId) {
+        self.0.retain(|conflict, _| match conflict {
+            Conflict::Name { first, second, .. } => *first != ended && *second != ended,
+            Conflict::StateDirectory { old, new } => *old != ended && *new != ended,
+            Conflict::Cluster { .. }
+            | Conflict::Identity { .. }
+            | Conflict::Gone { .. }
+            | Conflict::Exhausted => true,
+        });
+    }
+
+    pub(super) fn first(&self) -> Option<&str> {
+        self.0.values().next().map(String::as_str)
+    }
+}
+
+fn describe(conflict: &Conflict, own: Option<ClusterId>, names: &Names) -> String {
+    match conflict {
+        Conflict::Cluster { cluster, addr } => format!(
+            "two clusters run under one name: this daemon belongs to cluster {}, and the daemon at {addr} to cluster \
+             {}. Find the one with your data, then stop all daemons of the other and restart them with empty state \
+             directories",
+            own.map(|own| own.short()).unwrap_or_default(),
+            cluster.short()
+        ),
+        Conflict::Name { name, first, second } => format!(
+            "two daemons are called `{name}`: {} and {}. Rename one of them",
+            names.describe(*first),
+            names.describe(*second)
+        ),
+        Conflict::Identity { node, addr } => {
+            format!(
+                "another process at {addr} uses the identity of {}. Stop one of the two",
+                names.describe(*node)
+            )
+        }
+        Conflict::StateDirectory { old, new } => format!(
+            "{} has a copy of the state directory of {}, which still runs. Restart the copy with an empty state directory",
+            names.describe(*new),
+            names.describe(*old)
+        ),
+        Conflict::Gone { by } => format!(
+            "this process was removed from the cluster (reported by {}). Restart the daemon to rejoin",
+            names.describe(*by)
+        ),
+        Conflict::Exhausted => {
+            "this process has run out of incarnation numbers, which indicates forged gossip. \
+                                Restart the daemon and rotate the cluster key"
+                .to_owned()
+        }
+    }
+}

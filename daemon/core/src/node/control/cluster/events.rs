@@ -1,0 +1,95 @@
+//! Events for the driver, and the recent history that `haystackctl events` shows.
+
+use std::collections::VecDeque;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Ballot, GroupId};
+use haystack_wire::message::admin::{ClusterEvent, EVENTS_LIMIT, EventRecord};
+
+use crate::node::types::Event;
+
+#[derive(Debug, Default)]
+pub(in crate::node) struct EventLog {
+    for_driver: VecDeque<Event>,
+    /// The newest cluster events, as many as fit into one reply.
+    history: VecDeque<(Instant, ClusterEvent)>,
+    /// The number of the newest one.
+    count: u64,
+}
+
+impl EventLog {
+    /// Queues an event for the driver only.
+    pub(in crate::node) fn emit(&mut self, event: Event) {
+        self.for_driver.push_back(event);
+    }
+
+    /// Queues an event for the driver and records it for administrators.
+    pub(in crate::node) fn publish(&mut self, now: Instant, event: ClusterEvent) {
+        self.record(now, event.clone());
+        self.emit(Event::Cluster(event));
+    }
+
+    pub(in crate::node) fn leader_changed(&mut self, now: Instant, group: GroupId, leader: Option<Ballot>) {
+        self.record(now, ClusterEvent::Leader { group, leader });
+        self.emit(Event::Leader { group, leader });
+    }
+
+    pub(in crate::node) fn poll(&mut self) -> Option<Event> {
+        self.for_driver.pop_front()
+    }
+
+    /// The retained events numbered `from` and higher, oldest first.
+    pub(in crate::node) fn since(&self, now: Instant, from: u64) -> Vec<EventRecord> {
+        let first = self.count - self.history.len() as u64 + 1;
+        let record = |(number, (at, event)): (u64, &(Instant, ClusterEvent))| {
+            let age_ms = now.saturating_since(*at).as_millis() as u64;
+            EventRecord { number, age_ms, event: event.clone() }
+        };
+        (first..).zip(&self.history).filter(|(number, _)| *number >= from).map(record).collect()
+    }
+
+    fn record(&mut self, now: Instant, event: ClusterEvent) {
+        if self.history.len() == EVENTS_LIMIT {
+            self.history.pop_front();
+        }
+        self.history.push_back((now, event));
+        self.count += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use haystack_wire::ids::Epoch;
+
+    use super::*;
+
+    fn numbers(log: &EventLog, from: u64) -> Vec<u64> {
+        log.since(Instant::ZERO, from).iter().map(|record| record.number).collect()
+    }
+
+    #[test]
+    fn events_are_numbered_from_1_and_read_from_any_number() {
+        let mut log = EventLog::default();
+        assert_eq!(numbers(&log, 0), []);
+        for epoch in 1..=3 {
+            log.publish(Instant::ZERO, ClusterEvent::Map { epoch: Epoch(epoch) });
+        }
+        assert_eq!(numbers(&log, 0), [1, 2, 3]);
+        assert_eq!(numbers(&log, 3), [3]);
+        assert_eq!(numbers(&log, 4), []);
+        let later = Instant::ZERO + Duration::from_millis(1500);
+        assert_eq!(log.since(later, 3)[0].age_ms, 1500);
+    }
+
+    #[test]
+    fn the_oldest_are_forgotten() {
+        let mut log = EventLog::default();
+        for epoch in 0..EVENTS_LIMIT as u64 + 5 {
+            log.publish(Instant::ZERO, ClusterEvent::Map { epoch: Epoch(epoch) });
+        }
+        let numbers = numbers(&log, 0);
+        assert_eq!((numbers[0], numbers.len()), (6, EVENTS_LIMIT));
+    }
+}

@@ -1,0 +1,164 @@
+//! Keeps the partition map current. Replicas of the directory read it from their log. Other nodes learn the epoch from the
+//! gossiped beacon, and pull the map from a peer.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use haystack_wire::ids::{GroupId, HistoryId, NodeId};
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::admin::ClusterEvent;
+use haystack_wire::message::directory::{DirectoryMessage, NodeState, Partition, PartitionMap};
+use haystack_wire::message::membership::Beacon;
+use haystack_wire::message::view::{GroupReport, ViewMessage};
+
+use super::Cluster;
+use crate::node::control::Context;
+
+/// How often a node checks whether its map is out of date.
+pub(super) const CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// The same for a member that has no map yet.
+pub(super) const FIRST_CHECK_PERIOD: Duration = Duration::from_millis(200);
+
+impl Cluster {
+    /// Publishes a map to the rest of the node if it is newer than the current one.
+    pub(in crate::node) fn adopt_map(&mut self, cx: &mut Context<'_>, map: PartitionMap) {
+        if self.map().is_some_and(|held| held.epoch >= map.epoch) {
+            return;
+        }
+        let map = Arc::new(map);
+        let initial_partitions =
+            if self.bootstrap.gave_up(map.cluster) { 0 } else { self.bootstrap.partitions_of(map.cluster) };
+        cx.worker.handle_map(cx.now, &map, initial_partitions);
+        self.bootstrap.on_map(&map);
+        map.nodes.iter().for_each(|record| self.names.remember(&record.info));
+        let previous = self.map.replace(Arc::clone(&map));
+        self.apply_node_states(cx, previous.as_deref(), &map);
+        self.events.publish(cx.now, ClusterEvent::Map { epoch: map.epoch });
+        self.update_gossip_seeds(cx.now);
+        self.update_links(cx);
+        self.update_beacon(cx);
+        if let Some(previous) = previous.filter(|_| cx.worker.as_coordinator().is_some()) {
+            push_splits(cx, &previous, &map);
+        }
+    }
+
+    /// Publishes the changes to the node table, and disconnects nodes that are gone.
+    pub(in crate::node) fn apply_node_states(
+        &mut self,
+        cx: &mut Context<'_>,
+        previous: Option<&PartitionMap>,
+        map: &PartitionMap,
+    ) {
+        let state_in = |map: &PartitionMap, node| map.record(node).map(|record| record.state);
+        let records = previous.iter().flat_map(|map| &map.nodes).chain(&map.nodes);
+        // A node that drops out of the table is gone, unless a recovered directory never knew it.
+        let was_recovered = previous.is_some_and(|previous| previous.history != map.history);
+        for node in records.map(|record| record.info.node).collect::<BTreeSet<_>>() {
+            let state = state_in(map, node);
+            if state == previous.and_then(|map| state_in(map, node)) || state.is_none() && was_recovered {
+                continue;
+            }
+            let state = state.unwrap_or(NodeState::Gone);
+            self.events.publish(cx.now, ClusterEvent::Decided { node, state });
+            if state == NodeState::Gone && node != self.me() {
+                cx.transport.drop_peer(node);
+                self.declare_gone(cx, node);
+            }
+        }
+    }
+
+    /// Gossips this node's epoch, and its ballot if it is the coordinator.
+    pub(in crate::node) fn update_beacon(&mut self, cx: &mut Context<'_>) {
+        let mut beacon = Beacon { epoch: self.epoch(), ..self.beacon };
+        if let Some(group) = cx.worker.group(GroupId::DIRECTORY)
+            && let Some((ballot, _)) = group.as_coordinator()
+        {
+            beacon = Beacon { history: group.history(), view: group.view(), coordinator: ballot, ..beacon };
+        }
+        self.on_beacon(cx, beacon, None);
+        if let Some(swim) = self.membership.swim() {
+            swim.set_beacon(cx.now, self.beacon);
+        }
+    }
+
+    /// Sends a local leader's report, through another replica of the directory if the coordinator is unreachable.
+    pub(in crate::node) fn send_to_coordinator(&mut self, cx: &mut Context<'_>, report: GroupReport) {
+        let Some(coordinator) = self.coordinator().map(|ballot| ballot.node) else { return };
+        let peers = self.membership.liveness(cx.now, cx.transport);
+        let detour = self.map.as_ref().filter(|_| !peers.reaches(coordinator));
+        let to =
+            detour.and_then(|map| peers.pick(&map.directory.replicas, &mut self.rng)).unwrap_or(coordinator);
+        cx.worker.send_view(vec![to], ViewMessage::Report { report, relayed: to == coordinator });
+    }
+
+    pub(in crate::node) fn on_beacon(&mut self, cx: &mut Context<'_>, beacon: Beacon, from: Option<NodeId>) {
+        let before = self.beacon.coordinator;
+        self.beacon.merge(&beacon);
+        if self.beacon.coordinator != before {
+            self.events.publish(cx.now, ClusterEvent::Coordinator { leader: self.beacon.coordinator });
+        }
+        if self.beacon.epoch > self.epoch() && pulls_maps(cx, self.beacon.history) {
+            self.pull_map(cx, from);
+        }
+    }
+
+    pub(super) fn on_map_from_peer(&mut self, cx: &mut Context<'_>, map: PartitionMap) {
+        if self.id() == Some(map.cluster) && pulls_maps(cx, map.history) {
+            self.adopt_map(cx, map);
+        }
+    }
+
+    pub(super) fn check_map(&mut self, cx: &mut Context<'_>) {
+        let awaits_first = self.map.is_none() && self.id().is_some();
+        self.next_map_check = cx.now + if awaits_first { FIRST_CHECK_PERIOD } else { CHECK_PERIOD };
+        // If all other replicas of its view have ended, only gossip can tell a replica of the directory that it is obsolete.
+        let latest = (self.beacon.history, self.beacon.view);
+        if cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| (own.history(), own.view()) < latest) {
+            cx.worker.send_view(
+                vec![self.beacon.coordinator.node],
+                ViewMessage::Ask { group: GroupId::DIRECTORY },
+            );
+        }
+        if (awaits_first || self.beacon.epoch > self.epoch()) && pulls_maps(cx, self.beacon.history) {
+            self.pull_map(cx, None);
+        }
+    }
+
+    /// Requests the map from `preferred` if it is reachable, and otherwise from any linked member.
+    fn pull_map(&mut self, cx: &mut Context<'_>, preferred: Option<NodeId>) {
+        let peers = self.membership.liveness(cx.now, cx.transport);
+        let members: Vec<NodeId> = cx
+            .transport
+            .peers()
+            .map(|(_, node)| node)
+            .filter(|node| self.bootstrap.is_member(*node))
+            .collect();
+        let source =
+            preferred.filter(|node| peers.reaches(*node)).or_else(|| peers.pick(&members, &mut self.rng));
+        let pull = DirectoryMessage::MapPull { held: self.epoch() };
+        cx.transport.send_control(cx.now, source.as_slice(), &PeerMessage::Directory(pull));
+    }
+}
+
+/// Whether the node takes maps of this history from peers: it has no replica of the directory, or one that a recovery has
+/// overruled.
+fn pulls_maps(cx: &Context<'_>, history: HistoryId) -> bool {
+    cx.worker.group(GroupId::DIRECTORY).is_none_or(|own| own.history() < history)
+}
+
+/// Sends the map to the replicas of split partitions without waiting for gossip, because their clients need it.
+fn push_splits(cx: &mut Context<'_>, previous: &PartitionMap, map: &PartitionMap) {
+    if previous.partitions.len() >= map.partitions.len() {
+        return;
+    }
+    let is_split =
+        |part: &&Partition| previous.partition(part.group).map(Partition::slots) != Some(part.slots());
+    let replicas = map.partitions.iter().filter(is_split).flat_map(|part| part.replicas.iter().copied());
+    let to: BTreeSet<NodeId> = replicas.filter(|node| !map.directory.replicas.contains(node)).collect();
+    cx.transport.send_control(
+        cx.now,
+        &Vec::from_iter(to),
+        &PeerMessage::Directory(DirectoryMessage::Map(map.clone())),
+    );
+}

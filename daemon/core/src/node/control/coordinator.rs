@@ -1,0 +1,195 @@
+//! Runs the [`Coordinator`] while this node leads the directory.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
+use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::membership::MemberState;
+use haystack_wire::message::plan::{Order, Plans};
+use haystack_wire::message::view::{GroupReport, ViewMessage};
+
+use super::Context;
+use super::cluster::{Cluster, node_info};
+use crate::directory::coordinator::Coordinator;
+use crate::directory::health::{Health, MemberStatus};
+use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
+use crate::directory::orders::{Action, action_for};
+
+/// How often the coordinator reviews the cluster. A suspicion takes seconds, so this adds little.
+const REVIEW_PERIOD: Duration = Duration::from_millis(200);
+
+/// How the coordinator handles an admin request.
+pub(super) enum Decision {
+    Reply(AdminReply),
+    /// Propose the command, and reply with `done` once it is applied.
+    Propose {
+        command: DirectoryCommand,
+        done: String,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct CoordinatorRole {
+    coordinator: Coordinator,
+    /// `None` while the node has no replica of the directory.
+    next_review: Option<Instant>,
+}
+
+impl CoordinatorRole {
+    pub(super) fn new(repair_after: Duration) -> Self {
+        Self { coordinator: Coordinator::new(repair_after), next_review: None }
+    }
+
+    /// Schedules an immediate review.
+    pub(super) const fn wake(&mut self, now: Instant) {
+        self.next_review = Some(now);
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
+        self.next_review
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster) {
+        if self.next_review.is_none_or(|at| at > cx.now) {
+            return;
+        }
+        self.next_review = cx.worker.group(GroupId::DIRECTORY).map(|_| cx.now + REVIEW_PERIOD);
+        let Some((_, directory)) = cx.worker.as_coordinator() else { return self.coordinator.resign() };
+        let members = member_statuses(cx, cluster, directory);
+        let commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
+        let leaders = self.coordinator.poll_leaders(cx.now, directory, &members);
+        for (to, message) in self.coordinator.messages(directory) {
+            cx.worker.send_view(to, message);
+        }
+        for command in &commands {
+            cx.worker.propose_directory(command);
+        }
+        request_leaders(cx, cluster, leaders);
+        cluster.update_beacon(cx);
+    }
+
+    pub(super) fn handle_report(&mut self, cx: &Context<'_>, cluster: &Cluster, report: GroupReport) {
+        if cx.worker.as_coordinator().is_none() {
+            return;
+        }
+        let mapped = cluster.map().and_then(|map| map.partition(report.group));
+        if mapped.is_none_or(|part| (part.view, Some(part.slots())) != (report.view, report.slots)) {
+            // Clients of split slots wait for the map, and other plans wait for this one.
+            self.wake(cx.now);
+        }
+        self.coordinator.on_report(cx.now, report);
+    }
+
+    /// The local replica of the directory has applied a command.
+    pub(super) fn handle_applied(&mut self, now: Instant, cluster: &mut Cluster, effect: Effect) {
+        if effect.map || !effect.news.is_empty() {
+            self.wake(now);
+        }
+        for news in effect.news {
+            let event = match news {
+                News::Opened(plan) => ClusterEvent::Planned {
+                    plan: plan.id,
+                    group: plan.group,
+                    purpose: plan.purpose,
+                    replicas: plan.replicas,
+                },
+                News::Done(plan) => ClusterEvent::Done { plan: plan.id, group: plan.group },
+                News::Aborted(plan) => ClusterEvent::Aborted { plan: plan.id, group: plan.group },
+            };
+            cluster.events().publish(now, event);
+        }
+    }
+
+    /// Returns `None` if this node is not the coordinator.
+    pub(super) fn handle_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        cluster: &Cluster,
+        request: &AdminRequest,
+    ) -> Option<Decision> {
+        let (_, directory) = cx.worker.as_coordinator()?;
+        let (order, dry) = match request {
+            AdminRequest::Order { order, dry } => (order, *dry),
+            AdminRequest::Settings => {
+                return Some(Decision::Reply(AdminReply::Settings(directory.map()?.settings)));
+            }
+            _ => return Some(Decision::Reply(AdminReply::Plans(self.coordinator.plans(cx.now, directory)))),
+        };
+        let members = member_statuses(cx, cluster, directory);
+        let health = members.iter().map(|(node, member)| (*node, member.health)).collect();
+        let preview = |command| match self.coordinator.foresee(directory, &health, command) {
+            Ok(plans) => AdminReply::Plans(plans),
+            Err(rejection) => AdminReply::Refused(rejection.to_string()),
+        };
+        let reply = match action_for(order, directory, &health) {
+            Err(reason) => AdminReply::Refused(reason),
+            Ok(Action::Wait(reason)) => AdminReply::Again(reason),
+            Ok(Action::Decide { command, .. }) if dry => preview(Some(&command)),
+            Ok(Action::Lead { .. }) if dry && *order == Order::Rebalance => preview(None),
+            // Leadership moves without a plan.
+            Ok(Action::Lead { .. }) if dry => AdminReply::Plans(Plans::default()),
+            Ok(Action::Decide { command, done }) => {
+                if let Order::Abort { plan } = order {
+                    self.coordinator.give_up(cx.now, directory, *plan);
+                }
+                return Some(Decision::Propose { command, done });
+            }
+            Ok(Action::Lead { leaders, done }) => {
+                match order {
+                    Order::Lead { group, .. } => self.coordinator.pin_leader(*group),
+                    _ => self.coordinator.hurry(),
+                }
+                request_leaders(cx, cluster, leaders);
+                AdminReply::Done(done)
+            }
+        };
+        Some(Decision::Reply(reply))
+    }
+}
+
+fn request_leaders(cx: &mut Context<'_>, cluster: &Cluster, leaders: Vec<(GroupId, NodeId)>) {
+    for (group, node) in leaders {
+        let replicas = cluster.map().and_then(|map| map.replicas_of(group)).unwrap_or_default();
+        cx.worker.send_view(replicas.to_vec(), ViewMessage::Lead { group, node });
+    }
+}
+
+/// The health of every node that gossip or the directory knows.
+fn member_statuses(
+    cx: &Context<'_>,
+    cluster: &Cluster,
+    directory: &DirectoryMachine,
+) -> BTreeMap<NodeId, MemberStatus> {
+    let (membership, versions) = (cluster.membership(), cluster.config().links.versions);
+    let mut statuses = BTreeMap::new();
+    for member in membership.members() {
+        let is_compatible = member.versions.0 <= versions.max && versions.min <= member.versions.1;
+        let is_admitted = directory.map().is_some_and(|map| map.record(member.node).is_some());
+        let health = match member.state {
+            // Only this node itself: other members are forgotten when they leave.
+            MemberState::Left => Health::Ended,
+            MemberState::Alive if is_compatible || is_admitted => Health::Alive,
+            MemberState::Alive | MemberState::Suspect => Health::Doubtful,
+            MemberState::Dead => Health::Silent,
+        };
+        let silence = membership.silence(member.node);
+        statuses.insert(member.node, MemberStatus { info: node_info(member), health, silence });
+    }
+    let peers = cluster.liveness(cx.now, cx.transport);
+    for record in directory.map().into_iter().flat_map(|map| &map.nodes) {
+        let node = record.info.node;
+        let health = if membership.has_ended(node) {
+            Health::Ended
+        } else if record.state == NodeState::Up && !statuses.contains_key(&node) && peers.reaches(node) {
+            // The node responds on its link, although gossip has not reported it yet.
+            Health::Doubtful
+        } else {
+            continue;
+        };
+        statuses.insert(node, MemberStatus { info: record.info.clone(), health, silence: Duration::ZERO });
+    }
+    statuses
+}

@@ -1,0 +1,95 @@
+//! Decides whether the node is ready.
+//!
+//! Orchestrators stop the next daemon as soon as a restarted one is ready, and take unready daemons out of service. A node
+//! therefore becomes ready for the first time only when every group in the cluster can lose another replica. From then on it
+//! is unready only while it cannot serve: the failure of one peer must not take all survivors out of service.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::directory::{NodeState, Standing};
+
+use super::Context;
+use super::cluster::Cluster;
+use crate::directory::placement::directory_degree;
+use crate::group::Group;
+use crate::node::types::Unready;
+
+/// How long a group with a reachable majority may lack a leader before the node is unready. Elections take under a second.
+const ELECTION_GRACE: Duration = Duration::from_secs(5);
+
+/// The readiness of one node.
+#[derive(Debug)]
+pub(super) struct Readiness {
+    state: Result<(), Unready>,
+    was_ready: bool,
+    /// Local voting replicas without a leader, and since when.
+    leaderless: BTreeMap<GroupId, Instant>,
+}
+
+impl Default for Readiness {
+    fn default() -> Self {
+        Self { state: Err(Unready::NotMember), was_ready: false, leaderless: BTreeMap::new() }
+    }
+}
+
+impl Readiness {
+    pub(super) const fn state(&self) -> Result<(), Unready> {
+        self.state
+    }
+
+    pub(super) fn set_leaderless(&mut self, now: Instant, group: GroupId, leaderless: bool) {
+        if leaderless {
+            self.leaderless.entry(group).or_insert(now);
+        } else {
+            self.leaderless.remove(&group);
+        }
+    }
+
+    /// Evaluates readiness again, and returns it if it has changed.
+    pub(super) fn update(&mut self, cx: &Context<'_>, cluster: &Cluster) -> Option<Result<(), Unready>> {
+        let state = self.evaluate(cx, cluster);
+        self.was_ready |= state.is_ok();
+        (std::mem::replace(&mut self.state, state) != state).then_some(state)
+    }
+
+    fn evaluate(&self, cx: &Context<'_>, cluster: &Cluster) -> Result<(), Unready> {
+        let map = cluster.map().filter(|_| cluster.phase() == Standing::Member).ok_or(Unready::NotMember)?;
+        let peers = cluster.liveness(cx.now, cx.transport);
+        let live = |voters: &[NodeId]| voters.iter().filter(|node| peers.is_live(**node)).count();
+        let has_majority = |voters: &[NodeId]| 2 * live(voters) > voters.len();
+        let is_electing = |(id, since): (&GroupId, &Instant)| {
+            self.state.is_ok()
+                && cx.now.saturating_since(*since) < ELECTION_GRACE
+                && cx.worker.group(*id).is_some_and(|group| has_majority(group.replicas()))
+        };
+        if !self.leaderless.iter().all(is_electing) {
+            return Err(Unready::NoLeader);
+        }
+        if !cx.worker.groups().any(Group::votes) && !has_majority(&map.directory.replicas) {
+            return Err(Unready::Isolated);
+        }
+        if self.was_ready {
+            return Ok(());
+        }
+        let is_usable = |state| matches!(state, NodeState::Joining | NodeState::Up);
+        let nodes = map.nodes.iter().filter(|record| is_usable(record.state)).count();
+        let is_replicated = |id: GroupId, voters: &[NodeId], target: usize| {
+            let live = live(voters);
+            let is_complete = live == voters.len() && live >= target;
+            if !voters.contains(&cluster.me()) {
+                return is_complete;
+            }
+            // This node has done all that it can for the group. With five replicas, one that stays away is no obstacle.
+            let survives_a_loss = 2 * live.saturating_sub(1) > voters.len();
+            (is_complete || survives_a_loss)
+                && cx.worker.group(id).is_some_and(|own| own.leader().is_some() && own.broadcast().can_lead())
+        };
+        let degree = nodes.min(map.degree as usize);
+        let replicated = is_replicated(GroupId::DIRECTORY, &map.directory.replicas, directory_degree(nodes))
+            && map.partitions.iter().all(|part| is_replicated(part.group, &part.replicas, degree));
+        if replicated { Ok(()) } else { Err(Unready::UnderReplicated) }
+    }
+}

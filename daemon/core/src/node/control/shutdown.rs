@@ -1,0 +1,167 @@
+//! Graceful shutdown: wait for the quorum guard, transfer leadership, then leave the cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::PeerMessage;
+use slog::{Logger, warn};
+
+use super::Context;
+use super::cluster::Cluster;
+use super::quorum_guard::{PeerState, QuorumGuard, REPAIR_WAIT_MAX, Verdict};
+use crate::group::Group;
+use crate::node::types::{Event, Outlook, Rejected};
+
+/// The longest wait for other replicas to take over leadership.
+const HAND_OVER_MAX: Duration = Duration::from_secs(2);
+/// How often the guard is checked, and the least time that a replica gets to take over: a few busy loop iterations.
+const CHECK_PERIOD: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Running,
+    /// The node serves as usual until the quorum guard releases it.
+    Guarded {
+        since: Instant,
+        reported: bool,
+    },
+    HandingOver {
+        since: Instant,
+        attempts: usize,
+    },
+    Stopped,
+}
+
+#[derive(Debug)]
+pub(super) struct Shutdown {
+    phase: Phase,
+    deadline: Option<Instant>,
+    /// Linked peers that have announced their own shutdown.
+    stopping_peers: BTreeMap<NodeId, PeerState>,
+    log: Logger,
+}
+
+impl Shutdown {
+    pub(super) const fn new(log: Logger) -> Self {
+        Self { phase: Phase::Running, deadline: None, stopping_peers: BTreeMap::new(), log }
+    }
+
+    pub(super) const fn has_begun(&self) -> bool {
+        !matches!(self.phase, Phase::Running)
+    }
+
+    /// The first request starts the shutdown, and the second overrides the guard.
+    pub(super) fn request(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster) -> Result<(), Rejected> {
+        match self.phase {
+            Phase::Running => {
+                self.phase = Phase::Guarded { since: cx.now, reported: false };
+                self.deadline = Some(cx.now);
+                announce(cx, false);
+            }
+            Phase::Guarded { .. } => self.begin_hand_over(cx, cluster),
+            Phase::HandingOver { .. } | Phase::Stopped => return Err(Rejected::Stopping),
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle_peer_stopping(&mut self, peer: NodeId, exiting: bool) {
+        let state = self.stopping_peers.entry(peer).or_insert(PeerState::Waiting);
+        if exiting {
+            *state = PeerState::Exiting;
+        }
+    }
+
+    pub(super) fn forget_peer(&mut self, peer: NodeId) {
+        self.stopping_peers.remove(&peer);
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster) {
+        while self.deadline.take_if(|at| *at <= cx.now).is_some() {
+            match self.phase {
+                Phase::Guarded { since, reported } => self.check_guard(cx, cluster, since, reported),
+                Phase::HandingOver { since, attempts } => self.hand_over(cx, cluster, since, attempts),
+                Phase::Running | Phase::Stopped => {}
+            }
+        }
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    fn check_guard(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster, since: Instant, reported: bool) {
+        match self.verdict(cx, cluster, since) {
+            Verdict::Proceed => self.begin_hand_over(cx, cluster),
+            _ if cx.now.saturating_since(since) >= REPAIR_WAIT_MAX => {
+                warn!(self.log, "repair did not finish in time; stopping anyway");
+                self.begin_hand_over(cx, cluster);
+            }
+            verdict => {
+                if verdict == Verdict::AwaitRepair && !reported {
+                    self.phase = Phase::Guarded { since, reported: true };
+                    cluster.events().emit(Event::AwaitingRepair);
+                }
+                self.deadline = Some(cx.now + CHECK_PERIOD);
+            }
+        }
+    }
+
+    fn verdict(&self, cx: &Context<'_>, cluster: &Cluster, since: Instant) -> Verdict {
+        let Some(map) = cluster.map() else { return Verdict::Proceed };
+        let state = |node| match self.stopping_peers.get(&node) {
+            Some(state) => *state,
+            None if cx.transport.path_to(node).is_some_and(|path| path.last_heard > since) => {
+                PeerState::Running
+            }
+            None => PeerState::Unconfirmed,
+        };
+        let (me, liveness) = (cluster.me(), cluster.liveness(cx.now, cx.transport));
+        let recorded = map.nodes.iter().map(|record| record.info.node);
+        let known = cluster.membership().members().map(|member| member.node).chain(recorded);
+        let peers = known
+            .filter(|node| *node != me && liveness.is_live(*node))
+            .map(|node| (node, state(node)))
+            .collect();
+        let guard = QuorumGuard { me, map, peers, elapsed: cx.now.saturating_since(since) };
+        let voting = cx.worker.groups().filter(|group| group.votes());
+        voting.map(|group| guard.verdict(group.id(), group.replicas())).max().unwrap_or(Verdict::Proceed)
+    }
+
+    fn begin_hand_over(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster) {
+        self.phase = Phase::HandingOver { since: cx.now, attempts: 0 };
+        self.deadline = Some(cx.now);
+        cluster.events().emit(Event::HandingOver);
+        announce(cx, true);
+    }
+
+    fn hand_over(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster, since: Instant, attempts: usize) {
+        cx.worker.hand_over(cx.now, attempts);
+        let leads = |group: &Group| {
+            group.replicas().len() > 1 && group.leader().is_some_and(|leader| leader.node == cluster.me())
+        };
+        let limit = since + HAND_OVER_MAX;
+        if cx.now < limit && cx.worker.groups().any(leads) {
+            let rtts =
+                cx.transport.peers().filter_map(|(_, node)| cx.transport.path_to(node)).map(|path| path.srtt);
+            self.deadline = Some(limit.min(cx.now + CHECK_PERIOD.max(2 * rtts.max().unwrap_or_default())));
+            self.phase = Phase::HandingOver { since, attempts: attempts + 1 };
+            return;
+        }
+        self.phase = Phase::Stopped;
+        // Peers and clients move on at once instead of waiting for a timeout.
+        cluster.leave(cx);
+        cx.transport.close_clients(cx.now);
+        let outlook = |group: &Group| (group.id(), Outlook::of(group.replicas().len(), group.live()));
+        cluster.events().emit(Event::Stopped { groups: cx.worker.groups().map(outlook).collect() });
+    }
+}
+
+/// The link's acknowledgement of this message also confirms that the peer is alive.
+fn announce(cx: &mut Context<'_>, exiting: bool) {
+    for (link, _) in cx.transport.peers().collect::<Vec<_>>() {
+        cx.transport.try_send(cx.now, link, Class::Membership, &PeerMessage::Stopping { exiting });
+    }
+}

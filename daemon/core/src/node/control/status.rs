@@ -1,0 +1,315 @@
+//! The status of the whole cluster from any node, which asks every reachable peer about its replicas.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use haystack_wire::link::LinkId;
+use haystack_wire::message::admin::{
+    AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
+};
+use haystack_wire::message::directory::{NodeInfo, Standing};
+use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::{PeerMessage, ServerMessage};
+
+use super::Context;
+use super::cluster::{Cluster, Liveness, node_info};
+use crate::group::Group;
+use crate::node::transport::Transport;
+use crate::node::worker::Worker;
+use crate::store::Store;
+
+/// How long peers have to report: several round trips, while a person waits.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
+/// Most clients that share one round. Further ones get a status without reports.
+const CLIENTS_MAX: usize = 64;
+
+type Reports = BTreeMap<NodeId, Vec<ReplicaReport>>;
+
+/// A status and the requests that it answers.
+#[derive(Debug)]
+pub(in crate::node) struct StatusReply {
+    pub(in crate::node) status: Status,
+    requests: Vec<(LinkId, u64)>,
+}
+
+impl StatusReply {
+    pub(in crate::node) fn send(self, transport: &mut Transport) {
+        for (link, id) in self.requests {
+            let reply = AdminReply::Status(Box::new(self.status.clone()));
+            transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Round {
+    deadline: Instant,
+    requests: Vec<(LinkId, u64)>,
+    awaited: BTreeSet<NodeId>,
+    reports: Reports,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct StatusCollector {
+    /// Identifies the current round. Reports for earlier ones are ignored.
+    mark: u64,
+    round: Option<Round>,
+    replies: VecDeque<StatusReply>,
+}
+
+impl StatusCollector {
+    pub(super) fn handle_request(&mut self, cx: &mut Context<'_>, cluster: &Cluster, link: LinkId, id: u64) {
+        let request = (link, id);
+        match &mut self.round {
+            Some(round) if round.requests.len() < CLIENTS_MAX => round.requests.push(request),
+            Some(_) => self.reply(cx, cluster, vec![request], &Reports::new()),
+            None => self.begin_round(cx, cluster, request),
+        }
+    }
+
+    pub(super) fn handle_report(
+        &mut self,
+        cx: &Context<'_>,
+        cluster: &Cluster,
+        from: NodeId,
+        mark: u64,
+        replicas: Vec<ReplicaReport>,
+    ) {
+        if let Some(round) = self.round.as_mut().filter(|_| mark == self.mark)
+            && round.awaited.remove(&from)
+        {
+            round.reports.insert(from, replicas);
+            self.handle_timeout(cx, cluster);
+        }
+    }
+
+    /// Ends the round if it is complete or overdue.
+    pub(super) fn handle_timeout(&mut self, cx: &Context<'_>, cluster: &Cluster) {
+        if let Some(round) = self.round.take_if(|round| round.awaited.is_empty() || round.deadline <= cx.now)
+        {
+            self.reply(cx, cluster, round.requests, &round.reports);
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.round.as_ref().map(|round| round.deadline)
+    }
+
+    pub(super) fn poll_reply(&mut self) -> Option<StatusReply> {
+        self.replies.pop_front()
+    }
+
+    fn begin_round(&mut self, cx: &mut Context<'_>, cluster: &Cluster, request: (LinkId, u64)) {
+        self.mark += 1;
+        let liveness = cluster.liveness(cx.now, cx.transport);
+        let reports = Reports::from([(cluster.me(), replica_reports(cx.worker, liveness))]);
+        let mut peers: Vec<_> = cx.transport.peers().filter(|(_, node)| liveness.responds(*node)).collect();
+        let pull = PeerMessage::ReportPull { mark: self.mark };
+        peers.retain(|(link, _)| cx.transport.try_send(cx.now, *link, Class::Client, &pull));
+        let awaited = peers.into_iter().map(|(_, node)| node).collect();
+        self.round =
+            Some(Round { deadline: cx.now + REPORT_TIMEOUT, requests: vec![request], awaited, reports });
+        self.handle_timeout(cx, cluster);
+    }
+
+    fn reply(
+        &mut self,
+        cx: &Context<'_>,
+        cluster: &Cluster,
+        requests: Vec<(LinkId, u64)>,
+        reports: &Reports,
+    ) {
+        let mut status = assemble(cx.now, cx.transport, cx.worker, cluster, reports);
+        status.counters = memory_counters(cx.worker, reports);
+        self.replies.push_back(StatusReply { status, requests });
+    }
+}
+
+/// The state of the local replicas, in the order of their groups.
+pub(super) fn replica_reports(worker: &Worker, peers: Liveness<'_>) -> Vec<ReplicaReport> {
+    let report = |group: &Group| ReplicaReport {
+        group: group.id(),
+        history: group.history(),
+        view: group.view(),
+        accepted: group.broadcast().accepted_round(),
+        leader: group.leader(),
+        live: group.live() as u32,
+        len: group.broadcast().len(),
+        decided: group.broadcast().decided(),
+        applied: group.broadcast().applied(),
+        keys: group.store().map_or(0, Store::len),
+        bytes: group.stored_bytes(),
+        sessions: group.store().map_or(0, Store::sessions),
+        stuck: group.is_stuck(|node| peers.responds(node)),
+    };
+    worker.groups().map(report).collect()
+}
+
+/// The status without counters.
+pub(super) fn assemble(
+    now: Instant,
+    transport: &Transport,
+    worker: &Worker,
+    cluster: &Cluster,
+    reports: &Reports,
+) -> Status {
+    Status {
+        node: cluster.me(),
+        name: cluster.config().name.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        standing: cluster.phase(),
+        waits_for: cluster.waits_for(transport),
+        cluster: cluster.id(),
+        history: cluster.map().map_or(HistoryId(0), |map| map.history),
+        epoch: cluster.epoch(),
+        degree: cluster.map().map_or(0, |map| map.degree),
+        coordinator: cluster.coordinator(),
+        founders: cluster.config().founder_names.clone(),
+        nodes: node_statuses(now, transport, cluster, reports),
+        groups: group_statuses(worker, cluster, reports),
+        counters: Vec::new(),
+    }
+}
+
+/// The memory usage of every node that reported. Full nodes come first, as a long list is truncated.
+fn memory_counters(worker: &Worker, reports: &Reports) -> Vec<(String, u64)> {
+    let usages = reports.iter().filter_map(|(node, replicas)| {
+        let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
+        Some((*node, MemoryUsage { used, limit: worker.memory_limit_of(*node)? }))
+    });
+    let mut usages: Vec<_> = usages.collect();
+    usages.sort_by_key(|(_, usage)| Reverse(usage.pressure()));
+    usages.into_iter().flat_map(|(node, usage)| usage.to_counters(node)).collect()
+}
+
+/// All known nodes by name, followed by the addresses of initial members that have not been seen.
+fn node_statuses(
+    now: Instant,
+    transport: &Transport,
+    cluster: &Cluster,
+    reports: &Reports,
+) -> Vec<NodeStatus> {
+    let (me, bootstrap) = (cluster.me(), cluster.bootstrap());
+    let mut known: BTreeMap<NodeId, NodeInfo> = BTreeMap::new();
+    // Once there is a map, an initial member that has left is no longer missing.
+    let mut founders: &[SocketAddr] = &[];
+    if cluster.map().is_none() {
+        founders = &cluster.config().founders;
+        known.extend(bootstrap.in_sight().map(|info| (info.node, info.clone())));
+    }
+    for addr in founders {
+        if let Some((info, _)) = bootstrap.process_at(*addr) {
+            known.insert(info.node, NodeInfo { addr: *addr, ..info.clone() });
+        }
+    }
+    known.extend(cluster.membership().members().map(|member| (member.node, node_info(member))));
+    let records = cluster.map().into_iter().flat_map(|map| &map.nodes);
+    known.extend(records.map(|record| (record.info.node, record.info.clone())));
+    known.insert(me, cluster.config().info(me));
+    let status = |info: &NodeInfo| {
+        let node = info.node;
+        let (path, state) = (transport.path_to(node), cluster.state_of(node));
+        NodeStatus {
+            node: Some(node),
+            name: info.name.clone(),
+            addr: info.addr,
+            up: cluster.liveness(now, transport).responds(node),
+            standing: match state {
+                _ if node == me => Some(cluster.phase()),
+                Some(_) => Some(Standing::Member),
+                None => bootstrap.standing_of(node),
+            },
+            state,
+            member: cluster
+                .membership()
+                .members()
+                .find(|member| member.node == node)
+                .map(|member| member.state),
+            reported: reports.contains_key(&node),
+            zone: info.zone.clone(),
+            host: info.host.clone(),
+            rtt_us: path.as_ref().map_or(0, |path| path.srtt.as_micros() as u64),
+            loss_ppm: path.as_ref().map_or(0, |path| path.loss_ppm),
+        }
+    };
+    let unseen = founders.iter().filter(|addr| known.values().all(|info| info.addr != **addr));
+    let mut nodes: Vec<NodeStatus> =
+        known.values().map(status).chain(unseen.map(|addr| unseen_node(*addr))).collect();
+    nodes.sort_by(|a, b| (a.name.is_empty(), &a.name, a.addr).cmp(&(b.name.is_empty(), &b.name, b.addr)));
+    nodes
+}
+
+const fn unseen_node(addr: SocketAddr) -> NodeStatus {
+    NodeStatus {
+        node: None,
+        name: String::new(),
+        addr,
+        up: false,
+        standing: None,
+        state: None,
+        member: None,
+        reported: false,
+        zone: String::new(),
+        host: String::new(),
+        rtt_us: 0,
+        loss_ppm: 0,
+    }
+}
+
+fn group_statuses(worker: &Worker, cluster: &Cluster, reports: &Reports) -> Vec<GroupStatus> {
+    let Some(map) = cluster.map() else {
+        // Only the directory can exist before the first map.
+        let status =
+            |own: &Group| group_status(own.id(), None, (own.history(), own.view()), own.replicas(), reports);
+        return worker.groups().map(status).collect();
+    };
+    let directory = group_status(
+        GroupId::DIRECTORY,
+        None,
+        (map.history, map.directory.view),
+        &map.directory.replicas,
+        reports,
+    );
+    let partitions = map.partitions.iter().map(|part| {
+        group_status(part.group, Some(part.slots()), (part.history, part.view), &part.replicas, reports)
+    });
+    std::iter::once(directory).chain(partitions).collect()
+}
+
+fn group_status(
+    group: GroupId,
+    slots: Option<SlotRange>,
+    (history, view): (HistoryId, ViewId),
+    replicas: &[NodeId],
+    reports: &Reports,
+) -> GroupStatus {
+    let report = |node: &NodeId| {
+        let of_node = reports.get(node)?;
+        let at = of_node.binary_search_by_key(&group, |report| report.group).ok()?;
+        of_node.get(at).copied()
+    };
+    let status = |node: &NodeId| ReplicaStatus { node: *node, report: report(node) };
+    let mut all: Vec<ReplicaStatus> = replicas.iter().map(status).collect();
+    // Only a node's own claim to lead counts, even in a view that the map lacks. The latest view and ballot win.
+    let claim = |node: &NodeId| -> Option<(HistoryId, ViewId, Ballot)> {
+        let report = report(node)?;
+        let ballot = report.leader.filter(|ballot| ballot.node == *node && !report.stuck)?;
+        Some((report.history, report.view, ballot))
+    };
+    let leader = reports.keys().filter_map(claim).max().map(|(_, _, ballot)| ballot);
+    if leader.is_none() {
+        // A leaderless view is never reported to the coordinator, yet its voters may hold the only surviving data. A voter
+        // with an empty log holds nothing, not even the end of the previous view.
+        let is_ahead = |node: &&NodeId| {
+            let voter = report(node).filter(|report| report.live > 0 && report.len > LogIndex::ZERO);
+            voter.is_some_and(|report| (report.history, report.view) > (history, view))
+        };
+        all.extend(reports.keys().filter(|node| !replicas.contains(node)).filter(is_ahead).map(status));
+    }
+    GroupStatus { group, slots, history, view, leader, replicas: all }
+}

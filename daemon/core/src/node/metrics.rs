@@ -1,0 +1,217 @@
+//! Collects the metrics of all components.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
+use haystack_wire::message::admin::Status;
+use haystack_wire::message::directory::Standing;
+use haystack_wire::message::memory::MemoryUsage;
+
+use super::control::Control;
+use super::router::{Latencies, Router};
+use super::transport::Transport;
+use super::worker::Worker;
+use crate::group::Group;
+use crate::stats::{Counter, Stats};
+use crate::store::Store;
+
+/// A node's metrics at one instant.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    /// The node's phase.
+    pub standing: Standing,
+    /// Why the node is not ready, or what an administrator must resolve. Empty if all is well.
+    pub waits_for: String,
+    /// All counters, summed over the current replicas. Those of the part `memory` are gauges in bytes.
+    pub counters: Vec<PartCounter>,
+    /// The linked peers.
+    pub peers: Vec<PeerMetrics>,
+    /// The local replicas.
+    pub replicas: Vec<ReplicaMetrics>,
+    /// Stored bytes and their limit.
+    pub memory: MemoryUsage,
+    /// Request latencies.
+    pub latencies: Latencies,
+}
+
+/// A counter and the subsystem that it belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartCounter {
+    /// The subsystem.
+    pub part: &'static str,
+    /// The counter.
+    pub counter: Counter,
+}
+
+/// The link to a peer.
+#[derive(Clone, Debug)]
+pub struct PeerMetrics {
+    /// The peer's id.
+    pub node: NodeId,
+    /// Its name, or empty until gossip reports it.
+    pub name: String,
+    /// Whether it responds.
+    pub up: bool,
+    /// Smoothed round-trip time.
+    pub rtt: Duration,
+    /// Inbound loss in parts per million.
+    pub loss_ppm: u32,
+    /// Datagram bytes received.
+    pub bytes_in: u64,
+    /// Datagram bytes sent.
+    pub bytes_out: u64,
+}
+
+/// A local replica.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaMetrics {
+    /// Its group.
+    pub group: GroupId,
+    /// `leader`, `follower` or `learner`.
+    pub role: &'static str,
+    /// Its view.
+    pub view: ViewId,
+    /// The highest ballot that it has promised.
+    pub ballot: Ballot,
+    /// The length of its decided prefix.
+    pub decided: LogIndex,
+    /// How many more entries another replica has decided. Unknown for a learner.
+    pub lag: Option<u64>,
+    /// Replicas that respond, this one included.
+    pub live: usize,
+    /// Stored keys.
+    pub keys: u64,
+    /// Bytes of keys, values and cached replies.
+    pub bytes: u64,
+    /// Open sessions.
+    pub sessions: u64,
+}
+
+/// Read access to everything that is measured.
+pub(super) struct Source<'a> {
+    pub(super) transport: &'a Transport,
+    pub(super) router: &'a Router,
+    pub(super) worker: &'a Worker,
+    pub(super) control: &'a Control,
+    pub(super) driver_bytes: u64,
+}
+
+impl Source<'_> {
+    pub(super) fn metrics(&self, now: Instant) -> Metrics {
+        let cluster = self.control.cluster();
+        Metrics {
+            standing: cluster.phase(),
+            waits_for: match (cluster.waits_for(self.transport), self.control.readiness()) {
+                (text, Err(reason)) if text.is_empty() => reason.to_string(),
+                (text, _) => text,
+            },
+            counters: self.counters(),
+            peers: self.peers(now),
+            replicas: self.worker.groups().map(replica).collect(),
+            memory: self.worker.memory_usage(),
+            latencies: self.router.latencies(),
+        }
+    }
+
+    pub(super) fn stats(&self) -> Stats {
+        self.transport.stats() + self.router.stats() + self.worker.stats() + self.control.cluster().stats()
+    }
+
+    /// Puts the node's counters first in a status.
+    pub(super) fn add_counters(&self, status: &mut Status) {
+        let named = |of: PartCounter| (format!("{}.{}", of.part, of.counter.name), of.counter.count);
+        status.counters.splice(..0, self.counters().into_iter().map(named));
+    }
+
+    /// All counters, sorted by name.
+    fn counters(&self) -> Vec<PartCounter> {
+        let mut sums: BTreeMap<(&'static str, &'static str), Counter> = BTreeMap::new();
+        let mut add = |part, counter: Counter| {
+            sums.entry((part, counter.name)).or_insert(Counter { count: 0, ..counter }).count +=
+                counter.count;
+        };
+        self.stats().iter().for_each(|counter| add("node", counter));
+        self.transport.endpoint().stats().iter().for_each(|counter| add("link", counter));
+        for group in self.worker.groups() {
+            group.broadcast().counters().iter().for_each(|counter| add("broadcast", counter));
+            if let Some(election) = group.election() {
+                election.stats().iter().for_each(|counter| add("election", counter));
+            }
+            if let Some(store) = group.store() {
+                store.stats().iter().for_each(|counter| add("store", counter));
+            }
+        }
+        self.control.cluster().membership().counters().for_each(|(part, counter)| add(part, counter));
+        self.memory().into_iter().for_each(|counter| add("memory", counter));
+        sums.into_iter().map(|((part, _), counter)| PartCounter { part, counter }).collect()
+    }
+
+    /// Memory by use. The program itself and the allocator's free lists are not included.
+    fn memory(&self) -> [Counter; 7] {
+        let groups = || self.worker.groups();
+        let stores = |size: fn(&Store) -> u64| groups().filter_map(Group::store).map(size).sum();
+        let gauge = |name, about, count| Counter { name, about, count };
+        [
+            gauge("records_bytes", "Keys and values.", stores(Store::record_bytes)),
+            gauge("sessions_bytes", "Client sessions and cached replies.", stores(Store::session_bytes)),
+            gauge("snapshots_bytes", "Copy-on-write data of open snapshots.", stores(Store::overlay_bytes)),
+            gauge(
+                "log_bytes",
+                "Retained log entries.",
+                groups().map(|group| group.broadcast().log_bytes()).sum(),
+            ),
+            gauge(
+                "groups_bytes",
+                "Fixed overhead of replicas.",
+                (groups().count() * size_of::<Group>()) as u64,
+            ),
+            gauge(
+                "links_bytes",
+                "Links and their queued messages.",
+                self.transport.endpoint().memory() as u64,
+            ),
+            gauge("driver_bytes", "Buffers for datagrams and log records.", self.driver_bytes),
+        ]
+    }
+
+    fn peers(&self, now: Instant) -> Vec<PeerMetrics> {
+        let cluster = self.control.cluster();
+        let names: BTreeMap<NodeId, &str> =
+            cluster.membership().members().map(|member| (member.node, member.name.as_str())).collect();
+        let peers = self.transport.peers().filter_map(|(link, node)| {
+            let path = self.transport.endpoint().remote(link)?;
+            Some(PeerMetrics {
+                node,
+                name: names.get(&node).copied().unwrap_or_default().to_owned(),
+                up: cluster.liveness(now, self.transport).responds(node),
+                rtt: path.srtt,
+                loss_ppm: path.loss_ppm,
+                bytes_in: path.bytes_in,
+                bytes_out: path.bytes_out,
+            })
+        });
+        peers.collect()
+    }
+}
+
+fn replica(group: &Group) -> ReplicaMetrics {
+    let decided = group.broadcast().decided();
+    ReplicaMetrics {
+        group: group.id(),
+        role: match group.votes() {
+            _ if group.leads() => "leader",
+            true => "follower",
+            false => "learner",
+        },
+        view: group.view(),
+        ballot: group.broadcast().promised(),
+        decided,
+        lag: group.election().map(|election| election.decided_anywhere().0.saturating_sub(decided.0)),
+        live: group.live(),
+        keys: group.store().map_or(0, Store::len),
+        bytes: group.stored_bytes(),
+        sessions: group.store().map_or(0, Store::sessions),
+    }
+}

@@ -1,0 +1,307 @@
+//! Admits client traffic, forwards requests to their leaders, and returns replies to whoever sent the request.
+
+mod budget;
+mod relay;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::keys::Rights;
+use haystack_wire::link::LinkId;
+use haystack_wire::message::admin::{AdminReply, AdminRequest};
+use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
+use haystack_wire::message::{ClientMessage, ForwardToken, PeerMessage, ReplyMessage, ServerMessage};
+use haystack_wire::rng::Rng;
+
+use super::control::{Cluster, Context};
+use super::transport::Transport;
+use crate::group::{ReplyTo, is_permitted};
+use crate::stats::{Durations, Stats};
+use budget::WorkBudget;
+#[cfg(test)]
+pub(super) use budget::{AHEAD_BYTES, QUERIES};
+use relay::Relays;
+
+/// The sender of a request. Groups see it only as an opaque [`ReplyTo`].
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Requester {
+    Client(LinkId),
+    /// A node that forwarded the request.
+    Peer(LinkId, ForwardToken),
+}
+
+impl Requester {
+    pub(super) const fn reply_to(self, received: Instant) -> ReplyTo {
+        match self {
+            Self::Client(link) => ReplyTo { handle: [link.0, 0], forwarded: false, received },
+            Self::Peer(link, token) => ReplyTo { handle: [link.0, token.0], forwarded: true, received },
+        }
+    }
+
+    const fn of(ReplyTo { handle: [link, token], forwarded, .. }: ReplyTo) -> Self {
+        if forwarded { Self::Peer(LinkId(link), ForwardToken(token)) } else { Self::Client(LinkId(link)) }
+    }
+}
+
+/// Time from the arrival of a request to its reply. A forwarded request is measured on the node that serves it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Latencies {
+    /// Reads.
+    pub reads: Durations,
+    /// Writes and session commands.
+    pub writes: Durations,
+    /// Refused requests.
+    pub refused: Durations,
+}
+
+impl Latencies {
+    fn record(&mut self, now: Instant, to: ReplyTo, outcome: &Outcome) {
+        let kind = match outcome {
+            Outcome::Read { .. } | Outcome::Page { .. } | Outcome::Stale { .. } => &mut self.reads,
+            Outcome::Opened { .. }
+            | Outcome::Applied { .. }
+            | Outcome::NeverApplies
+            | Outcome::SessionExpired => &mut self.writes,
+            Outcome::Refused(_) => &mut self.refused,
+        };
+        kind.note(now.saturating_since(to.received));
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Router {
+    /// The last known leaders of groups without a local replica.
+    routes: BTreeMap<GroupId, NodeId>,
+    relays: Relays,
+    budget: WorkBudget,
+    latencies: Latencies,
+    stats: Stats,
+    rng: Rng,
+}
+
+impl Router {
+    pub(super) fn new(rng: Rng) -> Self {
+        Self {
+            routes: BTreeMap::new(),
+            relays: Relays::default(),
+            budget: WorkBudget::default(),
+            latencies: Latencies::default(),
+            stats: Stats::default(),
+            rng,
+        }
+    }
+
+    /// Credits the work budget for a datagram of this size.
+    pub(super) const fn handle_arrival(&mut self, bytes: usize) {
+        self.budget.credit(bytes);
+    }
+
+    pub(super) fn end_iteration(&mut self) {
+        self.budget = WorkBudget::default();
+    }
+
+    pub(super) fn admits_batch(&mut self, bytes: usize) -> bool {
+        let fits = self.budget.take_batch(bytes);
+        self.stats.drop_excess += u64::from(!fits);
+        fits
+    }
+
+    /// Checks a map or admin request against the work budget and the client's rights. Replies if it is forbidden.
+    pub(super) fn admits_query(
+        &mut self,
+        transport: &mut Transport,
+        link: LinkId,
+        rights: Rights,
+        message: &ClientMessage,
+    ) -> bool {
+        let change = match message {
+            ClientMessage::Admin {
+                id,
+                request:
+                    AdminRequest::Order { .. } | AdminRequest::AbandonOldData | AdminRequest::Recover { .. },
+            } => Some(*id),
+            _ => None,
+        };
+        // Clients do not retry changes to the cluster, so an administrator's are never dropped.
+        if change.is_some() && rights.admin {
+            return true;
+        }
+        if !self.budget.take_query() {
+            self.stats.drop_excess += 1;
+            return false;
+        }
+        let Some(id) = change else { return true };
+        let reply = AdminReply::Refused("this key has no right to administer the cluster".to_owned());
+        transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
+        false
+    }
+
+    pub(super) const fn count_request(&mut self) {
+        self.stats.requests += 1;
+    }
+
+    pub(super) fn count_undecodable(&mut self, bytes: &Bytes) {
+        match decode_whole::<PeerMessage>(bytes, "peer message") {
+            Ok(_) => self.stats.drop_not_a_peer += 1,
+            Err(_) => self.stats.drop_malformed += 1,
+        }
+    }
+
+    /// Forwards or refuses a request for a group that this node does not lead. `leader` is the local replica's leader.
+    ///
+    /// A request takes at most two hops, and the second only to a leader that this node reaches.
+    pub(super) fn forward(
+        &mut self,
+        cx: &mut Context<'_>,
+        cluster: &Cluster,
+        from: Requester,
+        rights: Rights,
+        request: &Request,
+        leader: Option<NodeId>,
+    ) {
+        let group = request.group;
+        let peers = cluster.liveness(cx.now, cx.transport);
+        let voters = || cx.worker.voters_of(group);
+        let leader =
+            if cx.worker.group(group).is_some() { leader } else { self.guess_leader(cx, cluster, group) };
+        let reachable = leader.filter(|leader| peers.reaches(*leader));
+        let next_hop = match from {
+            // Another replica may reach a leader that this node cannot.
+            Requester::Client(_) => reachable.or_else(|| peers.pick(voters(), &mut self.rng)).or(leader),
+            Requester::Peer(_, token) => reachable.filter(|_| relay::is_first_hop(token)),
+        };
+        let sent = match next_hop {
+            Some(_) if !is_permitted(rights, request) => Err(Refusal::Forbidden),
+            Some(to) => self.send_forward(cx, from, to, request),
+            None if leader.is_some() => Err(Refusal::NotLeader),
+            None => Err(Refusal::NotReady),
+        };
+        if let Err(refusal) = sent {
+            let hint = Some(RouteHint { epoch: cluster.epoch(), group, leader });
+            self.send_reply(
+                cx.now,
+                cx.transport,
+                from,
+                Reply { id: request.id, hint, outcome: Outcome::Refused(refusal) },
+            );
+        }
+    }
+
+    /// The replica to try for a group without a local replica.
+    pub(super) fn guess_leader(
+        &mut self,
+        cx: &Context<'_>,
+        cluster: &Cluster,
+        group: GroupId,
+    ) -> Option<NodeId> {
+        let (voters, peers) = (cx.worker.voters_of(group), cluster.liveness(cx.now, cx.transport));
+        // Two former replicas could name each other for ever, so a route must name a current voter.
+        let cached =
+            self.routes.get(&group).copied().filter(|node| voters.contains(node) && peers.responds(*node));
+        let unlinked = || voters.iter().copied().find(|node| *node != cluster.me() && peers.responds(*node));
+        cached.or_else(|| peers.pick(voters, &mut self.rng)).or_else(unlinked)
+    }
+
+    fn send_forward(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: Requester,
+        to: NodeId,
+        request: &Request,
+    ) -> Result<(), Refusal> {
+        let link = cx.transport.link_to(to).ok_or(Refusal::NotLeader)?;
+        let token = match from {
+            Requester::Client(link) => ForwardToken(link.0),
+            Requester::Peer(link, token) => self.relays.open(link, token),
+        };
+        let message = PeerMessage::Forward { token, request: request.clone() };
+        if !cx.transport.try_send(cx.now, link, Class::Client, &message) {
+            // A full link took nothing, so the refusal is definite.
+            return Err(Refusal::Overloaded);
+        }
+        self.stats.forwarded += 1;
+        Ok(())
+    }
+
+    /// Passes on the reply to a request that this node forwarded.
+    pub(super) fn handle_forwarded(
+        &mut self,
+        now: Instant,
+        transport: &mut Transport,
+        cluster: &Cluster,
+        token: ForwardToken,
+        reply: Reply,
+    ) {
+        if let Some(RouteHint { group, leader, .. }) = reply.hint
+            && cluster.map().is_some_and(|map| map.partition(group).is_some())
+        {
+            // A replica that reports no leader may be isolated, so drop the cached route.
+            match leader {
+                Some(leader) => self.routes.insert(group, leader),
+                None => self.routes.remove(&group),
+            };
+        }
+        if relay::is_first_hop(token) {
+            self.send_reply(now, transport, Requester::Client(LinkId(token.0)), reply);
+        } else if let Some((link, token)) = self.relays.close(token) {
+            self.send_reply(now, transport, Requester::Peer(link, token), reply);
+        }
+    }
+
+    /// Sends a local group's reply.
+    pub(super) fn handle_reply(
+        &mut self,
+        now: Instant,
+        transport: &mut Transport,
+        to: ReplyTo,
+        reply: Reply,
+    ) {
+        self.latencies.record(now, to, &reply.outcome);
+        self.send_reply(now, transport, Requester::of(to), reply);
+    }
+
+    /// The fast path of [`Self::handle_reply`], which does not move the reply. Returns false unless it is for a client.
+    pub(super) fn try_reply_in_place(
+        &mut self,
+        now: Instant,
+        transport: &mut Transport,
+        to: ReplyTo,
+        reply: &Reply,
+    ) -> bool {
+        let Requester::Client(link) = Requester::of(to) else { return false };
+        self.latencies.record(now, to, &reply.outcome);
+        transport.reply_to_client(link, &ReplyMessage(reply));
+        true
+    }
+
+    fn send_reply(&mut self, now: Instant, transport: &mut Transport, to: Requester, reply: Reply) {
+        match to {
+            Requester::Client(link) => transport.reply_to_client(link, &ServerMessage::Reply(reply)),
+            // A client can request gigabytes at once. Do not encode what the link would refuse.
+            Requester::Peer(link, _)
+                if reply.outcome.payload() > transport.endpoint().capacity(link, Class::Client) =>
+            {
+                self.stats.drop_reply += 1;
+            }
+            Requester::Peer(link, token) => {
+                transport.reply_to_peer(now, link, &PeerMessage::Forwarded { token, reply })
+            }
+        }
+    }
+
+    pub(super) fn set_route(&mut self, group: GroupId, leader: NodeId) {
+        self.routes.insert(group, leader);
+    }
+
+    pub(super) const fn latencies(&self) -> Latencies {
+        self.latencies
+    }
+
+    pub(super) const fn stats(&self) -> Stats {
+        self.stats
+    }
+}

@@ -1,0 +1,61 @@
+//! Requests on their second hop. A node that cannot reach the leader forwards to a replica that may, so every node keeps
+//! serving in a partially connected network.
+
+use std::collections::BTreeMap;
+
+use haystack_wire::link::LinkId;
+use haystack_wire::message::ForwardToken;
+
+/// Marks the token of a second hop. Link ids stay far below it.
+const LAST_HOP: u64 = 1 << 63;
+/// Most second hops in flight: enough for a few hundred clients. The oldest is evicted, and its client retries.
+const OPEN_MAX: usize = 4096;
+
+/// Whether a request with this token may be forwarded once more.
+pub(super) const fn is_first_hop(token: ForwardToken) -> bool {
+    token.0 & LAST_HOP == 0
+}
+
+/// The return paths of second hops.
+#[derive(Debug, Default)]
+pub(super) struct Relays {
+    made: u64,
+    open: BTreeMap<u64, (LinkId, ForwardToken)>,
+}
+
+impl Relays {
+    /// The token of a second hop whose answer goes to `link` with the token of the first.
+    pub(super) fn open(&mut self, link: LinkId, token: ForwardToken) -> ForwardToken {
+        if self.open.len() == OPEN_MAX {
+            self.open.pop_first();
+        }
+        self.made += 1;
+        self.open.insert(self.made, (link, token));
+        ForwardToken(self.made | LAST_HOP)
+    }
+
+    /// Where an answer goes, if it is one to a second hop that is remembered.
+    pub(super) fn close(&mut self, token: ForwardToken) -> Option<(LinkId, ForwardToken)> {
+        self.open.remove(&(token.0 & !LAST_HOP))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_answer_finds_its_way_once_and_the_oldest_is_forgotten() {
+        let mut relays = Relays::default();
+        let first = relays.open(LinkId(7), ForwardToken(70));
+        assert!(is_first_hop(ForwardToken(70)) && !is_first_hop(first));
+        let second = relays.open(LinkId(8), ForwardToken(70));
+        assert_eq!(relays.close(second), Some((LinkId(8), ForwardToken(70))));
+        assert_eq!(relays.close(second), None);
+        for number in 0..OPEN_MAX as u64 {
+            relays.open(LinkId(number), ForwardToken(number));
+        }
+        assert_eq!(relays.close(first), None);
+        assert_eq!(relays.open.len(), OPEN_MAX);
+    }
+}

@@ -1,0 +1,453 @@
+//! The node's links: who is at the other end of each, and how each kind of message is sent.
+//!
+//! A send can fail because the link is full or gone. That is counted and never an error: every protocol above retries.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use haystack_wire::Instant;
+use haystack_wire::codec::{Encode, decode_whole};
+use haystack_wire::datagram::Versions;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::{GroupId, LinkEnd, NodeId};
+use haystack_wire::keys::{KeyRing, Rights, Role};
+use haystack_wire::link::{
+    DATAGRAM_MAX_BYTES, Endpoint, EndpointConfig, Limits, LinkEvent, LinkId, Remote, SendError, Transmit,
+};
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::broadcast::BroadcastMessage;
+use haystack_wire::message::election::GroupHeartbeat;
+use haystack_wire::message::membership::Gossip;
+use haystack_wire::rng::Rng;
+use haystack_wire::seal::SealError;
+
+use crate::config::Config;
+use crate::faults::Injector;
+use crate::stats::Stats;
+
+/// Unreliable messages queued per link: one heartbeat round of 1,024 groups at the largest encoding.
+const DATAGRAMS_MAX: usize = 320;
+/// Heartbeat bytes per datagram, leaving room for the tag and count.
+const DATAGRAM_ROOM: usize = DATAGRAM_MAX_BYTES - 16;
+/// Heartbeat bytes per reliable message, well below the 16 KiB that class 0 accepts.
+const MESSAGE_ROOM: usize = 8 << 10;
+/// Small messages share allocations of this size. A message queued for a slow peer pins its chunk, so chunks are small.
+const CHUNK_BYTES: usize = 1 << 10;
+/// Election messages bypass the reliable queue when this many bytes are in flight on it.
+const BYPASS_BYTES: usize = 16 << 10;
+/// A peer counts as heard for this long after its last packet: ten heartbeats, so several may be lost.
+const HEARD_WITHIN: Duration = Duration::from_secs(1);
+
+/// What the links deliver.
+pub(super) enum Incoming {
+    Client {
+        link: LinkId,
+        rights: Rights,
+        bytes: Bytes,
+    },
+    Peer {
+        link: LinkId,
+        from: NodeId,
+        bytes: Bytes,
+    },
+    /// A peer link that was full has room again.
+    Unblocked {
+        link: LinkId,
+        peer: NodeId,
+    },
+    Membership(PeerEvent),
+}
+
+/// Evidence about a peer from outside the message stream of a link.
+pub(super) enum PeerEvent {
+    Up { link: LinkId, node: NodeId, addr: SocketAddr },
+    Down { link: LinkId, node: NodeId, addr: SocketAddr },
+    Gossip { from: SocketAddr, gossip: Box<Gossip> },
+}
+
+#[derive(Debug)]
+pub(super) struct Transport {
+    me: NodeId,
+    endpoint: Endpoint,
+    /// Each peer link's process, and its address when the link came up.
+    peers: BTreeMap<LinkId, (NodeId, SocketAddr)>,
+    clients: BTreeMap<LinkId, Rights>,
+    dialed: BTreeSet<SocketAddr>,
+    /// Heartbeats wait for the end of the loop iteration, so that those of all groups share datagrams.
+    heartbeats: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
+    /// Heartbeats that a client waits for. They are sent reliably.
+    urgent_heartbeats: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
+    /// Groups whose messages a full link refused, by peer.
+    blocked: BTreeMap<NodeId, BTreeSet<GroupId>>,
+    chunk: BytesMut,
+    stats: Stats,
+    faults: Injector,
+}
+
+impl Transport {
+    pub(super) fn new(config: &Config, local: LinkEnd, now: Instant, mut rng: Rng) -> Self {
+        let endpoint = EndpointConfig {
+            local,
+            role: Role::Peer,
+            network: config.network,
+            keys: config.keys.clone(),
+            accepts: true,
+            limits: Limits { datagrams: DATAGRAMS_MAX, ..config.links },
+        };
+        Self {
+            me: local.node,
+            faults: Injector::new(rng.fork()),
+            endpoint: Endpoint::new(endpoint, now, rng),
+            peers: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            dialed: BTreeSet::new(),
+            heartbeats: BTreeMap::new(),
+            urgent_heartbeats: BTreeMap::new(),
+            blocked: BTreeMap::new(),
+            chunk: BytesMut::new(),
+            stats: Stats::default(),
+        }
+    }
+
+    pub(super) fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
+        self.endpoint.handle_datagram(now, from, datagram);
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        self.endpoint.handle_timeout(now);
+    }
+
+    pub(super) fn poll_incoming(&mut self) -> Option<Incoming> {
+        loop {
+            let event = self.endpoint.poll_event()?;
+            if let Some(incoming) = self.on_link_event(event) {
+                return Some(incoming);
+            }
+        }
+    }
+
+    /// Links are told apart by role and never by id, because a client may claim the id of a peer.
+    fn on_link_event(&mut self, event: LinkEvent) -> Option<Incoming> {
+        match event {
+            LinkEvent::Deliver { link, message: bytes, .. }
+            | LinkEvent::Datagram { link, message: bytes } => {
+                if let Some(&(from, _)) = self.peers.get(&link) {
+                    return Some(Incoming::Peer { link, from, bytes });
+                }
+                let rights = self.clients.get(&link).copied();
+                self.stats.drop_no_link += u64::from(rights.is_none());
+                Some(Incoming::Client { link, rights: rights?, bytes })
+            }
+            LinkEvent::Up { link, role: Role::Client(rights), .. } => {
+                self.clients.insert(link, rights);
+                None
+            }
+            LinkEvent::Up { link, remote, role: Role::Peer, addr } => {
+                self.peers.insert(link, (remote.node, addr));
+                Some(Incoming::Membership(PeerEvent::Up { link, node: remote.node, addr }))
+            }
+            LinkEvent::Down { link, .. } => {
+                self.clients.remove(&link);
+                let (node, addr) = self.peers.remove(&link)?;
+                // If the process is still alive, its groups time out and resend.
+                self.blocked.remove(&node);
+                Some(Incoming::Membership(PeerEvent::Down { link, node, addr }))
+            }
+            LinkEvent::Writable { link, .. } => {
+                Some(Incoming::Unblocked { link, peer: self.peers.get(&link)?.0 })
+            }
+            LinkEvent::Gossip { from, sender, message } => match decode_whole(&message, "gossip") {
+                Ok(PeerMessage::Gossip(gossip)) if gossip.from == sender.node => {
+                    Some(Incoming::Membership(PeerEvent::Gossip { from, gossip }))
+                }
+                _ => {
+                    self.count_malformed();
+                    None
+                }
+            },
+        }
+    }
+
+    pub(super) fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
+        if !self.urgent_heartbeats.is_empty() || !self.heartbeats.is_empty() {
+            self.flush_heartbeats(now);
+        }
+        self.endpoint.append_transmit(now, buf)
+    }
+
+    pub(super) fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
+        self.endpoint.set_keys(now, keys)
+    }
+
+    /// Keeps dialing exactly these addresses.
+    pub(super) fn dial(&mut self, now: Instant, addrs: BTreeSet<SocketAddr>) {
+        for addr in addrs.difference(&self.dialed) {
+            self.endpoint.connect(now, *addr);
+        }
+        for addr in self.dialed.difference(&addrs) {
+            self.endpoint.disconnect(*addr);
+        }
+        self.dialed = addrs;
+    }
+
+    /// Drops a link that has just come up, without delivering anything from it.
+    pub(super) fn reject(&mut self, link: LinkId) {
+        self.peers.remove(&link);
+        self.endpoint.gone(link);
+    }
+
+    /// Drops the link to a process that has ended.
+    pub(super) fn drop_peer(&mut self, node: NodeId) {
+        if let Some(link) = self.endpoint.link_to(node) {
+            self.endpoint.gone(link);
+        }
+    }
+
+    pub(super) fn close_clients(&mut self, now: Instant) {
+        for link in self.clients.keys() {
+            self.endpoint.close(now, *link);
+        }
+    }
+
+    /// Takes the groups whose messages to `peer` were refused.
+    pub(super) fn take_blocked(&mut self, peer: NodeId) -> BTreeSet<GroupId> {
+        self.blocked.remove(&peer).unwrap_or_default()
+    }
+
+    pub(super) const fn count_malformed(&mut self) {
+        self.stats.drop_malformed += 1;
+    }
+
+    /// Sends a consensus message, encoded once for all receivers.
+    ///
+    /// `Decided` is only a hint and goes unreliably. Election messages also go unreliably ahead of queued entries: on a slow
+    /// link the next candidate would otherwise start before the last one had its promises.
+    pub(super) fn send_consensus(&mut self, now: Instant, to: &[NodeId], message: &PeerMessage) {
+        use BroadcastMessage::{Decided, Nack, Prepare, Promise};
+        let bytes = self.encode(message);
+        let is_hint = matches!(message, PeerMessage::Broadcast { message: Decided { .. }, .. });
+        let elects = matches!(
+            message,
+            PeerMessage::Broadcast { message: Prepare { .. } | Promise { .. } | Nack { .. }, .. }
+        );
+        for node in to {
+            let is_backed_up = |link| self.endpoint.unacknowledged(link, Class::Broadcast) >= BYPASS_BYTES;
+            if is_hint || elects && self.endpoint.link_to(*node).is_some_and(is_backed_up) {
+                self.unreliable(now, *node, bytes.clone());
+            }
+            if is_hint {
+                continue;
+            }
+            for _ in 0..self.faults.copies(*node, &bytes) {
+                let sent = self.reliable(now, *node, Class::Broadcast, bytes.clone());
+                if let (Err(SendError::WouldBlock), PeerMessage::Broadcast { group, .. }) = (sent, message) {
+                    self.blocked.entry(*node).or_default().insert(*group);
+                }
+            }
+        }
+        if let Some((node, bytes)) = self.faults.release() {
+            let _ = self.reliable(now, node, Class::Broadcast, bytes);
+        }
+    }
+
+    /// Sends a view or directory message, in order with consensus messages, to all of `to` but this node.
+    pub(super) fn send_control(&mut self, now: Instant, to: &[NodeId], message: &PeerMessage) {
+        let bytes = self.encode(message);
+        for node in to {
+            if *node != self.me && !self.faults.loses() {
+                let _ = self.reliable(now, *node, Class::Broadcast, bytes.clone());
+            }
+        }
+    }
+
+    /// Sends a snapshot message at the lowest priority.
+    pub(super) fn send_bulk(&mut self, now: Instant, to: NodeId, message: &PeerMessage) {
+        let bytes = self.encode(message);
+        for _ in 0..self.faults.copies_of_piece() {
+            let _ = self.reliable(now, to, Class::Bulk, bytes.clone());
+        }
+    }
+
+    pub(super) fn queue_heartbeat(&mut self, to: NodeId, heartbeat: GroupHeartbeat, urgent: bool) {
+        let queues = if urgent { &mut self.urgent_heartbeats } else { &mut self.heartbeats };
+        queues.entry(to).or_default().push(heartbeat);
+    }
+
+    /// Sends reliably. Returns false if the link took nothing.
+    pub(super) fn try_send(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        class: Class,
+        message: &PeerMessage,
+    ) -> bool {
+        let bytes = self.encode(message);
+        self.endpoint.send(now, link, class, bytes).is_ok()
+    }
+
+    /// Like [`Self::try_send`], for periodic messages that must not pile up for a silent peer.
+    pub(super) fn send_if_heard(&mut self, now: Instant, link: LinkId, message: &PeerMessage) -> bool {
+        self.peers.get(&link).is_some_and(|(node, _)| self.hears(now, *node))
+            && self.try_send(now, link, Class::Broadcast, message)
+    }
+
+    /// Sends unreliably, if there is a link.
+    pub(super) fn send_keepalive(&mut self, now: Instant, to: NodeId, message: &PeerMessage) {
+        if let Some(link) = self.endpoint.link_to(to) {
+            let bytes = self.encode(message);
+            let _ = self.endpoint.send_datagram(now, link, bytes);
+        }
+    }
+
+    /// Sends outside any link.
+    pub(super) fn send_gossip(&mut self, to: SocketAddr, versions: Option<Versions>, message: &PeerMessage) {
+        let bytes = self.encode(message);
+        self.stats.drop_backpressure += u64::from(self.endpoint.send_gossip(to, versions, &bytes).is_err());
+    }
+
+    pub(super) fn reply_to_peer(&mut self, now: Instant, link: LinkId, message: &PeerMessage) {
+        if !self.try_send(now, link, Class::Client, message) {
+            self.stats.drop_reply += 1;
+        }
+    }
+
+    pub(super) fn reply_to_client(&mut self, link: LinkId, message: &impl Encode) {
+        if self.endpoint.send_batched(link, message).is_err() {
+            self.stats.drop_reply += 1;
+        }
+    }
+
+    pub(super) const fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    #[cfg(test)]
+    pub(super) const fn endpoint_mut(&mut self) -> &mut Endpoint {
+        &mut self.endpoint
+    }
+
+    pub(super) const fn stats(&self) -> Stats {
+        self.stats
+    }
+
+    pub(super) const fn dialed(&self) -> &BTreeSet<SocketAddr> {
+        &self.dialed
+    }
+
+    pub(super) fn peers(&self) -> impl Iterator<Item = (LinkId, NodeId)> {
+        self.peers.iter().map(|(link, (node, _))| (*link, *node))
+    }
+
+    pub(super) fn link_to(&self, node: NodeId) -> Option<LinkId> {
+        self.endpoint.link_to(node)
+    }
+
+    /// Measurements of the link to a peer.
+    pub(super) fn path_to(&self, node: NodeId) -> Option<Remote> {
+        self.endpoint.remote(self.endpoint.link_to(node)?)
+    }
+
+    /// Whether a packet arrived from the peer recently. A link alone proves nothing: it outlives its process.
+    pub(super) fn hears(&self, now: Instant, node: NodeId) -> bool {
+        self.path_to(node).is_some_and(|path| now.saturating_since(path.last_heard) < HEARD_WITHIN)
+    }
+
+    /// Snapshot bytes that the link to a peer accepts now.
+    pub(super) fn bulk_capacity(&self, node: NodeId) -> Option<usize> {
+        self.link_to(node).map(|link| self.endpoint.capacity(link, Class::Bulk))
+    }
+
+    /// The round-trip time and the queueing delay to the slowest voter of the fastest majority that includes this node.
+    pub(super) fn majority_delays(&self, voters: &[NodeId]) -> [Duration; 2] {
+        let links = voters.iter().filter(|node| **node != self.me).filter_map(|node| self.link_to(*node));
+        let (mut rtts, mut backlogs): (Vec<Duration>, Vec<Duration>) = links
+            .filter_map(|link| {
+                Some((self.endpoint.remote(link)?.srtt, self.endpoint.backlog(link, Class::Broadcast)))
+            })
+            .unzip();
+        // A majority of n is this node and n / 2 others.
+        let rank = (voters.len() / 2).saturating_sub(1);
+        [&mut rtts, &mut backlogs].map(|times| {
+            times.sort_unstable();
+            times.get(rank).or(times.last()).copied().unwrap_or_default()
+        })
+    }
+
+    #[cfg(feature = "fault-injection")]
+    pub(super) fn set_fault_rates(&mut self, rates: crate::faults::FaultRates) {
+        self.faults.set_rates(rates);
+    }
+
+    #[cfg(feature = "fault-injection")]
+    pub(super) const fn fault_counters(&self) -> crate::faults::FaultCounters {
+        self.faults.counters()
+    }
+
+    fn flush_heartbeats(&mut self, now: Instant) {
+        for urgent in [true, false] {
+            let queues =
+                std::mem::take(if urgent { &mut self.urgent_heartbeats } else { &mut self.heartbeats });
+            let room = if urgent { MESSAGE_ROOM } else { DATAGRAM_ROOM };
+            for (to, heartbeats) in queues {
+                let mut rest = heartbeats.into_iter();
+                while !rest.as_slice().is_empty() {
+                    let count = fitting(rest.as_slice(), room);
+                    let bytes = self.encode(&PeerMessage::Heartbeats(rest.by_ref().take(count).collect()));
+                    if urgent {
+                        for _ in 0..self.faults.copies(to, &bytes) {
+                            let _ = self.reliable(now, to, Class::Membership, bytes.clone());
+                        }
+                    } else {
+                        self.unreliable(now, to, bytes);
+                    }
+                }
+            }
+        }
+    }
+
+    fn encode(&mut self, message: &PeerMessage) -> Bytes {
+        let len = message.encoded_len();
+        if len >= CHUNK_BYTES {
+            let mut own = Vec::with_capacity(len);
+            message.encode(&mut own);
+            return Bytes::from(own);
+        }
+        if self.chunk.capacity() < len {
+            self.chunk.reserve(CHUNK_BYTES);
+        }
+        message.encode(&mut self.chunk);
+        self.chunk.split().freeze()
+    }
+
+    fn unreliable(&mut self, now: Instant, to: NodeId, bytes: Bytes) {
+        match self.endpoint.link_to(to) {
+            Some(link) => drop(self.endpoint.send_datagram(now, link, bytes)),
+            None => self.stats.drop_no_link += 1,
+        }
+    }
+
+    fn reliable(&mut self, now: Instant, to: NodeId, class: Class, bytes: Bytes) -> Result<(), SendError> {
+        let link = self.endpoint.link_to(to).ok_or(SendError::Gone);
+        let sent = link.and_then(|link| self.endpoint.send(now, link, class, bytes));
+        match &sent {
+            Ok(()) => {}
+            Err(SendError::WouldBlock) => self.stats.drop_backpressure += 1,
+            Err(_) => self.stats.drop_no_link += 1,
+        }
+        sent
+    }
+}
+
+/// How many of these heartbeats fit into `room` bytes, and at least one. Their size grows with log positions and ballots.
+fn fitting(heartbeats: &[GroupHeartbeat], room: usize) -> usize {
+    let sizes = heartbeats.iter().scan(0, |total, heartbeat| {
+        *total += heartbeat.encoded_len();
+        Some(*total)
+    });
+    sizes.take_while(|total| *total <= room).count().max(1)
+}

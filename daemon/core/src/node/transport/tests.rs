@@ -1,0 +1,118 @@
+use haystack_wire::ids::{Ballot, Boot, LogIndex, ViewId};
+use haystack_wire::message::election::{HEARTBEAT_MOST, HeartbeatAck, HeartbeatBody};
+
+use super::*;
+
+/// An answer whose numbers are as large as `magnitude` makes them.
+fn answer(magnitude: u32) -> GroupHeartbeat {
+    let number = (1 << magnitude) - 1;
+    let ballot = |node| Ballot { n: number, priority: u32::MAX, node: NodeId([node; 16]) };
+    let ack = HeartbeatAck {
+        nonce: u64::MAX,
+        promised: ballot(1),
+        accepted_round: ballot(2),
+        len: LogIndex(number),
+        decided: LogIndex(number),
+        leader: ballot(3),
+        quorum_connected: true,
+        happy: true,
+        lends: true,
+    };
+    let (group, view) = (GroupId(1024), ViewId(u32::MAX));
+    GroupHeartbeat { group, view, body: HeartbeatBody::Answer(ack) }
+}
+
+#[test]
+fn heartbeats_fit_their_datagrams_and_messages_however_large_their_numbers_are() {
+    for magnitude in [1, 13, 29, 60] {
+        let mut heartbeats = vec![answer(magnitude); 1025];
+        for room in [DATAGRAM_ROOM, MESSAGE_ROOM] {
+            let count = fitting(&heartbeats, room);
+            heartbeats.truncate(count);
+            let len = PeerMessage::Heartbeats(heartbeats.clone()).encoded_len();
+            assert!(len <= room + 16 && (room == MESSAGE_ROOM || len <= DATAGRAM_MAX_BYTES));
+            heartbeats = vec![answer(magnitude); 1025];
+            assert!(len + HEARTBEAT_MOST > room, "and none is left out");
+        }
+    }
+    assert_eq!(fitting(&[answer(60)], 1), 1);
+}
+
+const NOW: Instant = Instant::ZERO;
+const GROUP: GroupId = GroupId(1);
+const PEER: NodeId = NodeId([2; 16]);
+const BALLOT: Ballot = Ballot { n: 1, priority: 0, node: PEER };
+
+fn addr(host: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, host], 7400))
+}
+
+/// Hands all pending datagrams from one transport to the other.
+fn deliver(from: &mut Transport, to: &mut Transport) {
+    let mut datagram = Vec::new();
+    while from.append_transmit(NOW, &mut datagram).is_some() {
+        to.handle_datagram(NOW, addr(from.me.0[0]), &mut std::mem::take(&mut datagram));
+    }
+}
+
+fn linked() -> (Transport, Transport, LinkId) {
+    let [mut local, mut peer] = [1, 2].map(|host| {
+        let end = LinkEnd { node: NodeId([host; 16]), boot: Boot(0) };
+        Transport::new(&Config::new("n", addr(host), Vec::new()), end, NOW, Rng::from_u64(host.into()))
+    });
+    local.dial(NOW, [addr(2)].into());
+    for _ in 0..8 {
+        deliver(&mut local, &mut peer);
+        deliver(&mut peer, &mut local);
+    }
+    while local.poll_incoming().or_else(|| peer.poll_incoming()).is_some() {}
+    let link = local.link_to(PEER).unwrap();
+    (local, peer, link)
+}
+
+fn send(from: &mut Transport, message: BroadcastMessage) {
+    from.send_consensus(NOW, &[PEER], &PeerMessage::Broadcast { group: GROUP, view: ViewId(1), message });
+}
+
+#[test]
+fn hints_are_unreliable_and_election_messages_overtake_queued_entries() {
+    let (mut local, mut peer, link) = linked();
+    let mut received = |local: &mut Transport, message| {
+        send(local, message);
+        deliver(local, &mut peer);
+        std::iter::from_fn(|| peer.endpoint.poll_event()).collect::<Vec<_>>()
+    };
+    let events = received(&mut local, BroadcastMessage::Decided { ballot: BALLOT, decided: LogIndex(3) });
+    assert!(matches!(events[..], [LinkEvent::Datagram { .. }]), "{events:?}");
+    let events = received(&mut local, BroadcastMessage::Nack { promised: BALLOT });
+    assert!(matches!(events[..], [LinkEvent::Deliver { .. }]), "{events:?}");
+    local.endpoint.send(NOW, link, Class::Broadcast, vec![0; BYPASS_BYTES].into()).unwrap();
+    let events = received(&mut local, BroadcastMessage::Nack { promised: BALLOT });
+    assert!(matches!(events[..], [LinkEvent::Datagram { .. }, ..]), "{events:?}");
+}
+
+/// A transport whose full link has refused a message.
+fn blocked() -> (Transport, LinkId) {
+    let (mut local, _, link) = linked();
+    let rest = vec![0; local.endpoint.capacity(link, Class::Broadcast)];
+    local.endpoint.send(NOW, link, Class::Broadcast, rest.into()).unwrap();
+    send(&mut local, BroadcastMessage::Nack { promised: BALLOT });
+    (local, link)
+}
+
+#[test]
+fn a_client_with_the_id_of_a_peer_does_not_unblock_its_groups() {
+    let (mut local, _) = blocked();
+    let (link, remote) = (LinkId(u64::MAX), LinkEnd { node: PEER, boot: Boot(0) });
+    local.on_link_event(LinkEvent::Up { link, remote, role: Role::Client(Rights::ALL), addr: addr(9) });
+    assert!(local.on_link_event(LinkEvent::Writable { link, class: Class::Broadcast }).is_none());
+    assert_eq!(local.take_blocked(PEER), BTreeSet::from([GROUP]));
+}
+
+#[test]
+fn blocked_groups_are_forgotten_with_their_link() {
+    let (mut local, link) = blocked();
+    local.endpoint.gone(link);
+    while local.poll_incoming().is_some() {}
+    assert_eq!(local.take_blocked(PEER), BTreeSet::new());
+}

@@ -1,0 +1,336 @@
+//! The local replicas, with their timers, snapshot transfers and memory limit.
+//!
+//! The worker calls no other component. After every input the caller drains [`Worker::poll_output`], because replicas are
+//! split and retired as their outputs pass through it.
+
+mod memory;
+mod reconfiguration;
+mod recovery;
+mod snapshots;
+mod timers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use haystack_wire::keys::Rights;
+use haystack_wire::link::LinkId;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::broadcast::BroadcastMessage;
+use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::election::GroupHeartbeat;
+use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
+use haystack_wire::message::view::ViewStart;
+use haystack_wire::queue::Queue as _;
+use haystack_wire::rng::Rng;
+use slog::Logger;
+
+use crate::config::Config;
+use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
+use crate::faults::Injector;
+use crate::group::{Group, Handled, Heard, Out, ReplyTo, Sink};
+use crate::stats::Stats;
+use memory::MemoryLimiter;
+use snapshots::SnapshotScheduler;
+use timers::GroupTimers;
+
+#[derive(Debug)]
+pub(super) struct Worker {
+    config: Config,
+    me: NodeId,
+    log: Logger,
+    rng: Rng,
+    groups: BTreeMap<GroupId, Group>,
+    /// Groups that may have something to flush.
+    dirty: BTreeSet<GroupId>,
+    timers: GroupTimers,
+    outputs: Sink,
+    /// Published by control.
+    map: Option<Arc<PartitionMap>>,
+    /// False outside a cluster, and after this node has withdrawn its bootstrap grant.
+    may_host: bool,
+    /// The newest known views of groups without a local replica.
+    remote_views: BTreeMap<GroupId, ViewStart>,
+    /// The last view in which each retired replica voted.
+    tombstones: BTreeMap<GroupId, (HistoryId, ViewId)>,
+    snapshots: SnapshotScheduler,
+    limiter: MemoryLimiter,
+    stats: Stats,
+    faults: Injector,
+}
+
+impl Worker {
+    pub(super) fn new(config: Config, me: NodeId, mut rng: Rng, log: Logger) -> Self {
+        Self {
+            limiter: MemoryLimiter::new(me, config.memory_limit, log.clone()),
+            faults: Injector::new(rng.fork()),
+            config,
+            me,
+            log,
+            rng,
+            groups: BTreeMap::new(),
+            dirty: BTreeSet::new(),
+            timers: GroupTimers::default(),
+            outputs: Sink::new(),
+            map: None,
+            may_host: false,
+            remote_views: BTreeMap::new(),
+            tombstones: BTreeMap::new(),
+            snapshots: SnapshotScheduler::default(),
+            stats: Stats::default(),
+        }
+    }
+
+    /// Submits a request to the local replica. The caller forwards it unless it is taken.
+    pub(super) fn handle_request(
+        &mut self,
+        now: Instant,
+        to: ReplyTo,
+        rights: Rights,
+        request: &Request,
+    ) -> Handled {
+        self.snapshots.note_client_traffic(now);
+        let is_command = matches!(request.body, RequestBody::Command(_));
+        let headroom = if is_command { self.limiter.headroom(&self.groups, request.group) } else { None };
+        let Some(group) = self.groups.get_mut(&request.group) else { return Handled::NotLeader(None) };
+        self.dirty.insert(request.group);
+        group.set_headroom(headroom);
+        let reserved = group.reserved_bytes();
+        let handled =
+            group.submit(now, to, rights, request, || self.faults.forgets_reply(), &mut self.outputs);
+        if group.reserved_bytes() > reserved {
+            self.limiter.handle_admitted(group, group.reserved_bytes() - reserved);
+        } else if headroom.is_some() && self.outputs.back().is_some_and(is_refused_as_full) {
+            self.stats.writes_refused_full += 1;
+            self.limiter.handle_refused(now, group, self.map.as_deref());
+        }
+        handled
+    }
+
+    pub(super) fn handle_broadcast(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        id: GroupId,
+        view: ViewId,
+        message: BroadcastMessage,
+    ) {
+        let Some(group) = self.groups.get_mut(&id) else {
+            self.stats.drop_no_group += 1;
+            return;
+        };
+        // A sender in another view is corrected when it sends a heartbeat.
+        if group.on_broadcast(now, from, view, message, &mut self.outputs) == Heard::Taken {
+            self.dirty.insert(id);
+            self.snapshots.note_client_traffic(now);
+        } else {
+            self.stats.drop_stranger += 1;
+        }
+    }
+
+    pub(super) fn handle_heartbeats(&mut self, now: Instant, from: NodeId, heartbeats: &[GroupHeartbeat]) {
+        for heartbeat in heartbeats {
+            let Some(group) = self.groups.get_mut(&heartbeat.group) else {
+                self.on_unknown_group(from, heartbeat);
+                continue;
+            };
+            let heard = group.on_heartbeat(now, from, heartbeat, &mut self.outputs);
+            self.dirty.insert(heartbeat.group);
+            if heard != Heard::Taken {
+                self.on_view_mismatch(from, heartbeat.group, heard);
+            }
+        }
+    }
+
+    pub(super) fn handle_snapshot(&mut self, now: Instant, from: NodeId, id: GroupId, message: PeerMessage) {
+        let Some(group) = self.groups.get_mut(&id) else {
+            self.stats.drop_no_group += 1;
+            return;
+        };
+        let accepted = match message {
+            PeerMessage::SnapshotShare { snapshot, .. } => group.on_share(now, from, snapshot),
+            other => group.on_bulk(now, from, other, &mut self.outputs),
+        };
+        self.stats.drop_stranger += u64::from(!accepted);
+        self.dirty.insert(id);
+    }
+
+    /// The link to `peer` has room again for these groups, which resend what it refused.
+    pub(super) fn handle_writable(&mut self, now: Instant, peer: NodeId, blocked: BTreeSet<GroupId>) {
+        for id in blocked {
+            if let Some(group) = self.groups.get_mut(&id) {
+                group.writable(now, peer, &mut self.outputs);
+                self.dirty.insert(id);
+            }
+        }
+    }
+
+    /// Wakes the quiescent groups that include a peer whose heartbeat is late.
+    pub(super) fn handle_silence(&mut self, now: Instant, peer: NodeId) {
+        for (id, group) in &mut self.groups {
+            if group.doubt(now, peer, &mut self.outputs) {
+                self.dirty.insert(*id);
+            }
+        }
+    }
+
+    /// Fires one group timer, or returns false if none is due. `delays` gives the round-trip time and the queueing delay to
+    /// a majority of the voters.
+    pub(super) fn handle_group_timeout(
+        &mut self,
+        now: Instant,
+        delays: impl Fn(&[NodeId]) -> [Duration; 2],
+    ) -> bool {
+        let Some(id) = self.timers.pop_due(now) else { return false };
+        if let Some(group) = self.groups.get_mut(&id) {
+            let [rtt, backlog] = delays(group.replicas());
+            group.set_ways(rtt, backlog);
+            group.handle_timeout(now, &mut self.outputs);
+            self.dirty.insert(id);
+        }
+        true
+    }
+
+    /// Does one step of snapshot work, or returns false if none is due. `capacity` gives the room on the link to a peer.
+    pub(super) fn handle_snapshot_timeout(
+        &mut self,
+        now: Instant,
+        capacity: impl Fn(NodeId) -> Option<usize>,
+    ) -> bool {
+        let is_due = self.snapshots.poll_timeout().is_some_and(|at| at <= now);
+        if is_due {
+            let rate = self.map.as_ref().map_or(0, |map| map.settings.snapshot_rate);
+            self.dirty.extend(self.snapshots.step(now, &mut self.groups, rate, capacity, &mut self.outputs));
+        }
+        is_due
+    }
+
+    /// Proposes a command to the directory, and returns its log position unless it was refused.
+    pub(super) fn propose_directory(&mut self, command: &DirectoryCommand) -> Option<LogIndex> {
+        self.dirty.insert(GroupId::DIRECTORY);
+        self.groups.get_mut(&GroupId::DIRECTORY)?.propose_directory(command)
+    }
+
+    /// Gives up all leaderships for good. Each attempt asks another replica, since one may be unable to lead.
+    pub(super) fn hand_over(&mut self, now: Instant, attempt: usize) {
+        for (id, group) in &mut self.groups {
+            group.hand_over(now, attempt, &mut self.outputs);
+            self.dirty.insert(*id);
+        }
+    }
+
+    /// Flushes one dirty group, or returns false if there is none.
+    pub(super) fn flush_next(&mut self, now: Instant) -> bool {
+        let Some(id) = self.dirty.pop_first() else { return false };
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.flush(now, &mut self.outputs);
+            self.limiter.handle_flushed(group.take_size_change());
+            self.timers.set(id, group.poll_timeout());
+            self.snapshots.watch(now, group);
+        }
+        true
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
+    /// Offers the replies at the head of the queue to `send` until it declines one. They come by the hundred, and moving
+    /// each through [`Self::poll_output`] is measurably slower.
+    pub(super) fn drain_replies(&mut self, mut send: impl FnMut(ReplyTo, &Reply) -> bool) {
+        let is_sent =
+            |output: &&Out| matches!(output, Out::Reply { reply_to: to, reply } if send(*to, reply));
+        let sent = self.outputs.iter().take_while(is_sent).count();
+        if sent > 0 {
+            self.outputs.drain(..sent);
+        }
+    }
+
+    pub(super) fn poll_output(&mut self, now: Instant) -> Option<Out> {
+        match self.outputs.front()? {
+            Out::Split { group } => self.on_split(now, *group),
+            Out::Retired { group, by } => self.on_retired(now, *group, by.clone().map(|(start, _)| start)),
+            Out::Entered(_) => self.limiter.invalidate(),
+            _ => {}
+        }
+        self.outputs.pop_oldest()
+    }
+
+    pub(super) fn poll_group_timeout(&self) -> Option<Instant> {
+        self.timers.next()
+    }
+
+    pub(super) const fn poll_snapshot_timeout(&self) -> Option<Instant> {
+        self.snapshots.poll_timeout()
+    }
+
+    pub(super) fn handle_memory_report(&mut self, from: NodeId, report: MemoryReport) {
+        self.limiter.handle_report(from, report);
+    }
+
+    pub(super) const fn schedule_memory_review(&mut self) {
+        self.limiter.invalidate();
+    }
+
+    pub(super) const fn is_memory_review_due(&self) -> bool {
+        self.limiter.is_review_due()
+    }
+
+    /// Offers `send` a memory report for each peer whose last one is out of date.
+    pub(super) fn review_memory(
+        &mut self,
+        peers: &BTreeMap<NodeId, LinkId>,
+        mut send: impl FnMut(LinkId, &PeerMessage) -> bool,
+    ) {
+        let send = |link, report: &MemoryReport| send(link, &PeerMessage::Memory(report.clone()));
+        self.limiter.review(&self.groups, self.map.as_deref(), peers, send);
+    }
+
+    pub(super) fn memory_usage(&self) -> MemoryUsage {
+        self.limiter.usage(&self.groups)
+    }
+
+    /// The memory limit of this node, or of a peer that has reported it.
+    pub(super) fn memory_limit_of(&self, node: NodeId) -> Option<u64> {
+        self.limiter.limit_of(node)
+    }
+
+    pub(super) fn groups(&self) -> impl Iterator<Item = &Group> {
+        self.groups.values()
+    }
+
+    pub(super) fn group(&self, id: GroupId) -> Option<&Group> {
+        self.groups.get(&id)
+    }
+
+    /// The local replica of a group, unless it is a learner.
+    pub(super) fn voter(&self, id: GroupId) -> Option<&Group> {
+        self.group(id).filter(|group| group.votes())
+    }
+
+    /// The ballot and the directory's state, if this node is the coordinator.
+    pub(super) fn as_coordinator(&self) -> Option<(Ballot, &DirectoryMachine)> {
+        self.group(GroupId::DIRECTORY)?.as_coordinator()
+    }
+
+    pub(super) const fn stats(&self) -> Stats {
+        self.stats
+    }
+
+    #[cfg(feature = "fault-injection")]
+    pub(super) fn set_fault_rates(&mut self, rates: crate::faults::FaultRates) {
+        self.faults.set_rates(rates);
+    }
+
+    #[cfg(feature = "fault-injection")]
+    pub(super) const fn fault_counters(&self) -> crate::faults::FaultCounters {
+        self.faults.counters()
+    }
+}
+
+const fn is_refused_as_full(output: &Out) -> bool {
+    matches!(output, Out::Reply { reply: Reply { outcome: Outcome::Refused(Refusal::Full), .. }, .. })
+}

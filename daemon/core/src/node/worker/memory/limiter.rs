@@ -1,0 +1,194 @@
+//! The memory limit of a node: admission, reports to peers, and warnings.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::link::LinkId;
+use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::message::memory::{MemoryReport, MemoryUsage, PartitionSize, Pressure};
+use haystack_wire::message::view::Change;
+use slog::{Logger, info, warn};
+
+use super::budget::Budget;
+use super::{Groups, STEPS};
+use crate::group::{Group, Headroom};
+
+/// Shortest time between two warnings about refused writes, and between two about postponed copies.
+const WARNING_PERIOD: Duration = Duration::from_secs(60);
+/// Usage must fall this fraction of the limit below a threshold before the recovery is logged.
+const HYSTERESIS: u64 = 50;
+const REMEDY: &str = "delete keys, add nodes, or raise memory_limit";
+
+/// Enforces memory limits for the partitions that this node leads, and lets other leaders enforce this node's.
+#[derive(Debug)]
+pub(in crate::node) struct MemoryLimiter {
+    limit: u64,
+    log: Logger,
+    budget: Budget,
+    /// The last report sent on each peer link.
+    sent: BTreeMap<LinkId, MemoryReport>,
+    /// Bytes by which replicas have changed since the last review.
+    drift: u64,
+    logged: Pressure,
+    next_write_warning: Instant,
+    next_copy_warning: Instant,
+}
+
+impl MemoryLimiter {
+    pub(in crate::node) fn new(me: NodeId, limit: u64, log: Logger) -> Self {
+        Self {
+            limit,
+            log,
+            budget: Budget::new(me, limit),
+            sent: BTreeMap::new(),
+            drift: 0,
+            logged: Pressure::Normal,
+            next_write_warning: Instant::ZERO,
+            next_copy_warning: Instant::ZERO,
+        }
+    }
+
+    /// This node's usage.
+    pub(in crate::node) fn usage(&self, groups: &Groups) -> MemoryUsage {
+        MemoryUsage { used: groups.values().map(Group::stored_bytes).sum(), limit: self.limit }
+    }
+
+    /// The limit of this node, or of a peer that has reported it.
+    pub(in crate::node) fn limit_of(&self, node: NodeId) -> Option<u64> {
+        self.budget.limit_of(node)
+    }
+
+    /// By how much the next write may grow a partition. `None` if any write fits.
+    pub(in crate::node) fn headroom(&mut self, groups: &Groups, group: GroupId) -> Option<Headroom> {
+        self.budget.headroom(groups, group)
+    }
+
+    /// A write was admitted that may add `bytes`.
+    pub(in crate::node) fn handle_admitted(&mut self, group: &Group, bytes: u64) {
+        self.budget.reserve(group, bytes);
+    }
+
+    /// A write was refused as `Full`.
+    pub(in crate::node) fn handle_refused(
+        &mut self,
+        now: Instant,
+        group: &Group,
+        map: Option<&PartitionMap>,
+    ) {
+        if now >= self.next_write_warning
+            && let Some((node, usage)) = self.budget.fullest(group)
+        {
+            self.next_write_warning = now + WARNING_PERIOD;
+            warn!(self.log, "write refused: it would exceed a replica's memory limit"; "group" => group.id().0,
+                "replica" => name(map, node), "used_bytes" => usage.used, "limit_bytes" => usage.limit, "remedy" => REMEDY);
+        }
+    }
+
+    /// A replica was flushed, and its size has changed by `bytes`.
+    pub(in crate::node) const fn handle_flushed(&mut self, bytes: u64) {
+        self.drift = self.drift.saturating_add(bytes);
+        self.budget.spend(bytes);
+    }
+
+    pub(in crate::node) fn handle_report(&mut self, from: NodeId, report: MemoryReport) {
+        self.budget.handle_report(from, report);
+    }
+
+    /// Replicas or peers may have changed: schedules a review.
+    pub(in crate::node) const fn invalidate(&mut self) {
+        self.drift = u64::MAX;
+        self.budget.invalidate();
+    }
+
+    /// Whether the nodes that `change` adds have room for the partition. A copy that has begun always continues.
+    pub(in crate::node) fn admits_change(
+        &mut self,
+        now: Instant,
+        groups: &Groups,
+        change: &Change,
+        map: Option<&PartitionMap>,
+    ) -> bool {
+        let led = groups.get(&change.group).filter(|group| group.leads() && group.id() != GroupId::DIRECTORY);
+        let Some(group) = led else { return true };
+        let is_repair = group.live() < map.map_or(0, |map| map.degree as usize);
+        let added = change.replicas.iter().filter(|node| group.holders().all(|holder| holder != **node));
+        let too_small = added
+            .filter_map(|node| Some((*node, self.budget.usage_without(groups, *node, group.id())?)))
+            .find(|(_, usage)| !usage.fits_replica(group.stored_bytes(), is_repair));
+        let Some((node, usage)) = too_small else { return true };
+        if now >= self.next_copy_warning {
+            self.next_copy_warning = now + WARNING_PERIOD;
+            warn!(self.log, "replica not copied: it would exceed the target's memory limit"; "group" => group.id().0,
+                "bytes" => group.stored_bytes(), "target" => name(map, node), "used_bytes" => usage.used,
+                "limit_bytes" => usage.limit, "remedy" => REMEDY);
+        }
+        false
+    }
+
+    pub(in crate::node) const fn is_review_due(&self) -> bool {
+        self.drift > self.limit / STEPS
+    }
+
+    /// Logs a change of pressure, and offers `send` a report for each peer whose last one is out of date. A report
+    /// that `send` declines is offered again at the next review.
+    pub(in crate::node) fn review(
+        &mut self,
+        groups: &Groups,
+        map: Option<&PartitionMap>,
+        peers: &BTreeMap<NodeId, LinkId>,
+        mut send: impl FnMut(LinkId, &MemoryReport) -> bool,
+    ) {
+        self.drift = 0;
+        let state = |node| map.and_then(|map| map.record(node)).map(|record| record.state);
+        let is_down = |node| matches!(state(node), Some(NodeState::Down | NodeState::Gone));
+        self.budget.update_peers(|node| peers.contains_key(&node), is_down);
+        self.log_pressure(self.usage(groups));
+        // On a full node even a small delete decides whether the next write fits.
+        let tolerance = if self.logged == Pressure::Full { 0 } else { self.limit / STEPS };
+        let mut previous = std::mem::take(&mut self.sent);
+        for (node, link) in peers {
+            let unshared = groups.values().filter(|group| !group.replicas().contains(node));
+            let sizes =
+                unshared.map(|group| PartitionSize { group: group.id(), bytes: group.stored_bytes() });
+            let report =
+                MemoryReport { limit: self.limit, unshared: sizes.filter(|size| size.bytes > 0).collect() };
+            let last = previous.remove(link);
+            let is_current = last.as_ref().is_some_and(|last| distance(last, &report) <= tolerance);
+            let known = if !is_current && send(*link, &report) { Some(report) } else { last };
+            self.sent.extend(known.map(|report| (*link, report)));
+        }
+    }
+
+    fn log_pressure(&mut self, usage: MemoryUsage) {
+        let MemoryUsage { used, limit } = usage;
+        let padded = MemoryUsage { used: used + limit / HYSTERESIS, limit };
+        let pressure = self.logged.clamp(usage.pressure(), padded.pressure());
+        match (std::mem::replace(&mut self.logged, pressure), pressure) {
+            (before, after) if before == after => {}
+            (_, Pressure::Full) => warn!(self.log, "memory is full; writes that add data will be refused";
+                "used_bytes" => used, "limit_bytes" => limit, "remedy" => REMEDY),
+            (Pressure::Normal, _) => warn!(self.log, "memory usage is approaching the limit";
+                "used_bytes" => used, "limit_bytes" => limit, "remedy" => REMEDY),
+            (Pressure::Full, _) => {
+                info!(self.log, "memory is no longer full"; "used_bytes" => used, "limit_bytes" => limit)
+            }
+            (Pressure::High, _) => {
+                info!(self.log, "memory usage is back to normal"; "used_bytes" => used, "limit_bytes" => limit)
+            }
+        }
+    }
+}
+
+/// The sum of the differences between two reports, partition by partition.
+fn distance(a: &MemoryReport, b: &MemoryReport) -> u64 {
+    let mut sizes: BTreeMap<GroupId, u64> = a.unshared.iter().map(|size| (size.group, size.bytes)).collect();
+    let changed: u64 =
+        b.unshared.iter().map(|size| size.bytes.abs_diff(sizes.remove(&size.group).unwrap_or(0))).sum();
+    changed + sizes.values().sum::<u64>()
+}
+
+fn name(map: Option<&PartitionMap>, node: NodeId) -> String {
+    map.and_then(|map| map.record(node)).map_or_else(|| node.short(), |record| record.info.name.clone())
+}

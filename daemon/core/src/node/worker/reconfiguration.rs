@@ -1,0 +1,263 @@
+//! Creates and retires local replicas as maps arrive and views change.
+
+use std::sync::Arc;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use haystack_wire::message::directory::{FoundingList, PartitionMap};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::view::{Change, ViewMessage, ViewStart};
+use slog::info;
+
+use super::Worker;
+use crate::directory::placement::directory_replicas;
+use crate::group::{Group, Heard, Out, first_view};
+use crate::store;
+
+impl Worker {
+    pub(in crate::node) const fn set_may_host(&mut self, may_host: bool) {
+        self.may_host = may_host;
+    }
+
+    /// Starts the first replica of the directory, if the initial members place one here.
+    pub(in crate::node) fn handle_bootstrapped(&mut self, now: Instant, list: &FoundingList) {
+        if directory_replicas(list).contains(&self.me) {
+            let group = Group::directory(&self.config, self.me, list, now, self.rng.fork());
+            self.insert(group);
+        }
+    }
+
+    /// Forgets an abandoned cluster, whose epochs and views are higher than those of the next one.
+    pub(in crate::node) fn forget_cluster(&mut self) {
+        self.map = None;
+        self.tombstones.clear();
+        self.remote_views.clear();
+    }
+
+    /// Takes a newer map. The first `initial_partitions` groups start empty from it, even if it is not the first map.
+    /// Groups with higher numbers come from splits and start with state.
+    pub(in crate::node) fn handle_map(
+        &mut self,
+        now: Instant,
+        map: &Arc<PartitionMap>,
+        initial_partitions: u32,
+    ) {
+        for part in &map.partitions {
+            let id = part.group;
+            let is_initial =
+                (part.history, part.view) == (HistoryId(0), ViewId(0)) && id.0 <= initial_partitions;
+            // A recovery can bring back an old map, but a retired voter has forgotten its promises.
+            let is_known = self.groups.contains_key(&id)
+                || self.remote_views.contains_key(&id)
+                || self.tombstones.contains_key(&id);
+            if is_initial && !is_known && part.replicas.contains(&self.me) {
+                self.start_replica(now, first_view(id, part.replicas.clone(), Some(part.slots())));
+            }
+        }
+        self.map = Some(Arc::clone(map));
+        self.groups.values_mut().for_each(|group| group.on_map(map, &mut self.outputs));
+    }
+
+    /// Handles a view message from a peer, or from this node as the coordinator.
+    pub(in crate::node) fn handle_view_message(&mut self, now: Instant, from: NodeId, message: ViewMessage) {
+        let id = match &message {
+            ViewMessage::Begun { start, .. } | ViewMessage::Learn(start) => start.group,
+            ViewMessage::Ask { group }
+            | ViewMessage::Lead { group, .. }
+            | ViewMessage::Needless { group, .. } => *group,
+            ViewMessage::Change { change, .. } => change.group,
+            ViewMessage::Report { report, .. } => report.group,
+        };
+        self.dirty.insert(id);
+        match (message, self.groups.get_mut(&id)) {
+            (ViewMessage::Begun { start, leader }, Some(group)) => {
+                group.on_begun(now, start, leader, &mut self.outputs)
+            }
+            (ViewMessage::Begun { start, .. }, None) => self.on_view_without_replica(now, start),
+            (ViewMessage::Learn(start), Some(group)) => group.on_learn(now, start, &mut self.outputs),
+            (ViewMessage::Learn(start), None) => {
+                if !self.is_stale(&start) {
+                    self.start_replica(now, start);
+                }
+            }
+            (ViewMessage::Ask { .. }, _) => self.send_newest_view(id, from),
+            (ViewMessage::Change { change, relayed }, _) => self.on_change(now, from, change, relayed),
+            (ViewMessage::Needless { view, ballot, .. }, Some(group)) => {
+                group.on_needless(view, ballot, &mut self.outputs)
+            }
+            (ViewMessage::Lead { node, .. }, Some(group)) if group.is_caught_up(now, node) => {
+                group.hand_over_to(now, node, &mut self.outputs);
+            }
+            (ViewMessage::Needless { .. } | ViewMessage::Lead { .. } | ViewMessage::Report { .. }, _) => {}
+        }
+    }
+
+    /// Queues a view message behind the groups' own messages. `to` may include this node.
+    pub(in crate::node) fn send_view(&mut self, to: Vec<NodeId>, message: ViewMessage) {
+        self.outputs.push_back(Out::View { to, message });
+    }
+
+    /// The voters of a partition according to the newest information.
+    pub(in crate::node) fn voters_of(&self, id: GroupId) -> &[NodeId] {
+        if let Some(own) = self.voter(id) {
+            return own.replicas();
+        }
+        match (self.remote_views.get(&id), self.map.as_ref().and_then(|map| map.partition(id))) {
+            (Some(known), Some(part)) if (known.history, known.view) > (part.history, part.view) => {
+                &known.replicas
+            }
+            (_, Some(part)) => &part.replicas,
+            (Some(known), None) => &known.replicas,
+            (None, None) => &[],
+        }
+    }
+
+    fn on_view_without_replica(&mut self, now: Instant, start: ViewStart) {
+        if self.is_stale(&start) {
+            return;
+        }
+        if !start.replicas.contains(&self.me) {
+            self.remote_views.insert(start.group, start);
+            return;
+        }
+        // A local replica that has yet to split will create the new group, with its state.
+        let is_parent = |group: &Group| start.slots.is_some_and(|slots| group.serves(slots.first));
+        if start.view > ViewId(0) || !self.groups.values().any(is_parent) {
+            self.start_replica(now, start);
+        }
+    }
+
+    fn on_change(&mut self, now: Instant, from: NodeId, change: Change, relayed: bool) {
+        // The coordinator may be unable to reach the leader.
+        if let Some(leader) =
+            self.group(change.group).filter(|group| !relayed && !group.leads()).and_then(Group::leader)
+            && ![self.me, from].contains(&leader.node)
+        {
+            self.send_view(vec![leader.node], ViewMessage::Change { change: change.clone(), relayed: true });
+        }
+        if self.limiter.admits_change(now, &self.groups, &change, self.map.as_deref())
+            && let Some(group) = self.groups.get_mut(&change.group)
+        {
+            group.on_change(now, change, &mut self.outputs);
+        }
+    }
+
+    /// Starts replicas of the groups that a local replica has split off.
+    pub(super) fn on_split(&mut self, now: Instant, parent: GroupId) {
+        while let Some((start, state)) = self.groups.get_mut(&parent).and_then(Group::take_half) {
+            let is_known =
+                self.groups.contains_key(&start.group) || self.remote_views.contains_key(&start.group);
+            // A replica that joined the parent later replays the split without having a part in it.
+            if is_known || !start.replicas.contains(&self.me) || self.is_stale(&start) {
+                continue;
+            }
+            let leader = self.group(parent).and_then(Group::heir);
+            let mut child = Group::half(&self.config, self.me, start.clone(), state, now, self.rng.fork());
+            child.succeed(now, leader, &mut self.outputs);
+            self.insert(child);
+            self.outputs.push_back(Out::Entered(start));
+        }
+    }
+
+    /// Removes a replica. `next` is the view that superseded it, if that is known.
+    pub(super) fn on_retired(&mut self, now: Instant, id: GroupId, next: Option<ViewStart>) {
+        let Some(old) = self.groups.remove(&id) else { return };
+        if old.votes() {
+            self.tombstones.insert(id, (old.history(), old.view()));
+        }
+        self.snapshots.discard(now, old.into_remains());
+        info!(self.log, "replica removed"; "group" => id.0);
+        self.timers.set(id, None);
+        self.dirty.remove(&id);
+        self.limiter.invalidate();
+        let Some(next) = next else { return };
+        if !self.is_stale(&next) {
+            self.remote_views.insert(id, next.clone());
+        }
+        // The view belongs to another history, which this node joins without state.
+        if next.replicas.contains(&self.me) {
+            self.start_replica(now, next);
+        }
+    }
+
+    pub(super) fn on_view_mismatch(&mut self, from: NodeId, group: GroupId, heard: Heard) {
+        self.stats.drop_stranger += 1;
+        if heard == Heard::Later {
+            self.send_view(vec![from], ViewMessage::Ask { group });
+        } else {
+            self.send_newest_view(group, from);
+        }
+    }
+
+    pub(super) fn on_unknown_group(&mut self, from: NodeId, heartbeat: &GroupHeartbeat) {
+        self.stats.drop_no_group += 1;
+        let GroupHeartbeat { group, view, body: HeartbeatBody::Ask(_) } = *heartbeat else { return };
+        if self.remote_views.get(&group).is_some_and(|known| known.view > view) {
+            self.send_newest_view(group, from);
+        } else if self.map.is_some() {
+            self.send_view(vec![from], ViewMessage::Ask { group });
+        }
+    }
+
+    fn send_newest_view(&mut self, id: GroupId, to: NodeId) {
+        if let Some(needless) = self.voter(id).and_then(|voter| voter.needless(to)) {
+            self.send_view(vec![to], needless);
+        }
+        if let Some(start) = self.voter(id).map(Group::began).or_else(|| self.remote_views.get(&id).cloned())
+        {
+            self.send_view(vec![to], ViewMessage::Begun { start, leader: None });
+        }
+    }
+
+    /// Whether a later view is known, or this node has already voted in this one and has lost its promises.
+    fn is_stale(&self, start: &ViewStart) -> bool {
+        let rank = |start: &ViewStart| (start.history, start.view);
+        let newest = self
+            .remote_views
+            .get(&start.group)
+            .map(rank)
+            .max(self.mapped_view(start.group).as_ref().map(rank));
+        newest > Some(rank(start))
+            || self.tombstones.get(&start.group).is_some_and(|voted| *voted >= rank(start))
+    }
+
+    /// A group's view according to the map, which does not record where in the log it starts.
+    pub(super) fn mapped_view(&self, group: GroupId) -> Option<ViewStart> {
+        let map = self.map.as_ref()?;
+        let (history, view, slots) = match group {
+            GroupId::DIRECTORY => (map.history, map.directory.view, None),
+            _ => map.partition(group).map(|part| (part.history, part.view, Some(part.slots())))?,
+        };
+        let replicas = map.replicas_of(group)?.to_vec();
+        Some(ViewStart { group, history, view, replicas, start: LogIndex::ZERO, chain: 0, slots })
+    }
+
+    /// Starts an empty replica.
+    fn start_replica(&mut self, now: Instant, start: ViewStart) {
+        if self.may_host {
+            let group = Group::new(&self.config, self.me, start, self.store_limits(), now, self.rng.fork());
+            self.insert(group);
+        }
+    }
+
+    /// The limits of a new replica. Memory is limited per node, not here.
+    pub(super) fn store_limits(&self) -> store::Limits {
+        store::Limits {
+            value: self.config.value_limit,
+            mutations: self.config.mutations,
+            ..store::Limits::default()
+        }
+    }
+
+    pub(super) fn insert(&mut self, mut group: Group) {
+        let id = group.id();
+        self.outputs.push_back(Out::Created { group: id });
+        if let Some(map) = &self.map {
+            group.on_map(map, &mut self.outputs);
+        }
+        self.timers.set(id, group.poll_timeout());
+        self.dirty.insert(id);
+        self.groups.insert(id, group);
+        self.limiter.invalidate();
+    }
+}

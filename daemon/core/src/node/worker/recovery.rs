@@ -1,0 +1,145 @@
+//! Forced recovery: an administrator declares a majority lost, and this node continues the group alone in a new history.
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, HistoryId, NodeId, Slot};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::directory::{Partition, PartitionMap};
+use haystack_wire::message::view::{Division, ViewMessage, ViewStart};
+use slog::warn;
+
+use super::Worker;
+use crate::group::recover::{alone_after, recovered_map};
+use crate::group::{Group, Out};
+use crate::store::Store;
+
+/// Whether a node responds.
+type Responds<'a> = &'a dyn Fn(NodeId) -> bool;
+
+impl Worker {
+    /// Recovers a group whose current history is `history`, and describes the result.
+    ///
+    /// # Errors
+    /// If the group needs no recovery, or another node has more of it. Nothing has changed then.
+    pub(in crate::node) fn recover(
+        &mut self,
+        now: Instant,
+        id: GroupId,
+        history: HistoryId,
+        responds: Responds<'_>,
+    ) -> Result<String, String> {
+        let map =
+            self.map.clone().ok_or("this daemon has no partition map, so it cannot recover anything")?;
+        let Some(old) = self.newest_view(id) else {
+            let all: Vec<String> = map.partitions.iter().map(|part| part.group.to_string()).collect();
+            return Err(format!("there is no partition {id}; the partitions are {}", all.join(", ")));
+        };
+        if old.history != history {
+            return Err("this group has already been recovered; check `haystackctl status`".to_owned());
+        }
+        self.check_lost(&map, &old, responds)?;
+        let votes = self.voter(id).is_some();
+        if map.record(self.me).is_none() && id != GroupId::DIRECTORY && !votes {
+            return Err("the cluster has not admitted this daemon yet; retry in a moment".to_owned());
+        }
+        warn!(self.log, "recovering a group that lost its majority, as requested by an administrator"; "group" => id.0);
+        let source = if votes {
+            self.recover_replica(now, &map, old, responds);
+            "from its local replica"
+        } else if let Some(slots) = old.slots {
+            let split_at = split_off(&map, id, slots).last().map(|part| Slot(part.first.0 - 1));
+            let state = Store::new(id, slots.first, split_at.unwrap_or(slots.last), self.store_limits());
+            self.recover_from_state(now, old, state);
+            "EMPTY, because no reachable node has any of its data"
+        } else {
+            self.recover_directory(now, &map, old);
+            "from its copy of the partition map"
+        };
+        self.dirty.insert(id);
+        Ok(format!("continues alone {source}. New replicas are added once there is a coordinator"))
+    }
+
+    /// The newest view of a group known from the map, from peers or from the local replica.
+    pub(in crate::node) fn newest_view(&self, id: GroupId) -> Option<ViewStart> {
+        let views =
+            [self.mapped_view(id), self.remote_views.get(&id).cloned(), self.voter(id).map(Group::began)];
+        views.into_iter().flatten().max_by_key(|start| (start.history, start.view))
+    }
+
+    /// Checks that a view has lost its majority, and that this node is the place to recover it.
+    fn check_lost(&self, map: &PartitionMap, view: &ViewStart, responds: Responds<'_>) -> Result<(), String> {
+        let live: Vec<NodeId> = view.replicas.iter().copied().filter(|node| responds(*node)).collect();
+        let is_stuck = self.group(view.group).is_some_and(|own| own.is_stuck(responds));
+        if 2 * live.len() > view.replicas.len() && !is_stuck {
+            let (live, all) = (live.len(), view.replicas.len());
+            return Err(format!(
+                "{live} of its {all} replicas are reachable, which is a majority: nothing is lost"
+            ));
+        }
+        match live.into_iter().find(|node| *node != self.me) {
+            Some(other) if self.voter(view.group).is_none() => {
+                let name = map.record(other).map_or_else(|| other.short(), |record| record.info.name.clone());
+                Err(format!("{name} has a replica and this daemon has none: recover it there"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Recovers a local replica, and the groups split off from it that survive nowhere else.
+    fn recover_replica(&mut self, now: Instant, map: &PartitionMap, old: ViewStart, responds: Responds<'_>) {
+        let (id, history) = (old.group, old.history);
+        let next = alone_after(old, self.me, &mut self.rng);
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let missed = group.slots().into_iter().flat_map(|slots| split_off(map, id, slots));
+        let missed: Vec<Division> = missed.map(|part| Division { at: part.first, new: part.group }).collect();
+        group.recover(now, next, &missed, &mut self.outputs);
+        while let Some((start, state)) = self.groups.get_mut(&id).and_then(Group::take_half) {
+            let child = self.newest_view(start.group).unwrap_or(start);
+            let exists = child.history > history || self.groups.contains_key(&child.group);
+            if !exists && self.check_lost(map, &child, responds).is_ok() {
+                self.recover_from_state(now, child, state);
+            }
+        }
+        // The administrator sees only the groups in the map, so children that it lacks are recovered with their parent.
+        let Some(range) = map.partition(id).map(Partition::slots) else { return };
+        let is_inside = |slots: SlotRange| range.first <= slots.first && slots.last <= range.last;
+        let unmapped = self.groups().filter(|own| own.votes() && map.partition(own.id()).is_none());
+        let children: Vec<ViewStart> =
+            unmapped.filter(|own| own.slots().is_some_and(is_inside)).map(Group::began).collect();
+        for child in children {
+            if self.check_lost(map, &child, responds).is_ok() {
+                self.recover_replica(now, map, child, responds);
+            }
+        }
+    }
+
+    fn recover_from_state(&mut self, now: Instant, old: ViewStart, state: Store) {
+        let others = old.replicas.clone();
+        let start = ViewStart { slots: Some(state.slots()), ..alone_after(old, self.me, &mut self.rng) };
+        let group = Group::half(&self.config, self.me, start, state, now, self.rng.fork());
+        self.lead_alone(now, group, others);
+    }
+
+    fn recover_directory(&mut self, now: Instant, map: &PartitionMap, old: ViewStart) {
+        let others = map.nodes.iter().map(|record| record.info.node).collect();
+        let start = alone_after(old, self.me, &mut self.rng);
+        let map = recovered_map(map.clone(), &start);
+        let group = Group::recovered_directory(&self.config, self.me, start, map, now, self.rng.fork());
+        self.lead_alone(now, group, others);
+    }
+
+    fn lead_alone(&mut self, now: Instant, mut group: Group, mut others: Vec<NodeId>) {
+        others.retain(|node| *node != self.me);
+        let start = group.began();
+        self.outputs.push_back(Out::Entered(start.clone()));
+        self.send_view(others, ViewMessage::Begun { start, leader: Some(self.me) });
+        group.keep_still(now);
+        group.succeed(now, Some(self.me), &mut self.outputs);
+        self.insert(group);
+    }
+}
+
+/// The other partitions that start inside `slots` of a group, in descending order.
+fn split_off(map: &PartitionMap, group: GroupId, slots: SlotRange) -> impl Iterator<Item = &Partition> {
+    let is_inside = move |first| slots.first < first && first <= slots.last;
+    map.partitions.iter().rev().filter(move |part| part.group != group && is_inside(part.first))
+}

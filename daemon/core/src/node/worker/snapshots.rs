@@ -1,0 +1,176 @@
+//! Schedules snapshot work in steps of a few tenths of a millisecond, so that it never delays clients or heartbeats.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::time::earliest;
+
+use crate::group::{Group, Sink};
+use crate::store::Remains;
+
+/// Target size of a piece: 0.1 ms to encode and send, 1 ms at 1 Gbit/s, 1 s at 1 Mbit/s.
+const PIECE_BYTES: u64 = 128 << 10;
+/// Size of a piece at the lowest rates.
+const PIECE_BYTES_MIN: u64 = 4 << 10;
+/// Pieces installed per step. One piece is sent per step.
+const INSTALLS_MAX: usize = 2;
+/// Records and tree nodes of retired replicas freed per step.
+const FREES_MAX: usize = 2_000;
+/// Pause between steps while clients are active, which leaves them most of the processor.
+const BUSY_PAUSE: Duration = Duration::from_millis(1);
+/// Clients count as active for this long after an operation.
+const BUSY_FOR: Duration = Duration::from_millis(10);
+/// Pause before a full link is tried again.
+const FULL_PAUSE: Duration = Duration::from_millis(1);
+/// Unused rate accumulates for this long.
+const BURST: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Default)]
+pub(super) struct SnapshotScheduler {
+    deadline: Option<Instant>,
+    /// The group served last, for round robin.
+    last: GroupId,
+    garbage: Vec<Remains>,
+    limiter: RateLimiter,
+    last_client_traffic: Option<Instant>,
+}
+
+impl SnapshotScheduler {
+    pub(super) const fn note_client_traffic(&mut self, now: Instant) {
+        self.last_client_traffic = Some(now);
+    }
+
+    /// Schedules a step if the group has snapshot work.
+    pub(super) fn watch(&mut self, now: Instant, group: &Group) {
+        if group.has_pieces() || group.next_puller().is_some() {
+            self.schedule(self.next_step(now));
+        }
+    }
+
+    /// Frees the state of a retired replica incrementally.
+    pub(super) fn discard(&mut self, now: Instant, state: Vec<Remains>) {
+        self.garbage.extend(state);
+        self.schedule(self.next_step(now));
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Does one step, and returns the groups to flush. `rate` is in bytes per second; 0 is unlimited.
+    pub(super) fn step(
+        &mut self,
+        now: Instant,
+        groups: &mut BTreeMap<GroupId, Group>,
+        rate: u64,
+        capacity: impl Fn(NodeId) -> Option<usize>,
+        outputs: &mut Sink,
+    ) -> Vec<GroupId> {
+        let next = self.next_step(now);
+        self.garbage.pop_if(|state| !state.free(FREES_MAX));
+        self.deadline = (!self.garbage.is_empty()).then_some(next);
+        let mut touched = Vec::new();
+        for group in self.round_robin(groups).filter(|group| group.has_pieces()).take(INSTALLS_MAX) {
+            group.take_piece(now, outputs);
+            self.last = group.id();
+            touched.push(group.id());
+            self.schedule(next);
+        }
+        let piece = if rate == 0 { PIECE_BYTES } else { (rate / 8).clamp(PIECE_BYTES_MIN, PIECE_BYTES) };
+        for group in self.round_robin(groups) {
+            let Some(learner) = group.next_puller() else { continue };
+            if rate > 0 && self.limiter.paid_until > now {
+                self.schedule(self.limiter.paid_until);
+                break;
+            }
+            if capacity(learner).is_some_and(|room| (room as u64) < 2 * PIECE_BYTES) {
+                self.schedule(now + FULL_PAUSE);
+                continue;
+            }
+            self.limiter.spend(now, group.give_piece(now, piece as usize, outputs), rate);
+            self.last = group.id();
+            touched.push(group.id());
+            self.schedule(next);
+            break;
+        }
+        touched
+    }
+
+    fn round_robin<'a>(
+        &self,
+        groups: &'a mut BTreeMap<GroupId, Group>,
+    ) -> impl Iterator<Item = &'a mut Group> + use<'a> {
+        let served = groups.range(..=self.last).count();
+        let mut order: Vec<&mut Group> = groups.values_mut().collect();
+        order.rotate_left(served);
+        order.into_iter()
+    }
+
+    fn next_step(&self, now: Instant) -> Instant {
+        let is_busy = self.last_client_traffic.is_some_and(|last| now.saturating_since(last) < BUSY_FOR);
+        now + if is_busy { BUSY_PAUSE } else { Duration::from_nanos(1) }
+    }
+
+    fn schedule(&mut self, at: Instant) {
+        self.deadline = earliest([self.deadline, Some(at)]);
+    }
+}
+
+#[derive(Debug, Default)]
+struct RateLimiter {
+    /// When the next piece may be sent.
+    paid_until: Instant,
+}
+
+impl RateLimiter {
+    fn spend(&mut self, now: Instant, bytes: u64, per_second: u64) {
+        if let Some(nanos) = (u128::from(bytes) * 1_000_000_000).checked_div(per_second.into()) {
+            let oldest = Instant::from_nanos(now.as_nanos().saturating_sub(BURST.as_nanos() as u64));
+            self.paid_until = self.paid_until.max(oldest)
+                + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_holds_for_any_piece_size() {
+        for piece in [4_096, 262_144, 3_000_000] {
+            let (mut rate, mut given, mut now) =
+                (RateLimiter::default(), 0, Instant::from_nanos(5_000_000_000));
+            let end = now + Duration::from_secs(10);
+            while now < end {
+                if rate.paid_until <= now {
+                    rate.spend(now, piece, 1_000_000);
+                    given += piece;
+                }
+                now += Duration::from_millis(1);
+            }
+            let most = 10_000_000 + 20_000 + piece;
+            assert!(given <= most && given >= 9_000_000, "{given} of {most}");
+        }
+    }
+
+    #[test]
+    fn copies_make_room_while_clients_are_served() {
+        let start = Instant::from_nanos(1_000_000_000);
+        let mut scheduler = SnapshotScheduler::default();
+        assert!(scheduler.next_step(start) < start + BUSY_PAUSE);
+        scheduler.note_client_traffic(start);
+        assert_eq!(scheduler.next_step(start), start + BUSY_PAUSE);
+        let later = start + BUSY_FOR;
+        assert!(scheduler.next_step(later) < later + BUSY_PAUSE, "nobody waits any more");
+    }
+
+    #[test]
+    fn no_rate_is_no_limit() {
+        let mut rate = RateLimiter::default();
+        rate.spend(Instant::ZERO, u64::MAX, 0);
+        assert_eq!(rate.paid_until, Instant::ZERO);
+    }
+}
