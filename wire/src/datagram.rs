@@ -82,7 +82,8 @@ pub const CRC_BYTES: usize = 4;
 /// Bytes of the AEAD tag that ends a sealed datagram.
 pub const TAG_BYTES: usize = 16;
 
-/// Least size of a HELLO: an answer to a source that may be forged is never longer than this (LINKS, datagram).
+/// Least size of a HELLO: an answer to a source that may be forged is never longer than this
+/// (docs/reference/protocol.md#handshake).
 pub const HELLO_MIN_BYTES: usize = 1200;
 
 /// Longest cookie, in bytes.

@@ -32,7 +32,7 @@ use crate::codec::{DecodeError, Reader, put_varint, varint_len};
 
 pub use ack::{ACK_RANGES_MAX, AckRanges, AckRangesIter, put_ack};
 
-/// Largest message of any class, in bytes (LINKS, classes: 16 MiB).
+/// Largest message of any class, in bytes (docs/internals/links.md#flow-control: 16 MiB).
 pub const MESSAGE_MAX_BYTES: usize = 16 << 20;
 
 const PAD: u8 = 0x00;

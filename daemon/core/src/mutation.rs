@@ -2,7 +2,7 @@
 //!
 //! Without the feature `mutations` no switch can be set and `mutated!` is the constant `false`.
 
-/// One broken rule (the design's list of mistakes that must be caught).
+/// One broken rule (docs/internals/testing.md#mutations).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Mutation {

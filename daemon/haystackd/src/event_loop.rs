@@ -49,7 +49,8 @@ const WAKER: Token = Token(3);
 /// Batches that one turn sends before it reads again: 512 datagrams, about 2 ms.
 const SEND_BATCHES: usize = 32;
 /// A deadline missed by more than this shows that this process stood still, and not the others: half a heartbeat
-/// (LINKS, "Failure detector"). All that peers have said meanwhile is then heard before any silence is judged.
+/// (docs/internals/membership.md#failure-detection). All that peers have said meanwhile is then heard before any
+/// silence is judged.
 const LATE: Duration = Duration::from_millis(50);
 /// A clean stop waits so long for the node to say that it has stopped; its own limit is 2 s.
 const STOP_LIMIT: Duration = Duration::from_millis(2500);

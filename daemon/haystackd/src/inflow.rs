@@ -18,7 +18,7 @@ use haystack_socket::{Intake, Socket};
 /// Datagrams that are read or sent under one reading of the clock: some 50 us of work, little beside any RTT that is
 /// measured with it.
 pub(crate) const BATCH: usize = 16;
-/// Datagrams that one turn takes before it sends (LINKS, "Loss and rate"): about 2 ms.
+/// Datagrams that one turn takes before it sends (docs/internals/architecture.md#the-path-of-a-put): about 2 ms.
 const TURN: usize = 32 * BATCH;
 /// Datagrams that one turn reads beyond that to hear the peers: some 4 ms, and more than come meanwhile.
 const AHEAD: usize = 4096;

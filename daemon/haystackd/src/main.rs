@@ -31,7 +31,7 @@ use mimalloc::MiMalloc;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 /// A million small records take a tenth less memory than with the C library's, which leaves pieces between them that are of
-/// no use (docs/PERFORMANCE.md).
+/// no use (docs/performance.md).
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

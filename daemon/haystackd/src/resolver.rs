@@ -11,7 +11,8 @@ use mio::Waker;
 
 use crate::config::{Looked, Names};
 
-/// How long until names are looked up again when nobody answers (LINKS: dead and seed members are asked every 10 s).
+/// How long until names are looked up again when nobody answers (docs/internals/membership.md#failure-detection: dead
+/// and seed members are asked every 10 s).
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// A thread that looks names up, one request at a time. It ends with its last request when this is dropped.

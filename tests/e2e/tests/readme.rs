@@ -1,22 +1,35 @@
-//! Every command of the README does what the README says.
+//! Checks the commands in the README and the manual.
 //!
-//! Lines in `sh` fences are run in their order, on a local cluster as `tools/dev` starts it, but on ports that are
-//! free. Lines in `console` fences
-//! run until Ctrl-C, need other hosts or would run these tests again: their program and flags must exist, or they stand
-//! in the operations guide too, whose own test runs them.
+//! Lines in `sh` fences run in order against a local cluster like that of `tools/dev`, on free ports. Lines in `console`
+//! fences cannot run here, so only their programs and flags are checked. `tests/systemd/guide` runs those of the
+//! operations guide.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use haystack_e2e::{Dev, binary, root, text};
 
+/// The concatenated pages at or below `path`, in name order.
+fn pages(path: &Path) -> String {
+    if path.is_dir() {
+        let mut paths: Vec<_> = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect();
+        paths.sort();
+        paths.iter().map(|path| pages(path)).collect()
+    } else if path.extension().is_some_and(|extension| extension == "md") {
+        fs::read_to_string(path).unwrap()
+    } else {
+        String::new()
+    }
+}
+
 /// The lines of all fences of a language.
 fn fences(language: &str) -> Vec<String> {
-    let readme = fs::read_to_string(root().join("README.md")).unwrap();
+    let manual = pages(&root().join("README.md")) + &pages(&root().join("docs"));
     let mut lines = Vec::new();
     let mut inside = false;
-    for line in readme.lines() {
+    for line in manual.lines() {
         match line.strip_prefix("```") {
             Some(begun) => inside = begun == language,
             None if inside => lines.push(line.to_owned()),
@@ -68,7 +81,7 @@ fn only_addresses_of_a_command_are_changed() {
 #[test]
 fn every_command_of_the_readme_succeeds() {
     let lines = fences("sh");
-    assert!(lines.len() >= 10, "the README lost its commands");
+    assert!(lines.len() >= 20, "the manual lost its commands");
     fs::create_dir_all(root().join("target")).unwrap();
     // Free ports, so that a cluster of somebody who tries things out is left alone.
     let dev = Dev::start(&[]);
@@ -84,7 +97,7 @@ fn every_command_of_the_readme_succeeds() {
 
 #[test]
 fn every_other_command_of_the_readme_exists_with_its_flags() {
-    let guide = fs::read_to_string(root().join("docs/OPERATIONS.md")).unwrap();
+    let guide = pages(&root().join("docs/operations"));
     for line in fences("console") {
         // Run on real hosts by the test of that guide.
         if guide.lines().any(|known| known == line) {
@@ -99,8 +112,8 @@ fn every_other_command_of_the_readme_exists_with_its_flags() {
             ["cargo", "build", ..] => continue,
             // Another program under the same name, which is not built here.
             ["cargo", "run", ..] if words.contains(&"--features") => continue,
-            [path, rest @ ..] if path.starts_with("target/release/") => {
-                (binary(path.trim_start_matches("target/release/")), rest.to_vec())
+            [path, rest @ ..] if path.starts_with("target/") => {
+                (binary(path.rsplit('/').next().unwrap()), rest.to_vec())
             }
             [script, ..] => {
                 assert!(root().join(script).exists(), "{script} does not exist");

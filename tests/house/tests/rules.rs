@@ -169,7 +169,7 @@ fn structopt_comes_without_color() {
     assert!(structopt.get("features").is_none(), "its color feature drags in unmaintained crates");
 }
 
-/// Tests, faults, planted mistakes, schedules and drills, by the names that `docs/SIMULATOR.md` has in its tables.
+/// Tests, faults, planted mistakes, schedules and drills, by the names that `docs/internals/faults.md` has in its tables.
 #[test]
 fn what_the_simulators_document_names_exists() {
     let mut known = BTreeSet::new();
@@ -185,11 +185,11 @@ fn what_the_simulators_document_names_exists() {
             }
         }
     }
-    let document = fs::read_to_string(root().join("docs/SIMULATOR.md")).unwrap();
+    let document = fs::read_to_string(root().join("docs/internals/faults.md")).unwrap();
     let mut breaches = Vec::new();
     for row in document.lines().filter(|line| line.starts_with('|')) {
         for name in row.split('`').skip(1).step_by(2).filter(|name| !known.contains(*name)) {
-            breaches.push(format!("docs/SIMULATOR.md: there is no {name}"));
+            breaches.push(format!("docs/internals/faults.md: there is no {name}"));
         }
     }
     report(&breaches);

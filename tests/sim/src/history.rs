@@ -144,7 +144,7 @@ impl History {
         held.map_or(Json::Null, name)
     }
 
-    /// Writes the history as JSON lines (FAULTS, "What the simulator must be").
+    /// Writes the history as JSON lines.
     ///
     /// # Errors
     /// If it cannot be written.

@@ -181,9 +181,9 @@ impl World {
         Ok(true)
     }
 
-    /// How long a leader may take: four election timeouts (CONSENSUS, "Election"), as long as the round trips that
-    /// were measured until now made them, and 2 s if that is more. Who did not heal counts too: as long as it answers, and
-    /// believes in the old leader, nobody takes over.
+    /// How long a leader may take: four election timeouts (docs/internals/consensus.md#election), as long as the round
+    /// trips that were measured until now made them, and 2 s if that is more. Who did not heal counts too: as long as
+    /// it answers, and believes in the old leader, nobody takes over.
     fn leader_within(&self) -> u64 {
         let nodes = self.daemons().filter_map(|at| self.hosts[at].daemon());
         if self.demand() == Demand::Founding {

@@ -1,7 +1,7 @@
 //! `haystackctl`: reads and writes a stormy-haystack cluster, and administers it.
 //!
 //! Data goes to standard output, words for people to standard error. The commands, the JSON shapes and the exit
-//! statuses are described in `docs/CLI.md`.
+//! statuses are described in `docs/reference/json.md` and `docs/reference/errors.md`.
 
 mod cli;
 mod clock;

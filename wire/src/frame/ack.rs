@@ -9,7 +9,7 @@ use super::ACK;
 use crate::codec::VARINT_MAX;
 use crate::codec::{DecodeError, Reader, put_varint, varint_len};
 
-/// Most ranges in one ACK (LINKS, frames).
+/// Most ranges in one ACK (docs/reference/protocol.md#frames).
 pub const ACK_RANGES_MAX: usize = 32;
 
 /// Appends an ACK of as many of `ranges` as fit into `room` bytes, at most [`ACK_RANGES_MAX`], and returns how many.

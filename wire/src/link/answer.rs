@@ -12,7 +12,7 @@ use crate::keys::Role;
 use crate::seal::{Association, Envelope, OpenedLong, Sealer};
 use crate::time::{Duration, Instant};
 
-/// A half-open handshake is forgotten after this (LINKS, EPFD: delays are assumed to be below 10 s).
+/// Lifetime of a half-open handshake: the longest assumed packet delay (docs/internals/links.md#lifetime).
 const HALF_OPEN_KEPT: Duration = Duration::from_secs(10);
 /// Half-open handshakes of peers beyond the bound of all (judgement: some lives of each of dozens of peers).
 pub(super) const PEERS_MORE: usize = 256;

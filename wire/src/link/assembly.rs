@@ -8,7 +8,7 @@ use crc32fast::Hasher;
 use crate::frame::Part;
 
 /// Memory is taken in steps of at least this many bytes once a message is that long, when something arrives for it, and
-/// never from a total that the sender announced (LINKS, classes).
+/// never from a total that the sender announced (docs/internals/links.md#flow-control).
 const STEP_BYTES: usize = 64 << 10;
 /// Most messages of a class are about as long as the one before, so that as much is taken at once: else they would be copied
 /// again and again while they grow. But no more than so many times what is here, or a byte would do to take much.

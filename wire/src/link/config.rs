@@ -107,7 +107,7 @@ impl Credit {
 /// The bounds of an endpoint. The defaults are those of the product; tests use smaller ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Windows of the classes, by [`Class::index`] (LINKS, classes).
+    /// Windows of the classes, by [`Class::index`] (docs/internals/links.md#flow-control).
     pub classes: [ClassLimits; Class::COUNT],
     /// Bytes of incomplete and early messages of all peers together, and likewise of all clients. Over it, only one link at a
     /// time goes on, so that one message after another is completed; a client that needs more than 5 s for that loses its link.

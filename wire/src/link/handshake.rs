@@ -18,9 +18,9 @@ use crate::rng::Rng;
 use crate::seal::{CookieKey, LongSealer};
 use crate::time::{Duration, Instant};
 
-/// First pause between two HELLOs (LINKS, handshake).
+/// First pause between two HELLOs (docs/reference/protocol.md#handshake).
 pub(super) const HELLO_PAUSE: Duration = Duration::from_millis(100);
-/// Longest pause between two HELLOs (LINKS, handshake).
+/// Longest pause between two HELLOs (docs/reference/protocol.md#handshake).
 pub(super) const HELLO_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// All that an endpoint knows of handshakes.

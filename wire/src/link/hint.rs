@@ -9,7 +9,7 @@ use crate::datagram::{ConnectionId, Reset, put_reset};
 use crate::keys::Role;
 use crate::time::{Duration, Instant};
 
-/// RESETs to one address (LINKS, handshake: 10/s).
+/// RESETs to one address (docs/reference/protocol.md#handshake: 10/s).
 const PER_SECOND: u32 = 10;
 /// Addresses whose RESETs are counted; with more in one second, the others get none.
 const ADDRESSES_MAX: usize = 1024;

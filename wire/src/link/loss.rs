@@ -19,20 +19,22 @@ use crate::time::{Duration, Instant};
 
 /// Reordering that is taken for granted, in packets (RFC 9002, section 6.1.1).
 const THRESHOLD_INITIAL: u64 = 3;
-/// Packets remembered at most, equal to the receiver's packet window (LINKS, perfect links, 2). A path that swallows
-/// everything never gets there: see [`Sent::on_probe_timeout`].
+/// Packets remembered at most, equal to the receiver's packet window (docs/internals/links.md#loss-recovery). A path
+/// that swallows everything never gets there: see [`Sent::on_probe_timeout`].
 pub(super) const TRACKED_MAX: usize = 16_384;
 /// Packets that nobody waits for (lost, or not worth an acknowledgement) remembered at most, while they are young: the
 /// acknowledgement of a lost one may still come (judgement: a window of them).
 const SETTLED_MAX: usize = 1024;
 /// The same for old ones, and for an idle link.
 const SETTLED_OLD_MAX: usize = 64;
-/// Lost packets are forgotten after this; later than the assumed longest delay changes nothing (LINKS, EPFD).
+/// Lost packets are forgotten after this; later than the assumed longest delay changes nothing
+/// (docs/internals/links.md#lifetime).
 const LOST_KEPT: Duration = Duration::from_secs(10);
 /// From this many probe timeouts in a row on, everything in flight is taken for lost. Memory stays bounded on a
 /// dead path, and what is sent when it heals is not held up by ghosts (RFC 9002, section 7.6: persistent congestion).
 const BLACKOUT_TIMEOUTS: u32 = 3;
-/// Backoff of probes ends here (LINKS, loss and rate: a healed partition flows again within about a second).
+/// Backoff of probes ends here (docs/internals/links.md#loss-recovery: a healed partition flows again within about a
+/// second).
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -391,7 +393,7 @@ impl Sent {
     /// No acknowledgement came within the probe timeout. The oldest packets are taken for lost, so that probes carry
     /// what they carried; after [`BLACKOUT_TIMEOUTS`] in a row, all are. Not a sign of congestion.
     pub(super) fn on_probe_timeout(&mut self, mut missing: impl FnMut(&Run)) -> Lost {
-        /// Probes per timeout (LINKS, loss and rate).
+        /// Probes per timeout (docs/internals/links.md#loss-recovery).
         const PROBES: u64 = 2;
         self.timeouts = self.timeouts.saturating_add(1);
         let limit = if self.timeouts >= BLACKOUT_TIMEOUTS { u64::MAX } else { PROBES };

@@ -23,8 +23,8 @@ const PROBES: u8 = 3;
 /// Time until it is tried again (RFC 8899, section 5.1.1).
 const RAISE_AFTER: Duration = Duration::from_secs(600);
 /// Losses of nothing but long datagrams, one after the other and while only shorter ones arrive, which show that the path
-/// has become narrower (LINKS, "Loss and rate"). Where one in five is lost by chance, that looks so once in hundreds of
-/// lone datagrams, and costs little.
+/// has become narrower (docs/internals/links.md#path-mtu). Where one in five is lost by chance, that looks so once in
+/// hundreds of lone datagrams, and costs little.
 const SWALLOWED: u32 = 4;
 
 /// What is known of a path's limit.

@@ -16,7 +16,8 @@ use crate::keys::{KeyId, ResetToken};
 use crate::seal::Sealer;
 use crate::time::{Duration, Instant};
 
-/// Fair-loss messages that may leave in spite of a full congestion window, per second (LINKS, EPFD).
+/// Fair-loss messages that may leave in spite of a full congestion window, per second
+/// (docs/internals/links.md#congestion-control).
 const EXEMPT_PER_SECOND: u64 = 20;
 /// Bytes of a datagram that a batch leaves to header, tag, its frame, a usual acknowledgement and a credit.
 const BESIDE_BATCH: usize = 96;

@@ -6,7 +6,7 @@ use super::ranges::RangeSet;
 use super::rtt::ACK_HOLD;
 use crate::time::Instant;
 
-/// Packets this far below the highest one are dropped unseen (LINKS, perfect links, 2).
+/// Packets this far below the highest one are dropped unseen (docs/internals/links.md#loss-recovery).
 const WINDOW: u64 = 16_384;
 /// Gaps remembered at most: a packet that arrives later than that many gaps is taken for a duplicate, and its content
 /// comes again (judgement: reordering over 256 separate losses is no longer reordering).

@@ -2,7 +2,7 @@
 
 use crate::time::{Duration, NAP, nanos, span};
 
-/// Assumed before the first sample (LINKS, loss and rate).
+/// Assumed before the first sample (docs/internals/links.md#loss-recovery).
 pub(super) const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// Timers are not finer than this (RFC 9002, section 6.1.2).
 pub(super) const GRANULARITY: Duration = Duration::from_millis(1);
@@ -12,8 +12,9 @@ pub(super) const ACK_HOLD: Duration = Duration::from_millis(5);
 /// The longest until it leaves: the other end may have been asleep.
 pub(super) const ACK_DELAY_MAX: Duration = ACK_HOLD.saturating_add(NAP);
 
-/// Nothing is on its way for longer (LINKS, EPFD: delays are assumed to be below 10 s). A longer sample shows that this process
-/// stood still with the acknowledgement at its door, and would have it probe once in minutes.
+/// Nothing is on its way for longer (docs/internals/links.md#lifetime: delays are assumed to be below 10 s). A longer
+/// sample shows that this process stood still with the acknowledgement at its door, and would have it probe once in
+/// minutes.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The estimate of one path. Kept in nanoseconds, since every packet asks for it.

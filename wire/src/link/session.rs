@@ -24,12 +24,12 @@ use crate::time::{Duration, Instant, earliest};
 
 /// An idle link gives memory back after this (judgement: longer than any pause of a busy link).
 const TIDY_AFTER: Duration = Duration::from_secs(1);
-/// Longest pause between two BLOCKED frames of a starved class (LINKS, classes: every probe timeout; judgement: not
-/// more often than this for ever, when the other end's user does not fetch).
+/// Longest pause between two BLOCKED frames of a starved class (docs/internals/links.md#flow-control: every probe
+/// timeout; judgement: not more often than this for ever, when the other end's user does not fetch).
 const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
-/// A client that is silent for so long is not waited for where its messages take the room of others' (LINKS, EPFD: delays are
-/// assumed to be below 10 s).
+/// A client that is silent for so long is not waited for where its messages take the room of others'
+/// (docs/internals/links.md#lifetime: delays are assumed to be below 10 s).
 const DEBTOR_SILENCE: Duration = Duration::from_secs(10);
 
 /// A path that answers no probe is called anew after this silence (judgement: longer than what loss alone does, short
@@ -413,7 +413,7 @@ impl Link {
     }
 
     fn probe(&mut self, now: Instant, context: &mut Context<'_>) {
-        /// Datagrams per probe timeout (LINKS, loss and rate).
+        /// Datagrams per probe timeout (docs/internals/links.md#loss-recovery).
         const PROBES: u8 = 2;
         let Some(path) = self.path.as_deref_mut() else { return };
         context.stats.probe_timeouts += 1;

@@ -11,7 +11,7 @@ use super::session::{Context, Link};
 use crate::frame::{Class, Extent, Frame, datagram_len, put_ack, put_datagram, strip_last_length};
 use crate::time::{Duration, Instant};
 
-/// Bytes that classes 1 to 3 may send per turn: 8:3:1 (LINKS, classes).
+/// Bytes that classes 1 to 3 may send per turn: 8:3:1 (docs/internals/links.md#flow-control).
 const QUANTUM_BYTES: [i64; Class::COUNT] = [0, 8 << 10, 3 << 10, 1 << 10];
 /// When nothing was heard for this long, fair-loss messages ask for an acknowledgement: else nobody would
 /// notice that another process lives at the address now.

@@ -6,7 +6,8 @@
 //! persisted (a successor that finds the list without `founded` in the life file testifies so), or if a listed
 //! process that never granted it says so and refuses it for ever.
 //!
-//! Why N of N: with `expect = N` of any hosts, six daemons cut 3|3 found two clusters (CONSENSUS, section 4).
+//! Why N of N: with `expect = N` of any hosts, six daemons cut 3|3 found two clusters
+//! (docs/internals/membership.md#bootstrap).
 
 mod changes;
 mod discovery;

@@ -1,4 +1,5 @@
-//! From view to view (CONSENSUS, section 3): what the coordinator wants, the stop-sign, and the next view.
+//! From view to view (docs/internals/consensus.md#reconfiguration): what the coordinator wants, the stop-sign, and the
+//! next view.
 //!
 //! The leader lets learners learn the log, and appends the stop-sign once they are near its end. It *closes* the view
 //! when two things are true: the stop-sign is decided, and a majority of the next view's replicas has the whole log.

@@ -13,7 +13,7 @@ pub(crate) mod witness;
 
 use std::fmt;
 
-/// A property of the design's list (FAULTS, "Bug classes").
+/// A checked property (docs/internals/testing.md#checked-properties).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Property {
     /// Histories are linearizable.

@@ -17,7 +17,7 @@ use crate::world::{Setting, World};
 
 /// Two rounds of 100 ms; the round trips here are too short to stretch them.
 const ELECTION_TIMEOUT: u64 = 200 * MILLIS;
-/// A write succeeds again within four of them (CONSENSUS, section 1).
+/// A write succeeds again within four of them (docs/internals/consensus.md#election).
 const WITHIN: u64 = 4 * ELECTION_TIMEOUT;
 /// How long a drill goes on looking before it gives up.
 const PATIENCE: u64 = 10 * SECONDS;

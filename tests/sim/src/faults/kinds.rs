@@ -47,7 +47,7 @@ faults! {
     Split = "split",
     /// Two parts with one daemon in both.
     Bridge = "bridge",
-    /// Each daemon reaches only its neighbours in a row (CONSENSUS, the chained cut).
+    /// Each daemon reaches only its neighbours in a row (docs/internals/consensus.md#election).
     Chain = "chain",
     /// Every daemon but one reaches only that one (quorum-loss).
     Star = "star",

@@ -60,7 +60,8 @@ fn unlist_from(queue: &mut VecDeque<Key>, key: Key) {
 /// Least rest: 1 ms, as timers are no finer.
 const PAUSE_LEAST: Duration = Duration::from_millis(1);
 /// So many times an operation is sent elsewhere without waiting longer each time: daemons that pass requests on to a
-/// dead leader say nothing either, and with 100 ms each this covers an election (CONSENSUS: four timeouts of 200 ms).
+/// dead leader say nothing either, and with 100 ms each this covers an election (docs/internals/consensus.md#election:
+/// four timeouts of 200 ms).
 const EAGER_RETRIES: u32 = 10;
 
 /// Where an attempt goes. Writes that are submitted to a group one after another all take the same one, so that it is looked for once.

@@ -190,7 +190,8 @@ fn every_word_that_may_be_meant_exists() {
 
 #[test]
 fn the_commands_that_administrators_are_told_exist() {
-    let text = include_str!("../../../../docs/OPERATIONS.md");
+    let pages = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations")).unwrap();
+    let text: String = pages.map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap()).collect();
     let lines: Vec<_> = text.lines().filter(|line| line.starts_with("haystackctl ")).collect();
     assert!(lines.len() > 20);
     for line in lines {

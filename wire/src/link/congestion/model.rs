@@ -1,6 +1,6 @@
 //! A model of the path in the place of a window that losses drive: how fast it delivers, and how long a round trip takes
-//! while nothing waits. In flight is what fills it, at most twice, and a loss counts only where there is a queue too (LINKS,
-//! "Loss and rate"). So losses by chance slow nobody down, and no queue is kept full.
+//! while nothing waits. In flight is what fills it, at most twice, and a loss counts only where there is a queue too
+//! (see docs/internals/links.md#congestion-control). So losses by chance slow nobody down, and no queue is kept full.
 //!
 //! As BBR (draft-ietf-ccwg-bbr) it asks for more now and then, and looks for the shortest round trip again. Unlike it, a
 //! round in which a queue stands replaces what was known of the rate, and the queue is drained at once: all that
@@ -33,7 +33,7 @@ const DRAINS: u32 = 2;
 const WINDOW_PACKETS: u64 = 4;
 /// What leaves in this time may leave at once: on slow lines ten packets would be a queue (judgement).
 const BURST_MS: u64 = 10;
-/// In flight at most, in sixteenths of what fills the path (LINKS, "Loss and rate": twice).
+/// In flight at most, in sixteenths of what fills the path (docs/internals/links.md#congestion-control: twice).
 const WIDTH_MAX: u64 = 32;
 /// Losses by chance are made up for up to this share, in 1/1024 (judgement: where a short queue overflows unseen, more would
 /// only make more of them).
@@ -155,7 +155,8 @@ impl Model {
         self.queue > self.shortest / 8 + TICK
     }
 
-    /// Whether so much waits that losses are no chance (LINKS, "Loss and rate": 1.25 times the shortest round trip).
+    /// Whether so much waits that losses are no chance (docs/internals/links.md#congestion-control: 1.25 times the
+    /// shortest round trip).
     fn has_long_queue(&self) -> bool {
         self.queue > self.shortest / 4 + TICK
     }

@@ -52,11 +52,11 @@ use loss::{Arrival, ROW_MOST};
 use peer::Peer;
 pub use stats::Stats;
 
-/// Most peers that a detector watches: the members that a membership is planned for (DESIGN, "Scale").
+/// Most peers that a detector watches: the members that a membership is planned for (docs/reference/limits.md).
 pub const PEERS_LIMIT: usize = 1_024;
 /// Raised floors of peers no longer watched that are remembered, in peers.
 pub const FLOORS_LIMIT: usize = 1_024;
-/// The longest delay assumed. Longer silences are cuts (LINKS, "Failure detector").
+/// The longest delay assumed. Longer silences are cuts (docs/internals/membership.md#failure-detection).
 pub const DELAY_LIMIT: Duration = Duration::from_secs(10);
 /// Shortest distance of heartbeats: links exempt 20 datagrams a second and peer from congestion control, and ticks
 /// may lie half a heartbeat apart.

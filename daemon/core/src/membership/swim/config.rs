@@ -38,7 +38,7 @@ pub const PAGES_MOST: usize = 8;
 /// Most datagrams of records in each period of gossip, to everybody: 160 kB/s.
 pub const PAGES_PER_PERIOD: u32 = 32;
 
-/// Times and counts. The defaults are those of the design: SWIM (Das et al. 2002), Lifeguard (Dadgar et al. 2017).
+/// Times and counts. The defaults follow SWIM (Das et al. 2002), Lifeguard (Dadgar et al. 2017).
 #[derive(Clone, Debug)]
 pub struct Timing {
     /// Between two probes at full health.

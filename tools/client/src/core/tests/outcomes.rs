@@ -1,4 +1,4 @@
-//! What an operation is told, whatever happened to its attempts (CONSENSUS, clients; FAULTS 20 to 22).
+//! What an operation is told, whatever happened to its attempts (docs/internals/consensus.md#client-sessions).
 
 use bytes::Bytes;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId};

@@ -1,0 +1,110 @@
+//! Links and citations must name files and headings that exist.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The manual's location in the repository and in the Debian package.
+const MANUAL_PREFIXES: [&str; 2] = ["docs/", "usr/share/doc/stormy-haystack/"];
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
+}
+
+/// The text files below `dir` with their contents, without build output and fuzzing inputs.
+fn text_files(dir: &Path) -> Vec<(PathBuf, String)> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if [".git", "target", "corpus", "artifacts", "seeds"].iter().any(|name| path.ends_with(name)) {
+            continue;
+        }
+        if path.is_dir() {
+            files.extend(text_files(&path));
+        } else if let Ok(text) = fs::read_to_string(&path) {
+            files.push((path, text));
+        }
+    }
+    files
+}
+
+/// The lines of a Markdown page outside its code fences.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    page.split("\n```").step_by(2).flat_map(str::lines)
+}
+
+/// The anchor that GitHub generates for a heading.
+fn anchor(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.chars().filter(|&c| c.is_alphanumeric() || "-_".contains(c)).collect()
+}
+
+/// Whether `link`, a relative path with an optional anchor, is valid on the page `from`.
+fn resolves(from: &Path, link: &str) -> bool {
+    let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { from.to_owned() } else { from.parent().unwrap().join(file) };
+    if fragment.is_empty() {
+        return target.exists();
+    }
+    fs::read_to_string(target)
+        .is_ok_and(|page| prose(&page).any(|line| line.starts_with('#') && anchor(line) == fragment))
+}
+
+/// The paths that `line` cites, relative to the manual.
+fn citations(line: &str) -> impl Iterator<Item = &str> {
+    line.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-#:".contains(c))
+        .filter(|word| !word.contains("://"))
+        .filter_map(|word| MANUAL_PREFIXES.iter().find_map(|prefix| word.split_once(prefix)))
+        .map(|(_, path)| path.trim_end_matches(['.', ':']))
+}
+
+#[test]
+fn relative_links_resolve() {
+    let mut checked = 0;
+    let mut broken = Vec::new();
+    for (path, text) in text_files(&root()) {
+        if path.extension().is_none_or(|extension| extension != "md") {
+            continue;
+        }
+        let links =
+            prose(&text).flat_map(|line| line.split("](").skip(1)).filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains(':')) {
+            checked += 1;
+            if !resolves(&path, link) {
+                broken.push(format!("{}: {link}", path.display()));
+            }
+        }
+    }
+    assert!(checked > 0, "found no links");
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn cited_pages_exist() {
+    let index = root().join("docs/README.md");
+    let mut checked = 0;
+    let mut broken = Vec::new();
+    for (path, text) in text_files(&root()) {
+        // Man pages escape their hyphens.
+        let text = text.replace("\\-", "-");
+        for (number, line) in text.lines().enumerate() {
+            for cited in citations(line) {
+                checked += 1;
+                if !resolves(&index, cited) {
+                    broken.push(format!("{}:{}: {cited}", path.display(), number + 1));
+                }
+            }
+        }
+    }
+    assert!(checked > 0, "found no citations");
+    assert!(broken.is_empty(), "not in the manual:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn missing_files_and_headings_are_detected() {
+    let readme = root().join("README.md");
+    assert!(resolves(&readme, "#client-example"));
+    assert!(!resolves(&readme, "#no-such-heading"));
+    assert!(!resolves(&readme, "no-such-page.md"));
+}
