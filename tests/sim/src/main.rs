@@ -1,7 +1,6 @@
 //! `haystack-sim`: runs clusters in virtual time. One seed is one run; a violation ends with status 1 and the line
 //! that shows it again.
 
-#[cfg(feature = "mutations")]
 mod mutants;
 mod night;
 
@@ -89,11 +88,9 @@ struct Cli {
     #[structopt(long)]
     coverage: bool,
     /// Plants every mistake in turn, runs seeds and scenarios until it is reported, and prints what was.
-    #[cfg(feature = "mutations")]
     #[structopt(long)]
     mutations: bool,
-    /// Breaks a rule on purpose; needs a build with the feature `mutations`.
-    #[cfg(feature = "mutations")]
+    /// Breaks a rule on purpose.
     #[structopt(long)]
     mutation: Option<String>,
     #[structopt(subcommand)]
@@ -110,15 +107,8 @@ enum Part {
 }
 
 impl Cli {
-    #[cfg(feature = "mutations")]
     fn wants_mutations(&self) -> Option<bool> {
         self.mutations.then(|| mutants::all_are_found(self.from, self.seeds, self.jobs))
-    }
-
-    #[cfg(not(feature = "mutations"))]
-    #[expect(clippy::unused_self, reason = "it is asked where mutations can be named")]
-    const fn wants_mutations(&self) -> Option<bool> {
-        None
     }
 
     fn profile(&self) -> Profile {
@@ -152,7 +142,6 @@ impl Cli {
         })
     }
 
-    #[cfg(feature = "mutations")]
     fn broken_rules(&self) -> Result<haystack_core::mutation::Mutations, String> {
         use haystack_core::mutation::{Mutation, Mutations};
         let Some(name) = &self.mutation else { return Ok(Mutations::none()) };
@@ -163,16 +152,9 @@ impl Cli {
             .ok_or(format!("no mutation is called {name}; there are: {}", known.join(", ")))
     }
 
-    #[cfg(not(feature = "mutations"))]
-    #[expect(clippy::unnecessary_wraps, reason = "it can fail where mutations can be named")]
-    fn broken_rules(&self) -> Result<haystack_core::mutation::Mutations, String> {
-        Ok(haystack_core::mutation::Mutations::none())
-    }
-
     /// The line that shows a seed again.
     fn replay(&self, seed: u64, options: &Options) -> String {
         let line = options.replay(seed);
-        #[cfg(feature = "mutations")]
         if let Some(mutation) = &self.mutation {
             return format!("{line} --mutation {mutation}");
         }

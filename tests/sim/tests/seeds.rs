@@ -65,7 +65,6 @@ fn directed_schedules_hold() {
 }
 
 /// What few seeds come to, or none.
-#[cfg(feature = "mutations")]
 #[test]
 fn mutations_are_noticed_by_their_directed_schedules() {
     use haystack_core::mutation::Mutations;
@@ -82,7 +81,6 @@ fn mutations_are_noticed_by_their_directed_schedules() {
 }
 
 /// Mistakes that show within few seeds. `haystack-sim --mutations` looks for all of them.
-#[cfg(feature = "mutations")]
 #[test]
 fn mutations_are_noticed_within_a_bounded_number_of_seeds() {
     use haystack_core::mutation::{Mutation, Mutations};
