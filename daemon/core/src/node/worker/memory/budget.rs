@@ -1,4 +1,4 @@
-//! Admission control that keeps every node within its memory limit (docs/ARCHITECTURE.md, "Memory limits").
+//! Admission control that keeps every node within its memory limit (docs/internals/architecture.md#memory-limits).
 
 use std::collections::BTreeMap;
 
