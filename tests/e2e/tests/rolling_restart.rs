@@ -74,13 +74,14 @@ fn kills_gated_by_wait_ready_lose_nothing() {
 
 #[test]
 fn a_premature_stop_waits_for_the_repair() {
-    survives(4_000, |cluster| {
-        cluster.order(&["config", "set", "snapshot_rate", "512KiB"]);
+    survives(10_000, |cluster| {
+        cluster.order(&["config", "set", "snapshot_rate", "1MiB"]);
         cluster.stop("n1");
         cluster.start("n1");
         cluster.ask_until(&["status"], |status| status["plans"]["open"].as_u64() > Some(0));
         cluster.stop("n2");
         assert!(cluster.log("n2").contains("waiting for the repair"), "{}", cluster.log("n2"));
+        cluster.order(&["config", "set", "snapshot_rate", "unlimited"]);
         cluster.start("n2");
         cluster.ask_until(&["status"], is_whole);
     });

@@ -445,5 +445,5 @@ fn answers_have_these_bytes() {
 fn peers_have_these_bytes() {
     let samples = borrowed(peers());
     check(&samples);
-    has_all_kinds(&samples, 0, 16);
+    has_all_kinds(&samples, 0, 18);
 }
