@@ -48,14 +48,14 @@ fn ambiguous_input_writes_nothing_until_the_format_is_given() {
 }
 
 #[test]
-fn lost_output_is_an_error() {
+fn lost_output_is_an_error_unless_the_reader_closed_the_pipe() {
     let dev = Dev::start(&["--nodes", "1"]);
     // Larger than a pipe's buffer, so the write fails even if a concurrent fork briefly holds the read end.
     assert!(feed(&mut dev.ctl_command(&words("put big -")), &[b'x'; 200_000]).status.success());
     let run = |line, out: Stdio| dev.ctl_command(&words(line)).stdout(out).output().unwrap().status.code();
-    for line in ["get big", "dump"] {
+    for line in ["get big", "dump", "events", "partitions"] {
         let (_, closed) = std::io::pipe().unwrap();
-        assert_eq!(run(line, closed.into()), Some(2), "{line}");
+        assert_eq!(run(line, closed.into()), Some(0), "{line}");
     }
     for line in ["put k v", "get k", "dump", "key new", "status", "--version"] {
         assert_eq!(run(line, File::create("/dev/full").unwrap().into()), Some(2), "{line}");

@@ -23,7 +23,7 @@ use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 fn main() -> ExitCode {
     disable_core_dumps();
     let (ended, json) = match cli::parse(std::env::args_os()) {
-        Ok(Asked::Text(text)) => (output::line_unless_closed(&text).map(|()| Exit::Done), false),
+        Ok(Asked::Text(text)) => (output::line(&text).map(|()| Exit::Done), false),
         Ok(Asked::Command(command, options)) => {
             let json = options.json;
             let options = if command.is_local() {

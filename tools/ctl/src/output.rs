@@ -14,28 +14,16 @@ use serde_json::{Map, Value};
 
 use crate::failure::{Exit, Failure};
 
-/// Writes bytes to standard output.
+/// Writes bytes to standard output. A closed pipe is no error: the reader, such as `head`, reports its own failures.
 ///
 /// # Errors
-/// If they cannot all be written, including when the reader has closed the pipe.
+/// If they cannot be written for any other reason.
 pub(crate) fn write(bytes: &[u8]) -> Result<(), Failure> {
-    write_flushed(bytes).map_err(|error| cannot_write(&error))
-}
-
-/// Writes a line of help or of an endless stream, where closing the pipe is the normal way to stop reading.
-///
-/// # Errors
-/// If the line cannot be written for any other reason.
-pub(crate) fn line_unless_closed(text: &str) -> Result<(), Failure> {
-    match write_flushed(format!("{text}\n").as_bytes()) {
+    let mut out = io::stdout().lock();
+    match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(cannot_write(&error)),
         _ => Ok(()),
     }
-}
-
-fn write_flushed(bytes: &[u8]) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush())
 }
 
 /// What is said when standard output takes no more.

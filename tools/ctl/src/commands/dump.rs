@@ -58,6 +58,7 @@ pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
             say(&format!("dumped {done} of {} partitions in {seconds:.2} s", tally.parts));
             Ok(Exit::Done)
         }
+        Err(Ended::PipeClosed) => Ok(Exit::Done),
         Err(Ended::Output(error)) => {
             Err(Failure::usage(format!("the dump is NOT complete: {}", output::cannot_write(&error).message)))
         }
@@ -91,6 +92,8 @@ struct Tally {
 /// Why a dump ended early.
 #[derive(Debug)]
 enum Ended {
+    /// The reader closed the pipe, as `head` does.
+    PipeClosed,
     /// Standard output takes no more.
     Output(io::Error),
     /// A page of the partition with these slots could not be read.
@@ -115,7 +118,7 @@ enum Told {
 
 impl From<io::Error> for Ended {
     fn from(error: io::Error) -> Self {
-        Self::Output(error)
+        if error.kind() == io::ErrorKind::BrokenPipe { Self::PipeClosed } else { Self::Output(error) }
     }
 }
 

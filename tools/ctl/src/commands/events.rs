@@ -37,7 +37,7 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
     let mut follower = Follower::new(asked.from);
     loop {
         match follower.poll(&mut source) {
-            Ok(told) => told.iter().try_for_each(|told| tell(told, &follower, context.json, asked.follow))?,
+            Ok(told) => told.iter().try_for_each(|told| tell(told, &follower, context.json))?,
             Err(error) if !follower.is_lost() => return Err(context.failure(&error, false)),
             // It is said already that the daemon is lost: one will come.
             Err(_) => {}
@@ -62,15 +62,14 @@ pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
     Ok(stop)
 }
 
-fn tell(told: &Told, follower: &Follower, as_json: bool, follow: bool) -> Result<(), Failure> {
+fn tell(told: &Told, follower: &Follower, as_json: bool) -> Result<(), Failure> {
     match told {
         Told::Event { seen_by, record } => {
             let time = show::time(wall(), record.age_ms);
-            let print = if follow { output::line_unless_closed } else { output::line };
             if as_json {
-                print(&show::json(record, &time, seen_by, follower.names()).to_string())
+                output::json(&show::json(record, &time, seen_by, follower.names()))
             } else {
-                print(&show::text(record, &time, follower.names()))
+                output::line(&show::text(record, &time, follower.names()))
             }
         }
         other => {

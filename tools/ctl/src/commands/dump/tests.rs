@@ -121,7 +121,7 @@ fn a_dump_that_breaks_off_says_where() {
 }
 
 #[test]
-fn a_closed_pipe_and_a_full_disk_are_errors() {
+fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
     struct Broken(io::ErrorKind);
     impl Write for Broken {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
@@ -136,7 +136,7 @@ fn a_closed_pipe_and_a_full_disk_are_errors() {
         let ask = |asked| store.answer(asked);
         write_all(&store.parts, ask, false, &mut Broken(kind), &mut Tally::default(), |_| {}).unwrap_err()
     };
-    assert!(matches!(end(io::ErrorKind::BrokenPipe), Ended::Output(_)));
+    assert!(matches!(end(io::ErrorKind::BrokenPipe), Ended::PipeClosed));
     assert!(matches!(end(io::ErrorKind::StorageFull), Ended::Output(_)));
 }
 
