@@ -90,7 +90,7 @@ fn serve(
     if let Some(addr) = resolved.metrics {
         // Fail before this process is recorded. The list of predecessors is bounded, and restarts that wait for a late
         // address would push out the process that the cluster still counts on.
-        TcpListener::bind(addr).map_err(|source| Failure::Metrics { addr, source })?;
+        bind_with_fallback(addr, TcpListener::bind).map_err(|source| Failure::Metrics { addr, source })?;
     }
     let begin = move || Ok((life.begin(before)?, Arc::new(life)));
     let Some((identity, life)) = interruptible(&mut signals, log, begin)? else { return Ok(End::Stopped) };
