@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use haystack_client::{Connection, Error, Refusal};
 use haystack_e2e::metrics::{get, value};
-use haystack_e2e::{Cluster, text};
+use haystack_e2e::{Cluster, feed, text};
 
 const LIMIT: u64 = 16 << 20;
 
@@ -56,6 +56,20 @@ fn one_hash_tag_fills_the_limit_and_status_and_logs_follow() {
     let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
     fill_and_recover(&cluster, || await_log(&cluster, "n3", "memory is full"));
     assert!(!cluster.log("n1").contains("does not fit"));
+}
+
+#[test]
+fn a_load_that_fits_succeeds_and_a_larger_one_names_the_limit() {
+    let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
+    let load = |keys: std::ops::Range<u32>| {
+        let lines: String = keys.map(|key| format!("{key}\t{key:01000}\n")).collect();
+        feed(&mut cluster.ctl_command(&["load", "-", "--timeout", "60"]), lines.as_bytes())
+    };
+    let fits = load(0..15_000);
+    assert!(fits.status.success(), "{fits:?}");
+    let excess = load(15_000..19_000);
+    assert_eq!(excess.status.code(), Some(3), "{excess:?}");
+    assert!(text(&excess.stderr).contains("raise `memory_limit`"), "{excess:?}");
 }
 
 #[test]

@@ -69,6 +69,9 @@ impl Client {
                 Ok(Answer::Applied { at: *at, effect: detached_effect(effect) })
             }
             (Work::User(Operation::Resolve(_)), Outcome::NeverApplies) => Ok(Answer::NeverApplies),
+            (Work::User(Operation::Write(_)), Outcome::NeverApplies) if op.is_fencing => {
+                Err(Error::Refused(Refusal::Full))
+            }
             (Work::User(Operation::Write(_)), Outcome::NeverApplies) => Err(Error::NeverApplied),
             (Work::User(Operation::Resolve(ticket)), Outcome::SessionExpired) => {
                 if ticket.session.group == op.group {
@@ -132,6 +135,8 @@ impl Client {
     fn on_refused(&mut self, now: Instant, link: LinkId, key: Key, attempt: u32, refusal: Refusal) {
         let Some(op) = self.ops.get_mut(key) else { return };
         op.refusal = Some(refusal.clone());
+        // Repeating the write would only be refused again, and one lost attempt would leave it unknown at its deadline.
+        op.is_fencing |= refusal == Refusal::Full;
         // What an earlier attempt met says nothing about the one under way.
         let is_current = op.is_last(attempt) && matches!(op.state, State::Sent(_));
         if !is_current {

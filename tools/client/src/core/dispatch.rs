@@ -24,6 +24,14 @@ use crate::error::{Error, Usage, Wait};
 fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &Op) -> Result<(), SendError> {
     let (id, group, history) = (key.mark(op.attempts), op.group, op.history);
     let body = match &op.work {
+        Work::User(Operation::Write(write)) if op.is_fencing => {
+            let Some((session, seq)) = op.session else { return Ok(()) };
+            RequestBody::Command(RequestBody::command(&Command::Resolve {
+                session,
+                seq,
+                key: write.key().clone(),
+            }))
+        }
         Work::User(Operation::Write(write)) => {
             let Some((session, seq)) = op.session else { return Ok(()) };
             let request = WriteRequest { id, group, history, session, seq, ack_below: op.ack_below, write };

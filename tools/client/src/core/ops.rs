@@ -104,6 +104,8 @@ pub(super) struct Op {
     open: u64,
     /// An open attempt is not told apart any more: whatever is refused, that one may have been appended.
     lost: bool,
+    /// An attempt was refused as `Full`. Further attempts are fences, which settle the unanswered ones.
+    pub(super) is_fencing: bool,
     /// The link it was last sent on.
     pub(super) link: Option<LinkId>,
     /// How long the next attempt waits for its answer.
@@ -136,6 +138,7 @@ impl Op {
             jumps: 0,
             open: 0,
             lost: false,
+            is_fencing: false,
             link: None,
             retry: Duration::ZERO,
             backoff: Duration::ZERO,

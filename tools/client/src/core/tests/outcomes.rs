@@ -105,6 +105,21 @@ fn a_refusal_is_told_only_if_every_attempt_was_refused() {
 }
 
 #[test]
+fn a_write_refused_as_full_fences_its_unanswered_attempt() {
+    let mut world = World::new(5, 1, 1);
+    world.call(put("a", "0"), 5000).unwrap();
+    world.daemons[0].script.extend([Act::Keep, Act::Refuse(Refusal::Full)]);
+    let start = world.now;
+    assert_eq!(world.call(put("a", "1"), 60_000), Err(Error::Refused(Refusal::Full)));
+    assert!(world.now - start < ms(1000));
+    world.release(0);
+    assert_eq!(value(world.call(Operation::get("a"), 5000)), Some(Bytes::from("0")));
+
+    world.daemons[0].script.extend([Act::ServeSilently, Act::Refuse(Refusal::Full)]);
+    assert_eq!(effect(world.call(put("a", "2"), 60_000)), Effect::Written, "the first attempt was applied");
+}
+
+#[test]
 fn a_refusal_that_may_pass_is_retried_until_the_deadline() {
     let mut world = World::new(6, 1, 1);
     world.daemons[0].script.extend(vec![Act::Refuse(Refusal::Overloaded); 6]);

@@ -188,6 +188,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
     fn submit(&mut self, mut flight: Flight, operation: Operation) -> Result<(), Error> {
         let error = match self.pipe.submit(operation) {
             Ok(id) => {
+                flight.written_before = self.report.lines;
                 self.flights.insert(id, flight);
                 return Ok(());
             }
@@ -211,7 +212,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
             wait = Duration::ZERO;
             if let Some(mut flight) = self.flights.remove(&id) {
                 self.report.retries += u64::from(attempts.saturating_sub(1));
-                let step = flight.step(outcome);
+                let step = flight.step_or_retry(outcome, self.report.lines);
                 self.follow(flight, step)?;
             }
         }

@@ -11,7 +11,7 @@
 //! was applied and overwritten in the meantime is applied a second time.
 
 use bytes::Bytes;
-use haystack_client::{Answer, Effect, Error, Expect, Operation, Refusal, Ticket, Usage, Versioned};
+use haystack_client::{Answer, Effect, Error, Expect, Operation, Refusal, Ticket, Usage, Versioned, Wait};
 
 /// Times that a line is begun again before the load gives up: each takes a fault of its own (judgement).
 const TRIES: u32 = 16;
@@ -27,6 +27,8 @@ pub(crate) struct Flight {
     pub(crate) value: Bytes,
     /// Bytes of the input that it takes.
     pub(crate) span: u64,
+    /// Lines that the load had written when this one was last submitted.
+    pub(crate) written_before: u64,
     stage: Stage,
     tries: u32,
 }
@@ -72,7 +74,7 @@ impl Flight {
     /// A line, and its first write.
     pub(crate) fn new(number: u64, key: Bytes, value: Bytes, span: u64) -> (Self, Operation) {
         let put = Operation::put(key.clone(), value.clone());
-        (Self { number, key, value, span, stage: Stage::Put, tries: 0 }, put)
+        (Self { number, key, value, span, written_before: 0, stage: Stage::Put, tries: 0 }, put)
     }
 
     /// Takes the answer to what was asked last.
@@ -85,6 +87,18 @@ impl Flight {
                 other => Step::Unknown(None, error_of(other)),
             },
             Stage::Swap => self.on_swapped(outcome),
+        }
+    }
+
+    /// As [`Self::step`], but a write that timed out under backpressure is repeated if the load, which has now `written`
+    /// lines, made progress meanwhile: it only lost out to the other lines.
+    pub(crate) fn step_or_retry(&mut self, outcome: Result<Answer, Error>, written: u64) -> Step {
+        match self.step(outcome) {
+            Step::Missing(
+                error @ (Error::Refused(Refusal::Overloaded)
+                | Error::Unreachable(Wait::Window(_) | Wait::Link)),
+            ) if written > self.written_before => self.put_again(error),
+            step => step,
         }
     }
 

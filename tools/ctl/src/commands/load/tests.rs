@@ -27,6 +27,8 @@ struct Faults {
     lost: f64,
     /// A session expires, or is found expired when it is asked about a write.
     expired: f64,
+    /// These writes are throttled until their deadline, while others succeed.
+    starved: std::ops::Range<u64>,
     /// From this write on, the cluster answers like this.
     end: Option<(u64, Refusal)>,
     /// Questions about lost writes have no answer.
@@ -124,6 +126,9 @@ impl Fake {
             && number >= *from
         {
             return Err(Error::Refused(refusal.clone()));
+        }
+        if self.faults.starved.contains(&number) && !self.applied.is_empty() {
+            return Err(Error::Refused(Refusal::Overloaded));
         }
         let session = SessionId { group: GROUP, index: LogIndex(1) };
         let ticket = Ticket { cluster: ClusterId([7; 16]), session, seq: number, key: key.clone() };
@@ -230,6 +235,16 @@ fn every_line_is_written_exactly_once_whatever_happens_to_the_answers() {
             .collect();
         assert!(again.is_sorted(), "seed {seed}: lines with one key are written in their order");
     }
+}
+
+#[test]
+fn throttled_lines_are_repeated_only_while_the_load_makes_progress() {
+    let text: String = (0..100).map(|number| format!("{number}\n")).collect();
+    let (report, fake, _) = load(text.clone(), 1, Faults { starved: 20..60, ..Faults::default() });
+    assert_eq!((report.exit(None), fake.applied.len()), (Exit::Done, 100));
+    let (report, fake, _) =
+        load(text, 1, Faults { end: Some((0, Refusal::Overloaded)), ..Faults::default() });
+    assert_eq!((report.stop.unwrap().error, fake.next), (Error::Refused(Refusal::Overloaded), 100));
 }
 
 #[test]
