@@ -52,11 +52,12 @@ fn signal_joiners(cluster: &Cluster, signal: &str) {
 #[test]
 fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
     let mut cluster = cluster();
-    for end in [Cluster::stop, Cluster::kill] {
-        await_three_members(&cluster);
+    cluster.order(&["config", "set", "repair_after", "3s"]);
+    for end in [Cluster::kill, Cluster::stop] {
         end(&mut cluster, "n1");
         start_wiped(&mut cluster);
         assert_founder_rejoins(&cluster);
+        await_three_members(&cluster);
     }
 }
 

@@ -133,7 +133,7 @@ impl Coordinator {
         let Some(map) = directory.map() else { return Vec::new() };
         let mut wanted = self.changes.views(directory);
         let hold_down = map.settings.repair_after_ms.map_or(self.hold_down, Duration::from_millis);
-        let drained = drained(map);
+        let retired = retired(map);
         for record in map.nodes.iter().filter(|record| record.state != NodeState::Gone) {
             let node = record.info.node;
             let (health, silence) = members
@@ -141,7 +141,7 @@ impl Coordinator {
                 .map_or((Health::Silent, Duration::ZERO), |member| (member.health, member.silence));
             let state = self.state(now, node, record.state, health, (silence, hold_down));
             // Nothing is left that could be missed when it comes back.
-            let over = || drained.contains(&node) && self.is_silent(now, node, hold_down);
+            let over = || retired.contains(&node) && self.is_silent(now, node, hold_down);
             if let Some(state) = state.or_else(|| over().then_some(NodeState::Gone)) {
                 wanted.push(DirectoryCommand::Decide { node, state });
             }
@@ -239,9 +239,16 @@ impl Coordinator {
     }
 }
 
-/// The nodes that are drained and hold nothing any more.
-fn drained(map: &PartitionMap) -> BTreeSet<NodeId> {
-    let leaving = map.nodes.iter().filter(|record| record.state == NodeState::Draining);
+/// The nodes without replicas that are drained, or are down while another node has their name and address. The latter
+/// are left by restarts with an empty state directory, and would fill the node table.
+fn retired(map: &PartitionMap) -> BTreeSet<NodeId> {
+    let is_superseded = |old: &NodeInfo| {
+        let mut up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
+        up.any(|new| new.info.name == old.name && new.info.addr == old.addr)
+    };
+    let leaving = map.nodes.iter().filter(|record| {
+        record.state == NodeState::Draining || record.state == NodeState::Down && is_superseded(&record.info)
+    });
     let leaving: BTreeSet<NodeId> = leaving.map(|record| record.info.node).collect();
     if leaving.is_empty() {
         return leaving;

@@ -23,6 +23,19 @@ pub(crate) fn find_silent_node(view: &View, text: &str) -> Result<NodeId, Failur
     find(view, text, false)
 }
 
+/// The node whose replicas `new` is to take. A superseded process has none, so its name means its successor.
+///
+/// # Errors
+/// As [`find_node`].
+pub(crate) fn find_replaced_node(view: &View, text: &str, new: NodeId) -> Result<NodeId, Failure> {
+    let silent = find_silent_node(view, text);
+    let is_current = |id: &NodeId| view.row(*id).is_some_and(|row| !view.is_superseded(row));
+    match find_node(view, text) {
+        Ok(live) if live != new && !silent.as_ref().is_ok_and(is_current) => Ok(live),
+        _ => silent,
+    }
+}
+
 fn find(view: &View, text: &str, up: bool) -> Result<NodeId, Failure> {
     let known = || view.nodes.iter().filter_map(|row| Some((row, row.node?)));
     let lower = text.to_ascii_lowercase();
@@ -38,7 +51,9 @@ fn find(view: &View, text: &str, up: bool) -> Result<NodeId, Failure> {
         return Err(Failure::usage(message));
     };
     let meant: Vec<_> = fitting.iter().copied().filter(|(row, _)| row.up == up).collect();
-    match (&fitting[..], &meant[..]) {
+    let preferred = if meant.is_empty() { &fitting } else { &meant };
+    let current: Vec<_> = preferred.iter().copied().filter(|(row, _)| !view.is_superseded(row)).collect();
+    match (&preferred[..], &current[..]) {
         ([(_, id)], _) | (_, [(_, id)]) => Ok(*id),
         _ => {
             let ids: Vec<String> = fitting.iter().map(|(row, id)| format!("{} {id}", who(row))).collect();
@@ -59,6 +74,10 @@ fn is_at(row: &NodeStatus, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use haystack_wire::message::directory::NodeState;
+    use haystack_wire::message::plan::Plans;
+
+    use super::super::status::before_restart;
     use super::super::status::tests::{node, status_of, view_of};
     use super::*;
     use crate::failure::Exit;
@@ -74,6 +93,22 @@ mod tests {
         for text in ["", "127.0.0.2:7401", "n", "zz"] {
             assert!(find_node(&view, text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_superseded_process_neither_hides_its_successor_nor_blocks_a_restart() {
+        let mut status = status_of(1);
+        let state = Some(NodeState::Down);
+        status.nodes.push(NodeStatus { node: Some(node(9)), up: false, state, ..status.nodes[2].clone() });
+        let view = view_of([status.clone()]);
+        assert_eq!(before_restart(&view, &Plans::default()), [""; 0]);
+        assert_eq!(find_replaced_node(&view, "n3", node(1)), Ok(node(3)));
+        assert_eq!(find_replaced_node(&view, "n3", node(3)), Ok(node(9)));
+        assert_eq!(find_silent_node(&view, "n3"), Ok(node(9)), "it can still be removed");
+        status.nodes[2].up = false;
+        let view = view_of([status]);
+        assert_eq!((find_node(&view, "n3"), find_silent_node(&view, "n3")), (Ok(node(3)), Ok(node(3))));
+        assert!(!before_restart(&view, &Plans::default()).is_empty());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use haystack_wire::message::plan::Order;
 use serde_json::json;
 
 use super::ask::{self, Denial, Taken};
-use super::node::{find_node, find_silent_node};
+use super::node::{find_node, find_replaced_node, find_silent_node};
 use super::status::{View, look};
 use super::until::{Goal, wait};
 use super::{plans, status};
@@ -65,7 +65,8 @@ pub(crate) fn remove(asked: &Remove, context: &Context) -> Result<Exit, Failure>
 pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failure> {
     let desk = Desk::open(context)?;
     // A dead node and the one in its place may bear the same name.
-    let (old, new) = (find_silent_node(&desk.view, &asked.old)?, find_node(&desk.view, &asked.new)?);
+    let new = find_node(&desk.view, &asked.new)?;
+    let old = find_replaced_node(&desk.view, &asked.old, new)?;
     if old == new {
         let who = desk.view.row(old).map_or_else(|| old.short(), status::who);
         return Err(Failure::usage(format!("{who} cannot take its own place: name two nodes")));

@@ -158,6 +158,22 @@ fn who_is_drained_and_silent_keeps_no_name_from_its_replacement() {
 }
 
 #[test]
+fn a_down_node_is_removed_once_it_has_a_successor_and_no_replicas() {
+    let mut office = Office::new();
+    office.see(4, Health::Alive);
+    office.pass(2 * TICK);
+    [1, 4].into_iter().for_each(|number| office.see(number, Health::Silent));
+    office.pass(2 * HOLD_DOWN);
+    assert_eq!(office.state(4), Some(NodeState::Down));
+    for (old, new) in [(1, 5), (4, 6)] {
+        let successor = NodeInfo { node: info(new).node, ..info(old) };
+        office.sightings.insert(successor.node, sighting(successor, Health::Alive));
+    }
+    office.pass(HOLD_DOWN);
+    assert_eq!((office.state(1), office.state(4)), (Some(NodeState::Down), None));
+}
+
+#[test]
 fn what_is_not_decided_is_proposed_again_but_not_at_every_turn() {
     let mut office = Office::new();
     office.decides = false;

@@ -109,6 +109,7 @@ pub(crate) fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
         format!("{names}: too few replicas to lose one, and a restart loses what the daemon holds")
     }));
     missing.extend(view.nodes.iter().filter_map(|node| match node.state {
+        _ if view.is_superseded(node) => None,
         Some(NodeState::Gone) => None,
         Some(NodeState::Joining) => Some(format!("{} is joining", who(node))),
         None if node.up && node.member == Some(MemberState::Alive) => {

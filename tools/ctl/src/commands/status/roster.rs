@@ -50,7 +50,13 @@ impl Row<'_> {
 /// The rows, in the order of the view.
 pub(super) fn rows(view: &View) -> Vec<Row<'_>> {
     let rank = |node: &NodeStatus| {
-        (node.up, node.reported, node.state != Some(NodeState::Gone), node.state.is_some())
+        (
+            node.up,
+            node.reported,
+            !view.is_superseded(node),
+            node.state != Some(NodeState::Gone),
+            node.state.is_some(),
+        )
     };
     let mut rows: Vec<Row<'_>> = Vec::new();
     for node in &view.nodes {

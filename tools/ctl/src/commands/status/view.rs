@@ -95,6 +95,19 @@ impl View {
         self.nodes.iter().find(|row| row.node == Some(node))
     }
 
+    /// Whether `row` is a dead process without replicas, whose name has passed to another member.
+    pub(crate) fn is_superseded(&self, row: &NodeStatus) -> bool {
+        let matters = |row: &NodeStatus| {
+            let mut replicas = self.groups.iter().flat_map(|group| &group.replicas);
+            row.up || replicas.any(|replica| Some(replica.node) == row.node)
+        };
+        !matters(row)
+            && self
+                .nodes
+                .iter()
+                .any(|other| other.name == row.name && other.state.is_some() && matters(other))
+    }
+
     /// Whether the node itself answered.
     pub(crate) fn answered(&self, node: Option<NodeId>) -> bool {
         self.answers.iter().any(|(_, status)| Some(status.node) == node)
