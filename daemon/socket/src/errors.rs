@@ -33,6 +33,11 @@ pub fn is_mtu_probe_failure(error: &io::Error, len: usize, to: SocketAddr) -> bo
     Errno::from_io_error(error) == Some(Errno::MSGSIZE) && len > base_mtu(to)
 }
 
+/// Whether a datagram exceeded the MTU of the loopback interface, which the links assume to be the default of 65,536.
+pub(crate) fn exceeds_loopback_mtu(error: &io::Error, to: SocketAddr) -> bool {
+    Errno::from_io_error(error) == Some(Errno::MSGSIZE) && to.ip().to_canonical().is_loopback()
+}
+
 /// Whether a send may have failed because its source address is not local.
 pub(crate) fn may_be_bad_source(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::INVAL | Errno::NETUNREACH | Errno::ADDRNOTAVAIL))

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use haystack_wire::link::base_mtu;
 use quinn_udp::UdpSocketState;
 
-use crate::errors::{is_mtu_probe_failure, may_be_bad_source};
+use crate::errors::{exceeds_loopback_mtu, is_mtu_probe_failure, may_be_bad_source};
 use crate::pktinfo::Headers;
 use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 
@@ -125,7 +125,13 @@ impl Outflow {
             let source = socket.source_for(first.to);
             // How many trains leave, and how many datagrams that is.
             let result = if first.is_single() {
-                self.send_singles(socket, source).map(|count| (count, count))
+                let sent = match self.send_singles(socket, source) {
+                    Err(error) if exceeds_loopback_mtu(&error, first.to) => {
+                        self.send_fragmented(socket, source)
+                    }
+                    sent => sent,
+                };
+                sent.map(|count| (count, count))
             } else if let Some(offload) = &self.offload {
                 let together = &self.bytes[first.start..first.end];
                 let sent = socket.send_together(offload, together, first.segment, source, first.to);
@@ -179,6 +185,15 @@ impl Outflow {
             None if rest.len() > FEW => socket.send_each::<CALL>(singles),
             None => socket.send_each::<FEW>(singles),
         }
+    }
+
+    /// Sends the next single datagram over a loopback interface whose MTU is too small for it.
+    #[cold]
+    fn send_fragmented(&mut self, socket: &Socket, source: Option<IpAddr>) -> io::Result<usize> {
+        let Train { to, start, end, .. } = self.trains[self.gone];
+        let datagram = &self.bytes[start..end];
+        let Some(source) = source else { return socket.send(datagram, to).map(|()| 1) };
+        socket.with_fragmentation(|sender| self.headers.send(sender, source, std::iter::once((datagram, to))))
     }
 
     /// Makes each datagram of the first train that is left a train of its own.

@@ -15,6 +15,7 @@ use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
 use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, sendmmsg};
 use socket2::{Domain, Protocol, Type};
 
+use crate::errors::exceeds_loopback_mtu;
 use crate::sources::Sources;
 use crate::spill;
 
@@ -106,6 +107,23 @@ impl Socket {
         }
     }
 
+    /// As [`Self::with_sender`], but lets the kernel fragment. Only for loopback, where no path MTU is probed.
+    #[cold]
+    pub(crate) fn with_fragmentation<T>(
+        &self,
+        mut send: impl FnMut(&UdpSocket) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let addr = self.local_addr()?;
+        self.with_sender(|sender| {
+            if addr.is_ipv6() {
+                sockopt::set_ipv6_mtu_discover(sender, Ipv6PathMtuDiscovery::DONT)?;
+            }
+            sockopt::set_ip_mtu_discover(sender, Ipv4PathMtuDiscovery::DONT)?;
+            let result = send(sender);
+            keep_whole(&socket2::SockRef::from(sender), addr).and(result)
+        })
+    }
+
     #[cold]
     fn open_spill(&self) -> io::Result<UdpSocket> {
         self.spills.set(self.spills.get() + 1);
@@ -146,7 +164,11 @@ impl Socket {
     /// # Errors
     /// If the kernel does not take it.
     pub fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        self.with_sender(|sender| sender.send_to(datagram, self.spelled(to))).map(|_| ())
+        let send = |sender: &UdpSocket| sender.send_to(datagram, self.spelled(to)).map(|_| ());
+        match self.with_sender(send) {
+            Err(error) if exceeds_loopback_mtu(&error, to) => self.with_fragmentation(send),
+            result => result,
+        }
     }
 
     /// Lets the kernel hand over datagrams of one sender as one from now on (UDP_GRO, udp(7)); false if it cannot. Only

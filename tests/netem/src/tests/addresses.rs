@@ -1,6 +1,6 @@
 //! Source addresses, address families and firewalls.
 
-use haystack_e2e::{metrics, text};
+use haystack_e2e::{Cluster, Place, metrics, text};
 
 use super::{bootstrap, isolated, stdout_of};
 use crate::network::{CLIENTS, Network, batch, run};
@@ -40,6 +40,20 @@ fn hosts_with_two_ipv6_addresses_form_a_cluster_and_serve_at_both() {
             batch("ip", host, &format!("address add fd77::1:{n}/64 dev eth0 nodad preferred_lft 0\n"));
         }
         serves_at(&["[fd77::1:1]", "[fd77::1:2]", "[fd77::1:3]"], &["fd77::1", "fd77::1:1", "10.77.0.1"]);
+    });
+}
+
+#[test]
+fn a_loopback_interface_with_a_small_mtu_carries_large_values() {
+    isolated(|| {
+        run("ip", &["link", "set", "lo", "up", "mtu", "1500"], "");
+        let value = "x".repeat(100_000);
+        for (ip, listen) in [("127.0.0.1", "127.0.0.1"), ("127.0.0.2", "[::]"), ("[::1]", "[::]")] {
+            let place = Place { addr: format!("{ip}:7400"), listen: listen.to_owned(), within: Vec::new() };
+            let cluster = Cluster::found_at(vec![place], &["--replicas=1"]);
+            cluster.order(&["put", "k", &value]);
+            assert!(cluster.order(&["get", "k"]).contains(&value));
+        }
     });
 }
 
