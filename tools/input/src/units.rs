@@ -45,11 +45,20 @@ pub fn duration(text: &str, bare_unit: Duration) -> Result<Duration, String> {
         lower.strip_suffix('s').map_or((&*lower, bare_unit.as_secs_f64()), |number| (number, 1.0));
     let parsed = match number.parse::<f64>() {
         Ok(number) => Duration::try_from_secs_f64(number * unit).ok(),
+        Err(_) if may_overflow(&lower) => None,
         Err(_) => humantime::parse_duration(&lower).ok(),
     };
     parsed.ok_or_else(|| {
         format!("invalid duration `{text}`: use a number with us, ms, s, min, h or d, such as 30s")
     })
+}
+
+/// humantime panics if several terms add up to exactly 2^64 seconds.
+fn may_overflow(text: &str) -> bool {
+    let digits = |text: &str| text.bytes().filter(u8::is_ascii_digit).count();
+    let terms: Vec<_> = text.split(char::is_alphabetic).map(digits).filter(|digits| *digits > 0).collect();
+    // Fewer than 58 terms of up to 10 digits stay below that sum, even in years.
+    terms.len() > 50 || terms.len() > 1 && terms.iter().any(|digits| *digits > 10)
 }
 
 /// Parses a duration whose default unit is the second.
@@ -112,6 +121,7 @@ mod tests {
         for text in ["", "s", "-1", "-1ms", "nan", "inf", "1,5s", "1m30", "99999999999999999999d"] {
             assert!(seconds(text).is_err_and(|error| error.contains("30s")), "{text}");
         }
+        assert!(seconds("18446744073709551615s 1000ms").is_err());
         assert!(boolean("maybe").is_err());
     }
 }
