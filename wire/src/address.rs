@@ -32,9 +32,13 @@ impl FromStr for Address {
         if let Ok(ip) = bare.parse::<IpAddr>() {
             return Ok(Self::Ip(canonical((ip, DEFAULT_PORT).into())));
         }
-        let wrong = |why: &str| Err(format!("`{text}` is no address: {why}"));
+        let wrong = |why: &str| Err(format!("invalid address `{text}`: {why}"));
         if let Ok(addr) = text.parse::<SocketAddr>() {
-            return if addr.port() == 0 { wrong("port 0 is none") } else { Ok(Self::Ip(canonical(addr))) };
+            return if addr.port() == 0 {
+                wrong("port 0 is not allowed")
+            } else {
+                Ok(Self::Ip(canonical(addr)))
+            };
         }
         let (name, port) = match text.rsplit_once(':') {
             None => (text, DEFAULT_PORT),
@@ -46,7 +50,7 @@ impl FromStr for Address {
         let legal = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         let numeric = name.chars().all(|c| c.is_ascii_digit() || c == '.');
         if name.is_empty() || name.len() > 253 || !name.chars().all(legal) || numeric {
-            return wrong("write `n1.example:7400`, `10.0.0.1:7400` or `[fd00::1]:7400`");
+            return wrong("use `n1.example:7400`, `10.0.0.1:7400` or `[fd00::1]:7400`");
         }
         Ok(Self::Name(name.to_owned(), port))
     }

@@ -13,16 +13,16 @@ pub const VARINT_MAX: u64 = (1 << 62) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// The input ended inside the field.
-    #[error("{0} is cut short")]
+    #[error("{0} is truncated")]
     Truncated(&'static str),
     /// The field has a value that means nothing.
-    #[error("{0} has no such value")]
+    #[error("{0} has an invalid value")]
     Invalid(&'static str),
     /// The field is over its limit.
-    #[error("{0} is over its limit")]
+    #[error("{0} exceeds its limit")]
     TooLong(&'static str),
     /// Bytes are left after the last field.
-    #[error("bytes are left after {0}")]
+    #[error("trailing bytes after {0}")]
     Trailing(&'static str),
 }
 

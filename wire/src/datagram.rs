@@ -168,7 +168,7 @@ pub enum DropReason {
     #[error("too short")]
     Short,
     /// The fixed bit or the magic is missing: not our protocol.
-    #[error("not this protocol")]
+    #[error("unknown protocol")]
     Foreign,
     /// A version that is not spoken here, or not in this association.
     #[error("wrong version")]
@@ -183,10 +183,10 @@ pub enum DropReason {
     #[error("own datagram")]
     Own,
     /// Not sealed, where everything must be.
-    #[error("not sealed")]
+    #[error("not encrypted")]
     Unsealed,
     /// Sealed, where there is no key.
-    #[error("sealed, without a key here")]
+    #[error("encrypted, but no key is configured")]
     Sealed,
     /// Sealed with a key that is not in the ring.
     #[error("unknown key")]
@@ -201,7 +201,7 @@ pub enum DropReason {
     #[error("packet number out of range")]
     PacketNumber,
     /// CRC or tag do not match: damaged, forged, of another association, or the wrong key.
-    #[error("not authentic")]
+    #[error("authentication failed")]
     Authentic,
     /// Authentic, but without meaning.
     #[error("malformed: {0}")]

@@ -108,34 +108,37 @@ impl KeyId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeyError {
     /// There is no key.
-    #[error("the key file holds no key: make one with `haystackctl key new`")]
+    #[error("the key file contains no key: create one with `haystackctl key new`")]
     Empty,
     /// There are more keys than one, and than the two cluster keys of a change.
     #[error(
-        "line {0} of the key file holds one key too many: a file holds one key, or two different cluster keys while the \
-         cluster changes from one to the other"
+        "line {0} of the key file has an extra key: the file must contain one key, or two different cluster keys \
+         during rotation"
     )]
     Several(usize),
     /// The line is neither kind of key.
     #[error(
-        "line {0} of the key file starts with neither `haystack-cluster-key-1` nor `haystack-client-key-1`: copy the \
-         file again, make a key with `haystackctl key new`, or update this program if the key was made by a newer one"
+        "line {0} of the key file starts with neither `haystack-cluster-key-1` nor `haystack-client-key-1`: copy \
+         the file again, create a key with `haystackctl key new`, or upgrade this program if a newer version \
+         created the key"
     )]
     Kind(usize),
     /// The line has too few or too many words.
     #[error(
-        "line {0} of the key file has the wrong number of words: it must read `haystack-cluster-key-1 KEY` or \
+        "line {0} of the key file has the wrong number of fields: expected `haystack-cluster-key-1 KEY` or \
          `haystack-client-key-1 RIGHTS KEY`; copy the file again"
     )]
     Words(usize),
     /// The client's rights mean nothing.
     #[error(
-        "line {0} of the key file: rights are some of `r`, `w`, `a` in this order, such as `rw`; copy the file again"
+        "line {0} of the key file: rights must be a combination of `r`, `w`, `a` in this order, such as `rw`; copy \
+         the file again"
     )]
     Rights(usize),
     /// The key is no 64 hexadecimal digits.
     #[error(
-        "line {0} of the key file: the key is not 64 hexadecimal digits, so it was cut or changed; copy the file again"
+        "line {0} of the key file: the key is not 64 hexadecimal digits, so it was truncated or modified; copy the \
+         file again"
     )]
     Digits(usize),
 }

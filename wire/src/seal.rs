@@ -45,7 +45,7 @@ const LINK_END_BYTES: usize = 24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SealError {
     /// All packet numbers (or counts) of this key are used: shake hands again.
-    #[error("no packet number is left under this key")]
+    #[error("packet numbers are exhausted for this key")]
     Exhausted,
     /// The ring has no such key.
     #[error("no such key")]

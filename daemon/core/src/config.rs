@@ -87,27 +87,25 @@ pub enum ConfigError {
     #[error("founders must be 1 to {FOUNDERS_LIMIT} different addresses, the same list on every host")]
     Founders,
     /// There are neither founders nor seeds.
-    #[error(
-        "set founders, to found a cluster together with exactly these daemons, or seeds, to join one that is there"
-    )]
+    #[error("set founders to bootstrap a new cluster, or seeds to join an existing one")]
     Alone,
     /// `zone` or `host` is over its limit.
-    #[error("zone and host must have {NAME_LIMIT} bytes at most")]
+    #[error("zone and host must be at most {NAME_LIMIT} bytes long")]
     Place,
     /// `replicas` is out of range.
     #[error("replicas must be 1 to {REPLICAS_LIMIT}")]
     Replicas,
     /// The own address is missing among the founders.
     #[error(
-        "advertise = {0} is not among the founders: list it there, or set advertise to the address that is; a daemon \
-         that joins a cluster has seeds and no founders"
+        "advertise = {0} is not among the founders: add it, or set advertise to a listed address; to join an \
+         existing cluster, set seeds instead of founders"
     )]
     NotAFounder(SocketAddr),
     /// `partitions` is out of range.
     #[error("partitions must be 1 to {GROUPS_LIMIT}")]
     Partitions,
     /// `read_lease` is out of range.
-    #[error("read_lease must be 0, for none, or {LEASE_LEAST} to {LEASE_MOST} milliseconds")]
+    #[error("read_lease must be 0 (disabled) or {LEASE_LEAST} to {LEASE_MOST} milliseconds")]
     ReadLease,
     /// `value_limit` is out of range.
     #[error("value_limit must be 1 to {VALUE_LIMIT} bytes")]

@@ -67,21 +67,21 @@ counters! {
     /// Counters of what a node does itself.
     pub struct Stats;
 
-    /// Messages of peers that could not be decoded.
+    /// Peer messages that could not be decoded.
     drop_malformed,
     /// Messages that only a peer may send, on a client's link.
     drop_not_a_peer,
     /// Messages for a group that this node has no replica of.
     drop_no_group,
-    /// Messages of another view, or from a process that is no replica.
+    /// Messages from another view or from a non-replica.
     drop_stranger,
-    /// Messages between groups that a full link refused; the broadcast sends them again.
+    /// Replication messages dropped by a full link; they are retransmitted.
     drop_backpressure,
     /// Messages to a process without a link.
     drop_no_link,
-    /// Answers that a client's full link refused; the client asks again.
+    /// Replies dropped by a full client link; the client retries.
     drop_reply,
-    /// Messages of clients beyond what one turn does for them; the client asks again.
+    /// Client messages beyond the work budget of one loop iteration; the client retries.
     drop_excess,
     /// Gossip received while this process belongs to no cluster.
     drop_no_cluster,

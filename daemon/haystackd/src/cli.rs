@@ -86,7 +86,7 @@ pub(crate) struct Dev {
 
 /// A port, or 0 for any.
 fn port(text: &str) -> Result<u16, String> {
-    text.parse().map_err(|_| format!("`{text}` is no port: write 1 to 65535, or 0 for any that are free"))
+    text.parse().map_err(|_| format!("invalid port `{text}`: use 1 to 65535, or 0 to pick free ports"))
 }
 
 /// What the command line asks for.

@@ -245,7 +245,7 @@ pub(crate) struct Resolved {
 
 /// Said of founders whose names have no address now, where that is no mistake.
 pub(crate) const NOT_ALL_PRESENT: &str =
-    "not all have an address now; this daemon belongs to a cluster, and finds it by the others";
+    "some names do not resolve; this node will rejoin its cluster through the other members";
 
 /// What a running daemon takes up when its configuration is read again.
 const RELOADED: [&str; 2] = ["seeds", "log_level"];
@@ -279,13 +279,13 @@ impl fmt::Display for Resolved {
             let founders = node.founder_names.len();
             if node.replicas as usize > founders {
                 let count = if founders == 1 {
-                    "1 founder makes 1".to_owned()
+                    "limited to 1 by the number of founders".to_owned()
                 } else {
-                    format!("{founders} founders make {founders}")
+                    format!("limited to {founders} by the number of founders")
                 };
                 writeln!(
                     f,
-                    "replicas = {} # {count}: a daemon has one replica of a partition at most",
+                    "replicas = {} # {count}: a node holds at most one replica of a partition",
                     node.replicas
                 )?;
             } else {
@@ -367,7 +367,7 @@ pub(crate) struct Problem {
 impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.len() > 1 {
-            write!(f, "{} things are wrong:\n  ", self.0.len())?;
+            write!(f, "{} configuration errors:\n  ", self.0.len())?;
         }
         let lines = self.0.iter().map(|Problem { place, text }| format!("{place}: {text}"));
         f.write_str(&lines.collect::<Vec<_>>().join("\n  "))

@@ -42,13 +42,13 @@ const END_LIMIT: Duration = Duration::from_secs(3);
 /// Runs a local cluster until a signal stops it or all of it has died.
 pub(crate) fn dev(options: &Dev) -> Result<(), Failure> {
     // Caught from here on, so that a signal at any moment leaves nothing behind.
-    let signals =
-        Signals::new([SIGINT, SIGTERM, SIGHUP, SIGQUIT]).map_err(Failure::system("catch signals"))?;
+    let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGQUIT])
+        .map_err(Failure::system("install signal handlers"))?;
     let addrs = addresses(options)?;
     let temp = tempfile::Builder::new()
         .prefix("haystack-dev-")
         .tempdir()
-        .map_err(Failure::system("make a temporary directory"))?;
+        .map_err(Failure::system("create a temporary directory"))?;
     let mut cluster = Cluster::new(options.clone(), addrs, temp, signals)?;
     let outcome = cluster.run();
     let ended = cluster.end();
@@ -65,13 +65,14 @@ fn addresses(options: &Dev) -> Result<Vec<SocketAddr>, Failure> {
     }
     if let Some(replicas) = options.replicas.filter(|replicas| *replicas > u32::from(count)) {
         return Err(Failure::Usage(format!(
-            "--replicas {replicas}: {count} daemons have one replica of a partition each at most; take fewer, or \
-             --nodes {replicas}"
+            "--replicas {replicas}: exceeds the number of nodes ({count}); lower it, or use --nodes {replicas}"
         )));
     }
     if options.port.checked_add(count - 1).is_none() {
         let port = options.port;
-        return Err(Failure::Usage(format!("--port {port}: {count} ports from there on go beyond 65535")));
+        return Err(Failure::Usage(format!(
+            "--port {port}: {count} consecutive ports would go beyond 65535"
+        )));
     }
     let bind = |position: u16| {
         let port = if options.port == 0 { 0 } else { options.port + position };
@@ -114,7 +115,7 @@ impl Cluster {
         temp: TempDir,
         mut signals: Signals,
     ) -> Result<Self, Failure> {
-        let poll = Poll::new().map_err(Failure::system("make an event poller"))?;
+        let poll = Poll::new().map_err(Failure::system("create an event poller"))?;
         poll.registry()
             .register(&mut signals, SIGNALS, Interest::READABLE)
             .map_err(Failure::system("watch signals"))?;
@@ -145,7 +146,7 @@ impl Cluster {
             self.turn(timeout)?;
             self.follow()?;
         }
-        print("stopping; what was stored ends with the cluster");
+        print("stopping; the cluster's data is discarded");
         Ok(())
     }
 
@@ -155,7 +156,7 @@ impl Cluster {
             if position == 0 {
                 // What is wrong with the flags is told once and not by every daemon.
                 config::load(None, self.settings(position))?;
-                let ends = "Their data is in memory and ends with this command.";
+                let ends = "Data is kept in memory and discarded on exit.";
                 print(format_args!(
                     "starting {count} daemons with {} partitions. {ends}",
                     self.options.partitions
@@ -192,7 +193,7 @@ impl Cluster {
             match self.members.get_mut(event.token().0) {
                 Some(member) => {
                     let before = member.runs();
-                    member.read().map_err(Failure::system("hear from a daemon"))?;
+                    member.read().map_err(Failure::system("read a daemon's output"))?;
                     if before && !member.runs() && !self.told_to_stop {
                         self.on_death(event.token().0)?;
                     }
@@ -220,9 +221,7 @@ impl Cluster {
         let Some(how) = member.how_it_ended() else { return Ok(()) };
         let who = format!("{} ({}, process {})", member.name, member.addr, member.pid());
         if !self.was_ready {
-            return Err(Failure::Dev(format!(
-                "{who} {how} before the cluster was ready; what it said is above"
-            )));
+            return Err(Failure::Dev(format!("{who} {how} before the cluster was ready; see its log above")));
         }
         let all = self.members.len();
         let running = self.running();
@@ -233,15 +232,13 @@ impl Cluster {
             )));
         }
         let outlook = self.replicas().map_or_else(
-            || "`haystackctl status` tells how the partitions stand".to_owned(),
+            || "see `haystackctl status` for partition health".to_owned(),
             |replicas| replicas.outlook(&running),
         );
         let (next, again) = match (member.was_stopped(), member.was_ready) {
             (true, _) => ("It stays stopped", false),
-            (false, true) => ("It is started again, as a new process that gets what the others have", true),
-            (false, false) => {
-                ("It was not ready before that, and is not started again: what it said is above", false)
-            }
+            (false, true) => ("Restarting it; the new process copies its data from the other nodes", true),
+            (false, false) => ("It never became ready and is not restarted; see its log above", false),
         };
         print(format_args!("{who} {how}. {left} of {all} daemons are left: {outlook}. {next}"));
         self.returning.remove(&position);
@@ -279,7 +276,7 @@ impl Cluster {
             self.tell_at = Some(now + HICCUP);
         } else if self.tell_at.is_some_and(|at| at <= now) {
             let waiting = self.members.iter().filter_map(|member| match &member.state {
-                State::Waits(text) => Some(format!("{} waits for {text}", member.name)),
+                State::Waits(text) => Some(format!("{}: {text}", member.name)),
                 _ => None,
             });
             print(format_args!("not ready: {}", waiting.collect::<Vec<_>>().join("; ")));
@@ -315,8 +312,8 @@ impl Cluster {
         }
         for member in &mut self.members {
             if member.runs() {
-                print(format_args!("{} does not end; ending it by force", member.name));
-                member.kill().map_err(Failure::system("end a daemon"))?;
+                print(format_args!("{} did not stop in time; killing it", member.name));
+                member.kill().map_err(Failure::system("stop a daemon"))?;
             }
         }
         Ok(())

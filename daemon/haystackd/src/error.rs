@@ -41,7 +41,7 @@ pub(crate) enum Failure {
     },
     /// Another daemon uses the state directory.
     #[error(
-        "another haystackd{} uses the state directory {}: stop it, or give each daemon a `state_dir` of its own",
+        "another haystackd{} uses the state directory {}: stop it, or give each daemon its own `state_dir`",
         .holder.map_or(String::new(), |pid| format!(" (process {pid})")), .dir.display()
     )]
     Locked {
@@ -52,8 +52,8 @@ pub(crate) enum Failure {
     },
     /// The state directory cannot be used.
     #[error(
-        "cannot use the state directory {}: {source}. It must be a directory that this user may write to; \
-         set `state_dir` or --state-dir to another, or correct its owner and mode", .dir.display()
+        "cannot use the state directory {}: {source}. It must be a directory writable by this user; change \
+         `state_dir` or --state-dir, or correct its owner and mode", .dir.display()
     )]
     StateDir {
         /// The state directory.
@@ -63,9 +63,8 @@ pub(crate) enum Failure {
     },
     /// The life file says nothing that can be understood.
     #[error(
-        "the life file {} is damaged ({problem}). It keeps this daemon from silently founding a second, empty \
-         cluster. Restore it from a backup; only if the cluster it belonged to is known to be gone, move it away \
-         and start again", .path.display()
+        "the identity file {} is corrupt ({problem}). It prevents this daemon from bootstrapping a second, empty \
+         cluster. Restore it from a backup. Only if its cluster no longer exists, move it away and start again", .path.display()
     )]
     LifeDamaged {
         /// The file.
@@ -75,8 +74,8 @@ pub(crate) enum Failure {
     },
     /// What must survive the process could not be written.
     #[error(
-        "cannot write the life file {}: {source}. Nothing may be promised to other daemons before it is on disk, so \
-         this one ends; make room or repair the disk, and start again", .path.display()
+        "cannot write the identity file {}: {source}. The daemon cannot continue safely without it; free up space \
+         or repair the disk, and start again", .path.display()
     )]
     LifeWrite {
         /// The file.
@@ -146,16 +145,17 @@ fn listen_cure(addr: SocketAddr, source: &io::Error) -> String {
     let port = addr.port();
     match source.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "UDP port {port} is in use. `ss -ulpn sport = :{port}` names the holder: stop it, or set `listen` or \
-             --listen (for `dev`: --port) to another port"
+            "UDP port {port} is in use. Find the process with `ss -ulpn sport = :{port}` and stop it, or set \
+             `listen` or --listen (for `dev`: --port) to another port"
         ),
         io::ErrorKind::AddrNotAvailable => format!(
-            "no interface of this host has the address {}. `ip addr` lists those it has: set `listen` or --listen to \
-             one of them",
+            "no interface of this host has the address {}. Set `listen` or --listen to an address listed by `ip addr`",
             addr.ip()
         ),
         io::ErrorKind::PermissionDenied if port < 1024 => {
-            format!("ports below 1024 need a privilege ({source}): set `listen` or --listen to a higher port")
+            format!(
+                "ports below 1024 require privileges ({source}): set `listen` or --listen to a higher port"
+            )
         }
         _ => source.to_string(),
     }

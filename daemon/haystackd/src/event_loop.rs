@@ -65,15 +65,15 @@ counters! {
     /// What the driver itself counts.
     struct Counters;
 
-    /// Turns of the event loop.
+    /// Event loop iterations.
     turns,
-    /// Turns that began late, since this process stood still.
+    /// Event loop iterations that started late because the process stalled.
     late,
-    /// Times that something came while the loop polled, before it slept.
+    /// Times busy polling found work and avoided a sleep.
     sleeps_spared,
     /// Datagrams written to the socket.
     sent,
-    /// Datagrams for which the kernel had no room at first.
+    /// Datagrams delayed by a full socket send buffer.
     send_blocked,
     /// Datagrams that the kernel refused.
     send_failed,
@@ -170,7 +170,7 @@ impl EventLoop {
     /// # Errors
     /// If the system has no room for another poller.
     pub(crate) fn new(mut parts: Parts) -> Result<Self, Failure> {
-        let poll = Poll::new().map_err(Failure::system("make an event poller"))?;
+        let poll = Poll::new().map_err(Failure::system("create an event poller"))?;
         let registry = poll.registry();
         registry
             .register(&mut parts.socket, SOCKET, Interest::READABLE)
@@ -184,11 +184,11 @@ impl EventLoop {
                 .map_err(Failure::system("watch standard input, which must be a pipe"))?;
             parent = Some(pipe);
         }
-        let waker = Arc::new(Waker::new(registry, WAKER).map_err(Failure::system("make a waker"))?);
+        let waker = Arc::new(Waker::new(registry, WAKER).map_err(Failure::system("create a waker"))?);
         let now = parts.clock.now();
         let names = std::mem::take(&mut parts.names);
         let resolver = Resolver::start(names, Arc::clone(&waker), now)
-            .map_err(Failure::system("start a thread for names"))?;
+            .map_err(Failure::system("start the resolver thread"))?;
         let metrics = |addr| {
             let started = metrics::start(addr, Arc::clone(&waker), parts.log.clone());
             started.map_err(|source| Failure::Metrics { addr, source })
@@ -197,7 +197,7 @@ impl EventLoop {
         let (life, persisted) = (Arc::clone(&parts.life), Arc::clone(&waker));
         let writer =
             Writer::start(move |bytes| life.store(bytes), move || drop(persisted.wake()), parts.log.clone())
-                .map_err(Failure::system("start a thread for the life file"))?;
+                .map_err(Failure::system("start the identity file thread"))?;
         Ok(Self {
             parts,
             poll,
@@ -362,7 +362,7 @@ impl EventLoop {
     /// Passes on what names stand for now.
     fn take_names(&mut self, now: Instant) {
         let Some(looked) = self.resolver.as_mut().and_then(Resolver::answer) else { return };
-        debug!(self.parts.log, "names looked up again"; "seeds" => looked.seeds.len());
+        debug!(self.parts.log, "peer names resolved again"; "seeds" => looked.seeds.len());
         // Its own address first: the list of founders counts only if it names this daemon.
         if let Some(addr) = looked.advertise {
             self.parts.node.set_addr(now, addr);

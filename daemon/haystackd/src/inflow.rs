@@ -36,7 +36,7 @@ counters! {
     received,
     /// Failed reads of the socket.
     receive_failed,
-    /// Datagrams, not of daemons, that were dropped since too many waited.
+    /// Non-peer datagrams dropped because the receive backlog was full.
     overflowed,
 }
 

@@ -47,7 +47,7 @@ impl FromStr for Format {
         match &*text.trim().to_ascii_lowercase() {
             "terminal" => Ok(Self::Terminal),
             "json" => Ok(Self::Json),
-            _ => Err(format!("`{text}` is no log format: write `terminal` or `json`")),
+            _ => Err(format!("invalid log format `{text}`: use `terminal` or `json`")),
         }
     }
 }
@@ -122,7 +122,7 @@ fn level(text: &str) -> Result<Level, String> {
         [Level::Error, Level::Warning, Level::Info, Level::Debug, Level::Trace].into_iter().find(|level| {
             [level.as_str(), level.as_short_str()].iter().any(|name| name.eq_ignore_ascii_case(text))
         });
-    found.ok_or_else(|| format!("`{text}` is no log level: write error, warning, info, debug or trace"))
+    found.ok_or_else(|| format!("invalid log level `{text}`: use error, warning, info, debug or trace"))
 }
 
 /// What to say about a component that does not exist.
@@ -283,7 +283,7 @@ fn flush_on_panic(log: Logger) {
     std::panic::set_hook(Box::new(move |panic| {
         // The writing thread cannot wait for itself.
         if std::thread::current().name() != Some(THREAD) {
-            slog::crit!(log, "a bug: {panic}. Please report it with this log");
+            slog::crit!(log, "internal error; please report this bug with the log"; "panic" => %panic);
             flush();
         }
         // The default hook writes to standard error, which may block forever.

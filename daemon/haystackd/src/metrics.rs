@@ -78,10 +78,10 @@ impl Server {
         match request.path.as_str() {
             "/metrics" | "/healthz" | "/readyz" => {}
             "/" => return Answer::text(200, "haystackd: /metrics, /healthz, /readyz\n"),
-            _ => return Answer::text(404, "there are /metrics, /healthz and /readyz\n"),
+            _ => return Answer::text(404, "not found; use /metrics, /healthz or /readyz\n"),
         }
         let Some(snapshot) = self.snapshot() else {
-            return Answer::text(503, "the event loop does not come round\n");
+            return Answer::text(503, "the event loop is not responding\n");
         };
         match request.path.as_str() {
             "/metrics" => match self.exposition.encode(*snapshot) {
@@ -90,10 +90,10 @@ impl Server {
             },
             "/readyz" if !snapshot.ready => {
                 let waits_for = match snapshot.measures.waits_for.as_str() {
-                    "" => "leaders of all partitions",
+                    "" => "waiting for leaders of all partitions",
                     waits_for => waits_for,
                 };
-                Answer::text(503, &format!("waits for {waits_for}\n"))
+                Answer::text(503, &format!("not ready: {waits_for}\n"))
             }
             _ => Answer::text(200, "ok\n"),
         }

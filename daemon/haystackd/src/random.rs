@@ -9,6 +9,6 @@ use crate::error::Failure;
 pub(crate) fn bytes<const N: usize>() -> Result<[u8; N], Failure> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes)
-        .map_err(|error| Failure::System { what: "draw randomness", source: error.into() })?;
+        .map_err(|error| Failure::System { what: "generate random bytes", source: error.into() })?;
     Ok(bytes)
 }

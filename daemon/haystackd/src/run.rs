@@ -28,7 +28,7 @@ use haystack_socket::{SOCKET_BUFFER, Socket, bind_with_fallback};
 pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     let source = Source { file: options.config, flags: options.settings };
     // Signals that arrive during startup are queued for the event loop.
-    let signals = Signals::new(CAUGHT).map_err(Failure::system("catch signals"))?;
+    let signals = Signals::new(CAUGHT).map_err(Failure::system("install signal handlers"))?;
     let mut resolved = load_interruptibly(&source)?;
     if options.child_of_dev {
         // `dev` always creates a new cluster.
@@ -58,7 +58,7 @@ fn load_interruptibly(source: &Source) -> Result<Resolved, Failure> {
     let loading = Arc::new(AtomicBool::new(true));
     for signal in [SIGTERM, SIGINT] {
         signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&loading))
-            .map_err(Failure::system("catch signals"))?;
+            .map_err(Failure::system("install signal handlers"))?;
     }
     let resolved = source.load();
     loading.store(false, Ordering::SeqCst);
@@ -142,16 +142,19 @@ fn tell_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
             "limit_bytes" => node.memory_limit, "available_bytes" => available, "largest_safe_bytes" => largest);
     }
     if node.founders.len() < node.founder_names.len() {
-        warn!(log, "founders: {}", config::NOT_ALL_PRESENT);
+        warn!(log, "{}", config::NOT_ALL_PRESENT; "key" => "founders");
     }
     if node.keys.is_empty() && !resolved.listen.ip().is_loopback() {
-        warn!(log, "without a key: whoever reaches this port can read, change and destroy everything");
+        warn!(
+            log,
+            "running without a key: anyone who can reach this port can read, change and delete all data"
+        );
     }
     if let Ok((receive, send)) = socket.buffers()
         && receive.min(send) < SOCKET_BUFFER
     {
-        info!(log, "the kernel grants small socket buffers; bursts will cost retransmissions. To grant more: \
-            sysctl net.core.rmem_max={SOCKET_BUFFER} net.core.wmem_max={SOCKET_BUFFER}";
+        info!(log, "socket buffers are small, so bursts may cause retransmissions; raise the sysctls net.core.rmem_max \
+             and net.core.wmem_max to wanted_bytes";
             "receive_bytes" => receive, "send_bytes" => send, "wanted_bytes" => SOCKET_BUFFER);
     }
 }
@@ -176,7 +179,7 @@ pub(crate) fn check_config(file: &Path) -> Result<(), Failure> {
         String::new()
     };
     crate::report::try_print(format_args!(
-        "{}: correct. On this host it comes to:\n{resolved}{warning}",
+        "{}: valid. Effective settings on this host:\n{resolved}{warning}",
         file.display()
     ))
     .map_err(Failure::system("write to standard output"))

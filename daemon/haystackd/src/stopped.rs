@@ -9,9 +9,7 @@ const NAMED: usize = 8;
 /// What to warn of, if a stop is not as good as none. `alone`: the cluster had no other daemon.
 pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<String> {
     if alone {
-        return Some(
-            "stopped. This was the only daemon of the cluster: what it stored is gone with it".to_owned(),
-        );
+        return Some("stopped. This was the only daemon of the cluster: its data is lost".to_owned());
     }
     let those = |wanted: Outlook| {
         groups.iter().filter(move |(_, outlook)| *outlook == wanted).map(|(id, _)| *id).collect::<Vec<_>>()
@@ -24,17 +22,17 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
     let mut said = "stopped.".to_owned();
     if !lost.is_empty() {
         said += &format!(
-            " DATA IS LOST WITH THIS STOP: no majority is left of {}, as far as this daemon sees, so that nothing is \
-             written there any more. Keep the daemons that are left running: they go on with what they have, which may \
-             lack the last writes, when you say `haystackctl recover`.",
+            " DATA IS LOST WITH THIS STOP: this node sees no remaining majority for {}, so writes there fail. Keep \
+             the other daemons running, and run `haystackctl recover` to continue from their replicas, which may \
+             lack the latest writes.",
             which(&lost, all)
         );
     }
     if !last.is_empty() {
         said += &format!(
-            " ONE MORE STOP WOULD LOSE DATA: just a majority is left of {}. Keep the other daemons running until \
-             `haystackctl rolling-check --wait` allows the next stop; if they are too few to replace this one, start it \
-             again.",
+            " ONE MORE STOP WOULD LOSE DATA: only a bare majority remains for {}. Keep the other daemons running \
+             until `haystackctl rolling-check --wait` allows the next stop; if there are too few to replace this \
+             one, start it again.",
             which(&last, all)
         );
     }
@@ -49,12 +47,12 @@ fn which(groups: &[GroupId], all: usize) -> String {
         partition => format!("partition {partition}"),
     };
     if groups.len() == all && all > 1 {
-        return "all partitions that it had a part in".to_owned();
+        return "all partitions on this node".to_owned();
     }
     if groups.len() <= NAMED {
         return groups.iter().map(name).collect::<Vec<_>>().join(", ");
     }
-    format!("{} of {all} partitions that it had a part in", groups.len())
+    format!("{} of {all} partitions on this node", groups.len())
 }
 
 #[cfg(test)]
@@ -76,19 +74,21 @@ mod tests {
     fn the_loss_is_told_when_it_happens_and_before_it_would() {
         let last = said(&[Outlook::Fine, Outlook::LastMajority]);
         assert!(
-            last.contains("ONE MORE STOP WOULD LOSE DATA: just a majority is left of partition 1."),
+            last.contains("ONE MORE STOP WOULD LOSE DATA: only a bare majority remains for partition 1."),
             "{last}"
         );
         assert!(!last.contains("DATA IS LOST"), "{last}");
         let lost = said(&[Outlook::Lost, Outlook::Lost]);
         assert!(
-            lost.contains("DATA IS LOST WITH THIS STOP: no majority is left of all partitions"),
+            lost.contains(
+                "DATA IS LOST WITH THIS STOP: this node sees no remaining majority for all partitions"
+            ),
             "{lost}"
         );
         assert!(lost.contains("haystackctl recover`") && !lost.contains("ONE MORE STOP"), "{lost}");
         let both = said(&[Outlook::Lost, Outlook::LastMajority, Outlook::Fine]);
-        assert!(both.contains("of the directory, as") && both.contains("left of partition 1."), "{both}");
+        assert!(both.contains("of the directory, as") && both.contains("remains for partition 1."), "{both}");
         let many = said(&[[Outlook::Lost; 9].as_slice(), &[Outlook::Fine]].concat());
-        assert!(many.contains("no majority is left of 9 of 10 partitions"), "{many}");
+        assert!(many.contains("no remaining majority for 9 of 10 partitions"), "{many}");
     }
 }

@@ -95,7 +95,10 @@ fn events_are_followed_beyond_the_death_of_the_daemon_that_tells_them_until_ctrl
     let output = child.wait_with_output().unwrap();
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(said.contains("n2 does not answer any more") && said.contains("from here on as n"), "{said}");
+    assert!(
+        said.contains("n2 stopped responding") && said.contains("continuing with events seen by n"),
+        "{said}"
+    );
 }
 
 #[test]

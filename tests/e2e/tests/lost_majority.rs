@@ -78,11 +78,11 @@ fn recover(dev: &Dev) {
     let (status, out, said) = at_left(dev, &["recover"]);
     assert_eq!(status, 0, "{said}");
     assert!(out.contains("directory") && LOST.iter().all(|name| out.contains(name)), "{out}");
-    assert!(said.contains("gone for good") && said.contains("Nothing was changed"), "{said}");
+    assert!(said.contains("If they are permanently lost") && said.contains("Nothing was changed"), "{said}");
     assert_eq!(lost(dev), 5, "nothing was changed");
     for half in [&["recover", "--apply"][..], &["recover", "--accept-data-loss"]] {
         let (status, _, said) = at_left(dev, half);
-        assert!(status == 2 && said.contains("go together"), "{status}: {said}");
+        assert!(status == 2 && said.contains("must be used together"), "{status}: {said}");
     }
     let (status, out, said) = at_left(dev, &["recover", "--apply", "--accept-data-loss"]);
     assert_eq!(status, 0, "{out}{said}");

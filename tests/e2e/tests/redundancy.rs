@@ -43,7 +43,7 @@ fn a_hundred_mebibytes_in_64_partitions_are_redundant_again_after_a_death() {
     cluster.kill(&victim);
     cluster.until_replaced(&victim);
     let log = cluster.log(&coordinator);
-    assert!(log.contains("the life file cannot be written"), "{log}");
+    assert!(log.contains("cannot write the identity file"), "{log}");
 
     let events = cluster.ctl(&["--connect", &cluster.address(&coordinator), "events", "--json"]);
     let events = text(&events.stdout);

@@ -34,7 +34,7 @@ impl Cluster {
         let mut daemon = std::env::current_exe().map_err(|error| error.to_string())?;
         daemon.set_file_name("haystackd");
         if !daemon.is_file() {
-            return Err(format!("{} is not there; build it first", daemon.display()));
+            return Err(format!("{} does not exist; build it first", daemon.display()));
         }
         let started = Process::start(&daemon, |command| {
             command.args(["dev", "--port", "0"]).args(flags).stdout(Stdio::piped());
@@ -55,7 +55,7 @@ impl Cluster {
                 return Ok(cluster);
             }
         }
-        Err("the cluster ended before it was ready".to_owned())
+        Err("the cluster exited before it was ready".to_owned())
     }
 
     /// Where its daemons are.

@@ -140,7 +140,7 @@ impl System for Cluster {
 
 fn ours(cluster: &Cluster, what: &str, shape: &Shape, mix: (u32, u32, u32)) -> Load {
     Load {
-        name: format!("ours: {what}"),
+        name: format!("haystack: {what}"),
         connections: shape.connections,
         outstanding: shape.outstanding,
         value: shape.value,
@@ -165,7 +165,8 @@ pub(crate) fn run(port: u16, seconds: f64) -> Result<(), String> {
         signal_hook::flag::register(signal, Arc::clone(&over)).map_err(|error| error.to_string())?;
     }
     let bench = Bench { port, duration: Duration::from_secs_f64(seconds), over, failed: Cell::new(0) };
-    let allowed = sched_getaffinity(None).map_err(|error| format!("asking for the cores: {error}"))?;
+    let allowed =
+        sched_getaffinity(None).map_err(|error| format!("cannot read the CPU affinity: {error}"))?;
     // The last ones first: interrupts mostly go to the others.
     let cores: Vec<usize> = (0..CpuSet::MAX_CPU).rev().filter(|core| allowed.is_set(*core)).collect();
     let most = cores.len().min(CORES);
@@ -174,7 +175,7 @@ pub(crate) fn run(port: u16, seconds: f64) -> Result<(), String> {
         let mut set = CpuSet::new();
         cores[..count].iter().for_each(|core| set.set(*core));
         // Whatever is started from here on inherits it.
-        sched_setaffinity(None, &set).map_err(|error| format!("choosing {count} cores: {error}"))?;
+        sched_setaffinity(None, &set).map_err(|error| format!("cannot pin to {count} cores: {error}"))?;
         eprintln!("\n{count} of {} cores", cores.len());
         // Memory does not depend on their number.
         let regime = bench.regime(count, count == most);
@@ -213,7 +214,7 @@ impl Bench {
         };
         let polls = |what, operation| polling.iter().map(move |it| self.load(it, what, (1, 1), operation));
         let one_client = |what, operation, polling| {
-            let more = iter::once(self.floor("floor", &bare, 1)).chain(polls(polling, operation));
+            let more = iter::once(self.floor("baseline", &bare, 1)).chain(polls(polling, operation));
             all(what, (1, 1), operation, more.collect())
         };
         let (put, mut floor) = one_client("PUT, 1 client", Operation::Put, "PUT, 1 client, polling")?;
@@ -226,7 +227,7 @@ impl Bench {
         };
         let spread = |what, clients| self.load(&several, what, clients, Operation::Put);
         let more = vec![
-            self.floor("floor, replica leg batched", &batched, 64),
+            self.floor("baseline, batched", &batched, 64),
             Box::new(cas),
             spread("PUT, 64 clients, 8 partitions", (64, 1)),
         ];
@@ -269,7 +270,7 @@ impl Bench {
         self.whole(cluster.load("keys", &all, &self.over))?;
         let echo = Relay::sink(self.port).map_err(|error| error.to_string())?;
         let ours = self.load(&cluster, "GET, 1 client, leased", (1, 1), Operation::Get);
-        exactly(self.in_turns(&[ours, self.floor("floor, one round trip", &echo, 1)])?)
+        exactly(self.in_turns(&[ours, self.floor("baseline, one round trip", &echo, 1)])?)
     }
 
     /// The other systems, on ports of their own.
@@ -374,19 +375,19 @@ impl Bench {
         let (mut bare, mut link) = (0.0, 0.0);
         for _ in 0..BULK_TURNS {
             let sink = Relay::sink(self.port).map_err(|error| error.to_string())?;
-            let run = floor::run("floor, one way", &sink, under_way, bytes, Duration::ZERO, duration);
+            let run = floor::run("baseline, one way", &sink, under_way, bytes, Duration::ZERO, duration);
             bare += self.whole(run.map_err(|error| error.to_string()))?.rate() * bytes as f64;
             drop(sink);
             link += stream::measure(self.port, duration).map_err(|error| error.to_string())?;
         }
         let [bare, link] = [bare, link].map(|sum| sum / f64::from(BULK_TURNS));
-        eprintln!("{:<28} {:>10.2} GB/s, bare {:.2} GB/s", "one-way bulk", link / 1e9, bare / 1e9);
+        eprintln!("{:<28} {:>10.2} GB/s, baseline {:.2} GB/s", "one-way bulk", link / 1e9, bare / 1e9);
         Ok([bare, link])
     }
 
     /// A measurement, unless it was cut short.
     fn whole(&self, measured: Result<Measured, String>) -> Result<Measured, String> {
-        if self.over.load(Ordering::Relaxed) { Err("cut short".to_owned()) } else { measured }
+        if self.over.load(Ordering::Relaxed) { Err("interrupted".to_owned()) } else { measured }
     }
 }
 

@@ -12,7 +12,8 @@ const LOSSES: [u32; 4] = [0, 1, 5, 20];
 /// Prints a table for documents.
 pub(crate) fn run(duration: Duration) {
     println!(
-        "| loss, both ways | congestion | goodput, Mbit/s | bytes on the line for one | class 1 held back, p99 | late, p95 | late, p99 |"
+        "| loss, both ways | congestion | goodput, Mbit/s | wire bytes per payload byte | class 1 queueing, p99 | \
+         delay, p95 | delay, p99 |"
     );
     println!("|---|---|---|---|---|---|---|");
     for loss in LOSSES {

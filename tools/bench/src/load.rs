@@ -252,7 +252,7 @@ impl Fleet {
     fn new(load: &Load, now: Instant) -> Result<Self, String> {
         let poll = Poll::new().map_err(|error| format!("opening an event queue: {error}"))?;
         let mut seed = [0; 32];
-        getrandom::fill(&mut seed).map_err(|error| format!("drawing a seed: {error}"))?;
+        getrandom::fill(&mut seed).map_err(|error| format!("generating a seed: {error}"))?;
         let mut rng = Rng::from_seed(seed);
         // Drawn, so that what is compared and swapped is there in no other run.
         let number = rng.below(1 << 39);
@@ -342,7 +342,7 @@ impl Fleet {
                 Ok(())
             })?;
         }
-        failed.map_or(Ok(()), |error| Err(format!("the cluster does not serve: {error}")))
+        failed.map_or(Ok(()), |error| Err(format!("the cluster is unavailable: {error}")))
     }
 
     /// Ends the links: daemons would ask for a while what became of those who are gone, while others are measured.

@@ -35,24 +35,24 @@ use structopt::StructOpt;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 #[derive(StructOpt)]
-#[structopt(about = "Measures a cluster beside what the kernel gives")]
+#[structopt(about = "Benchmark a stormy-haystack cluster against a raw UDP baseline")]
 enum Command {
-    /// Closed-loop load on a running cluster
+    /// Run a closed-loop workload against a running cluster
     Load(LoadOptions),
-    /// Ours beside the floor, and beside Redis and etcd where installed, on one core and on two, as a table; run it under
-    /// `chrt -r 5`, so that nothing else on the host disturbs it
+    /// Compare with the raw UDP baseline, and with Redis and etcd if installed, on one and two cores. Run it under
+    /// `chrt -r 5` to reduce noise
     Compare(CompareOptions),
-    /// A bare UDP relay in the pattern of a replicated write: client, leader, two followers, leader, client
+    /// Measure the baseline: a raw UDP relay with the message pattern of a replicated write
     Floor(FloorOptions),
-    /// A state copied to a newcomer beside a plain copy of as many bytes, and what a client feels of it
+    /// Compare a snapshot transfer with a plain TCP transfer, and measure its effect on client latency
     Transfer(TransferOptions),
-    /// How cost grows with partitions, clients and the length of values, as tables; run it under `chrt -r 5`
+    /// Measure scaling with partitions, clients and value size. Run it under `chrt -r 5` to reduce noise
     Scale(ScaleOptions),
-    /// The path of an operation in memory, without the kernel: the same instructions in every run, for profilers
+    /// Run operations deterministically in memory, without the kernel, for profiling
     Path(PathOptions),
-    /// Goodput of a link at 100 Mbit/s and 50 ms for several rates of loss, in virtual time, and what a message costs, as tables
+    /// Measure per-message overhead, and the goodput of a simulated 100 Mbit/s, 50 ms link at several loss rates
     Links(LinksOptions),
-    /// Goodput of a link between two hosts, in Mbit/s: run it on one, then with --to on the other
+    /// Measure goodput between two hosts in Mbit/s: start the receiver, then the sender with --to
     Stream(StreamOptions),
     #[structopt(setting = structopt::clap::AppSettings::Hidden)]
     Relay(RelayOptions),
@@ -60,28 +60,28 @@ enum Command {
 
 #[derive(StructOpt)]
 struct LoadOptions {
-    /// Daemons, HOST:PORT[,...]
+    /// Nodes to contact, as HOST:PORT[,...]
     #[structopt(long, default_value = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402")]
     connect: String,
-    /// The cluster's name
+    /// Cluster name
     #[structopt(long, default_value = haystack_wire::ids::DEFAULT_CLUSTER_NAME)]
     cluster: String,
     /// File with a client key or the cluster key
     #[structopt(long)]
     key_file: Option<PathBuf>,
-    /// Connections, each with a socket of its own
+    /// Number of connections, each with its own socket
     #[structopt(long, default_value = "1")]
     connections: usize,
-    /// Operations that each connection keeps under way
+    /// Operations in flight per connection
     #[structopt(long, default_value = "1")]
     outstanding: usize,
-    /// Bytes of each value
+    /// Value size in bytes
     #[structopt(long, default_value = "100")]
     value: usize,
-    /// Different keys, up to 100,000,000
+    /// Number of distinct keys, up to 100,000,000
     #[structopt(long, default_value = "10000")]
     keys: u64,
-    /// Draws keys at random, instead of taking them in order
+    /// Choose keys at random instead of sequentially
     #[structopt(long)]
     random: bool,
     /// Share of gets
@@ -93,52 +93,52 @@ struct LoadOptions {
     /// Share of compare-and-swaps, each on a key that only its connection writes
     #[structopt(long, default_value = "0")]
     cas: u32,
-    /// Seconds
+    /// Duration in seconds
     #[structopt(long, default_value = "5")]
     duration: f64,
 }
 
 #[derive(StructOpt)]
 struct FloorOptions {
-    /// Closed-loop clients, each with a socket of its own
+    /// Number of closed-loop clients, each with its own socket
     #[structopt(long, default_value = "1")]
     connections: usize,
-    /// Gather all requests of one wake-up into one datagram to each follower
+    /// Batch the requests of each wake-up into one datagram per follower
     #[structopt(long)]
     batch: bool,
-    /// Bytes of each request: a value and what goes with it
+    /// Request size in bytes, including overhead
     #[structopt(long, default_value = "160")]
     bytes: usize,
     /// First of three UDP ports on 127.0.0.1
     #[structopt(long, default_value = "7480")]
     port: u16,
-    /// Seconds
+    /// Duration in seconds
     #[structopt(long, default_value = "5")]
     duration: f64,
 }
 
 #[derive(StructOpt)]
 struct CompareOptions {
-    /// First of ten ports on 127.0.0.1, UDP and TCP, for the floor and the other systems
+    /// First of ten UDP and TCP ports on 127.0.0.1, for the baseline and the other systems
     #[structopt(long, default_value = "7480")]
     port: u16,
-    /// Seconds for each of some sixty measurements, which are made in parts, in turns
+    /// Seconds per measurement; about sixty measurements run in interleaved slices
     #[structopt(long, default_value = "2")]
     duration: f64,
 }
 
 #[derive(StructOpt)]
 struct TransferOptions {
-    /// Bytes of keys and values, in MiB
+    /// Total size of keys and values in MiB
     #[structopt(long, default_value = "1024")]
     mib: u64,
-    /// Bytes of each value
+    /// Value size in bytes
     #[structopt(long, default_value = "1024")]
     value: usize,
-    /// Partitions that they are divided into
+    /// Number of partitions
     #[structopt(long, default_value = "1")]
     partitions: u32,
-    /// Seconds of load without a copy
+    /// Seconds of baseline load, without a transfer
     #[structopt(long, default_value = "5")]
     duration: f64,
 }
@@ -152,45 +152,45 @@ struct ScaleOptions {
 
 #[derive(StructOpt)]
 struct PathOptions {
-    /// Operations in all
+    /// Total number of operations
     #[structopt(long, default_value = "200000")]
     operations: u64,
-    /// Clients
+    /// Number of clients
     #[structopt(long, default_value = "1")]
     clients: usize,
-    /// Operations that each keeps under way
+    /// Operations in flight per client
     #[structopt(long, default_value = "1")]
     outstanding: usize,
-    /// Bytes of each value
+    /// Value size in bytes
     #[structopt(long, default_value = "100")]
     value: usize,
-    /// Reads instead of writing
+    /// Read instead of writing
     #[structopt(long)]
     get: bool,
 }
 
 #[derive(StructOpt)]
 struct LinksOptions {
-    /// Seconds that pass on the line for each rate of loss
+    /// Simulated seconds per loss rate
     #[structopt(long, default_value = "60")]
     duration: f64,
 }
 
 #[derive(StructOpt)]
 struct StreamOptions {
-    /// UDP address of this end, IP:PORT
+    /// Local UDP address, as IP:PORT
     #[structopt(long, default_value = "0.0.0.0:7480")]
     listen: SocketAddr,
-    /// The end that counts, IP:PORT; this one sends
+    /// Send to the receiver at this IP:PORT
     #[structopt(long)]
     to: Option<SocketAddr>,
-    /// What limits how much is on its way: cubic or model
+    /// Congestion control: cubic or model
     #[structopt(long, default_value)]
     congestion: Congestion,
-    /// Bytes of each message: few enough that a slow path delivers some in every second
+    /// Message size in bytes; keep it small enough for the path to deliver several per second
     #[structopt(long, default_value = "8192")]
     message: usize,
-    /// Seconds, from when both have met
+    /// Duration in seconds, measured from connection
     #[structopt(long, default_value = "10")]
     duration: f64,
 }
@@ -292,7 +292,7 @@ fn load(options: &LoadOptions) -> Result<(), String> {
 
 fn floor(options: &FloorOptions) -> Result<(), String> {
     let relay = floor::Relay::start(options.port, options.batch).map_err(|error| error.to_string())?;
-    let name = if options.batch { "floor, replica leg batched" } else { "floor" };
+    let name = if options.batch { "baseline, batched" } else { "baseline" };
     let duration = Duration::from_secs_f64(options.duration);
     let measured = floor::run(name, &relay, options.connections, options.bytes, Duration::ZERO, duration);
     println!("{}", measured.map_err(|error| error.to_string())?.line());

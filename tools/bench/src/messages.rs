@@ -102,10 +102,11 @@ impl Ends {
 pub(crate) fn run() {
     let keys = KeyRing::from_file_text(&new_cluster_key([7; 32])).expect("a new key is good");
     println!(
-        "| a message | alone, bytes beside {WEIGHED} | one more in a datagram | both ends, for one of {TIMED} B among others |"
+        "| message | overhead for {WEIGHED} B, bytes | overhead when batched | CPU time at both ends, {TIMED} B \
+         batched |"
     );
     println!("|---|---|---|---|");
-    for (name, keys) in [("not sealed", KeyRing::empty()), ("sealed", keys)] {
+    for (name, keys) in [("unencrypted", KeyRing::empty()), ("encrypted", keys)] {
         let mut ends = Ends::new(&keys);
         let message = Bytes::from(vec![7; WEIGHED]);
         let [one, two, three] = [1, 2, 3].map(|count| ends.send(count, &message));

@@ -38,7 +38,7 @@ impl Other {
     /// Its name in the table.
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::Redis => "Redis alone",
+            Self::Redis => "Redis standalone",
             Self::RedisWait => "Redis, WAIT 1",
             Self::Etcd => "etcd",
         }

@@ -170,7 +170,8 @@ pub(crate) fn run(path: &Path) -> Result<(), String> {
     }
     let each = |total: f64| total / path.operations as f64;
     println!(
-        "{} operations, {} clients with {} each: {:.0} ns and {:.2} datagrams per operation, all ends together",
+        "{} operations, {} clients with {} each: {:.0} ns and {:.2} datagrams per operation, summed over clients \
+         and nodes",
         path.operations,
         path.clients,
         path.outstanding,

@@ -30,7 +30,7 @@ const SETTLING: Duration = Duration::from_secs(2);
 /// # Errors
 /// If a cluster cannot be run.
 pub(crate) fn run(duration: Duration) -> Result<(), String> {
-    println!("| partitions | idle, of a core | idle, resident | PUT, {CLIENTS_ELSE} clients | p99 |");
+    println!("| partitions | idle CPU, % of a core | idle memory | PUT, {CLIENTS_ELSE} clients | p99 |");
     println!("|---|---|---|---|---|");
     for partitions in PARTITIONS {
         let cluster = Cluster::start(&["--partitions", &partitions.to_string()])?;
@@ -47,7 +47,7 @@ pub(crate) fn run(duration: Duration) -> Result<(), String> {
         println!("| {clients} | {rate} | {p99} |");
     }
     drop(cluster);
-    println!("\n| value | PUT, {CLIENTS_FEW} clients | of values | p99 |\n|---|---|---|---|");
+    println!("\n| value | PUT, {CLIENTS_FEW} clients | value throughput | p99 |\n|---|---|---|---|");
     for value in VALUES {
         let cluster = Cluster::start(&[])?;
         let measured = put(&cluster, CLIENTS_FEW, value, duration)?;

@@ -67,7 +67,7 @@ pub(crate) fn measure(port: u16, duration: Duration) -> io::Result<f64> {
     {
         out.read_to_string(&mut told)?;
     }
-    let megabits: f64 = told.trim().parse().map_err(|_| io::Error::other("both ends do not meet"))?;
+    let megabits: f64 = told.trim().parse().map_err(|_| io::Error::other("cannot connect to the peer"))?;
     Ok(megabits * 1e6 / 8.0)
 }
 

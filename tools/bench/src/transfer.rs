@@ -60,7 +60,7 @@ fn plain(bytes: u64) -> Result<Duration, std::io::Error> {
     let (mut stream, _) = listener.accept()?;
     let mut piece = vec![0; PIECE];
     while stream.read(&mut piece)? > 0 {}
-    writer.join().unwrap_or_else(|_| Err(std::io::Error::other("the writer ended")))?;
+    writer.join().unwrap_or_else(|_| Err(std::io::Error::other("the writer thread panicked")))?;
     Ok(begin.elapsed())
 }
 
@@ -87,7 +87,7 @@ fn copy(addresses: &[SocketAddr], replicas: usize) -> Result<Duration, String> {
         .status()
         .map_err(|error| format!("{}: {error}; build it first", ctl.display()))?;
     if !ordered.success() {
-        return Err("the cluster does not take the order".to_owned());
+        return Err("the cluster rejected the admin request".to_owned());
     }
     while begin.elapsed() < PATIENCE {
         let map = newest_map(addresses)?;
@@ -96,7 +96,7 @@ fn copy(addresses: &[SocketAddr], replicas: usize) -> Result<Duration, String> {
         }
         thread::sleep(LOOK);
     }
-    Err(format!("the copy takes more than {} s", PATIENCE.as_secs()))
+    Err(format!("the snapshot transfer took more than {} s", PATIENCE.as_secs()))
 }
 
 /// Measures, and prints the ratios.
@@ -127,7 +127,7 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
     };
     print(load::run(&load("filling", (4, 64), keys, PATIENCE))?);
     let without = print(load::run(&load("PUT, 1 client", (1, 1), u64::MAX, transfer.duration))?);
-    let plain = plain(transfer.bytes).map_err(|error| format!("the plain copy: {error}"))?;
+    let plain = plain(transfer.bytes).map_err(|error| format!("baseline TCP transfer: {error}"))?;
     let alone = copy(cluster.addresses(), NODES)?;
     copy(cluster.addresses(), REPLICAS)?;
     let over = AtomicBool::new(false);
@@ -140,13 +140,13 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
         let during = load::run_until(&load("PUT, 1 client, copying", (1, 1), u64::MAX, PATIENCE), &over);
         (copying.join(), during)
     });
-    let (copied, during) = (copied.map_err(|_| "the copy ended")??, print(during?));
+    let (copied, during) = (copied.map_err(|_| "the transfer thread panicked")??, print(during?));
     let rate = |took: Duration| transfer.bytes as f64 / 1e6 / took.as_secs_f64();
-    println!("| what | without | ours | ratio | aim |");
+    println!("| measurement | baseline | haystack | ratio | target |");
     println!("|---|---|---|---|---|");
-    for (name, took) in [("with nothing else to do", alone), ("beside a client", copied)] {
+    for (name, took) in [("idle", alone), ("with one client", copied)] {
         println!(
-            "| copy of {} MB, {name}: TCP, a newcomer | {:.0} MB/s | {:.0} MB/s | {:.0} % | |",
+            "| transfer of {} MB, {name}: TCP, snapshot | {:.0} MB/s | {:.0} MB/s | {:.0} % | |",
             transfer.bytes / 1_000_000,
             rate(plain),
             rate(took),

@@ -17,7 +17,7 @@ fn main() -> Result<(), Error> {
     println!("put at version {version}");
     match connection.cas("tour/colour", Expect::Version(version), "blue")? {
         CasOutcome::Written(version) => println!("blue since version {version}"),
-        CasOutcome::Mismatch { actual } => println!("somebody else was faster: {actual:?}"),
+        CasOutcome::Mismatch { actual } => println!("another client changed the key: {actual:?}"),
     }
     let previous = connection.delete("tour/colour")?.previous;
     println!("deleted version {previous:?}");

@@ -33,8 +33,8 @@ pub use send_errors::SendErrors;
 
 /// A connection to a cluster, for one thread at a time.
 ///
-/// Every call has the time limit of [`Options::timeout`] and returns by then. Calls that fail say what may have
-/// happened: see [`Error`]. A write that ends as [`Error::Unknown`] is settled by [`resolve`](Self::resolve).
+/// Every call returns within [`Options::timeout`]. Each [`Error`] states whether the operation may have been applied.
+/// If a write returns [`Error::Unknown`], determine its outcome with [`resolve`](Self::resolve).
 ///
 /// ```no_run
 /// // Needs a running cluster, for instance `haystackd dev`.
@@ -48,8 +48,8 @@ pub use send_errors::SendErrors;
 ///
 /// match connection.cas("colour", Expect::Version(version), "blue") {
 ///     Ok(CasOutcome::Written(version)) => println!("blue since {version}"),
-///     Ok(CasOutcome::Mismatch { actual }) => println!("somebody else was faster: {actual:?}"),
-///     Err(Error::Unknown(ticket)) => println!("settled: {:?}", connection.resolve(&ticket)?),
+///     Ok(CasOutcome::Mismatch { actual }) => println!("another client changed the key: {actual:?}"),
+///     Err(Error::Unknown(ticket)) => println!("resolved: {:?}", connection.resolve(&ticket)?),
 ///     Err(error) => return Err(error),
 /// }
 /// # Ok(())
@@ -58,20 +58,19 @@ pub use send_errors::SendErrors;
 ///
 /// # Pipelining
 ///
-/// [`submit`](Self::submit) begins an operation without waiting for its end, and [`completion`](Self::completion)
-/// waits for the end of any. Operations under way together have no order among each other.
+/// [`submit`](Self::submit) starts an operation without waiting for it, and [`completion`](Self::completion)
+/// returns the next result. Concurrent operations may be applied in any order.
 /// [`pipeline`](Self::pipeline) does both for a sequence.
 ///
-/// # While nothing is asked
+/// # Background thread
 ///
-/// A thread of the connection, the *keeper*, serves the links between calls: it acknowledges what arrived, so that the
-/// daemons need not repeat it, and goes on with what was submitted. It sleeps while there is nothing to do.
+/// Between calls, a background thread (the *keeper*) acknowledges incoming packets to avoid retransmissions, and
+/// drives submitted operations. It sleeps when idle.
 ///
-/// # At its end
+/// # Closing
 ///
-/// A connection that is dropped ends its sessions, so that the daemons need not remember their last replies any
-/// longer, and takes at most a fifth of a second for it. The session of a write whose outcome is unknown stays, so that
-/// the ticket can be resolved; it expires when it is idle.
+/// Dropping a connection closes its sessions so that the nodes can free their cached replies. This takes at most
+/// 200 ms. A session with a write of unknown outcome stays open until it expires, so that the ticket can be resolved.
 pub struct Connection {
     shared: Arc<Shared>,
     keeper: Option<JoinHandle<()>>,
@@ -84,17 +83,17 @@ struct Shared {
 }
 
 impl Connection {
-    /// Connects to a cluster: waits until a daemon answers.
+    /// Connects to a cluster and waits until a node responds.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if none answers in time, [`Error::Io`] if a name has no address or there is no socket,
-    /// [`Error::Usage`] if there is no address at all.
+    /// [`Error::Unreachable`] if no node responds in time, [`Error::Io`] if no name resolves or a socket cannot be
+    /// opened, [`Error::Usage`] if no address was given.
     ///
     /// ```
     /// use std::time::Duration;
     /// use haystack_client::{Connection, Error, Options, Wait};
     ///
-    /// // Nobody listens on the discard port.
+    /// // Nothing listens on the discard port.
     /// let options = Options::new(["127.0.0.1:9"]).timeout(Duration::from_millis(50));
     /// let error = Connection::connect(options).err();
     /// assert_eq!(error, Some(Error::Unreachable(Wait::Connection)));
@@ -105,11 +104,11 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Begins to connect, and does not wait: the first call does.
+    /// Starts connecting without blocking; the first call waits for the connection.
     ///
     /// # Errors
-    /// [`Error::Io`] if a name has no address, or the system has no socket or thread; [`Error::Usage`] if there is no
-    /// address at all.
+    /// [`Error::Io`] if no name resolves or a socket or thread cannot be created, [`Error::Usage`] if no address was
+    /// given.
     pub fn open(options: Options) -> Result<Self, Error> {
         let send_errors = options.send_errors.clone();
         let (timeout, config, names) = options.resolve()?;
@@ -125,12 +124,12 @@ impl Connection {
         Ok(Self { shared, keeper: Some(keeper) })
     }
 
-    /// The time limit of each call.
+    /// Returns the timeout of each call.
     pub fn timeout(&self) -> Duration {
         self.look().timeout
     }
 
-    /// Changes the time limit of the calls from now on.
+    /// Sets the timeout of subsequent calls.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.driver().timeout = timeout;
     }
@@ -143,7 +142,7 @@ impl Connection {
         answer::read(self.driver().call(Operation::get(own(key)))?)
     }
 
-    /// Reads a key from any replica, which may lag behind; the answer says how far.
+    /// Reads a key from any replica. The result may be stale and reports its staleness.
     ///
     /// # Errors
     /// See [`Error`].
@@ -151,7 +150,7 @@ impl Connection {
         answer::stale(self.driver().call(Operation::Get { key: own(key), stale: true })?)
     }
 
-    /// Sets a key, and returns the version that this makes.
+    /// Sets a key and returns its new version.
     ///
     /// # Errors
     /// See [`Error`].
@@ -159,7 +158,7 @@ impl Connection {
         answer::written(self.driver().call(Operation::put(own(key), own(value)))?)
     }
 
-    /// Removes a key, and returns the version of what was there.
+    /// Deletes a key and returns its previous version, if any.
     ///
     /// # Errors
     /// See [`Error`].
@@ -167,7 +166,7 @@ impl Connection {
         answer::deleted(self.driver().call(Operation::delete(own(key)))?)
     }
 
-    /// Sets a key if what is there is as expected, and otherwise returns what is there.
+    /// Compare-and-swap: sets a key if it matches the expectation, and otherwise returns its current value.
     ///
     /// # Errors
     /// See [`Error`].
@@ -180,25 +179,25 @@ impl Connection {
         answer::compared(self.driver().call(Operation::cas(own(key), expect, own(value)))?)
     }
 
-    /// Reads a page of a partition's keys in order: about `limit` bytes of those after `after`, as one linearizable read.
-    /// [`map`](Self::map) names the partitions' slots.
+    /// Reads about `limit` bytes of a partition's pairs in key order, starting after `after`. Each page is one
+    /// linearizable read. [`map`](Self::map) gives each partition's slots.
     ///
     /// # Errors
-    /// [`Usage::NoPartition`](crate::Usage::NoPartition) if the partition has become two since: the map has both now, and
-    /// each is read from the same key on. See [`Error`].
+    /// [`Usage::NoPartition`](crate::Usage::NoPartition) if the partition has been split: get the map again and
+    /// continue both halves from the same key. See also [`Error`].
     pub fn scan(&mut self, slots: SlotRange, after: Option<Bytes>, limit: u32) -> Result<Page, Error> {
         answer::page(self.driver().call(Operation::Scan { slots, after, limit })?)
     }
 
-    /// Settles a write whose outcome is unknown. May be asked again and again, also from another connection.
+    /// Determines the outcome of a write that returned [`Error::Unknown`]. Safe to repeat, even on another connection.
     ///
     /// # Errors
-    /// See [`Error`]; without an answer the outcome stays unknown, and this is [`Error::Timeout`].
+    /// [`Error::Timeout`] if there is no response; the outcome then remains unknown. See also [`Error`].
     pub fn resolve(&mut self, ticket: &Ticket) -> Result<Resolved, Error> {
         answer::resolved(self.driver().call(Operation::Resolve(ticket.clone()))?)
     }
 
-    /// How things stand in the cluster, as a daemon sees them that answers.
+    /// Returns the cluster status as seen by any reachable node.
     ///
     /// # Errors
     /// [`Error::Unreachable`] if none answers; see [`Error`].
@@ -206,7 +205,7 @@ impl Connection {
         self.status_of(AdminTarget::Any)
     }
 
-    /// How things stand in the cluster, as one daemon sees them.
+    /// Returns the cluster status as seen by `target`.
     ///
     /// # Errors
     /// [`Error::Unreachable`] if it does not answer; see [`Error`].
@@ -218,7 +217,7 @@ impl Connection {
         }
     }
 
-    /// What happened in the cluster as one daemon saw it, from the event numbered `from` on, oldest first.
+    /// Returns the event log of `target`, oldest first, starting at event number `from`.
     ///
     /// # Errors
     /// [`Error::Unreachable`] if it does not answer; see [`Error`].
@@ -229,10 +228,10 @@ impl Connection {
         }
     }
 
-    /// Asks a daemon as an administrator.
+    /// Sends an admin request to `target`.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if it does not answer; [`Error::Timeout`] if it does not answer the request.
+    /// [`Error::Unreachable`] if the request could not be sent, [`Error::Timeout`] if it was sent but got no response.
     pub fn admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<AdminReply, Error> {
         match self.driver().admin(target, request)? {
             Answer::Admin(reply) => Ok(*reply),
@@ -240,7 +239,7 @@ impl Connection {
         }
     }
 
-    /// The partition map; waits until a daemon has told it.
+    /// Returns the partition map, waiting for a node to send it if necessary.
     ///
     /// # Errors
     /// [`Error::Unreachable`] if none does in time.
@@ -248,7 +247,7 @@ impl Connection {
         self.driver().map().cloned()
     }
 
-    /// Does an operation.
+    /// Executes an operation and waits for its result.
     ///
     /// # Errors
     /// See [`Error`].
@@ -256,18 +255,17 @@ impl Connection {
         self.driver().call(operation)
     }
 
-    /// Begins an operation, with the time limit of the connection from now on. Waits only while as many are under way
-    /// as the limits allow.
+    /// Starts an operation and its timeout. Blocks only while the limit on operations in flight is reached.
     ///
     /// # Errors
-    /// [`Error::Busy`] if as many as the limits allow have ended and wait for [`completion`](Self::completion);
-    /// [`Error::Usage`] if the operation can never succeed.
+    /// [`Error::Busy`] if too many results are waiting to be collected with [`completion`](Self::completion),
+    /// [`Error::Usage`] if the operation is invalid.
     pub fn submit(&mut self, operation: Operation) -> Result<OpId, Error> {
         self.driver().submit(operation)
     }
 
-    /// Waits up to `wait` for the end of an operation begun by [`submit`](Self::submit). None if nothing is under way, or
-    /// nothing ended in time.
+    /// Waits up to `wait` for an operation started by [`submit`](Self::submit) to complete. Returns `None` if no
+    /// operation is in flight or none completes in time.
     ///
     /// # Errors
     /// [`Error::Io`] if the socket fails.
@@ -275,11 +273,11 @@ impl Connection {
         self.driver().completion(wait)
     }
 
-    /// Does many operations, as many at once as the limits allow, and returns how each ended, in their order. They are
-    /// sent in batches, many to a datagram, and *done* in no order, each by itself.
+    /// Executes operations concurrently, up to the configured limits, and returns their results in input order. They
+    /// are sent in batches but applied independently and in *any* order.
     ///
     /// # Errors
-    /// [`Error::Io`] if the socket fails; what happened to an operation is in its own result.
+    /// [`Error::Io`] if the socket fails. Each operation's own error is in its result.
     pub fn pipeline(
         &mut self,
         operations: impl IntoIterator<Item = Operation>,
@@ -287,18 +285,17 @@ impl Connection {
         self.driver().pipeline(operations.into_iter())
     }
 
-    /// Operations begun and not handed back.
+    /// Returns the number of submitted operations whose results have not been collected.
     pub fn outstanding(&self) -> usize {
         self.look().outstanding()
     }
 
-    /// The processes that answered a handshake, and where.
+    /// Returns the IDs and addresses of the connected nodes.
     pub fn connected(&self) -> Vec<(NodeId, SocketAddr)> {
         self.look().client.connected().collect()
     }
 
-    /// Where daemons are looked for: the addresses that were given, as they were looked up, and those that
-    /// administrator's requests named since.
+    /// Returns the resolved configured addresses, plus those targeted by admin requests.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.look().client.addresses().to_vec()
     }
@@ -311,12 +308,12 @@ impl Connection {
         self.look().client.cluster_conflict()
     }
 
-    /// Counters of what happened.
+    /// Returns the client's counters.
     pub fn stats(&self) -> Stats {
         *self.look().client.stats()
     }
 
-    /// Counters of the links.
+    /// Returns the transport's counters.
     pub fn link_stats(&self) -> LinkStats {
         self.look().client.link_stats().clone()
     }

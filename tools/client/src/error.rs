@@ -1,4 +1,4 @@
-//! What can go wrong with an operation, told so that the caller knows what may have happened.
+//! Errors, classified by whether the operation may have been applied.
 
 use std::fmt;
 use std::io;
@@ -13,91 +13,88 @@ use crate::ClusterConflict;
 /// Marks an [`Error::Io`] as a cluster conflict. No system call fails with this kind.
 const CLUSTER_CONFLICT: io::ErrorKind = io::ErrorKind::InvalidData;
 
-/// Names a write whose outcome is not known, so that it can be settled by a `Resolve`.
+/// Identifies a write of unknown outcome, for [`resolve`](crate::Connection::resolve).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    /// The cluster that it was sent to: in another, the session may be anybody's.
+    /// The cluster that the write was sent to. Session IDs are unique only within a cluster.
     pub cluster: ClusterId,
     /// The session under which the write was sent.
     pub session: SessionId,
-    /// Its number in the session.
+    /// The write's sequence number in the session.
     pub seq: u64,
-    /// Its key.
+    /// The key that the write targets.
     pub key: Bytes,
 }
 
-/// Why an operation has no answer.
+/// The reason an operation failed.
 ///
 /// | variant | was the write applied? |
 /// |---|---|
-/// | `Refused`, `Unreachable`, `Usage`, `Busy`, `NeverApplied` | surely not |
+/// | `Refused`, `Unreachable`, `Usage`, `Busy`, `NeverApplied` | no |
 /// | `SessionExpired`, `HistoryForked` | only if `maybe_applied` |
-/// | `Unknown` | perhaps, or it will be yet: [`Ticket`] settles it |
-/// | `Io` that [is a cluster conflict](Self::is_cluster_conflict) | surely not |
-/// | `Protocol`, `Io` in the middle of a call | perhaps |
-/// | `Timeout` | not a write: a read, a `Resolve`, or an administrator's request, which may have been done |
+/// | `Unknown` | possibly, now or later: resolve the [`Ticket`] to find out |
+/// | `Io` that [is a cluster conflict](Self::is_cluster_conflict) | no |
+/// | `Protocol`, `Io` in the middle of a call | possibly |
+/// | `Timeout` | not a write: a read, a `Resolve`, or an admin request, which may have been applied |
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Error {
-    /// Every attempt was refused before anything was appended. This was the last reason.
+    /// Every attempt was refused before it reached the log. Contains the last reason.
     #[error("refused: {}", Reason(.0))]
     Refused(Refusal),
-    /// A write was sent and at least one attempt has no answer: it may have been applied, or may be yet.
-    #[error("the outcome is unknown: the write may have been applied, or may be yet (session {}.{}, number {})",
+    /// At least one attempt got no response: the write may have been applied, or may still be applied.
+    #[error("the outcome is unknown: the write may have been applied, or may still be applied (session {}.{}, number {})",
         .0.session.group, .0.session.index, .0.seq)]
     Unknown(Ticket),
-    /// The session under which the write was sent has expired. It will not be applied any more. Later writes use
-    /// a new session.
+    /// The write's session has expired, so the write cannot be applied later. Subsequent writes use a new session.
     #[error("the client session expired; the write was {}", Perhaps(*.maybe_applied))]
     SessionExpired {
         /// The write.
         ticket: Ticket,
-        /// Whether an attempt without an answer may have been applied before.
+        /// Whether an unanswered attempt may have been applied before the session expired.
         maybe_applied: bool,
     },
-    /// The partition goes on in another history after a recovery that may have lost data, or another cluster stands in
-    /// the place of its own.
-    #[error("the partition continues in another history ({history}); the write was {}", Perhaps(*.maybe_applied))]
+    /// The partition started a new history in a recovery that may have lost data, or the cluster was replaced.
+    #[error("the partition was recovered or recreated (history {history}); the write was {}", Perhaps(*.maybe_applied))]
     HistoryForked {
-        /// The history in force.
+        /// The current history.
         history: HistoryId,
         /// The write, if it was sent under a session.
         ticket: Option<Ticket>,
         /// Whether it may have been applied in the old history.
         maybe_applied: bool,
     },
-    /// A fence has settled that the write never applies.
-    #[error("the write was given up by a resolve and never applies")]
+    /// A fence guarantees that the write was not applied and never will be.
+    #[error("the write was cancelled by a resolve request and will never be applied")]
     NeverApplied,
-    /// Nothing was ever sent.
-    #[error("nothing was sent in time: waited for {0}")]
+    /// The operation timed out before it was sent.
+    #[error("request not sent: timed out waiting for {0}")]
     Unreachable(Wait),
-    /// A read, a `Resolve` or an admin request was sent and has no answer. Nothing was written by it.
-    #[error("no answer in time: waited for {0}")]
+    /// A read, a `Resolve` or an admin request was sent but got no response. It wrote no key.
+    #[error("no response: timed out waiting for {0}")]
     Timeout(Wait),
-    /// The request cannot be asked like this.
+    /// The request is invalid.
     #[error(transparent)]
     Usage(#[from] Usage),
-    /// Too many operations of this client are under way already.
-    #[error("too many operations are under way")]
+    /// This client has too many operations in flight.
+    #[error("too many operations are in flight")]
     Busy,
-    /// A daemon answered something else than what was asked; its words.
-    #[error("a daemon answered out of turn: {0}")]
+    /// A node sent an unexpected response, described by the string.
+    #[error("unexpected response from a daemon: {0}")]
     Protocol(String),
-    /// The operating system refused something that the client needs, or the addresses lead to
-    /// [several clusters](Self::is_cluster_conflict).
+    /// An operating system call failed, or the addresses lead to [several clusters](Self::is_cluster_conflict).
     #[error("{doing}: {reason}")]
     Io {
         /// What the client was doing.
         doing: &'static str,
         /// The kind of the error.
         kind: io::ErrorKind,
-        /// The system's words.
+        /// The error message.
         reason: String,
     },
 }
 
 impl Error {
-    /// The write to settle by a `Resolve`, if its outcome is unknown.
+    /// Returns the ticket to resolve, if the outcome of the write is unknown.
     pub const fn ticket(&self) -> Option<&Ticket> {
         match self {
             Self::Unknown(ticket) => Some(ticket),
@@ -110,7 +107,7 @@ impl Error {
         matches!(self, Self::Io { kind: CLUSTER_CONFLICT, .. })
     }
 
-    /// Whether the operation surely changed nothing and never will.
+    /// Whether the operation definitely changed nothing and never will.
     pub const fn is_definite(&self) -> bool {
         match self {
             _ if self.is_cluster_conflict() => true,
@@ -136,68 +133,68 @@ impl From<ClusterConflict> for Error {
     }
 }
 
-/// A request that cannot be asked.
+/// An invalid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Usage {
     /// The key is too long.
-    #[error("the key has {bytes} bytes, more than the {limit} that are allowed")]
+    #[error("the key has {bytes} bytes; the maximum is {limit}")]
     KeyTooLong {
-        /// Its bytes.
+        /// The actual length in bytes.
         bytes: usize,
-        /// The bytes allowed.
+        /// The maximum length in bytes.
         limit: usize,
     },
     /// The value, or the value that a CAS expects, is too long.
-    #[error("the value has {bytes} bytes, more than the {limit} that are allowed")]
+    #[error("the value has {bytes} bytes; the maximum is {limit}")]
     ValueTooLong {
-        /// Its bytes.
+        /// The actual length in bytes.
         bytes: usize,
-        /// The bytes allowed.
+        /// The maximum length in bytes.
         limit: usize,
     },
     /// No address was given to connect to.
     #[error("no address to connect to was given")]
     NoAddress,
-    /// No partition has just these slots, or none has any more: see the [map](crate::Connection::map) for those there are.
-    #[error("no partition has just the slots {first} to {last}")]
+    /// No partition currently covers exactly these slots; see the [map](crate::Connection::map).
+    #[error("no partition covers exactly the slots {first} to {last}")]
     NoPartition {
-        /// The first.
+        /// The first slot.
         first: Slot,
-        /// The last, inclusive.
+        /// The last slot, inclusive.
         last: Slot,
     },
 }
 
-/// What an operation waited for last.
+/// What an operation was waiting for when it timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Nothing: its time was over at the start.
+    /// Nothing: the deadline had already passed.
     Nothing,
-    /// A daemon that answers at all.
+    /// A connection to any node.
     Connection,
-    /// A daemon that knows the partition map: the cluster may not be founded yet.
+    /// The partition map. The cluster may not be bootstrapped yet.
     Map,
     /// A client session of the group.
     Session(GroupId),
-    /// A place in the window of operations under way in the group's session.
+    /// Space in the session's window of in-flight operations.
     Window(GroupId),
-    /// A place in the send window of a link.
+    /// Space in a link's send window.
     Link,
-    /// An answer of the group's leader.
+    /// A response from the group's leader.
     Answer(GroupId),
-    /// A daemon's answer.
+    /// A response from a node.
     Daemon,
 }
 
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nothing => f.write_str("nothing, as the time was over at the start"),
+            Self::Nothing => f.write_str("the operation to start (the deadline had already passed)"),
             Self::Connection => f.write_str("a daemon to answer"),
-            Self::Map => f.write_str("the partition map (is the cluster founded?)"),
+            Self::Map => f.write_str("the partition map (is the cluster bootstrapped?)"),
             Self::Session(group) => write!(f, "a client session of partition {group}"),
             Self::Window(group) => write!(f, "earlier operations on partition {group}"),
-            Self::Link => f.write_str("the link to take more bytes"),
+            Self::Link => f.write_str("space in the send window"),
             Self::Answer(group) => write!(f, "partition {group} to answer"),
             Self::Daemon => f.write_str("the daemon to answer"),
         }
@@ -208,7 +205,7 @@ struct Perhaps(bool);
 
 impl fmt::Display for Perhaps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0 { "perhaps applied" } else { "not applied" })
+        f.write_str(if self.0 { "possibly applied" } else { "not applied" })
     }
 }
 
@@ -217,31 +214,32 @@ struct Reason<'a>(&'a Refusal);
 impl fmt::Display for Reason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Refusal::NotLeader => f.write_str("the partition has no leader that answers; is a majority up?"),
+            Refusal::NotLeader => f.write_str("the partition has no reachable leader; check that a majority of its replicas is up"),
             Refusal::WrongGroup { slot, epoch } => {
-                write!(f, "slot {slot} is served by another partition since epoch {epoch}")
+                write!(f, "slot {slot} moved to another partition in epoch {epoch}")
             }
             Refusal::Overloaded => f.write_str("the partition is overloaded; try again later"),
             Refusal::Full => f.write_str(
-                "the memory limit is reached on a node that holds this partition (`haystackctl status` shows which): \
-                 keys, values, sessions and the replies that are remembered for them count; delete something, add \
-                 nodes, or raise `memory_limit` on that node",
+                "the memory limit is reached on a node that holds this partition (`haystackctl status` shows \
+                 which): delete keys, add nodes, or raise `memory_limit` on that node. Keys, values, sessions and \
+                 cached replies count towards it",
             ),
             Refusal::TooLarge { limit } => write!(
                 f,
-                "the value is over the limit of {limit} bytes: make it shorter, or raise `value_limit` in the \
-                 configuration of the daemons"
+                "the value exceeds the limit of {limit} bytes: shorten it, or raise `value_limit` in the daemons' \
+                 configuration"
             ),
-            Refusal::OutOfWindow => f.write_str("the operation's number is outside its session's window"),
+            Refusal::OutOfWindow => f.write_str("the operation's sequence number is outside its session's window"),
             Refusal::NotReady => f.write_str("the cluster is not ready; see `haystackctl status`"),
-            Refusal::Forbidden => f.write_str("the key file does not allow this"),
-            Refusal::HistoryForked { history } => write!(f, "the partition continues in history {history}"),
+            Refusal::Forbidden => f.write_str("permission denied: the key file does not allow this operation"),
+            Refusal::HistoryForked { history } => write!(f, "the partition was recovered (history {history})"),
             Refusal::TooFewReplicas { answer, needed } => write!(
                 f,
-                "only {answer} replicas of the partition answer, and writes need {needed}: start the daemons that \
-                 `haystackctl status` misses, or lower `min_replicas_for_writes` by `haystackctl config set`"
+                "only {answer} replicas of the partition are reachable, but writes need {needed}: start the \
+                 daemons that `haystackctl status` reports as down, or lower `min_replicas_for_writes` with \
+                 `haystackctl config set`"
             ),
-            Refusal::Malformed => f.write_str("the daemon does not understand the request; is it older?"),
+            Refusal::Malformed => f.write_str("the daemon does not understand the request; it may run an older version"),
         }
     }
 }
@@ -273,13 +271,13 @@ mod tests {
     fn messages_name_the_cure_and_what_was_waited_for() {
         assert_eq!(
             Error::Unknown(ticket()).to_string(),
-            "the outcome is unknown: the write may have been applied, or may be yet (session 2.9, number 4)"
+            "the outcome is unknown: the write may have been applied, or may still be applied (session 2.9, number 4)"
         );
         let full = Error::Refused(Refusal::Full).to_string();
-        assert!(full.contains("replies that are remembered") && full.contains("delete something"), "{full}");
-        assert!(Error::Unreachable(Wait::Map).to_string().contains("is the cluster founded?"));
+        assert!(full.contains("cached replies") && full.contains("delete keys"), "{full}");
+        assert!(Error::Unreachable(Wait::Map).to_string().contains("is the cluster bootstrapped?"));
         assert!(
-            Error::from(Usage::KeyTooLong { bytes: 9, limit: 8 }).to_string().contains("more than the 8")
+            Error::from(Usage::KeyTooLong { bytes: 9, limit: 8 }).to_string().contains("the maximum is 8")
         );
     }
 }

@@ -1,15 +1,14 @@
-//! The client of stormy-haystack: a partitioned, replicated key-value store that answers linearizably.
+//! Client library for stormy-haystack, a partitioned, replicated, linearizable key-value store.
 //!
-//! Two layers:
-//! - [`Connection`] is what applications use: blocking calls with time limits, and pipelining, over a UDP socket.
-//! - [`core::Client`] is the same without I/O, a state machine that takes datagrams and time, for drivers of another
-//!   kind and for simulations.
+//! It has two layers:
+//! - [`Connection`] is for applications: blocking calls with timeouts, and pipelining, over a UDP socket.
+//! - [`core::Client`] is the underlying sans-IO state machine, for custom drivers and simulations.
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! A write that is acknowledged is applied exactly once, however often it had to be sent and whoever led. If the
-//! answer is not known, the caller is told so ([`Error::Unknown`]) and can settle it ([`Connection::resolve`]). A failure
-//! is only called definite if nothing can have been applied, see the table of [`Error`].
+//! An acknowledged write is applied exactly once, regardless of retries and leader changes. If the outcome is unknown,
+//! the call returns [`Error::Unknown`], and [`Connection::resolve`] can determine it. A failure is reported as definite
+//! only if nothing can have been applied; see the table in [`Error`].
 //!
 //! ```no_run
 //! // Needs a running cluster, for instance `haystackd dev`.

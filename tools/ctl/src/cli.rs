@@ -503,7 +503,7 @@ impl FromStr for Addresses {
         let addresses: Vec<String> =
             list.split(',').map(str::trim).filter(|address| !address.is_empty()).map(str::to_owned).collect();
         if addresses.is_empty() {
-            return Err("there is no address in it; write HOST:PORT, with commas between several".to_owned());
+            return Err("no address given: use a comma-separated list of HOST:PORT".to_owned());
         }
         addresses.iter().try_for_each(|address| address.parse::<Address>().map(|_| ()))?;
         Ok(Self(addresses))
@@ -520,15 +520,14 @@ fn timeout(text: &str) -> Result<Duration, String> {
 }
 
 fn number(text: &str) -> Result<u64, String> {
-    text.parse()
-        .map_err(|_| format!("`{text}` is no number of an event: write 0 or more, as `events` shows them"))
+    text.parse().map_err(|_| format!("invalid event number `{text}`: use a number listed by `events`, or 0"))
 }
 
 fn version(text: &str) -> Result<Version, String> {
     let parts = text.split_once('.').and_then(|(group, index)| {
         Some(Version { group: GroupId(group.parse().ok()?), index: LogIndex(index.parse().ok()?) })
     });
-    parts.ok_or_else(|| format!("`{text}` is no version; versions look like `3.1207`"))
+    parts.ok_or_else(|| format!("invalid version `{text}`: versions look like `3.1207`"))
 }
 
 fn rights(text: &str) -> Result<Rights, String> {
@@ -538,7 +537,7 @@ fn rights(text: &str) -> Result<Rights, String> {
     if is_plain && rights != Rights::NONE {
         Ok(rights)
     } else {
-        Err(format!("`{text}` are no rights; give some of the letters r, w and a, such as `rw`"))
+        Err(format!("invalid rights `{text}`: use a combination of r, w and a, such as `rw`"))
     }
 }
 

@@ -120,7 +120,10 @@ pub(crate) fn read_key_file(file: &Path) -> Result<(KeyRing, String), Failure> {
     let mode = fs::metadata(file).map_or(0, |metadata| metadata.permissions().mode());
     // A group may have it, as that of the daemon on its host has the cluster key.
     if mode & 0o007 != 0 {
-        say(&format!("warning: everybody on this host may use {0}: chmod o= {0}", file.display()));
+        say(&format!(
+            "warning: {0} is accessible to all users on this host: run chmod o= {0}",
+            file.display()
+        ));
     }
     Ok((keys, text))
 }

@@ -19,7 +19,7 @@ pub(crate) const EXIT_STATUS: &str = "EXIT STATUS:
 Put `--` before keys and values that may start with `-`: haystackctl put -- -5 minus";
 
 /// Where to look when nobody serves.
-const STATUS_TELLS: &str = "`haystackctl status` shows what is missing";
+const STATUS_TELLS: &str = "see `haystackctl status`";
 
 /// How a command ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +98,7 @@ impl Failure {
     /// A client's error.
     pub(crate) fn of(error: &Error, how: &Circumstance) -> Self {
         let exit = exit_of(error, how.is_write);
-        let asked = || format!("(asked {}, limit {:?})", how.addresses.join(", "), how.timeout);
+        let asked = || format!("(contacted {}, timeout {:?})", how.addresses.join(", "), how.timeout);
         let message = match error {
             Error::Unreachable(Wait::Connection) => nobody(how),
             Error::Refused(Refusal::NotLeader | Refusal::NotReady) => {
@@ -130,13 +130,13 @@ impl Failure {
 /// Nobody answered: who was asked, and why that may be.
 fn nobody(how: &Circumstance) -> String {
     let key = if how.has_key {
-        "is the key the cluster's?"
+        "that --key-file holds a key of this cluster"
     } else {
-        "does the cluster have a key (then give --key-file)?"
+        "that --key-file is set if the cluster has a key"
     };
     format!(
-        "no daemon answered at {} within {:?}. Does one run there (`haystackd dev` starts three on this host, to try \
-         things out)? Is the cluster called `{}` (else give --cluster)? And {key}",
+        "no daemon answered at {} within {:?}. Check that one is running (`haystackd dev` starts a local test \
+         cluster), that the cluster is named `{}` (otherwise set --cluster), and {key}",
         how.addresses.join(", "),
         how.timeout,
         how.cluster

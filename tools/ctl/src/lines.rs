@@ -80,7 +80,7 @@ impl fmt::Display for BadLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLong(bytes) => {
-                write!(f, "it has {bytes} bytes, and no key and value need more than {LINE_LIMIT}")
+                write!(f, "the line has {bytes} bytes; the maximum is {LINE_LIMIT}")
             }
             Self::CarriageReturn => f.write_str(
                 "it ends with CR LF but the first line does not, so the CR may be data. Remove the CRs (`tr -d '\\r'`), \
@@ -93,10 +93,10 @@ impl fmt::Display for BadLine {
             Self::Base64(field) => write!(f, "`{field}` is not base64"),
             Self::Fields(plain, base64) => write!(f, "it must have either `{plain}` or `{base64}`"),
             Self::Key(bytes) => {
-                write!(f, "its key has {bytes} bytes, more than the {KEY_LIMIT} that are allowed")
+                write!(f, "the key has {bytes} bytes; the maximum is {KEY_LIMIT}")
             }
             Self::Value(bytes) => {
-                write!(f, "its value has {bytes} bytes, more than the {VALUE_LIMIT} that are allowed")
+                write!(f, "the value has {bytes} bytes; the maximum is {VALUE_LIMIT}")
             }
         }
     }

@@ -167,11 +167,11 @@ fn init_writes_what_hosts_need_and_nothing_over_what_is_there() {
         assert_eq!(output.status.code(), Some(2), "{args:?}");
         assert!(said(&output).contains(why), "{args:?}: {}", said(&output));
     };
-    refused(&["10.0.0.1", "10.0.0.2", "10.0.0.1:7400"], "there twice");
+    refused(&["10.0.0.1", "10.0.0.2", "10.0.0.1:7400"], "listed twice");
     refused(&["10.0.0.1", "127.0.0.1"], "no other host can reach");
-    refused(&["10.0.0.256"], "is no address");
-    refused(&["0.0.0.0"], "the address of no host");
-    refused(&["--join", "10.0.0.1"], "copy that of 10.0.0.1 first");
+    refused(&["10.0.0.256"], "invalid address");
+    refused(&["0.0.0.0"], "not a unicast address");
+    refused(&["--join", "10.0.0.1"], "copy it from 10.0.0.1 first");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "a refusal wrote something");
 
     let output = ctl(&["init", "--dir", at, "n1.example", "n2.example", "n3.example"]);
@@ -180,12 +180,12 @@ fn init_writes_what_hosts_need_and_nothing_over_what_is_there() {
     assert_eq!((mode("haystackd.toml"), mode("cluster.key"), mode("admin.key")), (0o644, 0o640, 0o600));
     let config = fs::read_to_string(dir.path().join("haystackd.toml")).unwrap();
     assert!(config.contains("founders = [\"n1.example\", \"n2.example\", \"n3.example\"]"), "{config}");
-    refused(&["10.0.0.1"], "haystackd.toml is there already");
-    refused(&["--join", "10.0.0.1"], "haystackd.toml is there already");
+    refused(&["10.0.0.1"], "haystackd.toml already exists");
+    refused(&["--join", "10.0.0.1"], "haystackd.toml already exists");
     assert_eq!(fs::read_to_string(dir.path().join("haystackd.toml")).unwrap(), config);
 
     fs::remove_file(dir.path().join("haystackd.toml")).unwrap();
-    refused(&["10.0.0.1"], "cluster.key is there already");
+    refused(&["10.0.0.1"], "cluster.key already exists");
 }
 
 #[test]

@@ -88,9 +88,9 @@ fn a_wrong_key_file_is_told_with_its_line_and_the_cure_but_no_digit_of_the_key()
         (
             format!("{CLUSTER_WORD} {DIGITS}\n{CLIENT_WORD} r {DIGITS}\n"),
             KeyError::Several(2),
-            "one key too many",
+            "an extra key",
         ),
-        (format!("\nhaystack-cluster-key-2 {DIGITS}"), KeyError::Kind(2), "update this program"),
+        (format!("\nhaystack-cluster-key-2 {DIGITS}"), KeyError::Kind(2), "upgrade this program"),
         (DIGITS.into(), KeyError::Kind(1), "copy the file again"),
         (CLUSTER_WORD.into(), KeyError::Words(1), "KEY"),
         (format!("{CLUSTER_WORD} {DIGITS} {DIGITS}"), KeyError::Words(1), "KEY"),

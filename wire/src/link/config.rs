@@ -41,7 +41,7 @@ impl FromStr for Congestion {
         match text {
             "cubic" => Ok(Self::Cubic),
             "model" => Ok(Self::Model),
-            _ => Err(format!("`{text}` is no congestion control: write `cubic` or `model`")),
+            _ => Err(format!("unknown congestion control `{text}`: use `cubic` or `model`")),
         }
     }
 }

@@ -171,7 +171,7 @@ pub enum SendError {
     #[error("the window is full")]
     WouldBlock,
     /// There is no such link any more.
-    #[error("the link has ended")]
+    #[error("the link is closed")]
     Gone,
     /// Over the class's limit: would never be taken. Between a client and a daemon all classes but the clients' take nothing.
     #[error("the message is longer than its class allows")]

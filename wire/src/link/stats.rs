@@ -38,7 +38,7 @@ macro_rules! counters {
                     about: concat!($($doc),+).trim_ascii_start(),
                     count: self.$name,
                 },)*];
-                let about = "Datagrams dropped before they meant anything.";
+                let about = "Datagrams dropped during header validation or authentication.";
                 let dropped = DROP_NAMES.into_iter().zip(self.dropped);
                 named.into_iter().chain(dropped.map(move |(name, count)| Counter { name, about, count }))
             }
@@ -65,77 +65,77 @@ const DROP_NAMES: [&str; DropReason::COUNT] = [
 ];
 
 counters! {
-    /// Datagrams handed in.
+    /// Datagrams received.
     datagrams_in,
-    /// Their bytes.
+    /// Datagram bytes received.
     bytes_in,
-    /// Datagrams handed out.
+    /// Datagrams sent.
     datagrams_out,
-    /// Their bytes.
+    /// Datagram bytes sent.
     bytes_out,
     /// Messages delivered.
     messages_in,
-    /// Messages taken for sending.
+    /// Messages queued for sending.
     messages_out,
     /// Fair-loss messages delivered.
     fair_loss_in,
-    /// Fair-loss messages taken for sending.
+    /// Fair-loss messages queued for sending.
     fair_loss_out,
-    /// Fair-loss messages dropped for newer ones, or for want of a path.
+    /// Fair-loss messages dropped because newer ones displaced them or no path existed.
     fair_loss_dropped,
-    /// Messages or pieces that were here before.
+    /// Duplicate messages or fragments received.
     duplicate_messages,
-    /// Messages outside any link that came.
+    /// Connectionless gossip messages received.
     gossip_in,
-    /// Messages outside any link that were sent.
+    /// Connectionless gossip messages sent.
     gossip_out,
-    /// Messages outside any link that came while too many others waited.
+    /// Gossip messages dropped because the receive queue was full.
     drop_gossip_full,
     /// Messages refused because a window was full.
     would_block,
-    /// Datagrams that carried nothing but an acknowledgement.
+    /// Acknowledgement-only datagrams sent.
     ack_only_out,
-    /// Probes for longer datagrams.
+    /// Path MTU probes sent.
     mtu_probes,
-    /// Paths that let long datagrams through and do no more.
+    /// Times a path's MTU was reduced.
     paths_narrowed,
-    /// Links whose other end was followed to another address.
+    /// Links migrated to a new peer address.
     addresses_followed,
-    /// Packets taken for lost.
+    /// Packets declared lost.
     packets_lost,
-    /// Packets taken for lost that had arrived.
+    /// Packets declared lost but later acknowledged.
     packets_spuriously_lost,
     /// Probe timeouts.
     probe_timeouts,
-    /// Packets that had arrived before.
+    /// Duplicate packets.
     drop_duplicate,
     /// Packets below the window.
     drop_old,
-    /// Short datagrams for a connection that is not known.
+    /// Short-header datagrams for an unknown connection.
     drop_unknown_connection,
-    /// Packets with more than the bound of incomplete messages allows. Not acknowledged, so they come again.
+    /// Packets dropped because the reassembly buffer was full; the sender retransmits them.
     drop_assembly_full,
-    /// RESETs that mean no association here.
+    /// RESETs that match no association.
     drop_stale_reset,
-    /// Answers to no call of ours, or to one that is over.
+    /// Handshake responses that match no pending handshake.
     drop_stale_answer,
-    /// Datagrams of processes that are proven dead.
+    /// Datagrams from processes confirmed dead.
     drop_gone,
-    /// Datagrams of another process under this process's own identity.
+    /// Datagrams from another process that uses this process's identity.
     drop_conflict,
-    /// HELLOs that this process does not answer, being no daemon.
+    /// HELLOs ignored because this endpoint does not accept connections.
     drop_not_accepting,
-    /// HELLOs dropped because our own, of the lower node id, is on its way.
+    /// HELLOs dropped in a simultaneous open, in which the lower node ID wins.
     drop_simultaneous,
-    /// Handshakes refused because there is no room for one more link.
+    /// Handshakes refused because the link limit was reached.
     drop_links_full,
-    /// Third legs that came when the session they meant was no longer the one at hand, and HELLOs that came after newer ones.
+    /// Handshake confirmations for a superseded session, and outdated HELLOs.
     drop_outdated_handshake,
     /// HELLOs with no version in common, answered with a VERNEG.
     version_mismatch,
-    /// Long datagrams for which there is no room to send.
+    /// Long-header datagrams dropped because the send queue was full.
     drop_outbox_full,
-    /// RESETs not sent: too many to one address, or longer than what would cause them.
+    /// RESETs suppressed by the rate limit or to prevent amplification.
     reset_suppressed,
     /// HELLOs sent.
     hello_out,
@@ -145,21 +145,21 @@ counters! {
     welcome_out,
     /// RESETs sent.
     reset_out,
-    /// RESETs taken as a hint.
+    /// RESETs accepted.
     reset_in,
-    /// Handshakes that met too many others half done.
+    /// Handshakes that hit the limit on half-open connections.
     half_open_full,
-    /// Handshakes that never had their third leg.
+    /// Half-open handshakes that timed out.
     half_open_expired,
-    /// Handshakes that ended in an association.
+    /// Handshakes completed.
     handshakes,
-    /// Frames of later versions, skipped.
+    /// Unknown frames skipped.
     unknown_frames,
-    /// Links ended because the other end broke the rules.
+    /// Links closed because the peer violated the protocol.
     violations,
-    /// Links now.
+    /// Current number of links.
     links,
-    /// Handshakes half done now.
+    /// Current number of half-open handshakes.
     half_open,
 }
 

@@ -6,84 +6,84 @@ counters! {
     /// Counters of one group's broadcast, since its start.
     pub struct Counters;
 
-    /// Dropped: from a node that is no replica of the view.
+    /// Dropped: the sender is not a replica in this view.
     drop_stranger,
-    /// Dropped: the sender does not own the ballot it speaks in.
+    /// Dropped: the sender does not own the message's ballot.
     drop_misrouted,
-    /// Dropped and answered by a Nack: of a ballot below the promised one.
+    /// Dropped with a Nack: the ballot is below the promised one.
     drop_old_ballot,
-    /// Dropped: of a ballot that was never promised here.
+    /// Dropped: this replica never promised the ballot.
     drop_unpromised,
-    /// Dropped: an Accept before the Sync of its ballot was whole.
+    /// Dropped: an Accept arrived before the Sync of its ballot was complete.
     drop_unsynced,
-    /// Dropped: an answer to a ballot in which this replica does not lead (any more), or not yet.
+    /// Dropped: a response for a ballot that this replica does not currently lead.
     drop_not_leading,
-    /// Dropped: an answer that was had before, or that belongs to nothing asked.
+    /// Dropped: a duplicate or unsolicited response.
     drop_repeated,
-    /// Dropped: positions that contradict each other or the promise they belong to.
+    /// Dropped: log positions that contradict each other or their promise.
     drop_implausible,
     /// Dropped: a Sync that starts below the decided index and brings no newer snapshot.
     drop_sync_below_decided,
-    /// Dropped: a piece of a Sync that a newer one has replaced.
+    /// Dropped: a chunk of a superseded Sync.
     drop_sync_replaced,
-    /// Dropped: a piece that does not continue what is staged.
+    /// Dropped: a chunk that is not contiguous with the staged entries.
     drop_piece_gap,
-    /// Dropped: more than may be staged.
+    /// Dropped: the staging buffer is full.
     drop_stage_full,
-    /// Dropped: more than may be buffered behind a gap.
+    /// Dropped: the buffer for out-of-order entries is full.
     drop_gap_full,
     /// Dropped: a Pull of a log that is no longer the promised one.
     drop_pull_unpromised,
-    /// Times this replica asked for promises.
+    /// Prepare phases started.
     campaigns,
-    /// Times this replica adopted the log and was ready to propose.
+    /// Prepare phases completed.
     elected,
-    /// Adoptions that took entries of another replica.
+    /// Log adoptions that fetched entries from another replica.
     adopted_entries,
-    /// Adoptions that took a snapshot of another replica.
+    /// Log adoptions that fetched a snapshot from another replica.
     adopted_snapshot,
-    /// Promises disregarded because their log could not be had in time.
+    /// Promises ignored because their log could not be fetched in time.
     promises_disregarded,
     /// Times this replica stopped leading because of a higher ballot.
     deposed,
-    /// Times this replica stopped leading because no majority's log could be had.
+    /// Times this replica stepped down because it could not fetch a majority's log.
     gave_up,
-    /// Syncs taken whole.
+    /// Syncs completed.
     synced,
-    /// Syncs taken whole that cut off undecided entries.
+    /// Completed Syncs that truncated undecided entries.
     synced_truncating,
-    /// Syncs taken whole that came with a snapshot.
+    /// Completed Syncs that included a snapshot.
     synced_snapshot,
-    /// Accepts that had to wait behind a gap.
+    /// Accepts buffered because they arrived out of order.
     gap_buffered,
-    /// Buffered Accepts that joined the log once the gap was closed.
+    /// Buffered Accepts appended after the gap was filled.
     gap_filled,
     /// Accepts or late Syncs that repeated entries.
     overlapped,
     /// Times a follower's send position went back to a missing entry.
     rewound,
-    /// Probes of a silent follower.
+    /// Probes sent to unresponsive followers.
     probes,
-    /// Prepares sent again.
+    /// Prepares retransmitted.
     prepares_again,
     /// Snapshots that became unusable or unneeded.
     thawed,
-    /// Times the kept part of the log moved past what a follower was to be sent next.
+    /// Times compaction passed a follower's send position.
     outrun,
     /// Followers that needed a snapshot.
     snapshot_plans,
-    /// Proposals refused because too much was in flight.
+    /// Proposals refused because the in-flight limit was reached.
     overloaded,
     /// Views entered after the first.
     views,
-    /// Of these, entered without all that the views before had decided.
+    /// Views entered while missing entries decided in earlier views.
     views_behind,
-    /// Times the promise was lent to a leader.
+    /// Read leases granted to a leader.
     lent,
-    /// Promises that had to wait because the one before was lent.
+    /// Promises delayed by a read lease.
     promises_late,
-    /// Learners that were silent for so long that they were begun with anew.
+    /// Learners whose catch-up was restarted after a timeout.
     learners_renewed,
-    /// Entries compacted away.
+    /// Log entries compacted.
     compacted,
 }

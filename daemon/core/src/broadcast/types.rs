@@ -127,13 +127,13 @@ pub struct Observed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ProposeError {
     /// This replica does not lead, or has not adopted the log yet.
-    #[error("this replica does not lead")]
+    #[error("this replica is not the leader")]
     NotLeader,
     /// The log ends in a stop-sign: the view is over.
     #[error("the view has ended")]
     Stopped,
     /// Too much is proposed and not decided.
-    #[error("too much is in flight")]
+    #[error("too many proposals are in flight")]
     Overloaded,
 }
 

@@ -27,10 +27,10 @@ const ADDR_LIMIT: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LifeError {
     /// It does not begin as one.
-    #[error("this is not a life file of haystackd")]
+    #[error("not a haystackd identity file")]
     Foreign,
     /// Its checksum or a field is wrong.
-    #[error("the life file is damaged ({0})")]
+    #[error("the identity file is corrupt ({0})")]
     Damaged(&'static str),
 }
 

@@ -51,26 +51,31 @@ pub fn action_for(
             let name = desk.known(*node)?;
             desk.may_leave(*node)?;
             let done = format!(
-                "{name} is being drained: the plans show how far that is. Stop it when they are done"
+                "{name} is being drained. Stop it once `haystackctl plans` shows that the drain is complete"
             );
             decide(DirectoryCommand::Drain { node: *node, heir: None }, done)
         }
         Order::Keep { node } => {
             let name = desk.known(*node)?;
-            decide(DirectoryCommand::Keep { node: *node }, format!("{name} stays, with what it still has"))
+            decide(
+                DirectoryCommand::Keep { node: *node },
+                format!("the drain of {name} is cancelled; it keeps its remaining replicas"),
+            )
         }
         Order::Remove { node, accept_data_loss } => desk.remove(*node, *accept_data_loss),
         Order::Replace { old, new } => {
             let (name, heir) = (desk.known(*old)?, desk.known(*new)?);
             if old == new {
-                return Err(format!("{name} cannot take its own place: name another node"));
+                return Err(format!("{name} cannot replace itself: specify another node"));
             }
             if !desk.fit(*new) {
                 return Err(format!(
-                    "{heir} is not up, so that it cannot take over: start it, and wait until the status shows it as up"
+                    "{heir} is not up and cannot take over: start it, and wait until `haystackctl status` shows it \
+                     as up"
                 ));
             }
-            let done = format!("{heir} takes over what {name} has: the plans show how far that is");
+            let done =
+                format!("{heir} is taking over the replicas of {name}; see `haystackctl plans` for progress");
             decide(DirectoryCommand::Drain { node: *old, heir: Some(*new) }, done)
         }
         Order::Rebalance => Ok(desk.rebalance()),
@@ -80,16 +85,16 @@ pub fn action_for(
                 return Err(Rejection::TooFewNodes { nodes }.to_string());
             }
             let done =
-                format!("every partition is to have {degree} replicas: the plans show how far that is");
+                format!("the replication factor is now {degree}; see `haystackctl plans` for progress");
             decide(DirectoryCommand::Degree { degree: *degree }, done)
         }
         Order::Split { group } => desk.split(*group),
         Order::Lead { group, node } => desk.lead(*group, *node),
         Order::Abort { plan } => {
-            decide(DirectoryCommand::Abort { plan: *plan }, format!("plan {plan} is let go of"))
+            decide(DirectoryCommand::Abort { plan: *plan }, format!("plan {plan} is aborted"))
         }
         Order::Set(settings) => {
-            decide(DirectoryCommand::Set(*settings), "the settings are in force".to_owned())
+            decide(DirectoryCommand::Set(*settings), "the settings are in effect".to_owned())
         }
     }
 }
@@ -138,10 +143,10 @@ impl Desk<'_> {
         let name = self.known(node)?;
         match self.health(node) {
             Health::Alive => {
-                return Err(format!("{name} answers: drain it, and stop it when the plans are done"));
+                return Err(format!("{name} is reachable: drain it, and stop it when the drain is complete"));
             }
             Health::Doubtful => {
-                return Ok(Action::Wait(format!("{name} was heard a moment ago, and may still run")));
+                return Ok(Action::Wait(format!("{name} responded recently and may still be running")));
             }
             Health::Silent | Health::Ended => {}
         }
@@ -152,13 +157,15 @@ impl Desk<'_> {
         let lost = lost.count();
         if lost > 0 && !accept_data_loss {
             return Err(format!(
-                "of {lost} partitions with a replica on {name} no majority answers: without {name} their data may be \
-                 lost for good. Bring it back; if that is impossible, remove it and accept the loss of data"
+                "{lost} partitions with a replica on {name} have no reachable majority: removing {name} may \
+                 permanently lose their data. Bring it back or, if that is impossible, remove it with \
+                 --accept-data-loss"
             ));
         }
         let command = DirectoryCommand::Decide { node, state: NodeState::Gone };
-        let done =
-            format!("{name} is given up: what it had is replaced, and a daemon started there is a new node");
+        let done = format!(
+            "{name} is removed: its replicas will be replaced, and a daemon started there joins as a new node"
+        );
         Ok(Action::Decide { command, done })
     }
 
@@ -180,7 +187,7 @@ impl Desk<'_> {
             split: Some(at),
         };
         let done =
-            format!("partition {group} is being divided at slot {at}: the plans show when that is done");
+            format!("partition {group} is being split at slot {at}; see `haystackctl plans` for progress");
         Ok(Action::Decide { command: DirectoryCommand::Open(proposal), done })
     }
 
@@ -201,7 +208,10 @@ impl Desk<'_> {
         if self.health(node) != Health::Alive {
             return Err(format!("{name} does not answer: choose another replica, or start it first"));
         }
-        Ok(Action::Lead { leaders: vec![(group, node)], done: format!("{name} is asked to lead") })
+        Ok(Action::Lead {
+            leaders: vec![(group, node)],
+            done: format!("leadership transfer to {name} requested"),
+        })
     }
 
     /// As many leaderships on every node as on any other, near to how they are preferred.
@@ -210,9 +220,7 @@ impl Desk<'_> {
             self.map.nodes.iter().map(|record| record.info.node).filter(|node| self.fit(*node)).collect();
         let leaders = balanced_leaders(self.map, &fit);
         let done =
-            "leaderships are being levelled; replicas follow where some nodes have more than others, as the \
-                    plans show"
-                .to_owned();
+            "rebalancing leaders, then replicas if needed; see `haystackctl plans` for progress".to_owned();
         Action::Lead { leaders, done }
     }
 }

@@ -8,36 +8,36 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Rejection {
     /// The entry is no command.
-    #[error("the directory does not know such a command: run the same version everywhere")]
+    #[error("the directory does not support this command: run the same version on all nodes")]
     Unreadable,
     /// There is no map yet, or there is one already.
-    #[error("the cluster is not founded yet, or was before: look at the status")]
+    #[error("the cluster is not bootstrapped yet, or was already bootstrapped: see `haystackctl status`")]
     Founding,
     /// It is so already.
-    #[error("that is so already")]
+    #[error("the requested state is already in effect")]
     Unchanged,
     /// The table has no such node.
-    #[error("the cluster has no such node: the status lists those that it has")]
+    #[error("the cluster has no such node: see `haystackctl status`")]
     NodeUnknown,
     /// The node is gone.
-    #[error("the node is gone for good: a daemon that is started again joins as a new one")]
+    #[error("the node is permanently gone: a restarted daemon joins as a new node")]
     NodeGone,
     /// The node is drained already.
-    #[error("the node is being drained already: the plans show how far that is")]
+    #[error("the node is already being drained: see `haystackctl plans` for progress")]
     Drained,
     /// Another node goes by the name.
-    #[error("another node goes by that name: give one of them another")]
+    #[error("another node has that name: rename one of them")]
     NameTaken,
     /// The table is full.
-    #[error("the cluster has {NODES_LIMIT} nodes, which is the most: remove one that is gone")]
+    #[error("the cluster has the maximum of {NODES_LIMIT} nodes: remove one that is gone")]
     NodesFull,
     /// The node that is to take over does not take part.
-    #[error("the node that is to take over is not up: start it, and wait until the status shows it as up")]
+    #[error("the replacement node is not up: start it, and wait until `haystackctl status` shows it as up")]
     HeirNotUp,
     /// Without the node there are too few for the degree.
     #[error(
-        "without the node there are only {others} to hold {degree} replicas of every partition: add a node first, or \
-         set fewer replicas"
+        "too few nodes ({others}) would remain for {degree} replicas per partition: add a node first, or set fewer \
+         replicas"
     )]
     NoSpare {
         /// The other nodes.
@@ -47,19 +47,18 @@ pub enum Rejection {
     },
     /// More replicas than nodes.
     #[error(
-        "there are only {nodes} nodes to hold replicas: add nodes first, or set the degree to {nodes} at most"
+        "there are only {nodes} nodes to hold replicas: add nodes first, or set at most {nodes} replicas"
     )]
     TooFewNodes {
         /// How many there are.
         nodes: usize,
     },
     /// The degree is out of range.
-    #[error("a partition has 1 to {REPLICAS_LIMIT} replicas: choose a degree in that range")]
+    #[error("invalid replication factor: use 1 to {REPLICAS_LIMIT}")]
     Degree,
     /// Writes would need more replicas than there are to be.
     #[error(
-        "with {degree} replicas writes cannot need {least} of them: set min_replicas_for_writes to {degree} at most \
-         first"
+        "writes cannot require {least} of {degree} replicas: set min_replicas_for_writes to at most {degree} first"
     )]
     LeastReplicas {
         /// The degree.
@@ -68,32 +67,30 @@ pub enum Rejection {
         least: u32,
     },
     /// A setting is out of range.
-    #[error("min_replicas_for_writes and max_concurrent_repairs must be 1 or more: set them so")]
+    #[error("min_replicas_for_writes and max_concurrent_repairs cannot be 0: use 1 or more")]
     Settings,
     /// The map has no such group.
-    #[error("the cluster has no such partition: the status lists those that it has")]
+    #[error("the cluster has no such partition: see `haystackctl partitions`")]
     GroupUnknown,
     /// The group's view is another one by now.
-    #[error("the partition has other replicas by now: look at the plans, and ask again")]
+    #[error("the partition's replicas have changed: check `haystackctl plans` and try again")]
     ViewPassed,
     /// More replicas were asked for since the plan was made.
-    #[error("partitions are to have more replicas by now: ask again")]
+    #[error("the replication factor has increased: try again")]
     DegreePassed,
     /// The group has an open plan.
-    #[error("plan {0} is changing that partition already: wait until it is done, or abort it")]
+    #[error("plan {0} is already changing that partition: wait for it to finish, or abort it")]
     PlanOpen(PlanId),
     /// No such plan is open.
-    #[error(
-        "no such plan is open: it is done, was aborted, or never was. The plans list those that are open"
-    )]
+    #[error("no such plan is open: it may have finished or been aborted. See `haystackctl plans`")]
     PlanUnknown,
     /// The replicas are none, too many, doubled, unknown or gone.
     #[error("the replicas must be 1 to {REPLICAS_LIMIT} different nodes that are not gone")]
     Replicas,
     /// The partition cannot be divided there.
-    #[error("a partition of one slot, and the directory, cannot be divided: choose another partition")]
+    #[error("the directory and single-slot partitions cannot be split: choose another partition")]
     Slots,
     /// There are as many partitions as there may be.
-    #[error("the cluster has {GROUPS_LIMIT} partitions, which is the most")]
+    #[error("the cluster has the maximum of {GROUPS_LIMIT} partitions")]
     GroupsFull,
 }

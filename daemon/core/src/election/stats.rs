@@ -6,44 +6,44 @@ counters! {
     /// Counters of one election, from its start.
     pub struct Stats;
 
-    /// Rounds begun.
+    /// Election rounds started.
     rounds,
-    /// Rounds without a good result that were not counted, because they ended late or were too short.
+    /// Unsuccessful rounds ignored because they ended late or were too short.
     rounds_void,
-    /// Rests: rounds left out because nothing was wrong.
+    /// Quiescent periods, in which a healthy group skips election rounds.
     rests,
-    /// Rests that ended early.
+    /// Quiescent periods that ended early.
     rests_ended,
-    /// Questions sent again within their round, because an answer was missing.
+    /// Heartbeat requests retransmitted within their round.
     asks_repeated,
-    /// Questions answered.
+    /// Heartbeat requests answered.
     answers,
-    /// Takeovers, re-ballots and accepted hand-overs included.
+    /// Leadership takeovers, including ballot increases and leadership transfers.
     takeovers,
-    /// Takeovers by a healthy leader, to win back a replica that had promised a higher ballot.
+    /// Ballot increases by a healthy leader to regain a replica that promised a higher ballot.
     reballots,
-    /// Takeovers at the old leader's request.
+    /// Leadership transfers accepted.
     hand_overs,
     /// Times the leader was told to step down.
     step_downs,
     /// Read rounds confirmed.
     reads_confirmed,
-    /// Read rounds begun without leading, or given up because the leadership changed or too many were open.
+    /// Read rounds abandoned because this replica was not the leader, leadership changed or too many were open.
     reads_abandoned,
-    /// Read rounds that were not needed, because a majority had lent its promises.
+    /// Read rounds skipped because the leader held a read lease.
     reads_leased,
-    /// Dropped: the sender is no replica of this view.
+    /// Dropped: the sender is not a replica in this view.
     drop_not_replica,
     /// Dropped: an answer to a nonce that was never sent.
     drop_unknown_nonce,
-    /// Dropped as a sign of life: an answer to an earlier round. Read rounds of that time may still count it.
+    /// Ignored for liveness: a response to an earlier round. It may still confirm reads of that round.
     drop_stale_nonce,
-    /// Dropped: an answer that tells nothing new in its round.
+    /// Dropped: a duplicate response.
     drop_duplicate,
-    /// Dropped: a ballot that no replica of this view can have made.
+    /// Dropped: the ballot belongs to no replica in this view.
     drop_bad_ballot,
-    /// Not counted for reads: an answer whose promise is not to the leader's own ballot.
+    /// Ignored for reads: the responder promised a ballot other than the leader's.
     drop_other_ballot,
-    /// Dropped: a hand-over by anyone but the leader that is followed here, or while leading is not possible.
+    /// Dropped: a leadership transfer not sent by the current leader, or received while unable to lead.
     drop_hand_over,
 }

@@ -150,33 +150,33 @@ counters! {
     /// How often things happened since the process started. Not part of the state.
     pub struct StoreStats;
 
-    /// Entries applied, whatever came of them.
+    /// Log entries applied, regardless of outcome.
     entries,
     /// Writes that took effect, failed CAS included.
     writes,
-    /// Entries that were answered with the reply of an earlier one.
+    /// Duplicate entries answered with a cached reply.
     duplicates,
-    /// Entries of sessions that were gone.
+    /// Entries whose session had ended.
     expired,
     /// Entries outside their session's window.
     out_of_window,
     /// Entries for slots of other groups.
     wrong_group,
-    /// Entries without meaning.
+    /// Entries that could not be decoded.
     malformed,
-    /// Fences that settled that an operation never applies.
+    /// Fences that prevented an operation from ever being applied.
     fences,
     /// Sessions opened.
     sessions_opened,
     /// Sessions ended.
     sessions_ended,
-    /// Of these, closed by their clients.
+    /// Sessions closed by their clients.
     sessions_closed,
-    /// Snapshots frozen.
+    /// Snapshots created.
     frozen,
-    /// Snapshots dropped because too much changed since.
+    /// Snapshots discarded because too much data changed after their creation.
     overrun,
-    /// Splits that gave slots away.
+    /// Splits that moved slots to a new partition.
     splits,
 }
 

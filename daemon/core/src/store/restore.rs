@@ -22,16 +22,16 @@ use super::{Limits, Remains, Store};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RestoreError {
     /// Bytes mean nothing.
-    #[error("the snapshot has bytes without meaning: {0}")]
+    #[error("cannot decode snapshot: {0}")]
     Decode(#[from] DecodeError),
     /// Something is where it may not be.
-    #[error("the snapshot is not well-formed: {0}")]
+    #[error("malformed snapshot: {0}")]
     Malformed(&'static str),
     /// It ended too early.
-    #[error("the snapshot ends before it is whole")]
+    #[error("the snapshot is truncated")]
     Incomplete,
     /// It is well-formed, but another state.
-    #[error("the snapshot has another digest than announced")]
+    #[error("snapshot digest mismatch")]
     Digest,
 }
 
@@ -140,7 +140,7 @@ impl Restore {
 
     fn contents(&mut self, reader: &mut Reader<'_>) -> Result<Vec<Part>, RestoreError> {
         if core::mem::replace(&mut self.begun, true) {
-            return Err(RestoreError::Malformed("contents again"));
+            return Err(RestoreError::Malformed("duplicate table of contents"));
         }
         if reader.u8("format")? != FORMAT {
             return Err(RestoreError::Malformed("unknown format"));
@@ -149,7 +149,7 @@ impl Restore {
         let (sessions, records) = (reader.varint("sessions")?, reader.varint("records")?);
         let ours = self.store.first <= first && first <= last && last <= self.store.last;
         if group != self.store.group || !ours {
-            return Err(RestoreError::Malformed("of another group or other slots"));
+            return Err(RestoreError::Malformed("wrong group or slot range"));
         }
         (self.store.first, self.store.last) = (first, last);
         self.store.digest = Digest::new(group, first, last);
@@ -195,10 +195,10 @@ impl Restore {
         // Whatever was asked for, a part of the map takes no key of the next one.
         let end = self.runs.range::<Bytes, _>((Bound::Excluded(from), Bound::Unbounded)).next();
         if until != end.map(|(end, _)| end) {
-            return Err(RestoreError::Malformed("a part that is none"));
+            return Err(RestoreError::Malformed("invalid part"));
         }
         let Some((_, run)) = self.runs.range_mut::<Bytes, _>(..=from).next_back() else {
-            return Err(RestoreError::Malformed("a part before the contents"));
+            return Err(RestoreError::Malformed("part precedes the table of contents"));
         };
         let (store, before) = (&mut self.store, run.len());
         while reader.remaining() > 0 {
@@ -219,10 +219,10 @@ impl Restore {
             return Err(RestoreError::Malformed("sessions not in order"));
         }
         if id.group == self.store.group && id.index >= self.id.index {
-            return Err(RestoreError::Malformed("a session from after the snapshot"));
+            return Err(RestoreError::Malformed("session is newer than the snapshot"));
         }
         if !(1..=COUNTER_LIMIT + 1).contains(&ack_below) || replies > SESSION_WINDOW {
-            return Err(RestoreError::Malformed("no such window"));
+            return Err(RestoreError::Malformed("invalid window"));
         }
         self.last_session = Some(id);
         self.sessions = self.sessions.checked_sub(1).ok_or(RestoreError::Malformed("too many sessions"))?;
@@ -236,7 +236,7 @@ impl Restore {
         let (ahead, slot) = (reader.varint("seq")?, Slot::decode(reader)?);
         let answer = Self::answer(reader)?;
         if answer.applied().is_some_and(|(at, _)| at.group == self.store.group && at.index >= self.id.index) {
-            return Err(RestoreError::Malformed("a reply from after the snapshot"));
+            return Err(RestoreError::Malformed("reply is newer than the snapshot"));
         }
         if ahead >= SESSION_WINDOW {
             return Err(RestoreError::Malformed("a reply outside its window"));
@@ -269,7 +269,7 @@ impl Restore {
                 let value = reader.bytes(VALUE_LIMIT, "value")?;
                 Effect::Mismatch { actual: Some(Versioned { value, version }) }
             }
-            _ => return Err(RestoreError::Malformed("no such reply")),
+            _ => return Err(RestoreError::Malformed("invalid reply")),
         };
         Ok(Answer::new(at, effect))
     }
@@ -288,7 +288,7 @@ fn record(
     let value_len = reader.size(VALUE_LIMIT, "value")?;
     let (key, value) = (reader.take(key_len, "key")?, reader.take(value_len, "value")?);
     if version.group == store.group && version.index >= applied {
-        return Err(RestoreError::Malformed("a version from after the snapshot"));
+        return Err(RestoreError::Malformed("version is newer than the snapshot"));
     }
     if store.owned_slot(key).is_err() {
         return Err(RestoreError::Malformed("a key of another group"));

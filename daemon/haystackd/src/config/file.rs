@@ -120,7 +120,7 @@ fn quoting_hint(line: &str) -> Option<String> {
 /// What to say about a value that its key cannot have.
 fn wrong_type(key: &str, value: &DeValue<'_>, said: &str) -> String {
     if LISTS.contains(&key) && value.is_str() {
-        return format!("a single text. Write a list: {key} = [\"HOST:PORT\", ...]");
+        return format!("expected a list, found a string. Use {key} = [\"HOST:PORT\", ...]");
     }
     said.to_owned()
 }

@@ -220,15 +220,15 @@ impl Check<'_> {
 
     fn range(&mut self, key: &str, value: u64, least: u64, most: u64, show: fn(u64) -> String) {
         if value < least {
-            self.wrong(key, format!("{} is too little: {} is the least", show(value), show(least)));
+            self.wrong(key, format!("{} is too small: the minimum is {}", show(value), show(least)));
         } else if value > most {
-            self.wrong(key, format!("{} is too much: {} is the most", show(value), show(most)));
+            self.wrong(key, format!("{} is too large: the maximum is {}", show(value), show(most)));
         }
     }
 
     fn name(&mut self, key: &str, name: &str) {
         if name.is_empty() || name.len() > NAME_LIMIT || name.chars().any(char::is_control) {
-            self.wrong(key, format!("a name has 1 to {NAME_LIMIT} bytes and no control characters"));
+            self.wrong(key, format!("a name must have 1 to {NAME_LIMIT} bytes and no control characters"));
         }
     }
 
@@ -241,14 +241,14 @@ impl Check<'_> {
         match text.map(str::parse) {
             None => default,
             Some(Ok(Address::Ip(addr))) if addr.ip().is_multicast() => {
-                self.wrong("listen", format!("{addr} is the address of a group: write one of this host"));
+                self.wrong("listen", format!("{addr} is not a unicast address: use an address of this host"));
                 default
             }
             Some(Ok(Address::Ip(addr))) => addr,
             Some(Ok(Address::Name(name, _))) => {
                 self.wrong(
                     "listen",
-                    format!("`{name}` is a name: write the IP address, or `[::]:7400` for all"),
+                    format!("`{name}` is a hostname: use an IP address, or `[::]:7400` for all addresses"),
                 );
                 default
             }
@@ -265,7 +265,7 @@ impl Check<'_> {
         if addr.is_none() {
             self.wrong(
                 "metrics",
-                format!("`{text}` is no IP address with a port: write one as in `127.0.0.1:{METRICS_PORT}`"),
+                format!("invalid address `{text}`: use IP:PORT, such as `127.0.0.1:{METRICS_PORT}`"),
             );
         }
         addr
@@ -274,7 +274,7 @@ impl Check<'_> {
     /// Addresses of each seed, as many as are found: a seed that has none now may have one later.
     fn seeds(&mut self, names: &[String], listen: SocketAddr) -> Vec<Vec<SocketAddr>> {
         if names.len() > FOUNDERS_LIMIT {
-            self.wrong("seeds", format!("{} seeds are too many: {FOUNDERS_LIMIT} is the most", names.len()));
+            self.wrong("seeds", format!("too many seeds ({}): the maximum is {FOUNDERS_LIMIT}", names.len()));
             return Vec::new();
         }
         let mut found = Vec::new();
@@ -290,16 +290,15 @@ impl Check<'_> {
 
     fn founders(&mut self, names: &[String], seeds: &[String], listen: SocketAddr) -> Vec<SocketAddr> {
         if names.is_empty() && seeds.is_empty() && !self.places.is_broken("seeds") {
-            let text = "missing. List the addresses of all daemons that found the cluster together, the same list \
-                        everywhere, as in `founders = [\"n1.example:7400\", \"n2.example:7400\", \
-                        \"n3.example:7400\"]`; or, to join a cluster that is there, some of its daemons as `seeds`. To \
-                        try things out on this host, run `haystackd dev`";
+            let text = "missing. List the addresses of all initial members, identically on each of them, as in `founders \
+                 = [\"n1.example:7400\", \"n2.example:7400\", \"n3.example:7400\"]`. To join an existing cluster, \
+                 list some of its members as `seeds`. For a local test cluster, run `haystackd dev`";
             self.wrong("founders", text);
         }
         if names.len() > FOUNDERS_LIMIT {
             self.wrong(
                 "founders",
-                format!("{} founders are too many: {FOUNDERS_LIMIT} is the most", names.len()),
+                format!("too many founders ({}): the maximum is {FOUNDERS_LIMIT}", names.len()),
             );
             return Vec::new();
         }
@@ -320,8 +319,8 @@ impl Check<'_> {
         let outside = found.iter().position(|addr| !addr.ip().is_loopback());
         if let (Some(inside), Some(outside), true) = (inside, outside, found.len() == names.len()) {
             let text = format!(
-                "`{}` is {}, which no other host can reach, while `{}` is not of this host. If it is this host's \
-                 name, correct its line in /etc/hosts; else write addresses",
+                "`{}` is {}, which no other host can reach, but `{}` is a remote address. If it is this host's \
+                 name, correct its line in /etc/hosts; otherwise use IP addresses",
                 names[inside], found[inside], names[outside]
             );
             // nss-myhostname maps the host's name to loopback until the host has an address.
@@ -358,14 +357,14 @@ impl Check<'_> {
         if addr.ip().is_unspecified() || addr.ip().is_multicast() {
             self.wrong_address(
                 key,
-                format!("`{text}` is not the address of one daemon: write one that the others can reach"),
+                format!("`{text}` is not a unicast address: use an address that peers can reach"),
                 is_name(text),
             );
             return None;
         }
         if listen.is_ipv4() != addr.is_ipv4() && !(listen.is_ipv6() && listen.ip().is_unspecified()) {
             let text = format!(
-                "this daemon listens on {listen} and cannot reach {addr}: listen on `[::]` to have both"
+                "this daemon listens on {listen} and cannot reach {addr}: listen on `[::]` for both IPv4 and IPv6"
             );
             self.wrong(key, text);
             return None;
@@ -400,8 +399,8 @@ impl Check<'_> {
                 match own.collect::<Vec<_>>()[..] {
                     [own] => ("advertise", *own),
                     _ if founders.is_empty() && self.joins => {
-                        let text = "missing: a daemon that joins and listens on every address of its host must be \
-                                    told at which one the others reach it";
+                        let text = "missing: required when a joining node listens on all addresses. Set it to the address \
+                             at which peers reach this node";
                         self.wrong("advertise", text);
                         return None;
                     }
@@ -413,8 +412,8 @@ impl Check<'_> {
                         return None;
                     }
                     _ => {
-                        let text = "missing, and which of the founders this daemon is cannot be seen from the \
-                                    addresses of this host: set it to that founder's address";
+                        let text = "missing, and this host's addresses do not identify exactly one founder: set it to \
+                             this daemon's entry in `founders`";
                         self.wrong_address("advertise", text, uses_dns);
                         return None;
                     }
@@ -424,8 +423,7 @@ impl Check<'_> {
         if !founders.is_empty() && !founders.contains(&advertise) && self.absent.is_empty() {
             let list = founders.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
             let text = format!(
-                "{advertise} is not among the founders ({list}): list it there, or set `advertise` to \
-                                the one that reaches this daemon"
+                "{advertise} is not among the founders ({list}): add it, or set `advertise` to this daemon's entry"
             );
             // DNS may be stale, but no answer makes a loopback listener reachable for other hosts.
             self.wrong_address(key, text, uses_dns && !listen.ip().is_loopback());
@@ -447,7 +445,8 @@ impl Check<'_> {
     /// Without a key, anybody who reaches the port is an administrator.
     fn exposure(&mut self, listen: SocketAddr, keys: Option<&KeyRing>, words: Option<&str>) {
         if let Some(words) = words.filter(|words| *words != INSECURE_WORDS) {
-            let text = format!("`{words}` says nothing: write `{INSECURE_WORDS}`, or better set `key_file`");
+            let text =
+                format!("invalid value `{words}`: use `{INSECURE_WORDS}` or, preferably, set `key_file`");
             self.wrong("insecure_listen_without_key", text);
         } else if keys.is_none() && words.is_none() && !listen.ip().is_loopback() {
             let key_file_failed = self.places.is_broken("key_file")
@@ -455,8 +454,8 @@ impl Check<'_> {
                 || self.problems.iter().any(|problem| problem.place == self.places.of("key_file"));
             if !key_file_failed {
                 let text = format!(
-                    "{listen} is open to other hosts, and without a key whoever reaches it can read, change and \
-                     destroy everything. Make a key with `haystackctl key new`, copy it to every host and set \
+                    "{listen} is open to other hosts, and without a key anyone who can reach it can read, change \
+                     and delete all data. Create a key with `haystackctl key new`, copy it to every host and set \
                      `key_file`; or listen on 127.0.0.1"
                 );
                 self.wrong("listen", text);
@@ -469,32 +468,33 @@ impl Check<'_> {
 fn read_keys(path: &Path) -> Result<KeyRing, String> {
     use std::os::unix::fs::PermissionsExt as _;
     let cannot = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => "there is no such file: `haystackctl key new` makes one".to_owned(),
+        io::ErrorKind::NotFound => "no such file: create one with `haystackctl key new`".to_owned(),
         io::ErrorKind::PermissionDenied => {
             let path = path.display();
             format!(
-                "this daemon's user may not read it: give it to the group of that user, for the service by \
-                 `chgrp haystack {path}` and `chmod 640 {path}`"
+                "permission denied: make it readable by the daemon's group. For the service, run `chgrp haystack \
+                 {path}` and `chmod 640 {path}`"
             )
         }
         _ => format!("cannot read the key file: {error}"),
     };
     let metadata = std::fs::metadata(path).map_err(cannot)?;
     if !metadata.is_file() || metadata.len() > KEY_FILE_LIMIT {
-        return Err("this is no key file".to_owned());
+        return Err("not a key file".to_owned());
     }
     if metadata.permissions().mode() & 0o007 != 0 {
         let path = path.display();
         return Err(format!(
-            "everybody on this host may read or change it: `chmod o= {path}`, and if others could \
-                            have read it, make a new key"
+            "accessible to all users on this host: run `chmod o= {path}`, and replace the key if others may have \
+             read it"
         ));
     }
     let text = haystack_input::text::read_file(path).map_err(cannot)?;
     let keys = KeyRing::from_file_text(&text).map_err(|error| error.to_string())?;
     if !keys.is_cluster() {
         return Err(
-            "a client key, and daemons need the cluster key: `haystackctl key new` makes one".to_owned()
+            "contains a client key, but daemons need the cluster key: create one with `haystackctl key new`"
+                .to_owned(),
         );
     }
     Ok(keys)

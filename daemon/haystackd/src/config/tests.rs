@@ -113,7 +113,7 @@ const WRONG: &[(&str, &str, &str)] = &[
     ("founders = [\"n1:70000\"]", "h.toml:1: founders", "1 to 65535"),
     ("founders = [\"10.0.0\"]", "h.toml:1: founders", "10.0.0.1:7400"),
     ("founders = [\"http://n1\"]", "h.toml:1: founders", "1 to 65535"),
-    ("founders = [\"0.0.0.0\"]", "h.toml:1: founders", "not the address of one daemon"),
+    ("founders = [\"0.0.0.0\"]", "h.toml:1: founders", "not a unicast address"),
     ("founders = [\"n6\"]\nlisten = \"10.0.0.2\"", "h.toml:1: founders", "no IPv4 address"),
     ("founders = [\"fd00::1\"]\nlisten = \"10.0.0.2\"", "h.toml:1: founders", "listen on `[::]`"),
     ("founders = [\"self\", \"n2\"]\nlisten = \"0.0.0.0\"", "h.toml:1: founders", "/etc/hosts"),
@@ -128,17 +128,17 @@ const WRONG: &[(&str, &str, &str)] = &[
         "not among the founders (10.0.0.1:7400)",
     ),
     ("founders = [\"n1\"]\nadvertise = \"n2\"", "h.toml:2: advertise", "not among the founders"),
-    ("founders = [\"n2\"]\nlisten = \"n2\"", "h.toml:2: listen", "write the IP address"),
-    ("seeds = [\"n2\"]\nlisten = \"239.0.0.1\"", "h.toml:2: listen", "one of this host"),
+    ("founders = [\"n2\"]\nlisten = \"n2\"", "h.toml:2: listen", "use an IP address"),
+    ("seeds = [\"n2\"]\nlisten = \"239.0.0.1\"", "h.toml:2: listen", "use an address of this host"),
     ("founders = [\"n2\"]\nlisten = \"10.0.0.2\"", "h.toml:2: listen", "haystackctl key new"),
     ("founders = [\"n2\"]\ninsecure_listen_without_key = \"sure\"", "h.toml:2", "yes-i-know"),
-    ("founders = [\"n2\"]\nkey_file = \"nokey\"", "h.toml:2: key_file", "there is no such file"),
-    ("founders = [\"n2\"]\npartitions = 0", "h.toml:2: partitions", "1 is the least"),
-    ("founders = [\"n2\"]\npartitions = 1025", "h.toml:2: partitions", "1024 is the most"),
-    ("founders = [\"n2\"]\nmemory_limit = 1000", "h.toml:2: memory_limit", "1MiB is the least"),
+    ("founders = [\"n2\"]\nkey_file = \"nokey\"", "h.toml:2: key_file", "no such file"),
+    ("founders = [\"n2\"]\npartitions = 0", "h.toml:2: partitions", "the minimum is 1"),
+    ("founders = [\"n2\"]\npartitions = 1025", "h.toml:2: partitions", "the maximum is 1024"),
+    ("founders = [\"n2\"]\nmemory_limit = 1000", "h.toml:2: memory_limit", "the minimum is 1MiB"),
     ("founders = [\"n2\"]\nmemory_limit = \"1 GB\"", "h.toml:2", "GiB or TiB"),
     ("founders = [\"n2\"]\nmemory_limit = -1", "h.toml:2", "negative"),
-    ("founders = [\"n2\"]\nvalue_limit = \"1TiB\"", "h.toml:2: value_limit", "is the most"),
+    ("founders = [\"n2\"]\nvalue_limit = \"1TiB\"", "h.toml:2: value_limit", "the maximum is"),
     ("founders = [\"n2\"]\nname = \"\"", "h.toml:2: name", "1 to 64 bytes"),
     ("founders = [\"n2\"]\nname = \"a\\nb\"", "h.toml:2: name", "control characters"),
     ("founders = [\"n2\"]\nlog_level = \"info,lnks=debug\"", "h.toml:2: log_level", "did you mean `links`"),
@@ -183,7 +183,8 @@ fn all_mistakes_are_told_at_once() {
 fn a_list_that_is_written_as_a_text_is_told_how_to_write_it() {
     for key in ["founders", "seeds"] {
         let told = load_text(&format!("{key} = \"127.0.0.1:7400\"")).unwrap_err().to_string();
-        let cure = format!("h.toml:1: {key}: a single text. Write a list: {key} = [\"HOST:PORT\", ...]");
+        let cure =
+            format!("h.toml:1: {key}: expected a list, found a string. Use {key} = [\"HOST:PORT\", ...]");
         assert!(told.starts_with(&cure), "{told}");
     }
 }
@@ -205,7 +206,7 @@ fn a_founder_that_is_gone_keeps_no_member_of_the_cluster_from_starting() {
     assert_eq!(resolved.node.founders, [], "it founds nothing without one of them");
     let others = ["10.0.0.2:7400", "10.0.0.3:7400"].map(|addr| addr.parse().unwrap());
     assert_eq!((resolved.node.advertise, &resolved.node.seeds[..]), (others[0], &others[..]));
-    assert!(resolved.to_string().contains("not all have an address now"));
+    assert!(resolved.to_string().contains("some names do not resolve"));
     let looked = resolved.names.look_up_by(host().lookup);
     assert_eq!((&looked.founders[..], &looked.seeds[..]), (&[][..], &others[..]));
     let silent = text.replace("\"n2\", \"n3\", ", "").replace("0.0.0.0", "10.0.0.2");

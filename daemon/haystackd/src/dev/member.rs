@@ -114,7 +114,7 @@ impl Member {
         reports.set_nonblocking(true)?;
         registry.register(&mut reports, token, Interest::READABLE)?;
         let name = settings.name.clone().unwrap_or_default();
-        let state = State::Waits("start".to_owned());
+        let state = State::Waits("starting".to_owned());
         Ok(Self {
             name,
             addr,
@@ -217,11 +217,11 @@ fn flag(command: &mut Command, name: &str, value: Option<impl AsRef<std::ffi::Os
 fn how(status: ExitStatus, stopped_by: Option<&str>) -> String {
     match (status.code(), status.signal()) {
         (Some(0), _) => match stopped_by {
-            Some(signal) => format!("was stopped by {signal}, which somebody sent it"),
-            None => "ended by itself".to_owned(),
+            Some(signal) => format!("was stopped by {signal}"),
+            None => "exited".to_owned(),
         },
-        (Some(code), _) => format!("ended with exit code {code}"),
-        (None, Some(signal)) => format!("was ended by {}", signal_name(signal)),
+        (Some(code), _) => format!("exited with code {code}"),
+        (None, Some(signal)) => format!("was killed by {}", signal_name(signal)),
         (None, None) => "ended".to_owned(),
     }
 }

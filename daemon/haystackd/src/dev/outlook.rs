@@ -71,25 +71,25 @@ impl Replicas {
     pub(super) fn outlook(&self, running: &BTreeSet<&str>) -> String {
         let Count { all, lost, last } = self.count(running);
         let (directory, _) = stands(&self.directory, running);
-        let end = "`haystackctl recover` goes on with what is left";
+        let end = "Run `haystackctl recover` to continue from the surviving replicas";
         let risk = format!(
-            "{last} of {all} partitions have just a majority, and one more death before they have new replicas can \
-             lose their data"
+            "{last} of {all} partitions have a bare majority; another failure before they are repaired can lose \
+             their data"
         );
         if lost > 0 {
             let rest = if last > 0 { format!("; {risk}") } else { String::new() };
             format!(
-                "DATA IS LOST: {lost} of {all} partitions have no majority of their replicas left, and are \
-                 written no more{rest}. {end}"
+                "DATA IS LOST: {lost} of {all} partitions have no majority of their replicas left and refuse \
+                 writes{rest}. {end}"
             )
         } else if !directory {
             format!(
-                "nothing is lost yet, but the directory has no majority left, so nothing is looked after. {end}"
+                "no data is lost yet, but the directory has no majority left, so repairs have stopped. {end}"
             )
         } else if last > 0 {
-            format!("nothing is lost and all goes on, but {risk}")
+            format!("no data is lost and the cluster is available, but {risk}")
         } else {
-            "nothing is lost and all goes on, and so it does after one more death".to_owned()
+            "no data is lost and the cluster is available; it can tolerate another failure".to_owned()
         }
     }
 }
@@ -137,14 +137,20 @@ mod tests {
     fn three_of_five_daemons_are_no_majority_of_every_partitions_replicas() {
         let five = "1 n1,n2,n3,n4,n5 2:n1,n2,n3 2:n2,n3,n4 4:n3,n4,n5";
         let one = outlook(five, &["n1", "n2", "n3", "n4"]);
-        assert!(one.starts_with("nothing is lost") && one.contains("4 of 8 partitions have just"), "{one}");
+        assert!(
+            one.starts_with("no data is lost") && one.contains("4 of 8 partitions have a bare majority"),
+            "{one}"
+        );
         let two = outlook(five, &["n1", "n2", "n3"]);
         assert!(two.starts_with("DATA IS LOST: 4 of 8 partitions have no majority"), "{two}");
-        assert!(two.contains("2 of 8 partitions have just a majority"), "{two}");
+        assert!(two.contains("2 of 8 partitions have a bare majority"), "{two}");
         let wide = "1 n1,n2,n3,n4,n5 8:n1,n2,n3,n4,n5";
-        assert!(outlook(wide, &["n1", "n2", "n3", "n4"]).contains("after one more death"));
+        assert!(outlook(wide, &["n1", "n2", "n3", "n4"]).contains("tolerate another failure"));
         let two = outlook(wide, &["n1", "n2", "n3"]);
-        assert!(two.starts_with("nothing is lost") && two.contains("8 of 8 partitions have just"), "{two}");
+        assert!(
+            two.starts_with("no data is lost") && two.contains("8 of 8 partitions have a bare majority"),
+            "{two}"
+        );
         let directory = outlook("1 n1 1:n2,n3,n4", &["n2", "n3", "n4"]);
         assert!(directory.contains("the directory has no majority"), "{directory}");
     }

@@ -58,8 +58,9 @@ impl EventLoop {
         };
         match thread::Builder::new().name("configuration".to_owned()).spawn(read) {
             Ok(_) => self.reload.under_way = Some(told),
-            Err(source) => self
-                .end_reload(&Err(Failure::System { what: "start a thread for the configuration", source })),
+            Err(source) => {
+                self.end_reload(&Err(Failure::System { what: "start the config reload thread", source }))
+            }
         }
     }
 
@@ -77,10 +78,10 @@ impl EventLoop {
     fn end_reload(&self, outcome: &Result<Vec<String>, Failure>) {
         let log = &self.parts.log;
         match outcome {
-            Ok(later) if later.is_empty() => info!(log, "configuration read again"),
-            Ok(later) => warn!(log, "configuration read again; some of it counts from the next start on";
+            Ok(later) if later.is_empty() => info!(log, "config reloaded"),
+            Ok(later) => warn!(log, "config reloaded; some changes require a restart";
                 "keys" => later.join(", ")),
-            Err(failure) => error!(log, "the configuration is wrong, and all goes on as before: {failure}"),
+            Err(failure) => error!(log, "config reload failed; keeping previous config"; "error" => %failure),
         }
         self.parts.reporter.reloaded();
     }
@@ -94,13 +95,13 @@ impl EventLoop {
         match self.parts.node.set_keys(now, new.node.keys) {
             Ok(()) if hears.is_empty() => {}
             Ok(()) => {
-                info!(self.parts.log, "cluster keys, by their ids"; "speaks" => &hears[0], "hears" => hears.join(" "))
+                info!(self.parts.log, "cluster keys loaded"; "speaks" => &hears[0], "hears" => hears.join(" "))
             }
             // A cluster without a key does not get one while it runs.
             Err(_) => later.push("key_file".to_owned()),
         }
         self.resolver = Resolver::start(new.names, Arc::clone(&self.waker), now)
-            .map_err(Failure::system("start a thread for names"))?;
+            .map_err(Failure::system("start the resolver thread"))?;
         self.parts.node.set_seeds(now, new.node.founders, new.node.seeds);
         Ok(later)
     }

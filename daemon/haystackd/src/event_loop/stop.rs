@@ -22,14 +22,14 @@ impl EventLoop {
                     None => self.begin_stop(now, signal),
                 },
                 _ if matches!(self.phase, Phase::Leaving(..)) => {
-                    warn!(self.parts.log, "told to stop again: what is still here is not moved any more");
+                    warn!(self.parts.log, "second stop signal; no longer waiting for the drain");
                     self.begin_stop(now, signal);
                 }
                 _ if self.parts.node.handle_command(now, Command::Stop).is_ok() => {
                     warn!(self.parts.log, "second stop signal; no longer waiting for a repair");
                 }
                 _ => {
-                    warn!(self.parts.log, "told to stop again: ending without handing leadership over");
+                    warn!(self.parts.log, "second stop signal; exiting without transferring leadership");
                     self.phase = Phase::Over;
                 }
             }
@@ -55,9 +55,9 @@ impl EventLoop {
     }
 
     pub(super) fn begin_leave(&mut self, now: Instant, signal: i32, within: Duration) {
-        info!(self.parts.log, "leaving: the others take over all replicas first"; "signal" => signal_name(signal),
+        info!(self.parts.log, "leaving: draining replicas before stopping"; "signal" => signal_name(signal),
             "within_seconds" => within.as_secs());
-        self.parts.reporter.leaving("leaving: the others take over all replicas", within + STOP_LIMIT * 2);
+        self.parts.reporter.leaving("leaving: draining replicas", within + STOP_LIMIT * 2);
         self.phase = Phase::Leaving(now + within, signal);
         if self.parts.node.handle_command(now, Command::Leave).is_err() {
             self.begin_stop(now, signal);
@@ -67,7 +67,7 @@ impl EventLoop {
     pub(super) fn begin_stop(&mut self, now: Instant, signal: i32) {
         let signal = signal_name(signal);
         info!(self.parts.log, "stopping"; "signal" => &signal);
-        self.parts.reporter.stopping("stopping: handing leadership over", &signal);
+        self.parts.reporter.stopping("stopping: transferring leadership", &signal);
         self.phase = Phase::Stopping(now + REPAIR_WAIT_MAX + STOP_LIMIT);
         if self.parts.node.handle_command(now, Command::Stop).is_err() {
             self.phase = Phase::Over;
@@ -84,12 +84,12 @@ impl EventLoop {
         match self.phase {
             Phase::Leaving(limit, signal) if now >= limit => {
                 let left = self.parts.node.groups().count();
-                warn!(self.parts.log, "not everything could be moved in time: stopping with what is left, which the \
-                    others replace. `leave_within` gives more time"; "replicas" => left);
+                warn!(self.parts.log, "drain timed out; stopping anyway, and the cluster will replace the remaining replicas. Raise \
+                     `leave_within` to allow more time"; "replicas" => left);
                 self.begin_stop(now, signal);
             }
             Phase::Stopping(limit) if now >= limit => {
-                warn!(self.parts.log, "ending although the node has not stopped in time");
+                warn!(self.parts.log, "graceful shutdown timed out; exiting");
                 self.phase = Phase::Over;
             }
             _ => {}
@@ -99,8 +99,10 @@ impl EventLoop {
     /// The node holds nothing any more, or cannot leave.
     pub(super) fn on_leaves(&mut self, outcome: Result<(), String>) {
         match outcome {
-            Ok(()) => info!(self.parts.log, "nothing is left here"),
-            Err(why) => warn!(self.parts.log, "cannot leave, and stops with all that it has: {why}"),
+            Ok(()) => info!(self.parts.log, "drain complete"),
+            Err(why) => {
+                warn!(self.parts.log, "cannot drain; stopping without moving replicas"; "reason" => why)
+            }
         }
         if let Phase::Leaving(_, signal) = self.phase {
             self.begin_stop(self.parts.clock.now(), signal);

@@ -24,12 +24,12 @@ pub(crate) fn interruptible<T: Send + 'static>(
     let thread = thread::Builder::new().name("life".to_owned());
     thread
         .spawn(move || drop(done.send(access())))
-        .map_err(Failure::system("start a thread for the life file"))?;
+        .map_err(Failure::system("start the identity file thread"))?;
     let (mut warned, mut reload) = (false, false);
     let result = loop {
         match wait.recv_timeout(SLOW_DISK) {
             Ok(result) => break result,
-            Err(error) => assert_eq!(error, RecvTimeoutError::Timeout, "the life file thread panicked"),
+            Err(error) => assert_eq!(error, RecvTimeoutError::Timeout, "the identity file thread panicked"),
         }
         if !std::mem::replace(&mut warned, true) {
             warn!(log, "start-up is waiting for the state directory; check its disk");

@@ -67,7 +67,7 @@ impl Writer {
             return self.complete(now, result);
         }
         if in_flight.warn_at.take_if(|at| *at <= now).is_some() {
-            warn!(self.log, "life file write is slow; check the state directory's disk";
+            warn!(self.log, "identity file write is slow; check the state directory's disk";
                 "delays_membership" => in_flight.awaited.is_some());
         }
         Ok(None)
@@ -80,7 +80,7 @@ impl Writer {
     pub(crate) fn flush(&mut self, now: Instant) -> Result<(), Failure> {
         while self.in_flight.is_some() {
             let Ok(result) = self.results.recv_timeout(FLUSH_TIMEOUT) else {
-                warn!(self.log, "exiting before the life file write has finished");
+                warn!(self.log, "exiting before the identity file write has finished");
                 break;
             };
             self.complete(now, result)?;
@@ -92,7 +92,7 @@ impl Writer {
         let awaited = self.in_flight.take().and_then(|write| write.awaited);
         match result {
             Err(Failure::LifeWrite { path, source }) if awaited.is_none() => {
-                warn!(self.log, "the life file cannot be written; a restart will use older peer addresses";
+                warn!(self.log, "cannot write the identity file; a restart will use older peer addresses";
                     "path" => %path.display(), "error" => %source);
             }
             other => other?,

@@ -83,12 +83,12 @@ impl Collector for Page {
         };
         page.gauge(
             "standing",
-            "Where the daemon stands in the cluster.",
+            "Phase of this node: founding (bootstrap), member or standby.",
             [(&[("standing", standing)], 1.0)],
         )?;
         for (name, about, field) in [
-            ("resident_memory_bytes", "Memory that the process has.", "VmRSS:"),
-            ("memory_program_bytes", "Of that, the program itself and its libraries.", "RssFile:"),
+            ("resident_memory_bytes", "Resident memory of the process.", "VmRSS:"),
+            ("memory_program_bytes", "Resident memory used by the executable and its libraries.", "RssFile:"),
         ] {
             if let Some(bytes) = process_bytes(field) {
                 page.gauge(name, about, [(&PLAIN, bytes as f64)])?;
@@ -102,11 +102,15 @@ impl Collector for Page {
         ] {
             page.gauge(name, about, [(&PLAIN, value)])?;
         }
-        page.durations("turn_duration_seconds", "Turns of the event loop.", [("kind", "all", turns)])?;
+        page.durations(
+            "turn_duration_seconds",
+            "Duration of event loop iterations.",
+            [("kind", "all", turns)],
+        )?;
         let served = &measures.latencies;
         page.durations(
             "request_duration_seconds",
-            "Requests that a replica here answered, from their arrival at this daemon.",
+            "Latency of requests answered by a local replica, measured from their arrival at this node.",
             [
                 ("kind", "read", &served.reads),
                 ("kind", "write", &served.writes),
@@ -122,7 +126,7 @@ impl Collector for Page {
         let drops = drops.iter().map(|of| {
             ([("part", of.part), ("reason", of.counter.name.trim_start_matches("drop_"))], of.counter.count)
         });
-        page.counter("drops", "Messages and datagrams dropped, by the part that did and its reason.", drops)?;
+        page.counter("drops", "Messages and datagrams dropped, by component and reason.", drops)?;
         page.peers(&measures.peers)?;
         page.replicas(&measures.replicas)
     }
@@ -187,9 +191,9 @@ impl Families<'_> {
         let labels: Vec<_> =
             peers.iter().map(|peer| [("peer", peer.name.clone()), ("process", peer.node.short())]).collect();
         let gauges: [Gauge<PeerMetrics>; 3] = [
-            ("peer_up", "Whether a daemon answers.", |peer| f64::from(peer.up)),
-            ("peer_rtt_seconds", "Smoothed round trip to a daemon.", |peer| peer.rtt.as_secs_f64()),
-            ("peer_loss_ratio", "Datagrams of a daemon that get lost on their way here.", |peer| {
+            ("peer_up", "Whether the peer is reachable.", |peer| f64::from(peer.up)),
+            ("peer_rtt_seconds", "Smoothed round-trip time to the peer.", |peer| peer.rtt.as_secs_f64()),
+            ("peer_loss_ratio", "Loss rate of datagrams from the peer.", |peer| {
                 f64::from(peer.loss_ppm) / 1e6
             }),
         ];
@@ -197,9 +201,9 @@ impl Families<'_> {
             self.gauge(name, about, labels.iter().zip(peers.iter().map(value)))?;
         }
         let received = labels.iter().cloned().zip(peers.iter().map(|peer| peer.bytes_in));
-        self.counter("peer_received_bytes", "Bytes of datagrams that came from a daemon.", received)?;
+        self.counter("peer_received_bytes", "Datagram bytes received from the peer.", received)?;
         let sent = labels.iter().cloned().zip(peers.iter().map(|peer| peer.bytes_out));
-        self.counter("peer_sent_bytes", "Bytes of datagrams sent to a daemon.", sent)
+        self.counter("peer_sent_bytes", "Datagram bytes sent to the peer.", sent)
     }
 
     fn replicas(&mut self, replicas: &[ReplicaMetrics]) -> Result<(), fmt::Error> {
@@ -212,35 +216,31 @@ impl Families<'_> {
             .collect();
         self.gauge(
             "group_role",
-            "What the replica here is: leader, follower, or learner without a vote. Group 0 is the directory.",
+            "Role of the local replica: leader, follower or non-voting learner. Group 0 is the directory.",
             roles.iter().map(|role| (role, 1.0)),
         )?;
         let gauges: [Gauge<ReplicaMetrics>; 6] = [
-            ("group_view", "The view that the replica takes part in.", |replica| replica.view.0 as f64),
+            ("group_view", "Current view of the replica.", |replica| replica.view.0 as f64),
             ("group_ballot", "The highest ballot that the replica has promised.", |replica| {
                 replica.ballot.n as f64
             }),
-            ("group_live_replicas", "Replicas that answer this one, itself included.", |replica| {
+            ("group_live_replicas", "Replicas reachable from this one, including itself.", |replica| {
                 replica.live as f64
             }),
             ("group_keys", "Keys stored.", |replica| replica.keys as f64),
-            ("group_stored_bytes", "Bytes of keys, values and remembered replies.", |replica| {
+            ("group_stored_bytes", "Bytes of keys, values and cached replies.", |replica| {
                 replica.bytes as f64
             }),
-            ("group_sessions", "Sessions of clients.", |replica| replica.sessions as f64),
+            ("group_sessions", "Open client sessions.", |replica| replica.sessions as f64),
         ];
         for (name, about, value) in gauges {
             self.gauge(name, about, labels.iter().zip(replicas.iter().map(value)))?;
         }
         let lags =
             labels.iter().zip(replicas).filter_map(|(label, replica)| Some((label, replica.lag? as f64)));
-        self.gauge(
-            "group_lag_entries",
-            "Entries that others know to be decided, and this replica does not.",
-            lags,
-        )?;
+        self.gauge("group_lag_entries", "Decided log entries by which this replica lags.", lags)?;
         let decided = labels.iter().copied().zip(replicas.iter().map(|replica| replica.decided.0));
-        self.counter("group_decided_entries", "Log entries decided since the group began.", decided)
+        self.counter("group_decided_entries", "Log entries decided since the group was created.", decided)
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) fn read(from: &mut impl Read, received: &mut Vec<u8>) -> io::Result<R
         let room = REQUEST_LIMIT - received.len();
         let more = if room == 0 { 0 } else { from.read(&mut chunk[..room])? };
         if more == 0 {
-            return Ok(Err(Answer::text(400, "this is no whole request\n")));
+            return Ok(Err(Answer::text(400, "malformed or incomplete request\n")));
         }
         received.extend_from_slice(&chunk[..more]);
         if let Some(parsed) = parse(received) {
@@ -81,7 +81,7 @@ fn parse(bytes: &[u8]) -> Option<Result<Request, Answer>> {
     }
     let head = request.method == Some("HEAD");
     if !head && request.method != Some("GET") {
-        return Some(Err(Answer::text(405, "there is only GET and HEAD\n")));
+        return Some(Err(Answer::text(405, "method not allowed; use GET or HEAD\n")));
     }
     let target = request.path.unwrap_or_default();
     let path = target.split('?').next().unwrap_or_default().to_owned();

@@ -78,7 +78,7 @@ fn a_daemon_that_died_is_started_again_and_takes_its_place() {
     for (place, name) in ["n1", "n2"].into_iter().enumerate() {
         kill(old[place], Signal::KILL);
         let told = dev.until(name).pop().unwrap();
-        assert!(told.contains("was ended by SIGKILL") && told.contains("is started again"), "{told}");
+        assert!(told.contains("was killed by SIGKILL") && told.contains("Restarting it"), "{told}");
         assert!(!told.contains("DATA IS LOST"), "{told}");
         let new = pids(&dev.until("process"));
         assert!(new.len() == 1 && new != [old[place]], "{new:?}");
@@ -93,7 +93,7 @@ fn stops_are_named_until_the_last() {
     kill(pids[1], Signal::TERM);
     let told = dev.until("n2").pop().unwrap();
     assert!(told.contains("was stopped by SIGTERM") && told.contains("stays stopped"), "{told}");
-    let outlook = "2 of 3 daemons are left: nothing is lost and all goes on, but 2 of 2 partitions have just a majority";
+    let outlook = "2 of 3 daemons are left: no data is lost and the cluster is available, but 2 of 2 partitions have a bare majority";
     assert!(told.contains(outlook), "{told}");
     kill(pids[0], Signal::TERM);
     let told = dev.until("n1").pop().unwrap();
@@ -114,7 +114,12 @@ fn two_deaths_of_five_lose_what_had_both_and_that_is_told() {
     kill(pids[1], Signal::KILL);
     let told = dev.until("n2").pop().unwrap();
     // Each has replicas of six partitions.
-    assert!(told.contains("nothing is lost and all goes on, but 6 of 10 partitions have just"), "{told}");
+    assert!(
+        told.contains(
+            "no data is lost and the cluster is available, but 6 of 10 partitions have a bare majority"
+        ),
+        "{told}"
+    );
     kill(pids[0], Signal::KILL);
     let told = dev.until("n1").pop().unwrap();
     assert!(told.contains("DATA IS LOST") && told.contains("of 10 partitions have no majority"), "{told}");

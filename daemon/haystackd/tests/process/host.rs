@@ -109,7 +109,7 @@ fn sighup_during_a_lookup_at_startup_reloads_afterwards() {
     let lookup = hung_lookup(&dir);
     daemon.signal(Signal::HUP);
     drop(lookup);
-    daemon.logs_until("configuration read again");
+    daemon.logs_until("config reloaded");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn sighup_reloads_on_a_terminal() {
         on_terminal(&dir, "echo $$; exec setpriv --pdeathsig KILL \"$HAYSTACKD\" run --config h.toml");
     let pid = terminal.until("listening")[0].trim().parse().unwrap();
     kill(pid, Signal::HUP);
-    terminal.until("configuration read again");
+    terminal.until("config reloaded");
     kill(pid, Signal::TERM);
     assert!(terminal.end().0.success());
 }

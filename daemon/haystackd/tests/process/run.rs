@@ -123,7 +123,7 @@ fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
     let (status, _, err) = first.end();
     assert_eq!(status.code(), Some(0), "{err}");
     assert!(
-        err.contains("handing leadership over") && err.contains("ONE MORE STOP WOULD LOSE DATA"),
+        err.contains("transferring leadership") && err.contains("ONE MORE STOP WOULD LOSE DATA"),
         "{err}"
     );
     let others: Vec<Daemon> = daemons.collect();
@@ -155,7 +155,7 @@ fn a_daemon_that_is_to_leave_holds_nothing_when_it_stops() {
     first.signal(Signal::TERM);
     let (status, _, err) = first.end();
     assert_eq!(status.code(), Some(0), "{err}");
-    assert!(err.contains("nothing is left here") && !err.contains("ONE MORE STOP"), "{err}");
+    assert!(err.contains("drain complete") && !err.contains("ONE MORE STOP"), "{err}");
     // The others are needed, and know that it has left.
     let second = daemons.next().unwrap();
     second.logs_until("state: Gone");
@@ -163,7 +163,7 @@ fn a_daemon_that_is_to_leave_holds_nothing_when_it_stops() {
     let (status, _, err) = second.end();
     assert_eq!(status.code(), Some(0), "{err}");
     assert!(
-        err.contains("cannot leave, and stops with all that it has") && err.contains("ONE MORE STOP"),
+        err.contains("cannot drain; stopping without moving replicas") && err.contains("ONE MORE STOP"),
         "{err}"
     );
 }
@@ -200,10 +200,10 @@ fn sighup_has_the_configuration_read_again() {
     daemon.logs_until("ready: every partition has a leader");
     write("log_level = \"loud\"");
     daemon.signal(Signal::HUP);
-    daemon.logs_until("`loud` is no log level");
+    daemon.logs_until("invalid log level `loud`");
     write("memory_limit = \"1GiB\"\nzone = \"z\"");
     daemon.signal(Signal::HUP);
-    let told = daemon.logs_until("some of it counts from the next start on");
+    let told = daemon.logs_until("some changes require a restart");
     assert!(told.last().unwrap().contains("memory_limit, zone"), "{told:?}");
     write("log_level = \"warning\"");
     daemon.signal(Signal::HUP);

@@ -116,7 +116,7 @@ fn a_stalled_disk_does_not_stall_the_event_loop() {
     first.logs_until("listening");
     stall_disk(&dir.path().join("n1"));
     let _second = Daemon::start(&mut founder("n2", &addrs[1]));
-    let log = first.logs_until("life file write is slow").concat();
+    let log = first.logs_until("identity file write is slow").concat();
     assert!(!log.contains("member of the cluster"), "the bootstrap vote is not durable yet: {log}");
     assert_healthy(&metrics);
     assert_stops(first);

@@ -73,10 +73,12 @@ fn has_ratio(other: Other) -> bool {
 
 /// Prints all that was measured.
 pub(super) fn print(regimes: &[Regime]) {
-    let mut head = ["cores", "what", "floor", "ours", "to the floor", "aim"].map(str::to_owned).to_vec();
+    let mut head = ["cores", "workload", "baseline", "haystack", "ratio to baseline", "target"]
+        .map(str::to_owned)
+        .to_vec();
     for other in Other::ALL {
         head.push(other.name().to_owned());
-        head.extend(has_ratio(other).then(|| format!("ours to {}", other.name())));
+        head.extend(has_ratio(other).then(|| format!("ratio to {}", other.name())));
     }
     println!("{}\n", machine());
     println!("| {} |\n|{}", head.join(" | "), "---|".repeat(head.len()));
@@ -114,12 +116,12 @@ fn rows(regime: &Regime) {
     let puts = regime.ours.puts.rate();
     rate("CAS to PUT, 64 clients", "0.97", Some(puts), &|of| of.cas.as_ref().map(Measured::rate));
     rate("GET, 64 clients", "", None, &|of| Some(of.gets.rate()));
-    rate("PUT, 256 under way from 4 clients", "1M/s", None, &|of| Some(of.piped.rate()));
+    rate("PUT, 256 in flight from 4 clients", "1M/s", None, &|of| Some(of.piped.rate()));
     let spread = |of: &Figures, at: usize, usual: &Measured| {
         Some(of.spread.as_ref().map_or(usual, |spread| &spread[at]).rate())
     };
     rate("PUT, 64 clients, 8 partitions", "0.85", Some(batched.rate()), &|of| spread(of, 0, &of.puts));
-    rate("PUT, 256 under way, 8 partitions", "1M/s", None, &|of| spread(of, 1, &of.piped));
+    rate("PUT, 256 in flight, 8 partitions", "1M/s", None, &|of| spread(of, 1, &of.piped));
     let (unit, floor) = (Unit::BytesPerSecond, Some(regime.floor_bulk));
     Row { what: "one-way bulk", aim: "4 GB/s", unit, floor, of: &|of| of.bulk }.print(regime);
     let memory = |what, aim, of: &dyn Fn(&Figures) -> Option<f64>| {
@@ -134,7 +136,7 @@ fn parts(regimes: &[Regime]) {
     let all: Vec<_> = regimes.iter().flat_map(|regime| &regime.parts).collect();
     let Some((_, first)) = all.first() else { return };
     let names: Vec<&str> = first.parts.iter().map(|(name, _)| &**name).collect();
-    println!("\n| our memory, MB | resident | {} | accounted for |", names.join(" | "));
+    println!("\n| haystack memory, MB | resident | {} | accounted for |", names.join(" | "));
     println!("|{}", "---|".repeat(names.len() + 3));
     for (what, of) in all {
         let cells: Vec<String> = of.parts.iter().map(|(_, part)| format!("{part:.2}")).collect();

@@ -181,8 +181,7 @@ pub(crate) fn run<D: Dialect>(
             let now = Instant::now();
             for number in done.drain(..) {
                 let at = connection.sent.iter().position(|(asked, _)| *asked == number);
-                let (_, sent) =
-                    at.and_then(|at| connection.sent.remove(at)).ok_or("an answer that nobody asked for")?;
+                let (_, sent) = at.and_then(|at| connection.sent.remove(at)).ok_or("unsolicited response")?;
                 if is_ending {
                     continue;
                 }

@@ -133,7 +133,7 @@ pub(super) fn start(
     if ready {
         Ok(processes)
     } else {
-        Err(format!("redis-server does not serve at {primary}: is the port free?"))
+        Err(format!("redis-server does not answer at {primary}: is the port free?"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Answers in the shape that each call returns.
+//! Result types of the blocking calls.
 
 use haystack_wire::ids::{LogIndex, Version, ViewId};
 use haystack_wire::message::client::{Effect, Pair, Versioned};
@@ -6,23 +6,23 @@ use haystack_wire::message::client::{Effect, Pair, Versioned};
 use crate::core::Answer;
 use crate::error::Error;
 
-/// What a delete did.
+/// The result of a delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// The position of the delete.
+    /// The log position of the delete.
     pub at: Version,
-    /// The version of what was there.
+    /// The version of the deleted value, or `None` if the key did not exist.
     pub previous: Option<Version>,
 }
 
-/// What a CAS did.
+/// The result of a compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CasOutcome {
-    /// The value is set; its version.
+    /// The value was written with this version.
     Written(Version),
-    /// Something else was there, and still is.
+    /// The comparison failed, and nothing was changed.
     Mismatch {
-        /// What is there.
+        /// The current value, or `None` if the key does not exist.
         actual: Option<Versioned>,
     },
 }
@@ -30,11 +30,11 @@ pub enum CasOutcome {
 /// A page of a partition's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// The page shows the state in which everything below was applied.
+    /// The page reflects all log entries below this index.
     pub at: LogIndex,
-    /// The pairs, in the order of keys. They share the memory that the page arrived in: copy one that is kept for long.
+    /// The pairs in key order. They share the page's buffer, so copy any that you keep for long.
     pub pairs: Vec<Pair>,
-    /// Whether keys are left after the last one.
+    /// Whether more keys follow.
     pub more: bool,
 }
 
@@ -43,27 +43,27 @@ pub struct Page {
 pub struct StaleRead {
     /// The replica's view; none if the leader answered.
     pub view: Option<ViewId>,
-    /// The read shows the state in which everything below was applied.
+    /// The read reflects all log entries below this index.
     pub at: LogIndex,
     /// Milliseconds since the replica last heard from a leader; 0 if the leader answered.
     pub age_ms: u64,
-    /// What was stored.
+    /// The value, or `None` if the key does not exist.
     pub found: Option<Versioned>,
 }
 
-/// How a write of unknown outcome was settled.
+/// The resolved outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resolved {
-    /// It was applied.
+    /// The write was applied.
     Applied {
         /// The position of the write.
         at: Version,
-        /// What it did.
+        /// The effect of the write.
         effect: Effect,
     },
-    /// It was never applied, and never will be.
+    /// The write was not applied and never will be.
     NeverApplies,
-    /// Its session has expired: it may have been applied, and will not be any more.
+    /// The session has expired: the write may have been applied, but cannot be applied later.
     Expired,
 }
 

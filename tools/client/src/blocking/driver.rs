@@ -60,7 +60,7 @@ impl Driver {
     ) -> Result<Self, Error> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)
-            .map_err(|error| Error::io("drawing random bytes", &io::Error::other(error.to_string())))?;
+            .map_err(|error| Error::io("generating random bytes", &io::Error::other(error.to_string())))?;
         let clock = Clock::start();
         let most = config.limits.operations;
         Ok(Self {
@@ -180,7 +180,7 @@ impl Driver {
         while !pipe.places.is_empty() {
             match self.completion(self.timeout)? {
                 Some(completion) => pipe.end(completion),
-                None => assert!(self.client.outstanding() > 0, "an operation has no end"),
+                None => assert!(self.client.outstanding() > 0, "an operation never completed"),
             }
         }
         self.ready.append(&mut pipe.others);

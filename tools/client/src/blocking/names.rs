@@ -107,7 +107,7 @@ pub(super) fn on_this_host(name: &str) -> io::Result<Vec<SocketAddr>> {
     match name.rsplit_once(':').map(|(_, port)| port.parse::<u16>()) {
         Some(Ok(1..)) => name.to_socket_addrs().map(Iterator::collect),
         Some(_) => {
-            let text = "write HOST or HOST:PORT, with a port from 1 to 65535";
+            let text = "use HOST or HOST:PORT, with a port from 1 to 65535";
             Err(io::Error::new(io::ErrorKind::InvalidInput, text))
         }
         None => (name, DEFAULT_PORT).to_socket_addrs().map(Iterator::collect),

@@ -1,4 +1,4 @@
-//! What a connection is told at its start.
+//! Connection options.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::error::Error;
 /// Time limit of a call if it is not told otherwise: 5 s, several times what a change of leaders takes.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a connection is told at its start.
+/// Connection options.
 ///
 /// ```
 /// use std::time::Duration;
@@ -37,8 +37,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Daemons to connect to, as `HOST:PORT` or `HOST`; one that answers is enough, the others are learned from it. Names are
-    /// looked up again while nobody answers.
+    /// Takes the nodes to contact, as `HOST:PORT` or `HOST`. One reachable node is enough to discover the others. Names
+    /// are resolved again while no node responds.
     pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
         Self {
             addresses: addresses.into_iter().map(Into::into).collect(),
@@ -51,7 +51,7 @@ impl Options {
         }
     }
 
-    /// The cluster's configured name, if it is not `haystack`.
+    /// Sets the cluster name. The default is `haystack`.
     #[must_use]
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.cluster = name.into();
@@ -65,21 +65,21 @@ impl Options {
         self
     }
 
-    /// The time limit of each call; 5 s if it is not told.
+    /// Sets the timeout of each call. The default is 5 s.
     #[must_use]
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Bounds of what the client holds.
+    /// Sets the client's resource limits.
     #[must_use]
     pub const fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// How long the client waits before it tries again.
+    /// Sets the retry timeouts.
     #[must_use]
     pub const fn timeouts(mut self, timeouts: Timeouts) -> Self {
         self.timeouts = timeouts;

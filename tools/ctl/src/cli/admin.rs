@@ -244,12 +244,12 @@ impl Config {
 
 fn replicas(text: &str) -> Result<u32, String> {
     let count = text.parse().ok().filter(|count| (1..=REPLICAS_LIMIT as u32).contains(count));
-    count.ok_or_else(|| format!("`{text}` is no number of replicas from 1 to {REPLICAS_LIMIT}"))
+    count.ok_or_else(|| format!("invalid replica count `{text}`: use a number from 1 to {REPLICAS_LIMIT}"))
 }
 
 fn partition(text: &str) -> Result<GroupId, String> {
     let group = text.parse().ok().filter(|number| *number > 0).map(GroupId);
-    group.ok_or_else(|| format!("`{text}` is no partition: write its number, as `partitions` shows it"))
+    group.ok_or_else(|| format!("invalid partition `{text}`: use a number listed by `partitions`"))
 }
 
 fn group(text: &str) -> Result<GroupId, String> {
@@ -257,7 +257,5 @@ fn group(text: &str) -> Result<GroupId, String> {
 }
 
 fn plan(text: &str) -> Result<PlanId, String> {
-    text.parse()
-        .map(PlanId)
-        .map_err(|_| format!("`{text}` is no plan: write its number, as `plans` shows it"))
+    text.parse().map(PlanId).map_err(|_| format!("invalid plan `{text}`: use a number listed by `plans`"))
 }

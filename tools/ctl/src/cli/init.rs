@@ -28,7 +28,7 @@ pub(crate) struct Init {
 fn host(text: &str) -> Result<String, String> {
     match text.parse()? {
         Address::Ip(addr) if addr.ip().is_unspecified() || addr.ip().is_multicast() => {
-            Err(format!("`{text}` is the address of no host"))
+            Err(format!("`{text}` is not a unicast address"))
         }
         Address::Ip(_) | Address::Name(..) => Ok(text.to_owned()),
     }

@@ -203,7 +203,7 @@ fn the_commands_that_administrators_are_told_exist() {
 #[test]
 fn a_wrong_number_is_told_with_what_is_right() {
     let events = refusal("haystackctl events --from x");
-    assert!(events.message.contains("`x` is no number of an event"), "{}", events.message);
+    assert!(events.message.contains("invalid event number `x`"), "{}", events.message);
     for line in ["haystackctl get k --timeout -1", "haystackctl --timeout -1 get k"] {
         let timeout = refusal(line);
         assert!(timeout.message.contains("invalid duration `-1`"), "{}", timeout.message);

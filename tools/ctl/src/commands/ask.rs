@@ -51,9 +51,11 @@ impl Denial {
             Self::Error(error @ (Error::Timeout(_) | Error::Protocol(_) | Error::Io { .. }))
                 if !error.is_definite() =>
             {
-                let told =
-                    "It may have been taken: `haystackctl plans` and `haystackctl status` show what is so";
-                Failure::new(Exit::Unknown, format!("the order was sent, and {error}. {told}"))
+                let told = "It may have been applied: check `haystackctl plans` and `haystackctl status`";
+                Failure::new(
+                    Exit::Unknown,
+                    format!("the request was sent but not confirmed: {error}. {told}"),
+                )
             }
             other => other.failure(context),
         }
@@ -128,7 +130,7 @@ fn insist(
                 continue;
             }
             Ok(AdminReply::Again(why)) => {
-                Err(Denial::Refused(format!("{why}, and nothing was done: ask again in a moment")))
+                Err(Denial::Refused(format!("{why}; nothing was done, try again shortly")))
             }
             Ok(AdminReply::Refused(why)) => Err(Denial::Refused(why)),
             Ok(AdminReply::Unknown(why)) => Err(Denial::Unknown(why)),
@@ -163,7 +165,7 @@ mod tests {
             Ok(AdminReply::Again(format!("answer {asked}")))
         });
         let Err(Denial::Refused(why)) = reply else { panic!("{reply:?}") };
-        assert!(asked > 1 && why.starts_with(&format!("answer {asked}, and nothing was done")), "{why}");
+        assert!(asked > 1 && why.starts_with(&format!("answer {asked}; nothing was done")), "{why}");
         assert!(start.elapsed() < ELECTED_WITHIN);
     }
 }

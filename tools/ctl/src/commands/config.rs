@@ -48,7 +48,7 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
             let (before, adviser) = newest(&mut connection, context)?;
             let settings = with(before, key, &asked.value)?;
             if settings == before {
-                say(&format!("{key} is {} already", text(&settings, Some(key))));
+                say(&format!("{key} is already {}", text(&settings, Some(key))));
             } else {
                 let taken = ask::order(&mut connection, adviser, Order::Set(settings), false);
                 if let Taken::Done(next) = taken.map_err(|denial| denial.failure_of_order(context))? {
@@ -76,7 +76,7 @@ fn newest(connection: &mut Connection, context: &Context) -> Result<(Settings, A
 fn known(key: &str) -> Result<&'static str, Failure> {
     KEYS.into_iter().find(|known| *known == key).ok_or_else(|| {
         let near = did_you_mean(key, KEYS);
-        Failure::usage(format!("there is no setting `{key}`{near}\nThe settings are {}", KEYS.join(", ")))
+        Failure::usage(format!("unknown setting `{key}`{near}\nThe settings are {}", KEYS.join(", ")))
     })
 }
 
@@ -84,7 +84,7 @@ fn known(key: &str) -> Result<&'static str, Failure> {
 fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Failure> {
     let count = |most: usize| {
         let count = value.parse().ok().filter(|count| (1..=most as u32).contains(count));
-        count.ok_or_else(|| format!("`{value}` is no number from 1 to {most}"))
+        count.ok_or_else(|| format!("`{value}` is not a number from 1 to {most}"))
     };
     let changed = match key {
         "min_replicas_for_writes" => count(REPLICAS_LIMIT).map(|n| settings.min_replicas_for_writes = n),
@@ -98,17 +98,15 @@ fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Fail
         }
         "repair_after" => units::seconds(value)
             .map(|time| settings.repair_after_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
-            .map_err(|said| {
-                format!("{said}, or `default` for what the coordinator's own configuration says")
-            }),
+            .map_err(|said| format!("{said}, or `default` for the value in the coordinator's config file")),
         "snapshot_rate" if value.eq_ignore_ascii_case("unlimited") => {
             settings.snapshot_rate = 0;
             Ok(())
         }
         "snapshot_rate" => match units::size(value.strip_suffix("/s").unwrap_or(value)) {
-            Ok(bytes) if bytes < RATE_LEAST => Err(format!(
-                "`{value}` is so slow that lost replicas stay missing: at least 1MiB, or `unlimited`"
-            )),
+            Ok(bytes) if bytes < RATE_LEAST => {
+                Err(format!("`{value}` is too slow for repairs to finish: use at least 1MiB, or `unlimited`"))
+            }
             Ok(bytes) => {
                 settings.snapshot_rate = bytes;
                 Ok(())

@@ -15,8 +15,7 @@ pub(crate) fn coordinator(context: &Context) -> Result<Exit, Failure> {
     let view = ask(context)?;
     view.founded()?;
     let Some(known) = view.coordinator() else {
-        let said =
-            format!("{} knows of no coordinator; `haystackctl status` shows what is missing", view.base.name);
+        let said = format!("{} reports no coordinator; see `haystackctl status`", view.base.name);
         return Err(Failure::new(Exit::Unreachable, said));
     };
     if context.json {
@@ -31,9 +30,9 @@ fn text(view: &View) -> String {
     let Some(known) = view.coordinator() else { return String::new() };
     let node = known.ballot.node;
     let address = view.row(node).map_or_else(|| "address unknown".to_owned(), |row| row.addr.to_string());
-    let answers = if known.answers { "" } else { "; it does NOT answer" };
+    let answers = if known.answers { "" } else { "; UNREACHABLE" };
     format!(
-        "{} ({address}), id {node}, coordinator since ballot {}, as {} sees it{answers}",
+        "{} ({address}), id {node}, coordinator since ballot {}, as seen by {}{answers}",
         view.name_of(node),
         known.ballot.n,
         view.base.name
@@ -57,9 +56,9 @@ mod tests {
     #[test]
     fn the_coordinator_is_told_with_its_ballot_and_whether_it_answers() {
         let id = "01".repeat(16);
-        let told = format!("n1 (127.0.0.1:7400), id {id}, coordinator since ballot 1, as n2 sees it");
+        let told = format!("n1 (127.0.0.1:7400), id {id}, coordinator since ballot 1, as seen by n2");
         assert_eq!(text(&view_of([status_of(2)])), told);
-        assert_eq!(text(&view_of([without(status_of(2), 1)])), format!("{told}; it does NOT answer"));
+        assert_eq!(text(&view_of([without(status_of(2), 1)])), format!("{told}; UNREACHABLE"));
         let mut status = status_of(2);
         status.coordinator = Some(ballot(8, 7));
         let stranger = text(&view_of([status]));
@@ -84,7 +83,7 @@ mod tests {
     fn before_founding_there_is_none_and_it_is_said_why() {
         let failure = view_of([founding()]).founded().unwrap_err();
         assert_eq!(failure.exit, Exit::Unreachable);
-        let said = "the cluster is not founded yet: founding: waiting for 127.0.0.3:7400";
+        let said = "the cluster is not bootstrapped yet: founding: waiting for 127.0.0.3:7400";
         assert_eq!(failure.message, said);
         assert_eq!(view_of([status_of(1)]).founded(), Ok(()));
     }

@@ -44,7 +44,7 @@ pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
         &mut tally,
         |tally| {
             if let Some(bar) = &bar {
-                bar.set_message(format!("{} keys of {} partitions", tally.keys, tally.parts));
+                bar.set_message(format!("{} keys from {} partitions", tally.keys, tally.parts));
             }
         },
     );
@@ -55,7 +55,7 @@ pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
     let done = format!("{} keys ({} bytes of keys and values)", tally.keys, tally.bytes);
     match ended {
         Ok(()) => {
-            say(&format!("dumped {done} of {} partitions in {seconds:.2} s", tally.parts));
+            say(&format!("dumped {done} from {} partitions in {seconds:.2} s", tally.parts));
             Ok(Exit::Done)
         }
         Err(Ended::PipeClosed) => Ok(Exit::Done),
@@ -65,7 +65,7 @@ pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
         Err(Ended::Cluster(SlotRange { first, last }, error)) => {
             let mut failure = context.failure(&error, false);
             failure.message = format!(
-                "the dump is NOT complete: it ends in the partition of slots {first} to {last}, after {done}: {}",
+                "the dump is NOT complete: it stopped in the partition of slots {first} to {last}, after {done}: {}",
                 failure.message
             );
             Err(failure)
@@ -182,16 +182,16 @@ fn halves(part: SlotRange, now: &[SlotRange]) -> Option<Vec<SlotRange>> {
 }
 
 fn grown() -> Error {
-    Error::Protocol("its slots are in a larger partition now, as a lost one was recovered: dump again".into())
+    Error::Protocol("a recovery merged its slots into a larger partition: run the dump again".into())
 }
 
 fn no_answer() -> Error {
-    Error::Protocol("the answer is none to the question".into())
+    Error::Protocol("the response does not match the request".into())
 }
 
 fn empty_page() -> Error {
     Error::Protocol(
-        "there are more keys, and the page has none; is it of another version than this tool?".into(),
+        "empty page before the end of the scan; check that haystackd and haystackctl versions match".into(),
     )
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
     let second = flag::register_conditional_shutdown(SIGINT, INTERRUPTED, Arc::clone(&stop));
     second
         .and_then(|_| flag::register(SIGINT, Arc::clone(&stop)))
-        .map_err(|error| Failure::usage(format!("cannot listen for Ctrl-C: {error}")))?;
+        .map_err(|error| Failure::usage(format!("cannot install the Ctrl-C handler: {error}")))?;
     Ok(stop)
 }
 

@@ -65,7 +65,7 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
         said[place] = match answer {
             Ok(AdminReply::Done(what)) => Said::Done(what),
             Ok(AdminReply::Refused(why)) => Said::Refused(why),
-            Ok(_) => Said::Silent("TOLD: it answered something else".to_owned()),
+            Ok(_) => Said::Silent("SENT, outcome unknown: unexpected response".to_owned()),
             Err(error) => Said::Silent(silence(&error)),
         };
     }
@@ -74,7 +74,9 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
         say(&match said {
             Said::Done(what) => format!("{address}: {what}"),
             Said::Refused(why) => format!("{address}: REFUSED: {why}"),
-            Said::Silent(why) => format!("{address}: {why}. See that it runs, and run this again"),
+            Said::Silent(why) => {
+                format!("{address}: {why}. Check that the daemon is running, then repeat this command")
+            }
         });
     }
     let exit = exit(&said);
@@ -82,7 +84,7 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
         output::json(&shape(&answers, exit))?;
     }
     if exit == Exit::Done {
-        say("`haystackctl wait --ready` waits until the new cluster is founded");
+        say("run `haystackctl wait --ready` to wait for the new cluster");
     }
     Ok(exit)
 }
@@ -129,7 +131,7 @@ fn statuses(
 
 /// A daemon without an answer: one that was sent the order may have carried it out.
 fn silence(error: &Error) -> String {
-    let told = if matches!(error, Error::Unreachable(_)) { "NOT TOLD" } else { "TOLD, perhaps in vain" };
+    let told = if matches!(error, Error::Unreachable(_)) { "NOT SENT" } else { "SENT, outcome unknown" };
     format!("{told}: {error}")
 }
 
@@ -157,14 +159,14 @@ fn confirm(yes: bool, addresses: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     let what = format!(
-        "this gives up the cluster that the daemons at {} belonged to, and all its data, for ever",
+        "this permanently discards the previous cluster of the daemons at {}, and all its data",
         addresses.join(", ")
     );
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage(format!("{what}. Give --yes if that is meant")));
+        return Err(Failure::usage(format!("{what}. Pass --yes to confirm")));
     }
     let mut error = io::stderr().lock();
-    let asked = write!(error, "haystackctl: {what}.\nType `yes` to do it: ").and_then(|()| error.flush());
+    let asked = write!(error, "haystackctl: {what}.\nType `yes` to continue: ").and_then(|()| error.flush());
     drop(error);
     let mut answer = String::new();
     let read = asked.and_then(|()| io::stdin().lock().read_line(&mut answer));
@@ -225,8 +227,8 @@ mod tests {
 
     #[test]
     fn who_was_perhaps_told_is_not_said_to_be_untold() {
-        assert!(silence(&Error::Unreachable(Wait::Connection)).starts_with("NOT TOLD"));
-        assert!(silence(&Error::Timeout(Wait::Daemon)).starts_with("TOLD, perhaps in vain"));
+        assert!(silence(&Error::Unreachable(Wait::Connection)).starts_with("NOT SENT"));
+        assert!(silence(&Error::Timeout(Wait::Daemon)).starts_with("SENT, outcome unknown"));
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     let taken = |name: &str| path(name).exists() && (name != CONFIG || !is_untouched(&path(name)));
     if asked.join && !path(CLUSTER_KEY).exists() {
         let (key, host) = (path(CLUSTER_KEY), &asked.hosts[0]);
-        return Err(Failure::usage(format!("there is no {}: copy that of {host} first", key.display())));
+        return Err(Failure::usage(format!("{} does not exist: copy it from {host} first", key.display())));
     }
     let mut files = Vec::new();
     if !asked.join {
@@ -50,8 +50,8 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     {
         let path = path(name);
         return Err(Failure::usage(format!(
-            "{} is there already, and nothing was written. Its cluster would be lost with it: move it away if that is \
-             meant, or give another --dir",
+            "{} already exists; nothing was written. Overwriting it could make its cluster inaccessible: move it \
+             away, or use another --dir",
             path.display()
         )));
     }
@@ -73,7 +73,7 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
 /// Whether a daemon of each of these hosts can be one of the cluster.
 fn check(hosts: &[String], join: bool) -> Result<(), Failure> {
     if hosts.len() > FOUNDERS_LIMIT {
-        let text = format!("{} hosts are too many: {FOUNDERS_LIMIT} is the most", hosts.len());
+        let text = format!("too many hosts ({}): the maximum is {FOUNDERS_LIMIT}", hosts.len());
         return Err(Failure::usage(text));
     }
     let mut seen = BTreeSet::new();
@@ -87,7 +87,7 @@ fn check(hosts: &[String], join: bool) -> Result<(), Failure> {
         }
         if !seen.insert(address.to_string()) {
             return Err(Failure::usage(format!(
-                "`{host}` is there twice: each daemon needs an address of its own"
+                "`{host}` is listed twice: each daemon needs its own address"
             )));
         }
     }
@@ -97,23 +97,25 @@ fn check(hosts: &[String], join: bool) -> Result<(), Failure> {
 fn config(asked: &Init) -> Result<String, Failure> {
     let list: Vec<String> = asked.hosts.iter().map(|host| format!("\"{host}\"")).collect();
     let (what, key) = if asked.join {
-        ("Some daemons of the cluster, which this one joins.", "seeds")
+        ("Members of the existing cluster to join.", "seeds")
     } else {
-        ("The daemons that found the cluster together: the same list on all of their hosts.", "founders")
+        ("Initial members that bootstrap the cluster. The list must be identical on all of them.", "founders")
     };
     let advertise = if asked.join {
         let own = own_address(&asked.hosts[0])?;
-        format!("# Where the others reach this daemon.\nadvertise = \"{own}\"\n\n")
+        format!("# Address at which peers reach this node.\nadvertise = \"{own}\"\n\n")
     } else {
         // A founder finds itself in the list.
         String::new()
     };
     Ok(format!(
         "# Configuration of haystackd. The manual page haystackd(8) explains all keys.\n\n\
-         # {what}\n{key} = [{}]\n\n\
-         # Every address of the host.\nlisten = \"[::]\"\n\n{advertise}\
-         key_file = \"{CLUSTER_KEY}\"\n\n\
-         # Metrics for Prometheus, and /readyz. Another address shows them to other hosts.\n\
+         # {what}\n\
+         {key} = [{}]\n\n\
+         # Listen on all addresses of this host.\n\
+         listen = \"[::]\"\n\n\
+         {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
+         # Prometheus metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
          metrics = \"127.0.0.1:9742\"\n",
         list.join(", ")
     ))
@@ -127,7 +129,7 @@ fn own_address(host: &str) -> Result<IpAddr, Failure> {
         Err(problem) => return Err(Failure::usage(problem)),
     };
     let found = (name.as_str(), port).to_socket_addrs().and_then(source_address);
-    found.map_err(|error| Failure::usage(format!("there is no way to `{host}`: {error}")))
+    found.map_err(|error| Failure::usage(format!("cannot reach `{host}`: {error}")))
 }
 
 /// The source address for the first of `targets` that has a route. A host may lack either IP version.

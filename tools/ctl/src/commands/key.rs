@@ -31,9 +31,7 @@ pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failu
         output::write(text.as_bytes())?;
     }
     if std::io::stdout().is_terminal() {
-        say(
-            "whoever has this line has its rights: keep it in a file that only its user can read (umask 077)",
-        );
+        say("this key is a secret: store it in a file that only its owner can read (umask 077)");
     }
     Ok(Exit::Done)
 }
@@ -45,7 +43,7 @@ pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failu
 pub(super) fn random() -> Result<[u8; 32], Failure> {
     let mut random = [0; 32];
     getrandom::fill(&mut random)
-        .map_err(|error| Failure::usage(format!("the system gives no random bytes: {error}")))?;
+        .map_err(|error| Failure::usage(format!("cannot generate random bytes: {error}")))?;
     Ok(random)
 }
 
@@ -54,7 +52,7 @@ fn client_key(asked: &KeyClient) -> Result<String, Failure> {
     keys.client_key(asked.rights).ok_or_else(|| {
         let file = asked.from.display();
         Failure::usage(format!(
-            "key file {file}: it holds a client key, and other keys are derived from the cluster key only"
+            "key file {file}: contains a client key, but keys can only be derived from the cluster key"
         ))
     })
 }

@@ -24,7 +24,7 @@ pub(crate) fn locate(asked: &Where, context: &Context) -> Result<Exit, Failure> 
     view.founded()?;
     let slot = slot_of(key);
     let group = group_of(&view, slot).ok_or_else(|| {
-        Failure::new(Exit::Unreachable, format!("{} knows of no partition of slot {slot}", view.base.name))
+        Failure::new(Exit::Unreachable, format!("{} reports no partition for slot {slot}", view.base.name))
     })?;
     if context.json {
         output::json(&shape(&view, group, key, slot))?;

@@ -39,7 +39,7 @@ fn text(view: &View) -> String {
     });
     let base = &view.base;
     let waits = if base.waits_for.is_empty() { String::new() } else { format!("\n{}", base.waits_for) };
-    format!("{}\n\nas {} sees it{waits}", output::table(&columns, rows), base.name)
+    format!("{}\n\nas seen by {}{waits}", output::table(&columns, rows), base.name)
 }
 
 /// A daemon tells its own version only.
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(lines[1][1..], first, "{text}");
         assert_eq!(lines[2], ["n2", &id(2), "127.0.0.2:7400", "alive", "up", "east", "h2", "-"], "{text}");
         assert_eq!(lines[3], ["n3", &id(3), "127.0.0.3:7400", "dead", "suspect", "-", "-", "-"], "{text}");
-        assert!(text.ends_with("\nas n1 sees it"), "{text}");
+        assert!(text.ends_with("\nas seen by n1"), "{text}");
     }
 
     #[test]

@@ -47,7 +47,7 @@ fn find(view: &View, text: &str, up: bool) -> Result<NodeId, Failure> {
         let names: Vec<&str> = known().map(|(row, _)| &*row.name).filter(|name| !name.is_empty()).collect();
         let near = did_you_mean(text, names.iter().copied());
         let nodes: Vec<String> = known().map(|(row, _)| who(row)).collect();
-        let message = format!("there is no node `{text}`{near}\nThe nodes are {}", nodes.join(", "));
+        let message = format!("unknown node `{text}`{near}\nThe nodes are {}", nodes.join(", "));
         return Err(Failure::usage(message));
     };
     let meant: Vec<_> = fitting.iter().copied().filter(|(row, _)| row.up == up).collect();
@@ -57,10 +57,7 @@ fn find(view: &View, text: &str, up: bool) -> Result<NodeId, Failure> {
         ([(_, id)], _) | (_, [(_, id)]) => Ok(*id),
         _ => {
             let ids: Vec<String> = fitting.iter().map(|(row, id)| format!("{} {id}", who(row))).collect();
-            Err(Failure::usage(format!(
-                "`{text}` may be more than one node, give its id: {}",
-                ids.join(", ")
-            )))
+            Err(Failure::usage(format!("`{text}` matches more than one node; use an ID: {}", ids.join(", "))))
         }
     }
 }
@@ -116,7 +113,7 @@ mod tests {
         let mut status = status_of(1);
         status.nodes[1].name = "orders-2".to_owned();
         let said = find_node(&view_of([status]), "order-2").unwrap_err().message;
-        assert!(said.starts_with("there is no node `order-2`. Did you mean `orders-2`?"), "{said}");
+        assert!(said.starts_with("unknown node `order-2`. Did you mean `orders-2`?"), "{said}");
         assert!(
             said.ends_with("n1 (127.0.0.1:7400), orders-2 (127.0.0.2:7400), n3 (127.0.0.3:7400)"),
             "{said}"

@@ -69,7 +69,7 @@ pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failur
     let old = find_replaced_node(&desk.view, &asked.old, new)?;
     if old == new {
         let who = desk.view.row(old).map_or_else(|| old.short(), status::who);
-        return Err(Failure::usage(format!("{who} cannot take its own place: name two nodes")));
+        return Err(Failure::usage(format!("{who} cannot replace itself: specify two different nodes")));
     }
     let goal = desk.without(old);
     desk.order(Order::Replace { old, new }, asked.how, &goal)
@@ -91,7 +91,7 @@ pub(crate) fn set(asked: &Set, context: &Context) -> Result<Exit, Failure> {
     let SetCommand::Replicas(asked) = &asked.command;
     let degree = asked.replicas;
     if degree < 3 {
-        let lost = if degree == 1 { "loses data" } else { "leaves partitions unserved" };
+        let lost = if degree == 1 { "loses data" } else { "makes partitions unavailable" };
         say(&format!("with fewer than 3 replicas the loss of one node {lost}"));
     }
     Desk::open(context)?.order(Order::Degree { degree }, asked.how, &Goal::Degree(degree))
@@ -145,7 +145,7 @@ impl<'a> Desk<'a> {
         let found = self.view.groups.iter().find(|known| known.group == group);
         found.ok_or_else(|| {
             let all = status::names(self.view.partitions()).unwrap_or_default();
-            Failure::usage(format!("there is no partition {group}: there are {all}"))
+            Failure::usage(format!("unknown partition {group}: the cluster has {all}"))
         })
     }
 

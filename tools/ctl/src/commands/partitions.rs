@@ -67,7 +67,7 @@ fn text(view: &View, shown: &[&GroupStatus]) -> String {
         );
         cells
     });
-    format!("{}\n\nas {} sees it", output::table(&columns, rows), view.base.name)
+    format!("{}\n\nas seen by {}", output::table(&columns, rows), view.base.name)
 }
 
 /// What a plan changes, and why: `n3 to n4 (drain)`.
@@ -83,7 +83,7 @@ pub(crate) fn replicas(view: &View, group: &GroupStatus) -> String {
         match lag(group, replica) {
             Some(0) => name,
             Some(lag) => format!("{name} (lag {lag})"),
-            None => format!("{name} (silent)"),
+            None => format!("{name} (unreachable)"),
         }
     };
     group.replicas.iter().map(one).collect::<Vec<_>>().join(", ")
@@ -123,18 +123,31 @@ mod tests {
         let lines = words(&text);
         assert_eq!(
             lines[1],
-            ["directory", "-", "n1", "0", "n1,", "n2,", "n3", "(silent)", "-", "-"],
+            ["directory", "-", "n1", "0", "n1,", "n2,", "n3", "(unreachable)", "-", "-"],
             "{text}"
         );
         assert_eq!(
             lines[2],
-            ["1", "0-8191", "n1", "0", "n1,", "n2,", "n3", "(silent)", "7", "500", "B"],
+            ["1", "0-8191", "n1", "0", "n1,", "n2,", "n3", "(unreachable)", "7", "500", "B"],
             "{text}"
         );
-        let last =
-            ["2", "8192-16383", "n2", "0", "n1", "(lag", "3),", "n2,", "n3", "(silent)", "7", "500", "B"];
+        let last = [
+            "2",
+            "8192-16383",
+            "n2",
+            "0",
+            "n1",
+            "(lag",
+            "3),",
+            "n2,",
+            "n3",
+            "(unreachable)",
+            "7",
+            "500",
+            "B",
+        ];
         assert_eq!(lines[3], last, "{text}");
-        assert!(text.ends_with("\nas n1 sees it"), "{text}");
+        assert!(text.ends_with("\nas seen by n1"), "{text}");
     }
 
     #[test]

@@ -43,9 +43,9 @@ pub(crate) fn plans(asked: &Asked, context: &Context) -> Result<Exit, Failure> {
 /// The plans for people: those that are open, or, if it is `dry`, those that there would be.
 pub(crate) fn text(view: &View, plans: &Plans, dry: bool) -> String {
     let held_up =
-        if plans.held_up.is_empty() { String::new() } else { format!("\nheld up: {}", plans.held_up) };
+        if plans.held_up.is_empty() { String::new() } else { format!("\nblocked: {}", plans.held_up) };
     if plans.plans.is_empty() {
-        return format!("{}{held_up}", if dry { "no replica would be moved" } else { "no plan is open" });
+        return format!("{}{held_up}", if dry { "no replica would be moved" } else { "no open plans" });
     }
     let mut columns = if dry { Vec::new() } else { vec![Column::right("plan")] };
     columns.extend(["partition", "from", "to", "why"].map(Column::left));

@@ -42,8 +42,8 @@ struct Told {
 pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failure> {
     if asked.apply != asked.accept_data_loss || asked.accept_empty && !asked.apply {
         return Err(Failure::usage(
-            "--apply and --accept-data-loss go together, as data may be lost for ever, and --accept-empty goes with them. \
-             Without them `recover` only shows what is left",
+            "--apply and --accept-data-loss must be used together, because recovery can permanently lose data; \
+             --accept-empty requires both. Without them, `recover` only shows the surviving replicas",
         ));
     }
     let mut connection = context.open_for_status()?;
@@ -55,15 +55,13 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
     if let Some(group) = asked.group
         && view.groups.iter().all(|known| known.group != group)
     {
-        return Err(Failure::usage(format!(
-            "there is no partition {group}; `haystackctl partitions` shows all"
-        )));
+        return Err(Failure::usage(format!("unknown partition {group}; see `haystackctl partitions`")));
     }
     let lost = lost(&view, asked.group);
     if lost.is_empty() {
         let what = match asked.group {
             Some(group) => format!("{} has a majority of its replicas", called(group)),
-            None => "every partition has a majority of its replicas, and so has the directory".to_owned(),
+            None => "the directory and every partition have a majority of their replicas".to_owned(),
         };
         return Err(Failure::new(Exit::Refused, format!("{what}: there is nothing to recover")));
     }
@@ -97,7 +95,8 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
         say(&format!("{}: {node} {message}", called(*group)));
     }
     say(
-        "`haystackctl status` shows how replicas are added again. Until then the loss of one more node may lose the rest",
+        "follow the repair with `haystackctl status`. Until it completes, another node failure may lose the \
+         remaining data",
     );
     Ok(told.iter().map(|told| told.exit).max().unwrap_or(Exit::Done))
 }
@@ -159,18 +158,23 @@ fn go_on(view: &View, connection: &mut Connection, lost: &Lost<'_>) -> Told {
 fn outcome(answer: Result<AdminReply, Error>) -> (Exit, String) {
     match answer {
         Ok(AdminReply::Done(what)) => (Exit::Done, what),
-        Ok(AdminReply::Refused(why)) => (Exit::Refused, format!("refuses: {why}")),
-        Ok(other) => (Exit::Unknown, format!("answers something else: {other:?}")),
-        Err(error @ Error::Unreachable(_)) => (Exit::Unreachable, format!("was NOT told: {error}")),
-        Err(error) => (Exit::Unknown, format!("was told, and {error}: ask again, and see what is so")),
+        Ok(AdminReply::Refused(why)) => (Exit::Refused, format!("refused: {why}")),
+        Ok(other) => (Exit::Unknown, format!("sent an unexpected response: {other:?}")),
+        Err(error @ Error::Unreachable(_)) => {
+            (Exit::Unreachable, format!("did NOT receive the request: {error}"))
+        }
+        Err(error) => (
+            Exit::Unknown,
+            format!("did not confirm the request: {error}. Run `haystackctl recover` to check the result"),
+        ),
     }
 }
 
 /// Leaves a partition alone of which nobody that answers has anything: one who is only slow may have all of it.
 fn spare(view: &View, lost: &Lost<'_>) -> Told {
     let message = format!(
-        "has nothing of it, nor has anybody who answers, so that nothing was done. If {} may come back, wait for them: what \
-         they have is all there is. If it is lost for good, add --accept-empty",
+        "has no replica, nor does any other reachable node; nothing was done. Only {} may still have the data: \
+         wait if they can return. If they are permanently lost, add --accept-empty",
         silent(view, lost.group).join(", ")
     );
     Told { group: lost.group.group, node: view.name_of(lost.heir), exit: Exit::Refused, message }
@@ -196,26 +200,26 @@ fn explain(view: &View, lost: &[Lost<'_>], asked: Option<GroupId>) {
     let missing: BTreeSet<String> = lost.iter().flat_map(|lost| silent(view, lost.group)).collect();
     let missing = missing.into_iter().collect::<Vec<_>>().join(", ");
     let groups = count(lost.len() as u64, "group");
-    say(&format!("{groups} without a majority: nothing is written there, and only `get --stale` reads"));
+    say(&format!("{groups} without a majority: writes fail, and only `get --stale` can read"));
     say(&format!(
-        "If {missing} are only cut off or paused, let them come back: then nothing is lost, and nothing is to be done \
-         here. A daemon that has ended has forgotten its data, and brings none back"
+        "If {missing} are only disconnected or paused, bring them back: no data is lost and no recovery is needed. \
+         A daemon that has exited has lost its data"
     ));
     let which = asked.map_or(String::new(), |group| match group {
         GroupId::DIRECTORY => " directory".to_owned(),
         group => format!(" {group}"),
     });
     say(&format!(
-        "If they are gone for good: `haystackctl recover{which} --apply --accept-data-loss`. Then the node under `goes \
-         on` does so alone with what it has, and what only others have is lost for ever. Writes that were acknowledged \
-         may be among it"
+        "If they are permanently lost, run `haystackctl recover{which} --apply --accept-data-loss`. The node in \
+         the `source` column then continues alone from its replica. Data held only by other replicas is \
+         permanently lost, and may include acknowledged writes"
     ));
     let empty = lost.iter().filter(|lost| lost.left.is_empty() && lost.group.group != GroupId::DIRECTORY);
     let empty: Vec<String> = empty.map(|lost| lost.group.group.to_string()).collect();
     if !empty.is_empty() {
         let empty = empty.join(", ");
         say(&format!(
-            "Nobody that answers has any data of these partitions. With --accept-empty they begin EMPTY: {empty}"
+            "No reachable node has data for these partitions. --accept-empty recreates them EMPTY: {empty}"
         ));
     }
     say("Nothing was changed");
@@ -224,9 +228,9 @@ fn explain(view: &View, lost: &[Lost<'_>], asked: Option<GroupId>) {
 fn table(view: &View, lost: &[Lost<'_>]) -> String {
     let columns = [
         Column::left("partition"),
-        Column::left("silent"),
-        Column::left("left"),
-        Column::left("goes on"),
+        Column::left("unreachable"),
+        Column::left("surviving"),
+        Column::left("source"),
         Column::right("keys"),
         Column::right("log"),
         Column::right("decided"),
@@ -242,7 +246,7 @@ fn table(view: &View, lost: &[Lost<'_>]) -> String {
         vec![
             if is_directory { "directory".to_owned() } else { lost.group.group.to_string() },
             silent(view, lost.group).join(", "),
-            if left.is_empty() { "nobody".to_owned() } else { left.join(", ") },
+            if left.is_empty() { "none".to_owned() } else { left.join(", ") },
             if left.is_empty() && !is_directory { format!("{heir}, EMPTY") } else { heir },
             if is_directory { "-".to_owned() } else { number(|report| report.keys) },
             number(|report| report.len.0),

@@ -98,7 +98,7 @@ pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) 
         let is_over = limit.is_some_and(|limit| limit.left() <= PERIOD);
         if is_over || stop.load(std::sync::atomic::Ordering::Relaxed) {
             progress.finish();
-            let why = if is_over { "the time is over" } else { "interrupted" };
+            let why = if is_over { "timed out" } else { "interrupted" };
             say(&format!("{why}: {}. {}", missing.join("; "), goal.goes_on()));
             return Ok(Waited::Open(missing));
         }
@@ -158,7 +158,7 @@ impl Watch {
             self.newest.is_some_and(|(ours, newest)| cluster == ours && epoch < newest)
         };
         if epoch.is_none_or(is_old) {
-            return Seen::Nothing(format!("{} does not know the newest partition map yet", view.base.name));
+            return Seen::Nothing(format!("{} does not have the latest partition map yet", view.base.name));
         }
         self.newest = epoch;
         let is_in_force = goal.is_in_force(view);
@@ -173,7 +173,7 @@ impl Watch {
                 Seen::Left(left, plans, bytes)
             }
             None if *goal == Goal::Level && !self.is_steady(view) => {
-                let left = Left { steps: 1, what: vec!["leaders are being levelled".to_owned()] };
+                let left = Left { steps: 1, what: vec!["leaders are being rebalanced".to_owned()] };
                 Seen::Left(left, plans, (0, 0))
             }
             None => Seen::Reached,

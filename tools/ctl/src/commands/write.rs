@@ -124,7 +124,7 @@ fn found_instead(key: &[u8], actual: Option<&Versioned>) -> String {
 }
 
 fn out_of_turn() -> Failure {
-    Failure::new(Exit::Unknown, "a daemon answered out of turn; is it of another version than this tool?")
+    Failure::new(Exit::Unknown, "unexpected response; check that haystackd and haystackctl versions match")
 }
 
 /// A value: the argument's bytes, or what standard input holds if it is `-`.
@@ -141,7 +141,7 @@ fn argument(value: &OsStr) -> Result<Bytes, Failure> {
         .read_to_end(&mut bytes)
         .map_err(|error| Failure::usage(format!("cannot read standard input: {error}")))?;
     if bytes.len() > VALUE_LIMIT {
-        let message = format!("standard input has more than the {VALUE_LIMIT} bytes that a value may have");
+        let message = format!("standard input exceeds the maximum value size of {VALUE_LIMIT} bytes");
         return Err(Failure::new(Exit::Refused, message));
     }
     Ok(bytes.into())
@@ -156,7 +156,7 @@ fn write(write: Write, context: &Context) -> Result<(Version, Effect), Failure> 
             ticket: Some(ticket),
             ..Failure::new(
                 Exit::Unreachable,
-                format!("nothing was written within {:?}, and nothing will be; try again", context.timeout),
+                format!("the write was not applied within {:?} and never will be; try again", context.timeout),
             )
         },
         Unsettled::Expired(ticket) => Failure {
@@ -164,8 +164,8 @@ fn write(write: Write, context: &Context) -> Result<(Version, Effect), Failure> 
             ..Failure::new(
                 Exit::Unknown,
                 format!(
-                    "the write may have been applied (session {}.{}, number {}); its session has expired, so it will \
-                     not be applied from now on: read the key",
+                    "the write may have been applied (session {}.{}, number {}); its session has expired, so it \
+                     cannot be applied later: read the key to check",
                     ticket.session.group, ticket.session.index, ticket.seq
                 ),
             )

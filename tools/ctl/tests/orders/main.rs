@@ -151,10 +151,10 @@ fn what_names_nothing_is_refused_with_what_there_is() {
     for (line, told) in [
         ("drain n5", "The nodes are n1 (127.0.0.1:7400), n2"),
         ("keep 12", "The nodes are n1"),
-        ("replace n3 n3", "cannot take its own place"),
-        ("replace n3 x", "there is no node `x`"),
+        ("replace n3 n3", "cannot replace itself"),
+        ("replace n3 x", "unknown node `x`"),
         ("transfer-leader 7 n1", "there are partitions 1, 2"),
-        ("split 7", "there is no partition 7"),
+        ("split 7", "unknown partition 7"),
         ("config get pause", "The settings are min_replicas_for_writes"),
         ("config set pause_repair yes", "Did you mean `pause_repairs`?"),
     ] {
@@ -186,12 +186,12 @@ fn a_plan_shows_what_would_move_and_changes_nothing() {
 #[test]
 fn a_wait_ends_when_what_was_ordered_is_true() {
     for (line, reached) in [
-        ("drain n3 --wait", "n3 has no replicas any more"),
-        ("remove n3 --wait", "n3 has no replicas any more"),
-        ("replace n3 n4 --wait", "n3 has no replicas any more"),
+        ("drain n3 --wait", "n3 has no replicas left"),
+        ("remove n3 --wait", "n3 has no replicas left"),
+        ("replace n3 n4 --wait", "n3 has no replicas left"),
         ("set replicas 4 --wait", "every partition has 4 replicas"),
-        ("split 2 --wait", "partition 2 is divided"),
-        ("rebalance --wait", "replicas and leaders are level"),
+        ("split 2 --wait", "partition 2 is split"),
+        ("rebalance --wait", "replicas and leaders are balanced"),
     ] {
         let daemon = cluster();
         if line.starts_with("remove") || line.starts_with("drain") || line.starts_with("replace") {
@@ -226,7 +226,10 @@ fn a_wait_that_is_over_or_interrupted_is_taken_up_by_another() {
     let mut rest = String::new();
     said.read_to_string(&mut rest).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1), "{rest}");
-    assert!(rest.contains("interrupted: ") && rest.contains("`haystackctl plans --wait` waits on"), "{rest}");
+    assert!(
+        rest.contains("interrupted: ") && rest.contains("`haystackctl plans --wait` to keep waiting"),
+        "{rest}"
+    );
 
     daemon.script(|cluster| cluster.plans.held_up.clear());
     let (status, shape) = json(&daemon, "plans --wait");
@@ -309,7 +312,7 @@ fn the_next_daemon_may_be_restarted_once_nothing_is_missing() {
     assert_eq!((status, shape), (1, missing));
     let (status, _, said) = ctl(&daemon, "rolling-check --wait --timeout 0.2");
     assert_eq!(status, 1);
-    assert!(said.contains("the time is over: n4 (127.0.0.4:7400) is joining"), "{said}");
+    assert!(said.contains("timed out: n4 (127.0.0.4:7400) is joining"), "{said}");
     daemon.script(|cluster| cluster.set_state(4, NodeState::Up));
     ctl(&daemon, "set replicas 4");
     let (status, out, _) = ctl(&daemon, "rolling-check");

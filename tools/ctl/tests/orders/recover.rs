@@ -33,15 +33,20 @@ fn looking_tells_what_is_left_and_what_must_be_true_and_changes_nothing() {
     let (status, out, said) = ctl(&daemon, "recover");
     let rows: Vec<_> = out.lines().map(words).collect();
     assert_eq!(status, 0, "{said}");
-    assert_eq!(rows[0], ["partition", "silent", "left", "goes", "on", "keys", "log", "decided"]);
+    assert_eq!(rows[0], ["partition", "unreachable", "surviving", "source", "keys", "log", "decided"]);
     assert_eq!(rows[1][..5], ["directory", "n2,", "n3", "n1", "n1"], "{out}");
     assert_eq!(rows[2][..5], ["1", "n2,", "n3", "n1", "n1"], "{out}");
-    for told in ["If n2, n3 are only cut off", "gone for good", "lost for ever", "Nothing was changed"] {
+    for told in [
+        "If n2, n3 are only disconnected",
+        "If they are permanently lost",
+        "acknowledged writes",
+        "Nothing was changed",
+    ] {
         assert!(said.contains(told), "{told}: {said}");
     }
     for half in ["recover --apply", "recover --accept-data-loss"] {
         let (status, _, said) = ctl(&daemon, half);
-        assert!(status == 2 && said.contains("go together"), "{half}: {said}");
+        assert!(status == 2 && said.contains("must be used together"), "{half}: {said}");
     }
     assert!(recovered(&daemon).is_empty());
 }
@@ -78,8 +83,8 @@ fn a_partition_of_which_nothing_is_left_comes_last_and_is_called_empty() {
         cluster.status.groups[2].history = HistoryId(7);
     });
     let (_, out, said) = ctl(&daemon, "recover");
-    assert!(out.contains("nobody") && out.contains("n1, EMPTY"), "{out}");
-    assert!(said.contains("begin EMPTY: 2"), "{said}");
+    assert!(out.contains("none") && out.contains("n1, EMPTY"), "{out}");
+    assert!(said.contains("recreates them EMPTY: 2"), "{said}");
     assert_eq!(ctl(&daemon, "recover --accept-empty").0, 2);
     // One who is only slow may have all of it.
     let (status, _, said) = ctl(&daemon, "recover --apply --accept-data-loss");

@@ -285,8 +285,8 @@ impl Changes {
             directory.plans().values().filter(is_anew).map(|plan| plan.group).collect();
         (!groups.is_empty()).then(|| {
             format!(
-                "copies of {} began anew several times, as they do when too much is written meanwhile: raise snapshot_rate \
-                 if it is limited, or write less until they are done",
+                "snapshot transfers for {} restarted several times, probably because of heavy writes: raise \
+                 snapshot_rate if it is limited, or reduce the write load until they finish",
                 planner::groups(&groups)
             )
         })

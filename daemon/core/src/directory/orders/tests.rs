@@ -40,16 +40,16 @@ fn every_refusal_says_why_and_what_to_do() {
         (Order::Remove { node: node(1), accept_data_loss: true }, ["n1 answers", "drain it"]),
         (Order::Replace { old: node(1), new: node(6) }, ["n6 is not up", "start it"]),
         (Order::Replace { old: node(1), new: node(9) }, ["no such node", "status"]),
-        (Order::Replace { old: node(1), new: node(1) }, ["its own place", "another node"]),
-        (Order::Keep { node: node(1) }, ["so already", ""]),
+        (Order::Replace { old: node(1), new: node(1) }, ["cannot replace itself", "another node"]),
+        (Order::Keep { node: node(1) }, ["already in effect", ""]),
         (Order::Degree { degree: 6 }, ["only 5 nodes", "add nodes"]),
         (Order::Degree { degree: 10 }, ["only 5 nodes", "add nodes"]),
         (Order::Degree { degree: 0 }, ["1 to 9", "choose"]),
-        (Order::Abort { plan: PlanId(7) }, ["no such plan", "plans list"]),
-        (Order::Split { group: GroupId::DIRECTORY }, ["cannot be divided", "choose"]),
+        (Order::Abort { plan: PlanId(7) }, ["no such plan", "no such plan is open"]),
+        (Order::Split { group: GroupId::DIRECTORY }, ["cannot be split", "choose"]),
         (Order::Split { group: GroupId(99) }, ["no such partition", "status"]),
         (Order::Lead { group: GroupId(1), node: node(4) }, ["n4 has no replica", "choose one of n"]),
-        (Order::Set(settings), ["1 or more", "set them"]),
+        (Order::Set(settings), ["1 or more", "use 1 or more"]),
     ] {
         let told = refusal(&order);
         assert!(words.iter().all(|word| told.contains(word)), "{order:?}: {told}");
@@ -75,7 +75,7 @@ fn a_node_that_partitions_need_for_a_majority_is_removed_only_with_their_data() 
     let Ok(Action::Wait(why)) = action_for(&remove(true), &directory, &health) else {
         panic!("it may still run")
     };
-    assert!(why.contains("n1 was heard"), "{why}");
+    assert!(why.contains("n1 responded recently"), "{why}");
     health.insert(node(1), Health::Silent);
     assert!(action_for(&remove(false), &directory, &health).is_ok());
     health.insert(node(2), Health::Silent);

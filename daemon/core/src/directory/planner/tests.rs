@@ -351,7 +351,11 @@ fn silence_of_half_the_nodes_and_paused_repairs_move_nothing_and_say_so() {
     assert!(world.run(pause(true)));
     world.kill(id(1), false);
     assert!(!world.judge());
-    assert!(world.intent().held_up.contains("paused while these do not answer: n1"), "{:?}", world.intent());
+    assert!(
+        world.intent().held_up.contains("paused, and these nodes do not answer: n1"),
+        "{:?}",
+        world.intent()
+    );
     assert!(world.run(pause(false)));
     assert!(world.judge());
     world.opened = 0;

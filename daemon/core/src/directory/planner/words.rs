@@ -24,8 +24,8 @@ impl Survey<'_> {
         let silent: Vec<usize> = counted.iter().copied().filter(|at| self.nodes[*at].silent).collect();
         (!silent.is_empty() && 2 * silent.len() >= counted.len()).then(|| {
             format!(
-                "{} of {} nodes do not answer ({}), and nothing proves that they have ended: that may be the network, \
-                 so nothing is moved. Let them reach the others again, or remove those that never come back",
+                "{} of {} nodes do not answer ({}) but are not confirmed dead. This may be a network partition, so \
+                 no replicas are moved. Restore connectivity, or remove nodes that are permanently lost",
                 silent.len(),
                 counted.len(),
                 self.names(&silent)
@@ -38,8 +38,8 @@ impl Survey<'_> {
         let mut words = Vec::new();
         if !lost.is_empty() {
             words.push(format!(
-                "of {} no majority of replicas answers, so that nobody can change them: bring back the nodes that they \
-                 miss, or see `haystackctl recover`",
+                "cannot reconfigure {} without a reachable majority of replicas: bring back the missing nodes, or \
+                 see `haystackctl recover`",
                 groups(lost)
             ));
         }
@@ -47,8 +47,8 @@ impl Survey<'_> {
         let paused: Vec<usize> = (0..self.nodes.len()).filter(down).collect();
         if !paused.is_empty() {
             words.push(format!(
-                "repairs are paused while these do not answer: {}. Bring them back, remove those that never come back, or set \
-                 pause_repairs to false",
+                "repairs are paused, and these nodes do not answer: {}. Bring them back, remove those that are \
+                 permanently lost, or set pause_repairs to false",
                 self.names(&paused)
             ));
         }
@@ -57,8 +57,8 @@ impl Survey<'_> {
         if !short.is_empty() {
             let fit = self.nodes.iter().filter(|node| node.fit()).count();
             words.push(format!(
-                "no node is free for replicas that {} should have: {} replicas each need as many nodes, and {fit} can \
-                 take them. Start more daemons, or lower their number by `haystackctl set replicas`",
+                "no node is free for the missing replicas of {}: the replication factor is {}, and the number of \
+                 eligible nodes is {fit}. Add nodes, or lower it with `haystackctl set replicas`",
                 groups(&short),
                 self.map.degree
             ));

@@ -8,31 +8,30 @@ counters! {
 
     /// Heartbeats sent.
     beats_sent,
-    /// Heartbeats taken.
+    /// Heartbeats accepted.
     beats_heard,
     /// Suspicions raised.
     suspicions,
-    /// Suspicions taken back.
+    /// Suspicions withdrawn.
     restores,
-    /// Suspicions that were wrong: the peer was silent for no longer than the assumed delay. Each raised a floor,
-    /// unless the floor was at its limit.
+    /// False suspicions: the peer responded within the assumed delay. Each raises its minimum timeout, up to a limit.
     mistakes,
-    /// Suspicions that ended after a longer silence, which is a cut and no mistake.
+    /// Suspicions withdrawn after a longer silence, which counts as a network outage.
     cuts,
-    /// Suspicions that ended with the first word ever heard of the peer: it was not there yet.
+    /// Suspicions withdrawn on first contact with a peer that started late.
     late_starts,
-    /// Times this process came back late to its work, and credited the lateness to every peer.
+    /// Stalls of this process, each of which extended all peer timeouts.
     stalls,
-    /// Times a peer's echo began to show that it does not hear this node.
+    /// One-way failures detected: a peer stopped receiving this node's heartbeats.
     one_ways,
-    /// Gaps in a peer's sequence that did not count as loss: they span a suspicion, or a stall of this process.
+    /// Heartbeat sequence gaps not counted as loss because they span a suspicion or a local stall.
     gaps_excused,
-    /// Raised floors of peers no longer watched that were forgotten for want of room.
+    /// Raised minimum timeouts of unmonitored peers evicted from a full table.
     floors_forgotten,
-    /// Dropped: the sender is not watched.
+    /// Dropped: the sender is not monitored.
     drop_not_watched,
-    /// Dropped as a sign of life: a heartbeat older than the newest of its sender. A late one still fills its gap.
+    /// Ignored for liveness: an out-of-order heartbeat. It still fills its sequence gap.
     drop_stale_beat,
-    /// Not watched: more peers were named than a detector watches.
+    /// Peers not monitored because the detector's limit was reached.
     drop_too_many_peers,
 }

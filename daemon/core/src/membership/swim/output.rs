@@ -97,54 +97,54 @@ counters! {
     /// Counters of a membership.
     pub(super) struct Counters;
 
-    /// Messages received and looked at.
+    /// Messages received and processed.
     received,
     /// Messages sent.
     sent,
-    /// Probes begun.
+    /// Probes started.
     probes,
-    /// Probes that nobody answered.
+    /// Probes that got no response.
     probes_failed,
     /// Suspicions of this node that it refuted.
     refuted,
     /// Members suspected.
     suspected,
-    /// Members that died.
+    /// Members declared dead.
     died,
-    /// Predecessors about whom those that were asked said too little.
+    /// Inconclusive checks of whether a restarted node's previous process is dead.
     successions_open,
-    /// Messages of another cluster.
+    /// Messages from another cluster.
     drop_cluster,
-    /// Messages of a process without a cluster that were no wish to join.
+    /// Messages other than join requests from processes without a cluster.
     drop_outsider,
-    /// Messages in this node's own name.
+    /// Messages with this node's own ID as the sender.
     drop_self,
     /// Messages after this node left.
     drop_silent,
     /// Pings for another process.
     drop_not_me,
-    /// Answers to no question under way.
+    /// Responses without a pending request.
     drop_late,
-    /// Questions that only a member may ask.
+    /// Member-only requests from non-members.
     drop_unknown,
-    /// Pages of a digest that are none.
+    /// Invalid digest pages.
     drop_page,
-    /// Members beyond the bound of the table.
+    /// Members dropped because the table is full.
     drop_full,
-    /// Probes for others beyond their bound.
+    /// Indirect probes dropped because their limit was reached.
     drop_relay,
-    /// Strangers that were asked who they are.
+    /// Unknown senders asked to identify themselves.
     invited,
-    /// Answers that would have been longer than a stranger's question.
+    /// Responses to unknown senders suppressed to prevent amplification.
     drop_amplified,
-    /// Records left out for now because too many were asked for.
+    /// Records deferred because too many were requested.
     drop_pages,
-    /// Updates that no honest process sends.
+    /// Updates that violate the protocol.
     drop_forged,
-    /// Accusations by members that count as dead themselves.
+    /// Failure reports from members that are themselves considered dead.
     drop_accuser,
     /// Updates of members that left.
     drop_left,
-    /// Wishes to join of processes with other founders.
+    /// Join requests with a different list of initial members.
     founders_differ,
 }

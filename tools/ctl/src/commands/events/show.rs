@@ -120,12 +120,12 @@ pub(super) fn json(
 pub(super) fn notice(told: &Told) -> String {
     match told {
         Told::Event { seen_by, record } => format!("{seen_by}: event {}", record.number),
-        Told::Forgotten(1) => "1 event was forgotten before it could be told".to_owned(),
-        Told::Forgotten(count) => format!("{count} events were forgotten before they could be told"),
-        Told::Lost(name) => format!("{name} does not answer any more; looking for another daemon"),
-        Told::Follows { name, instead: false } => format!("as {name} saw it:"),
+        Told::Forgotten(1) => "1 event was discarded before it could be read".to_owned(),
+        Told::Forgotten(count) => format!("{count} events were discarded before they could be read"),
+        Told::Lost(name) => format!("{name} stopped responding; trying another node"),
+        Told::Follows { name, instead: false } => format!("events seen by {name}:"),
         Told::Follows { name, instead: true } => {
-            format!("from here on as {name} saw it, by its own numbers:")
+            format!("continuing with events seen by {name}, which has its own numbering:")
         }
     }
 }

@@ -98,7 +98,7 @@ fn events_that_were_forgotten_are_counted() {
     assert!(!told.iter().any(|told| matches!(told, Told::Forgotten(_))), "all that it has was asked for");
     let told = Follower::new(2).poll(&mut cluster).unwrap();
     assert_eq!(told[1], Told::Forgotten(3));
-    assert_eq!(show::notice(&told[1]), "3 events were forgotten before they could be told");
+    assert_eq!(show::notice(&told[1]), "3 events were discarded before they could be read");
 }
 
 #[test]

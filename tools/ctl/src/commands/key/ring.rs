@@ -36,7 +36,7 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
         return Err(about(
             &asked.key,
             Exit::Usage,
-            "name a file with one cluster key, as `key new` makes it",
+            "expected exactly one cluster key, as created by `key new`",
         ));
     };
     let mut lines: Vec<&str> = text.lines().collect();
@@ -47,21 +47,23 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
             return Err(about(
                 &asked.ring,
                 Exit::Usage,
-                "it holds a client key: --ring names the daemon's `key_file`",
+                "contains a client key: set --ring to the daemon's `key_file`",
             ));
         }
         (Step::Remove, None) if before.len() > 1 => {
-            return refused("neither of its two keys is this one: name the file with the key that is to go");
+            return refused("neither of its two keys matches: pass the file with the key to remove");
         }
         (Step::Add, Some(_)) | (Step::Use, Some(0)) | (Step::Remove, None) => {}
         (Step::Add, None) if before.len() > 1 => {
-            return refused("it holds two keys already: end that change with `key remove` first");
+            return refused("already contains two keys: finish that rotation with `key remove` first");
         }
         (Step::Add, None) => lines.push(given[line]),
-        (Step::Use, None) => return refused("this key is not in it: `key add` it on all hosts first"),
+        (Step::Use, None) => return refused("does not contain this key: run `key add` on all hosts first"),
         (Step::Use, Some(at)) => lines.swap(before[0].0, before[at].0),
         (Step::Remove, Some(0)) => {
-            return refused("this key is spoken: `key use` another on all hosts first");
+            return refused(
+                "cannot remove the primary key: run `key use` with another key on all hosts first",
+            );
         }
         (Step::Remove, Some(at)) => _ = lines.remove(before[at].0),
     }
@@ -69,16 +71,17 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
     let changed = after != before;
     if changed {
         let written = replace(&asked.ring, &(lines.join("\n") + "\n"));
-        written.map_err(|error| about(&asked.ring, Exit::Usage, &format!("writing it anew: {error}")))?;
+        written
+            .map_err(|error| about(&asked.ring, Exit::Usage, &format!("cannot rewrite the file: {error}")))?;
     }
     let hears: Vec<String> = after.iter().map(|(_, id)| id.to_string()).collect();
     if context.json {
         output::json(&json!({ "changed": changed, "speaks": hears[0], "hears": hears }))?;
     } else {
-        let how = if changed { "" } else { ", as before" };
-        output::line(&format!("speaks {}, hears {}{how}", hears[0], hears.join(" ")))?;
+        let how = if changed { "" } else { " (unchanged)" };
+        output::line(&format!("primary key {}, accepted keys {}{how}", hears[0], hears.join(" ")))?;
         say(
-            "this counts after `systemctl reload haystackd`. Finish the step on all hosts before the next one",
+            "run `systemctl reload haystackd` to apply this. Finish this step on all hosts before starting the next",
         );
     }
     Ok(Exit::Done)

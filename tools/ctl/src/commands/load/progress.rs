@@ -65,7 +65,7 @@ impl Watcher for Progress {
         match self.bad.cmp(&BAD_LINES_TOLD) {
             std::cmp::Ordering::Less => self.say(&format!("line {number}: {problem}")),
             std::cmp::Ordering::Equal => {
-                self.say(&format!("line {number}: {problem}\nmore bad lines are counted, and not told"));
+                self.say(&format!("line {number}: {problem}\nfurther bad lines are counted but not shown"));
             }
             std::cmp::Ordering::Greater => {}
         }

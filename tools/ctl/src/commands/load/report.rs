@@ -96,12 +96,12 @@ impl Report {
         let seconds = self.elapsed.as_secs_f64();
         let rate = self.lines as f64 / seconds.max(0.001);
         let mut text = format!(
-            "loaded {} ({} bytes of keys and values) in {seconds:.2} s, {rate:.0} lines/s; {}, {} asked for; longest \
+            "loaded {} ({} bytes of keys and values) in {seconds:.2} s, {rate:.0} lines/s; {}, {} queried; longest \
              time without a success: {} ms",
             count(self.lines, "line"),
             self.bytes,
             if self.retries == 1 { "1 retry".to_owned() } else { format!("{} retries", self.retries) },
-            count(self.settled, "lost answer"),
+            count(self.settled, "unknown outcome"),
             self.longest_silence.as_millis(),
         );
         if self.blank > 0 {
@@ -111,14 +111,14 @@ impl Report {
             text.push_str(&format!("\n{} NOT loaded", count(self.malformed + self.refused, "bad line")));
         }
         if let Some(problem) = &self.unreadable {
-            text.push_str(&format!("\n{file} cannot be read to its end: {problem}"));
+            text.push_str(&format!("\ncannot read all of {file}: {problem}"));
         }
         if let (Some(stop), Some(at)) = (stop, &self.stop) {
             text.push_str(&format!("\nSTOPPED at line {}: {}", at.number, stop.message));
         }
         if stop.is_some() && self.malformed + self.refused > 0 {
             text.push_str(
-                "\nThe exit status tells of the stop alone; the bad lines are not loaded by going on either: mend them",
+                "\nThe exit status reflects only the stop. Resuming does not load the bad lines: correct them",
             );
         }
         if let Some(UnknownLine { number, ticket }) = self.unknown.iter().min_by_key(|line| line.number) {
@@ -126,15 +126,15 @@ impl Report {
                 format!(" (session {}.{}, number {})", ticket.session.group, ticket.session.index, ticket.seq)
             });
             let lines = count(self.unknown.len() as u64, "line");
-            text.push_str(&format!("\n{lines} may have been written, the first is line {number}{write}"));
+            text.push_str(&format!("\n{lines} may have been written, starting with line {number}{write}"));
         }
         if matches!(&self.stop, Some(Stop { error: Error::HistoryForked { .. }, .. })) {
-            text.push_str("\nwhat was loaded may be lost with the old history: load the whole file again");
+            text.push_str("\nloaded data may have been lost in a recovery or a new bootstrap: load the whole file again");
         } else if let Some(first) = self.first_missing {
             let before = match first {
                 1 if self.lines == 0 && self.unknown.is_empty() => "no line is loaded".to_owned(),
                 1 => "some lines may be loaded".to_owned(),
-                _ => format!("all lines before {first} are loaded, but for bad ones, and perhaps some after"),
+                _ => format!("all valid lines before {first} are loaded, and possibly some later ones"),
             };
             let resume = self.resume_format.map_or_else(
                 || "load the same input again".to_owned(),

@@ -353,7 +353,7 @@ fn an_input_that_breaks_off_is_told_and_what_was_read_is_loaded() {
     let report = Engine::new(&mut fake, input::start(Broken(false), TSV), &mut Told::default()).run();
     assert_eq!((report.lines, report.unreadable.as_deref()), (2, Some("bad sector")));
     assert_eq!(report.exit(None), Exit::Usage);
-    assert!(report.text(None, "f").contains("f cannot be read to its end: bad sector"));
+    assert!(report.text(None, "f").contains("cannot read all of f: bad sector"));
 }
 
 #[test]

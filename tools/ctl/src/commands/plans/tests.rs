@@ -69,7 +69,7 @@ fn open_plans_are_shown_with_how_far_they_are() {
         "{text}"
     );
     assert_eq!(lines[2][..6], ["2", "directory", "n1", "leads", "n2", "leads"], "{text}");
-    assert!(text.ends_with("\n\n2 plans open, 120 of 800 MiB copied\nheld up: n4 is full"), "{text}");
+    assert!(text.ends_with("\n\n2 plans open, 120 of 800 MiB copied\nblocked: n4 is full"), "{text}");
 }
 
 #[test]
@@ -85,9 +85,9 @@ fn what_is_to_be_copied_is_estimated_until_it_is_told() {
 #[test]
 fn without_plans_it_is_said_that_there_are_none_and_why() {
     let view = view_of([status_of(1)]);
-    assert_eq!(text(&view, &Plans::default(), false), "no plan is open");
+    assert_eq!(text(&view, &Plans::default(), false), "no open plans");
     let held_up = Plans { plans: Vec::new(), held_up: "no node is free".to_owned() };
-    assert_eq!(text(&view, &held_up, true), "no replica would be moved\nheld up: no node is free");
+    assert_eq!(text(&view, &held_up, true), "no replica would be moved\nblocked: no node is free");
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub(super) fn lines(view: &View) -> Vec<String> {
     }
     if let Some(plans) = &view.plans {
         lines.extend((!plans.plans.is_empty()).then(|| in_short(view, plans)));
-        lines.extend((!plans.held_up.is_empty()).then(|| format!("held up: {}", plans.held_up)));
+        lines.extend((!plans.held_up.is_empty()).then(|| format!("blocked: {}", plans.held_up)));
     }
     lines
 }

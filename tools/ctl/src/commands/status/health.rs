@@ -48,7 +48,7 @@ pub(crate) fn judge(view: &View) -> Report {
     let unfounded = no_cluster(view).map(|why| (Health::Unavailable, why.to_owned()));
     let mut problems: Vec<(Health, String)> = unfounded.into_iter().collect();
     if is_hasty(view) {
-        let text = format!("{} had no time to ask how the replicas stand: ask again", view.base.name);
+        let text = format!("{} did not collect replica status in time: try again", view.base.name);
         problems.push((Health::Unavailable, text));
     } else {
         problems.extend(of_groups(view));
@@ -97,7 +97,7 @@ pub(crate) fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
         return vec![why];
     }
     if is_hasty(view) {
-        return vec![format!("{} had no time to ask how the replicas stand: ask again", view.base.name)];
+        return vec![format!("{} did not collect replica status in time: try again", view.base.name)];
     }
     let mut missing: Vec<String> = of_groups(view).into_iter().map(|(_, problem)| problem).collect();
     let is_thin = |group: &&GroupStatus| {
@@ -106,7 +106,7 @@ pub(crate) fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     };
     let thin = names(view.groups.iter().filter(is_thin));
     missing.extend(thin.map(|names| {
-        format!("{names}: too few replicas to lose one, and a restart loses what the daemon holds")
+        format!("{names}: too few replicas to tolerate a restart, which discards the node's data")
     }));
     missing.extend(view.nodes.iter().filter_map(|node| match node.state {
         _ if view.is_superseded(node) => None,
@@ -118,7 +118,7 @@ pub(crate) fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
         None => None,
         Some(_) if !node.up => of_node(view, node).map(|said| {
             let name = node.node.map_or_else(|| node.addr.to_string(), |id| view.name_of(id));
-            format!("{said}: start it, or `haystackctl remove {name}` if it never comes back")
+            format!("{said}: start it, or run `haystackctl remove {name}` if it is permanently lost")
         }),
         Some(_) => of_node(view, node),
     }));
@@ -139,7 +139,7 @@ fn no_cluster(view: &View) -> Option<&'static str> {
         Standing::Founding if view.base.founders.is_empty() => {
             Some("this daemon has not joined a cluster yet")
         }
-        Standing::Founding => Some("the cluster is not founded yet"),
+        Standing::Founding => Some("the cluster is not bootstrapped yet"),
         Standing::Standby => Some("no member of the cluster answers"),
         Standing::Member if view.partitions().next().is_none() => Some("the cluster has no partitions yet"),
         Standing::Member => None,
@@ -166,7 +166,7 @@ fn founders(view: &View) -> Vec<String> {
     }
     if part().count() < by_name {
         let rest: Vec<String> = of_nodes(view).filter(|problem| !missing.contains(problem)).collect();
-        let left = format!("{} of {} founders are members", part().count(), view.base.founders.len());
+        let left = format!("{} of {} initial members have joined", part().count(), view.base.founders.len());
         missing.extend(if rest.is_empty() { vec![left] } else { rest });
     }
     missing
@@ -196,17 +196,17 @@ fn of_groups(view: &View) -> Vec<(Health, String)> {
     let is_served = |group: &GroupStatus| has_majority(group) && group.leader.is_some();
     let is_worn = |group: &GroupStatus| is_served(group) && view.facts(group).is_worn();
     let is_last = |group: &GroupStatus| view.facts(group).is_last_majority();
-    tell(Health::Unavailable, "no majority of replicas; not served, see `haystackctl recover`", &|group| {
+    tell(Health::Unavailable, "no majority of replicas; unavailable, see `haystackctl recover`", &|group| {
         !has_majority(group)
     });
-    tell(Health::Unavailable, "no leader; not served", &|group| {
+    tell(Health::Unavailable, "no leader; unavailable", &|group| {
         has_majority(group) && group.leader.is_none()
     });
     let is_repaired =
         |group: &GroupStatus| view.plan_of(group.group).is_some_and(|plan| newcomers(plan).next().is_some());
     for (said, repaired) in [("under-replicated", false), ("under-replicated, being repaired", true)] {
         let is_such = |group: &GroupStatus| is_worn(group) && is_repaired(group) == repaired;
-        let last = format!("{said}; one more node lost and its data is lost");
+        let last = format!("{said}; one more node failure would lose data");
         tell(Health::Degraded, &last, &|group| is_such(group) && is_last(group));
         tell(Health::Degraded, said, &|group| is_such(group) && !is_last(group));
     }
@@ -230,13 +230,13 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
     if !node.up {
         let said = match node.state {
             Some(NodeState::Gone) => {
-                format!("{who} has ended for good: a daemon that is started there joins as a spare")
+                format!("{who} is permanently gone: a daemon started there joins as a spare")
             }
             _ if node.node.is_none() => format!("no daemon was seen at {who}"),
             // What never was in the node table, or is not any more, is missed by nobody.
             None if view.base.standing == Standing::Member && is_forgotten(node) => return None,
             _ if view.answered(node.node) => {
-                format!("{who} does not answer {}, though it answers here", view.base.name)
+                format!("{who} is unreachable from {}, but reachable from this client", view.base.name)
             }
             _ => format!("{who} does not answer"),
         };
@@ -244,13 +244,13 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
     }
     match (node.state, node.standing) {
         (Some(NodeState::Suspect | NodeState::Down), _) => {
-            Some(format!("{who} answers {}, and the coordinator does not hear it", view.base.name))
+            Some(format!("{who} is reachable from {}, but not from the coordinator", view.base.name))
         }
-        (Some(NodeState::Gone), _) => Some(format!("{who} answers, and the coordinator has given it up")),
+        (Some(NodeState::Gone), _) => Some(format!("{who} is reachable, but the coordinator has removed it")),
         (_, Some(Standing::Member)) => None,
-        (_, Some(Standing::Standby)) => Some(format!("{who} is standby: it serves nothing")),
-        (_, Some(Standing::Founding)) if is_founded => Some(format!("{who} waits for a founding")),
-        (_, None) if is_founded => Some(format!("{who} has not said where it stands")),
+        (_, Some(Standing::Standby)) => Some(format!("{who} is standby and serves no requests")),
+        (_, Some(Standing::Founding)) if is_founded => Some(format!("{who} is waiting for bootstrap")),
+        (_, None) if is_founded => Some(format!("{who} has not reported its state")),
         (_, Some(Standing::Founding) | None) => None,
     }
 }
@@ -274,7 +274,7 @@ fn strangers(view: &View) -> impl Iterator<Item = String> {
 fn to_settle(view: &View) -> impl Iterator<Item = String> {
     let members = view.answers.iter().map(|(_, status)| status);
     let said = members.filter(|status| status.standing == Standing::Member && !status.waits_for.is_empty());
-    said.map(|status| format!("{} says: {}", status.name, status.waits_for))
+    said.map(|status| format!("{} reports: {}", status.name, status.waits_for))
 }
 
 /// A node by name and address.

@@ -51,7 +51,7 @@ pub(crate) fn text(view: &View, report: &Report, all_groups: bool) -> String {
 
 fn headline(view: &View) -> String {
     let base = &view.base;
-    let cluster = base.cluster.map_or_else(|| "not founded".to_owned(), |cluster| cluster.short());
+    let cluster = base.cluster.map_or_else(|| "not bootstrapped".to_owned(), |cluster| cluster.short());
     let coordinator = match view.coordinator() {
         None => "none".to_owned(),
         Some(known) if known.answers => view.name_of(known.ballot.node),
@@ -59,7 +59,7 @@ fn headline(view: &View) -> String {
     };
     let ready = if view.is_ready() { "ready" } else { "NOT ready" };
     format!(
-        "cluster {cluster}, epoch {}, coordinator {coordinator}, {ready}, as {} sees it",
+        "cluster {cluster}, epoch {}, coordinator {coordinator}, {ready}, as seen by {}",
         base.epoch, base.name
     )
 }
@@ -87,7 +87,7 @@ fn summary(view: &View, report: &Report) -> String {
     let rows = rows(view);
     let led = view.partitions().filter(|group| group.leader.is_some()).count();
     format!(
-        "{}: {} of {} nodes up, {led} of {} partitions led, {}",
+        "{}: {} of {} nodes up, {led} of {} partitions have a leader, {}",
         report.health.word(),
         rows.iter().filter(|row| row.is_up(view)).count(),
         rows.len(),
@@ -217,7 +217,9 @@ fn groups_in_short(view: &View) -> String {
     let (first, last) = (views().min().unwrap_or(0), views().max().unwrap_or(0));
     let views = if first == last { format!("view {first}") } else { format!("views {first} to {last}") };
     let all = view.groups.len();
-    format!("{well} of {all} groups are led and complete (the directory and the partitions), {views}, {lag}")
+    format!(
+        "{well} of {all} groups (the directory and the partitions) have a leader and all replicas, {views}, {lag}"
+    )
 }
 
 fn groups(view: &View, shown: &[&GroupStatus]) -> String {

@@ -208,7 +208,7 @@ fn what_is_being_repaired_is_told_apart() {
         Some(plans([plan(1, 2, &[1, 2, 4], Purpose::Repair), plan(2, 1, &[2, 1, 3], Purpose::Balance)]));
     let report = judge(&view);
     assert_eq!(report.health, Health::Degraded);
-    let last = "one more node lost and its data is lost";
+    let last = "one more node failure would lose data";
     assert_eq!(report.problems[0], format!("the directory, partition 1: under-replicated; {last}"));
     assert_eq!(report.problems[1], format!("partition 2: under-replicated, being repaired; {last}"));
 }
@@ -228,7 +228,7 @@ fn nodes_that_come_and_go_are_told_with_the_plans() {
     view.plans =
         Some(Plans { held_up: "n2 is full".to_owned(), ..plans([plan(1, 1, &[1, 2, 4], Purpose::Drain)]) });
     let text = text_of(&view);
-    let told = "\nn3 (127.0.0.3:7400) is drained: it has no replicas\n1 plan open, 0 of 50 B copied\nheld up: n2 is full\n";
+    let told = "\nn3 (127.0.0.3:7400) is drained: it has no replicas\n1 plan open, 0 of 50 B copied\nblocked: n2 is full\n";
     assert!(text.contains(told), "{text}");
 }
 
@@ -272,7 +272,7 @@ fn a_standby_is_degraded_and_not_ready() {
     status.nodes[2].standing = Some(Standing::Standby);
     let view = view_of([status]);
     assert_eq!(judge(&view).health, Health::Degraded);
-    assert_eq!(missing(&view), ["n3 (127.0.0.3:7400) is standby: it serves nothing"]);
+    assert_eq!(missing(&view), ["n3 (127.0.0.3:7400) is standby and serves no requests"]);
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn no_leader_or_no_majority_is_unavailable() {
     let mut status = status_of(1);
     leave_headless(&mut status.groups[1]);
     let view = view_of([status]);
-    assert_eq!(judge(&view).problems, ["partition 1: no leader; not served"]);
+    assert_eq!(judge(&view).problems, ["partition 1: no leader; unavailable"]);
     assert_eq!(judge(&view).health, Health::Unavailable);
     assert_eq!(missing(&view), ["partition 1: no leader"]);
     let mut status = status_of(1);
@@ -288,7 +288,7 @@ fn no_leader_or_no_majority_is_unavailable() {
     let report = judged([status]);
     assert_eq!(
         report.problems,
-        ["partition 2: no majority of replicas; not served, see `haystackctl recover`"]
+        ["partition 2: no majority of replicas; unavailable, see `haystackctl recover`"]
     );
     assert_eq!(report.health, Health::Unavailable);
 }
@@ -300,11 +300,11 @@ fn a_directory_without_a_leader_is_unavailable_and_has_no_coordinator_that_answe
     let view = view_of([without(status, 1)]);
     let report = judge(&view);
     assert_eq!(report.health, Health::Unavailable);
-    assert_eq!(report.problems[0], "the directory, partition 1: no leader; not served");
+    assert_eq!(report.problems[0], "the directory, partition 1: no leader; unavailable");
     let coordinator = view.coordinator().unwrap();
     assert_eq!((coordinator.ballot, coordinator.answers), (ballot(1, 1), false));
     let text = text_of(&view);
-    assert!(text.contains(", coordinator n1 (does not answer), NOT ready, as n2 sees it\n"), "{text}");
+    assert!(text.contains(", coordinator n1 (does not answer), NOT ready, as seen by n2\n"), "{text}");
     assert!(words(&text).contains(&vec!["directory", "NONE", "0", "2/3", "0", "10", "-", "-"]), "{text}");
     assert!(!words(&text).iter().any(|line| line.first() == Some(&"2") && line.contains(&"3/3")), "{text}");
 }
@@ -327,11 +327,16 @@ fn a_cluster_that_is_not_founded_is_unavailable_and_says_who_is_missing() {
     let view = view_of([founding()]);
     let report = judge(&view);
     assert_eq!(report.health, Health::Unavailable);
-    assert_eq!(report.problems, ["the cluster is not founded yet", "no daemon was seen at 127.0.0.3:7400"]);
-    let why = "the cluster is not founded yet: founding: waiting for 127.0.0.3:7400";
+    assert_eq!(
+        report.problems,
+        ["the cluster is not bootstrapped yet", "no daemon was seen at 127.0.0.3:7400"]
+    );
+    let why = "the cluster is not bootstrapped yet: founding: waiting for 127.0.0.3:7400";
     assert_eq!(missing(&view), [why]);
     let text = text_of(&view);
-    assert!(text.starts_with("cluster not founded, epoch 0, coordinator none, NOT ready, as n1 sees it\n"));
+    assert!(
+        text.starts_with("cluster not bootstrapped, epoch 0, coordinator none, NOT ready, as seen by n1\n")
+    );
     assert!(text.contains("\nn1: founding: waiting for 127.0.0.3:7400\n"), "{text}");
     let lines = words(&text);
     assert!(lines.contains(&vec!["?", "127.0.0.3:7400", "?", "NO", "0", "0", "-", "-"]), "{text}");
@@ -347,7 +352,10 @@ fn a_cluster_that_is_not_founded_is_unavailable_and_says_who_is_missing() {
         "0.10",
         "%"
     ]));
-    assert!(text.ends_with("\nunavailable: 2 of 3 nodes up, 0 of 0 partitions led, 0 keys"), "{text}");
+    assert!(
+        text.ends_with("\nunavailable: 2 of 3 nodes up, 0 of 0 partitions have a leader, 0 keys"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -388,7 +396,7 @@ fn a_node_that_was_cut_off_does_not_speak_for_the_cluster() {
             report
                 .problems
                 .iter()
-                .any(|problem| problem.contains("does not answer n1, though it answers here"))
+                .any(|problem| problem.contains("is unreachable from n1, but reachable from this client"))
         );
         for group in &view.groups {
             let facts = view.facts(group);
@@ -467,15 +475,15 @@ fn the_state_of_a_node_counts_beside_whether_it_answers() {
     let n3 = "n3 (127.0.0.3:7400)";
     assert_eq!(
         told(|row| row.state = Some(NodeState::Suspect)),
-        [format!("{n3} answers n1, and the coordinator does not hear it")]
+        [format!("{n3} is reachable from n1, but not from the coordinator")]
     );
     assert_eq!(
         told(|row| (row.state, row.up) = (Some(NodeState::Gone), false)),
-        [format!("{n3} has ended for good: a daemon that is started there joins as a spare")]
+        [format!("{n3} is permanently gone: a daemon started there joins as a spare")]
     );
     assert_eq!(
         told(|row| (row.state, row.standing) = (None, None)),
-        [format!("{n3} has not said where it stands")]
+        [format!("{n3} has not reported its state")]
     );
     let forgotten = |row: &mut NodeStatus| {
         (row.state, row.standing, row.up, row.member) = (None, None, false, Some(MemberState::Dead));
@@ -511,7 +519,7 @@ fn an_answer_without_any_report_says_nothing_of_the_groups() {
     }
     let report = judged([status]);
     assert_eq!(report.health, Health::Unavailable);
-    assert_eq!(report.problems, ["n1 had no time to ask how the replicas stand: ask again"]);
+    assert_eq!(report.problems, ["n1 did not collect replica status in time: try again"]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::super::status::{View, before_restart, group_name, who};
 use crate::output::count;
 
 /// What is left when nothing is planned although something is missing; the coordinator says why.
-const HELD_UP: &str = "something is missing, and held up";
+const HELD_UP: &str = "a repair or reconfiguration is blocked";
 
 /// What is waited for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,11 +85,11 @@ impl Goal {
     /// That it is so.
     pub(crate) fn reached(&self) -> String {
         match self {
-            Self::Empty(_, name) => format!("{name} has no replicas any more"),
+            Self::Empty(_, name) => format!("{name} has no replicas left"),
             Self::Degree(degree) => format!("every partition has {}", count(u64::from(*degree), "replica")),
-            Self::Level => "replicas and leaders are level".to_owned(),
-            Self::Divided(group, _) => format!("{} is divided", group_name(*group)),
-            Self::Calm => "nothing is to be moved any more".to_owned(),
+            Self::Level => "replicas and leaders are balanced".to_owned(),
+            Self::Divided(group, _) => format!("{} is split", group_name(*group)),
+            Self::Calm => "all plans are complete".to_owned(),
             Self::Restart => "the next daemon may be restarted".to_owned(),
         }
     }
@@ -97,20 +97,20 @@ impl Goal {
     /// That another order has taken its place.
     pub(crate) fn revoked(&self) -> String {
         match self {
-            Self::Empty(_, name) => format!("{name} is kept: somebody has taken back the order"),
+            Self::Empty(_, name) => format!("the drain of {name} was cancelled"),
             Self::Divided(group, _) => format!(
-                "{} is not divided: the plan was let go of. `haystackctl split {group}` makes a new one",
+                "{} was not split: the plan was aborted. Run `haystackctl split {group}` to retry",
                 group_name(*group)
             ),
-            _ => "somebody has ordered something else meanwhile".to_owned(),
+            _ => "a later admin request superseded this one".to_owned(),
         }
     }
 
     /// What becomes of it when nobody waits any more.
     pub(crate) const fn goes_on(&self) -> &'static str {
         match self {
-            Self::Restart => "`haystackctl rolling-check --wait` waits on",
-            _ => "The cluster goes on with it, and `haystackctl plans --wait` waits on",
+            Self::Restart => "Run `haystackctl rolling-check --wait` to keep waiting",
+            _ => "The operation continues in the background; run `haystackctl plans --wait` to keep waiting",
         }
     }
 }
@@ -130,15 +130,15 @@ fn empty(view: &View, plans: &Plans, node: NodeId, name: &str, is_in_force: bool
     let moving = plans.plans.iter().filter(|plan| concerns(&plan.before) || concerns(&plan.plan.replicas));
     match (replicas, moving.count()) {
         (0, 0) if is_in_force => (0, Vec::new()),
-        (0, 0) => (1, vec![format!("{name} is not known to leave yet")]),
-        (0, plans) => (plans, vec![format!("{name} has a part in {}", count(plans as u64, "open plan"))]),
+        (0, 0) => (1, vec![format!("{name} is not marked as draining yet")]),
+        (0, plans) => (plans, vec![format!("{name} is involved in {}", count(plans as u64, "open plan"))]),
         (replicas, _) => (replicas, vec![format!("{name} still has {}", count(replicas as u64, "replica"))]),
     }
 }
 
 fn even(view: &View, degree: u32) -> (usize, Vec<String>) {
     if view.base.degree != degree {
-        return (1, vec![format!("{} replicas are not asked for yet", degree)]);
+        return (1, vec![format!("the replication factor is not {} yet", degree)]);
     }
     let differs = |replicas: usize| replicas.abs_diff(degree as usize);
     let (uneven, steps) = view
@@ -163,7 +163,7 @@ fn level(view: &View, plans: &Plans) -> (usize, Vec<String>) {
     };
     let missing = view.nodes.iter().filter(is_missing);
     let what: Vec<_> = missing
-        .map(|row| format!("{} is not up, and nothing is levelled while it has replicas", who(row)))
+        .map(|row| format!("{} is not up, which blocks rebalancing while it has replicas", who(row)))
         .collect();
     (what.len(), what)
 }
@@ -177,7 +177,7 @@ fn parts(view: &View, slots: Option<SlotRange>) -> Vec<&GroupStatus> {
 fn divided(view: &View, group: GroupId, slots: Option<SlotRange>) -> (usize, Vec<String>) {
     let parts = parts(view, slots);
     if parts.len() < 2 {
-        return (2, vec![format!("{} is not divided yet", group_name(group))]);
+        return (2, vec![format!("{} is not split yet", group_name(group))]);
     }
     let leaderless = parts.iter().filter(|part| part.leader.is_none());
     let missing: Vec<_> =

@@ -81,7 +81,7 @@ impl Tally {
             line.push_str(&format!(", about {} left", units::about_time(Duration::from_secs_f64(left))));
         }
         if self.ended + self.open.len() > 0 {
-            line.push_str(&format!("; {} of {} plans ended", self.ended, self.ended + self.open.len()));
+            line.push_str(&format!("; {} of {} plans finished", self.ended, self.ended + self.open.len()));
         }
         (part, line)
     }
@@ -124,8 +124,8 @@ impl Progress {
     /// A bar has no room for what has to be done.
     fn say_held_up(&self) {
         let text = match &*self.held_up {
-            "" => "not held up any more".to_owned(),
-            why => format!("held up: {why}"),
+            "" => "no longer blocked".to_owned(),
+            why => format!("blocked: {why}"),
         };
         match &self.bar {
             Some(bar) => bar.suspend(|| say(&text)),

@@ -30,11 +30,11 @@ fn a_drained_node_is_empty_when_neither_map_nor_plans_name_it() {
     status.groups.iter_mut().for_each(|group| group.replicas.truncate(2));
     let view = view_of([status.clone()]);
     let moves = plans([plan(1, 1, &[1, 2, 4], Purpose::Drain)]);
-    assert_eq!(left(&goal, &view, &moves), (1, "n3 has a part in 1 open plan".into()));
+    assert_eq!(left(&goal, &view, &moves), (1, "n3 is involved in 1 open plan".into()));
     assert_eq!(goal.left(&view, &Plans::default()), None);
     status.nodes[2].state = Some(NodeState::Up);
     let told = left(&goal, &view_of([status]), &Plans::default());
-    assert_eq!(told, (1, "n3 is not known to leave yet".into()), "the order is newer than this map");
+    assert_eq!(told, (1, "n3 is not marked as draining yet".into()), "the order is newer than this map");
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn the_degree_is_reached_when_every_partition_has_it() {
     let view = view_of([status.clone()]);
     assert_eq!(
         left(&Goal::Degree(2), &view, &Plans::default()),
-        (1, "2 replicas are not asked for yet".into())
+        (1, "the replication factor is not 2 yet".into())
     );
     assert_eq!(rest_of(&Goal::Degree(3), &view), None);
     status.degree = 5;
@@ -61,7 +61,7 @@ fn a_partition_is_divided_when_both_parts_are_led() {
     let slots = status.groups[2].slots;
     let goal = Goal::Divided(GroupId(2), slots);
     let view = view_of([status.clone()]);
-    assert_eq!(left(&goal, &view, &Plans::default()), (2, "partition 2 is not divided yet".into()));
+    assert_eq!(left(&goal, &view, &Plans::default()), (2, "partition 2 is not split yet".into()));
     let mut new = status.groups[2].clone();
     new.group = GroupId(9);
     for (group, (first, last)) in [(&mut status.groups[2], (8192, 12_287)), (&mut new, (12_288, 16_383))] {
@@ -100,7 +100,7 @@ fn nothing_is_level_while_somebody_with_replicas_is_missing() {
     silent.nodes[1].up = false;
     for status in [silent.clone(), without(status_of(1), 2), draining(2)] {
         let (steps, told) = level(status);
-        assert!(steps == 1 && told.contains("nothing is levelled"), "{told}");
+        assert!(steps == 1 && told.contains("blocks rebalancing"), "{told}");
     }
     silent.groups.iter_mut().for_each(|group| group.replicas.retain(|replica| replica.node != node(2)));
     assert_eq!(level(silent).0, 0, "nobody misses it");
@@ -123,7 +123,7 @@ fn a_restart_waits_for_nodes_replicas_and_plans_and_for_one_to_spare() {
     }
     thin.groups[1].replicas.pop();
     let told = missing(thin);
-    assert!(told.starts_with("partition 1: too few replicas to lose one"), "{told}");
+    assert!(told.starts_with("partition 1: too few replicas to tolerate a restart"), "{told}");
     let mut fresh = status_of(1);
     fresh.nodes[1].state = None;
     assert_eq!(missing(fresh), "n2 (127.0.0.2:7400) is joining");
@@ -144,10 +144,10 @@ fn nothing_is_calm_while_something_is_to_move_or_held_up() {
     let open = plans([plan(1, 1, &[2, 1, 3], Purpose::Balance)]);
     assert_eq!(calm(status_of(1), &open), (1, "1 plan open".into()));
     let held_up = Plans { held_up: "no node is free".to_owned(), ..Plans::default() };
-    assert_eq!(calm(status_of(1), &held_up), (1, "something is missing, and held up".into()));
+    assert_eq!(calm(status_of(1), &held_up), (1, "a repair or reconfiguration is blocked".into()));
     let view = view_of([status_of(1)]);
     let missing = Goal::Calm.left(&view, &held_up).unwrap().missing(&held_up);
-    assert_eq!(missing, ["something is missing, and held up", "no node is free"]);
+    assert_eq!(missing, ["a repair or reconfiguration is blocked", "no node is free"]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn an_old_map_neither_ends_a_wait_nor_revokes_an_order() {
     assert!(matches!(see(status_of(1)), Seen::Nothing(_)), "epoch 1 knows nothing of the order");
     let mut kept = status_of(1);
     kept.epoch = Epoch(6);
-    assert_eq!(see(kept), Seen::Revoked("n3 is kept: somebody has taken back the order".to_owned()));
+    assert_eq!(see(kept), Seen::Revoked("the drain of n3 was cancelled".to_owned()));
 }
 
 #[test]
@@ -175,8 +175,8 @@ fn progress_counts_plans_bytes_rate_and_the_time_left() {
     };
     let first = plans([copied(1, 50), copied(2, 0)]);
     let (part, line) = tally.update(at(1), &left(4), &first, (50 << 20, 200 << 20));
-    assert_eq!((part, &*line), (0.125, "4 to go; 50.0 of 200 MiB copied; 0 of 2 plans ended"));
+    assert_eq!((part, &*line), (0.125, "4 to go; 50.0 of 200 MiB copied; 0 of 2 plans finished"));
     let (part, line) = tally.update(at(10), &left(3), &plans([copied(2, 50)]), (50 << 20, 100 << 20));
     assert_eq!(part, 0.375);
-    assert_eq!(line, "3 to go; 50.0 of 100 MiB copied, 10.0 MiB/s, about 25 s left; 1 of 2 plans ended");
+    assert_eq!(line, "3 to go; 50.0 of 100 MiB copied, 10.0 MiB/s, about 25 s left; 1 of 2 plans finished");
 }

@@ -24,7 +24,7 @@ fn the_text_ends_with_the_health_and_shows_nodes_and_groups_that_are_not_well() 
     let view = view_of([without(status_of(1), 3)]);
     let text = text_of(&view);
     let lines = words(&text);
-    let first = "cluster 09090909, epoch 1, coordinator n1, ready, as n1 sees it";
+    let first = "cluster 09090909, epoch 1, coordinator n1, ready, as seen by n1";
     assert!(text.starts_with(first), "{text}");
     assert!(
         lines.contains(&vec!["n2", "127.0.0.2:7400", "up", "yes", "2", "1", "0.25", "ms", "0.10", "%"]),
@@ -36,9 +36,13 @@ fn the_text_ends_with_the_health_and_shows_nodes_and_groups_that_are_not_well() 
     );
     assert!(lines.contains(&vec!["2", "n2", "0", "2/3", "0", "10", "5", "50"]), "{text}");
     assert!(lines.contains(&vec!["directory", "n1", "0", "2/3", "0", "10", "-", "-"]), "{text}");
-    let short = "0 of 3 groups are led and complete (the directory and the partitions), view 0, no lag";
+    let short =
+        "0 of 3 groups (the directory and the partitions) have a leader and all replicas, view 0, no lag";
     assert!(text.contains(short), "{text}");
-    assert!(text.ends_with("\ndegraded: 2 of 3 nodes up, 2 of 2 partitions led, 10 keys"), "{text}");
+    assert!(
+        text.ends_with("\ndegraded: 2 of 3 nodes up, 2 of 2 partitions have a leader, 10 keys"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -78,7 +82,7 @@ fn groups_that_are_well_are_summed_up_unless_all_are_asked_for() {
     let row = vec!["2", "n2", "4", "3/3", "3", "10", "5", "50"];
     let short_text = text_of(&view);
     assert!(!words(&short_text).contains(&row), "{short_text}");
-    let short = "3 of 3 groups are led and complete (the directory and the partitions), views 0 to 4, largest lag 3 \
+    let short = "3 of 3 groups (the directory and the partitions) have a leader and all replicas, views 0 to 4, largest lag 3 \
                  entries (partition 2)";
     assert!(short_text.contains(short), "{short_text}");
     let all = text(&view, &judge(&view), true);
