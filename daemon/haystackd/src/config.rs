@@ -350,33 +350,3 @@ pub(crate) fn load(file: Option<&Path>, flags: Settings) -> Result<Resolved, Fai
     let places = places.overlaid(&flags);
     resolve::resolve(flags.over(written), places)
 }
-
-/// Everything that is wrong with a configuration.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Problems(pub(crate) Vec<Problem>);
-
-/// One thing that is wrong.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Problem {
-    /// Where: `FILE:LINE: key`, `--flag`, or the key alone.
-    pub(crate) place: String,
-    /// What, and what to do.
-    pub(crate) text: String,
-}
-
-impl fmt::Display for Problems {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.len() > 1 {
-            write!(f, "{} configuration errors:\n  ", self.0.len())?;
-        }
-        let lines = self.0.iter().map(|Problem { place, text }| format!("{place}: {text}"));
-        f.write_str(&lines.collect::<Vec<_>>().join("\n  "))
-    }
-}
-
-/// What was probably meant by `word`: the nearest of `known`, if it is near.
-pub(crate) fn near_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    // 0.66 takes one slip in a word of three letters, two in longer ones, and not a different word (judgement).
-    let scored = known.into_iter().map(|known| (strsim::normalized_damerau_levenshtein(word, known), known));
-    scored.filter(|(score, _)| *score >= 0.66).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, known)| known)
-}

@@ -1,7 +1,6 @@
 //! `haystackd dev`: a local cluster of child processes, to try things out.
 
 mod member;
-mod outlook;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,10 +19,10 @@ use crate::cli::Dev;
 use crate::clock::Clock;
 use crate::config;
 use crate::error::Failure;
+use crate::outlook::Replicas;
 use crate::report::print;
 use haystack_socket::Socket;
 use member::{Member, State};
-pub(crate) use outlook::Replicas;
 
 /// Most daemons of a local cluster (judgement: far more than there is to learn from on one host).
 const NODES_LIMIT: u16 = 16;

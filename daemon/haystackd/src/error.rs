@@ -1,11 +1,33 @@
 //! Why the daemon ends other than by being told to, as an exit code and a sentence that says what to do.
 
+use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::config::Problems;
+/// Everything that is wrong with a configuration.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Problems(pub(crate) Vec<Problem>);
+
+/// One thing that is wrong.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// Where: `FILE:LINE: key`, `--flag`, or the key alone.
+    pub(crate) place: String,
+    /// What, and what to do.
+    pub(crate) text: String,
+}
+
+impl fmt::Display for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.len() > 1 {
+            write!(f, "{} configuration errors:\n  ", self.0.len())?;
+        }
+        let lines = self.0.iter().map(|Problem { place, text }| format!("{place}: {text}"));
+        f.write_str(&lines.collect::<Vec<_>>().join("\n  "))
+    }
+}
 
 /// A reason to end. The exit codes are part of the interface (`haystackd --help` lists them); those from 64 on
 /// are those of BSD's `sysexits.h`.

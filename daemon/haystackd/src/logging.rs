@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 
+use haystack_input::near::near_match;
 use slog::{Drain, Level, Logger, OwnedKVList, Record, o};
 use slog_async::{AsyncGuard, AsyncRecord, OverflowStrategy};
 
 use crate::background::{self, FLUSH_TIMEOUT};
-use crate::config::near_match;
 use journal::Journal;
 
 /// Log records that may wait for the writing thread (judgement: a burst of a second at one per millisecond).

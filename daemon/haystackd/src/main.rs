@@ -16,6 +16,7 @@ mod inflow;
 mod life;
 mod logging;
 mod metrics;
+mod outlook;
 mod random;
 mod report;
 mod resolver;

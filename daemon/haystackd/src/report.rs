@@ -14,7 +14,7 @@ use haystack_wire::message::directory::PartitionMap;
 use sd_notify::NotifyState;
 
 use crate::background::Queue;
-use crate::dev::Replicas;
+use crate::outlook::Replicas;
 
 /// Notifications for systemd.
 static TO_SYSTEMD: Queue = Queue::new();

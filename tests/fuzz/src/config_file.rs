@@ -5,10 +5,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use crate::config::Resolved;
 use crate::config::file::parse;
 use crate::config::resolve::{Host, resolve_on};
-use crate::config::{Problems, Resolved};
-use crate::error::Failure;
+use crate::error::{Failure, Problems};
 
 /// A host that has the same names and addresses everywhere.
 fn host() -> Host {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use haystack_client::{GroupId, LogIndex, Version};
 use haystack_input::args::{self, Checked, DASH_HINT};
+use haystack_input::near::did_you_mean;
 use haystack_input::units;
 use haystack_wire::address::Address;
 use haystack_wire::keys::Rights;
@@ -20,7 +21,6 @@ use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup, Error, ErrorKind};
 
 use crate::failure::{EXIT_STATUS, Failure};
-use crate::near::did_you_mean;
 pub(crate) use admin::{
     Abort, Config, ConfigCommand, How, Keep, Leave, Plans, Rebalance, Recover, Remove, Replace, RollingCheck,
     Set, SetCommand, Split, TransferLeader,

@@ -9,7 +9,6 @@ mod commands;
 mod context;
 mod failure;
 mod lines;
-mod near;
 mod output;
 mod units;
 

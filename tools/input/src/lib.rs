@@ -1,5 +1,6 @@
 //! Parsing of operator input, shared by `haystackd` and `haystackctl` so that both accept the same spellings.
 
 pub mod args;
+pub mod near;
 pub mod text;
 pub mod units;

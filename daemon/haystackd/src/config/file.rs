@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use haystack_input::near::near_match;
 use serde::Deserialize as _;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::{KEYS, Problem, Problems, Settings, near_match};
+use super::{KEYS, Settings};
+use crate::error::{Problem, Problems};
 
 /// Keys that have a list of addresses.
 const LISTS: [&str; 2] = ["founders", "seeds"];

@@ -19,8 +19,8 @@ use super::dns::{self, Answers, is_name};
 use super::file::Places;
 use super::local_address::is_local;
 use super::names::Names;
-use super::{INSECURE_WORDS, METRICS_PORT, Problem, Problems, Resolved, Settings, Size};
-use crate::error::Failure;
+use super::{INSECURE_WORDS, METRICS_PORT, Resolved, Settings, Size};
+use crate::error::{Failure, Problem, Problems};
 use crate::life;
 
 /// Least `memory_limit` in bytes: one value of the largest size that the default allows.

@@ -9,6 +9,7 @@ use std::path::Path;
 use super::file::{Places, parse};
 use super::resolve::{Host, resolve_on};
 use super::*;
+use crate::error::Problems;
 
 /// A host with a DNS of its own.
 fn host() -> Host {

@@ -9,9 +9,9 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use mio::unix::pipe::Receiver;
 use mio::{Interest, Registry, Token};
 
-use super::outlook::Replicas;
 use crate::cli::Dev;
 use crate::config::{Settings, Size, memory};
+use crate::outlook::Replicas;
 use crate::report::{Report, signal_name};
 
 /// Replicas of every partition, where there are as many daemons.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use haystack_client::{AdminTarget, Connection};
+use haystack_input::near::did_you_mean;
 use haystack_input::units;
 use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::plan::{Order, PLANS_LIMIT, Settings};
@@ -13,7 +14,6 @@ use super::status::look;
 use crate::cli::{Config, ConfigCommand};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::near::did_you_mean;
 use crate::output;
 
 /// Least rate of copying that is taken, in bytes per second: less was meant in another unit.

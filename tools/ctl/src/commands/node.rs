@@ -1,10 +1,10 @@
 //! A node, as it is named on the command line.
 
 use haystack_client::{DEFAULT_PORT, NodeId, NodeStatus};
+use haystack_input::near::did_you_mean;
 
 use super::status::{View, who};
 use crate::failure::Failure;
-use crate::near::did_you_mean;
 
 /// The node that `text` names: by its name, its address (without a port the usual one is meant), or the beginning of its
 /// id. Of two processes of one name, or at one address, the one that answers is meant.

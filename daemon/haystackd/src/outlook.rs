@@ -11,7 +11,7 @@ use haystack_wire::message::directory::PartitionMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Replicas {
     /// The map's: of what two daemons tell the higher one counts.
-    pub(super) epoch: u64,
+    pub(crate) epoch: u64,
     directory: Vec<String>,
     /// Sets of replicas, with how many partitions each has.
     partitions: BTreeMap<Vec<String>, usize>,
@@ -62,13 +62,13 @@ impl Replicas {
     }
 
     /// Whether no replica is missing with these daemons running.
-    pub(super) fn are_all_in(&self, running: &BTreeSet<&str>) -> bool {
+    pub(crate) fn are_all_in(&self, running: &BTreeSet<&str>) -> bool {
         let mut replicas = self.directory.iter().chain(self.partitions.keys().flatten());
         replicas.all(|process| running.contains(process.as_str()))
     }
 
     /// What is left with these daemons running, for people.
-    pub(super) fn outlook(&self, running: &BTreeSet<&str>) -> String {
+    pub(crate) fn outlook(&self, running: &BTreeSet<&str>) -> String {
         let Count { all, lost, last } = self.count(running);
         let (directory, _) = stands(&self.directory, running);
         let end = "Run `haystackctl recover` to continue from the surviving replicas";

@@ -1,14 +1,14 @@
-//! What was probably meant.
+//! Suggestions for misspelled names.
 
-/// What was probably meant by `word`: the nearest of `known`, if it is near.
-pub(crate) fn near_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+/// Returns the entry of `known` closest to `word`, if it is similar enough.
+pub fn near_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     // 0.66 takes one slip in a word of three letters, two in longer ones, and not a different word (judgement).
     let scored = known.into_iter().map(|known| (strsim::normalized_damerau_levenshtein(word, known), known));
     scored.filter(|(score, _)| *score >= 0.66).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, known)| known)
 }
 
-/// The same as a sentence that follows a refusal; empty if nothing is near.
-pub(crate) fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+/// Formats [`near_match`] as a suffix for an error message; empty if there is no match.
+pub fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     near_match(word, known).map_or_else(String::new, |near| format!(". Did you mean `{near}`?"))
 }
 
