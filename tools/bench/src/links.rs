@@ -13,7 +13,7 @@ const LOSSES: [u32; 4] = [0, 1, 5, 20];
 pub(crate) fn run(duration: Duration) {
     println!(
         "| loss, both ways | congestion | goodput, Mbit/s | wire bytes per payload byte | class 1 queueing, p99 | \
-         delay, p95 | delay, p99 |"
+         added delay, p95 | added delay, p99 |"
     );
     println!("|---|---|---|---|---|---|---|");
     for loss in LOSSES {

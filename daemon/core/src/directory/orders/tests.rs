@@ -37,19 +37,19 @@ fn every_refusal_says_why_and_what_to_do() {
     let settings = Settings { max_concurrent_repairs: 0, ..Settings::default() };
     for (order, words) in [
         (Order::Drain { node: node(9) }, ["no such node", "status"]),
-        (Order::Remove { node: node(1), accept_data_loss: true }, ["n1 answers", "drain it"]),
+        (Order::Remove { node: node(1), accept_data_loss: true }, ["n1 is reachable", "drain it"]),
         (Order::Replace { old: node(1), new: node(6) }, ["n6 is not up", "start it"]),
         (Order::Replace { old: node(1), new: node(9) }, ["no such node", "status"]),
         (Order::Replace { old: node(1), new: node(1) }, ["cannot replace itself", "another node"]),
         (Order::Keep { node: node(1) }, ["already in effect", ""]),
         (Order::Degree { degree: 6 }, ["only 5 nodes", "add nodes"]),
         (Order::Degree { degree: 10 }, ["only 5 nodes", "add nodes"]),
-        (Order::Degree { degree: 0 }, ["1 to 9", "choose"]),
-        (Order::Abort { plan: PlanId(7) }, ["no such plan", "no such plan is open"]),
+        (Order::Degree { degree: 0 }, ["invalid replication factor", "use 1 to 9"]),
+        (Order::Abort { plan: PlanId(7) }, ["no such plan", "haystackctl plans"]),
         (Order::Split { group: GroupId::DIRECTORY }, ["cannot be split", "choose"]),
-        (Order::Split { group: GroupId(99) }, ["no such partition", "status"]),
+        (Order::Split { group: GroupId(99) }, ["no such partition", "haystackctl partitions"]),
         (Order::Lead { group: GroupId(1), node: node(4) }, ["n4 has no replica", "choose one of n"]),
-        (Order::Set(settings), ["1 or more", "use 1 or more"]),
+        (Order::Set(settings), ["cannot be 0", "use 1 or more"]),
     ] {
         let told = refusal(&order);
         assert!(words.iter().all(|word| told.contains(word)), "{order:?}: {told}");
@@ -63,7 +63,7 @@ fn a_drain_is_refused_where_no_node_is_spare() {
     assert!(action_for(&drain, &directory, &health).is_ok());
     health.extend([(node(4), Health::Silent), (node(5), Health::Silent)]);
     let told = action_for(&drain, &directory, &health).unwrap_err();
-    assert!(told.contains("only 2") && told.contains("add a node"), "{told}");
+    assert!(told.contains("too few nodes (2)") && told.contains("add a node"), "{told}");
     assert!(action_for(&Order::Drain { node: node(5) }, &directory, &health).is_ok(), "it has nothing");
 }
 
