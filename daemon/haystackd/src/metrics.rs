@@ -90,7 +90,7 @@ impl Server {
             },
             "/readyz" if !snapshot.ready => {
                 let waits_for = match snapshot.measures.waits_for.as_str() {
-                    "" => "waiting for leaders of all partitions",
+                    "" => "waiting for leaders and replicas",
                     waits_for => waits_for,
                 };
                 Answer::text(503, &format!("not ready: {waits_for}\n"))

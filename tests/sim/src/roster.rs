@@ -187,7 +187,7 @@ impl World {
             ClusterEvent::Conflict(word) => {
                 let copied = word.contains("copy of the state directory") && !self.copied.is_empty();
                 // Who gave everything away and was silent then is let go of, and may come back.
-                let lost = word.contains("given this process up") && self.is_lost(me);
+                let lost = word.contains("was removed from the cluster") && self.is_lost(me);
                 let named = word.contains("are called");
                 ensure!(named || copied || lost, Membership, "{who} reports what is not so: {word}");
             }

@@ -258,7 +258,10 @@ fn flags_win_over_the_file_and_are_named_in_messages() {
     let flags = Settings { partitions: Some(7), log_level: Some("x".into()), ..Settings::default() };
     let places = places.overlaid(&flags);
     let failure = resolve_on(&host(), flags.over(written), places).unwrap_err().to_string();
-    assert!(failure.contains("--log-level: `x`") && !failure.contains("partitions"), "{failure}");
+    assert!(
+        failure.contains("--log-level: invalid log level `x`") && !failure.contains("partitions"),
+        "{failure}"
+    );
 }
 
 #[test]

@@ -123,7 +123,7 @@ fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
     let (status, _, err) = first.end();
     assert_eq!(status.code(), Some(0), "{err}");
     assert!(
-        err.contains("transferring leadership") && err.contains("ONE MORE STOP WOULD LOSE DATA"),
+        err.contains("handing leadership over") && err.contains("ONE MORE STOP WOULD LOSE DATA"),
         "{err}"
     );
     let others: Vec<Daemon> = daemons.collect();

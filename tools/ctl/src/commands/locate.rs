@@ -76,7 +76,7 @@ mod tests {
         assert_eq!(
             text(&view, group, slot),
             "slot 12739, partition 2 (slots 8192 to 16383, view 0)\nleader n2 (127.0.0.2:7400)\nreplicas n1, n2, n3 \
-             (silent)"
+             (unreachable)"
         );
         let view = view_of([without(status_of(1), 2)]);
         let group = group_of(&view, slot).unwrap();

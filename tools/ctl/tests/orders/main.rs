@@ -100,7 +100,7 @@ fn what_is_so_already_is_no_error() {
         let told = "haystackctl: that is so already\n".to_owned();
         assert_eq!(ctl(&daemon, line), (0, String::new(), told), "{line}");
     }
-    let told = "haystackctl: pause_repairs is no already\n".to_owned();
+    let told = "haystackctl: pause_repairs is already no\n".to_owned();
     assert_eq!(ctl(&daemon, "config set pause_repairs no"), (0, String::new(), told));
     assert_eq!(ctl(&daemon, "set replicas 4").0, 3);
 }
@@ -153,7 +153,7 @@ fn what_names_nothing_is_refused_with_what_there_is() {
         ("keep 12", "The nodes are n1"),
         ("replace n3 n3", "cannot replace itself"),
         ("replace n3 x", "unknown node `x`"),
-        ("transfer-leader 7 n1", "there are partitions 1, 2"),
+        ("transfer-leader 7 n1", "the cluster has partitions 1, 2"),
         ("split 7", "unknown partition 7"),
         ("config get pause", "The settings are min_replicas_for_writes"),
         ("config set pause_repair yes", "Did you mean `pause_repairs`?"),
@@ -295,7 +295,7 @@ fn a_drain_that_somebody_takes_back_is_not_waited_for() {
     let mut rest = String::new();
     said.read_to_string(&mut rest).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1), "{rest}");
-    assert!(rest.contains("n3 is kept"), "{rest}");
+    assert!(rest.contains("the drain of n3 was cancelled"), "{rest}");
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn one_refusal_keeps_no_other_partition_waiting() {
     let daemon = lost();
     daemon.script(|cluster| cluster.refuses = Some("n2 answers".to_owned()));
     let (status, _, said) = ctl(&daemon, "recover --apply --accept-data-loss");
-    assert!(status == 3 && said.contains("partition 1: n1 refuses: n2 answers"), "{status}: {said}");
+    assert!(status == 3 && said.contains("partition 1: n1 refused: n2 answers"), "{status}: {said}");
     assert_eq!(recovered(&daemon), [0, 2]);
 }
 

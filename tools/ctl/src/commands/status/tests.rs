@@ -507,7 +507,7 @@ fn what_an_administrator_must_settle_is_degraded() {
     status.waits_for = "two daemons are called `n1`".to_owned();
     let report = judged([status]);
     assert_eq!(report.health, Health::Degraded);
-    assert_eq!(report.problems, ["n1 says: two daemons are called `n1`"]);
+    assert_eq!(report.problems, ["n1 reports: two daemons are called `n1`"]);
 }
 
 #[test]
