@@ -78,8 +78,8 @@ impl Coordinator {
     }
 
     /// An administrator chose the leader of a group: it is exempt from rebalancing until a node fails or a replica moves.
-    pub fn pin_leader(&mut self, group: GroupId) {
-        self.leaders.pin(group);
+    pub fn pin_leader(&mut self, now: Instant, group: GroupId, leader: NodeId) {
+        self.leaders.pin(now, group, leader);
     }
 
     /// A group's leader, or that of another view of it, says how it stands.

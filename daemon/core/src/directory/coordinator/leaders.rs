@@ -3,7 +3,7 @@
 //! The coordinator does not know who leads each partition. It names the intended leaders a few times after each disturbance
 //! and then stays silent, so a stable cluster carries no traffic for this and a manual transfer lasts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -25,14 +25,16 @@ pub(super) struct LeaderBalancer {
     views: Vec<ViewId>,
     stable_since: Instant,
     rounds: u32,
-    /// Groups whose leader an administrator chose since the last disturbance.
-    pinned: BTreeSet<GroupId>,
+    /// Leaders that an administrator chose since the last disturbance.
+    pinned: BTreeMap<GroupId, NodeId>,
 }
 
 impl LeaderBalancer {
-    /// Leaves a group's leader alone until the next disturbance.
-    pub(super) fn pin(&mut self, group: GroupId) {
-        self.pinned.insert(group);
+    /// Keeps an administrator's choice until the next disturbance. The rounds start again, because a leader ignores a
+    /// transfer to a replica that is still catching up.
+    pub(super) fn pin(&mut self, now: Instant, group: GroupId, leader: NodeId) {
+        self.pinned.insert(group, leader);
+        (self.stable_since, self.rounds) = (now, 0);
     }
 
     /// The leaders to request now.
@@ -61,8 +63,8 @@ impl LeaderBalancer {
             return Vec::new();
         }
         self.rounds += 1;
-        let mut leaders = balanced_leaders(map, &self.healthy);
-        leaders.retain(|(group, _)| !self.pinned.contains(group));
-        leaders
+        let mut leaders = BTreeMap::from_iter(balanced_leaders(map, &self.healthy));
+        leaders.extend(&self.pinned);
+        leaders.into_iter().collect()
     }
 }

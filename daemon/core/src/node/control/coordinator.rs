@@ -139,7 +139,7 @@ impl CoordinatorRole {
             }
             Ok(Action::Lead { leaders, done }) => {
                 match order {
-                    Order::Lead { group, .. } => self.coordinator.pin_leader(*group),
+                    Order::Lead { group, node } => self.coordinator.pin_leader(cx.now, *group, *node),
                     _ => self.coordinator.hurry(),
                 }
                 request_leaders(cx, cluster, leaders);
