@@ -42,8 +42,6 @@ fn a_hundred_mebibytes_in_64_partitions_are_redundant_again_after_a_death() {
     let killed = time_of_day();
     cluster.kill(&victim);
     cluster.until_replaced(&victim);
-    let log = cluster.log(&coordinator);
-    assert!(log.contains("cannot write the identity file"), "{log}");
 
     let events = cluster.ctl(&["--connect", &cluster.address(&coordinator), "events", "--json"]);
     let events = text(&events.stdout);
@@ -75,4 +73,9 @@ fn a_hundred_mebibytes_in_64_partitions_are_redundant_again_after_a_death() {
         println!("{:>8.2}  {what}", time as f64 / 1000.0);
     }
     assert!(done.len() >= 64 * 3 / 5, "{} copies", done.len());
+
+    // A new member's address goes into the identity file. The failed write costs only a warning.
+    cluster.join("n6");
+    cluster.ask_until(&["status"], |_| cluster.log(&coordinator).contains("cannot write the identity file"));
+    assert_eq!(cluster.ask_at(&coordinator, &["status"])["seen_by"], *coordinator);
 }
