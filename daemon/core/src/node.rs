@@ -85,7 +85,7 @@ impl Node {
             transport: Transport::new(&config, local, now, rng.fork()),
             control: Control::new(config.clone(), identity, now, &mut rng, log.clone()),
             router: Router::new(rng.fork()),
-            worker: Worker::new(config, local.node, rng, log),
+            worker: Worker::new(Config { keys: KeyRing::empty(), ..config }, local.node, rng, log),
             driver_bytes: 0,
         };
         node.with_control(now, Control::start);

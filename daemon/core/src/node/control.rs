@@ -84,6 +84,9 @@ impl Control {
         if let Some(drain) = self.leave.handle_timeout(cx, &mut self.cluster) {
             self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, Caller::Local, &drain);
         }
+        if let Some(state) = self.readiness.handle_timeout(cx, &self.cluster) {
+            self.cluster.events().emit(state.map_or_else(Event::NotReady, |()| Event::Ready));
+        }
         self.shutdown.handle_timeout(cx, &mut self.cluster);
         self.settle(cx);
     }
@@ -313,13 +316,12 @@ impl Control {
         while let Some(reply) = self.admin.poll_local_reply() {
             self.leave.handle_reply(reply);
         }
-        if let Some(state) = self.readiness.update(cx, &self.cluster) {
-            self.cluster.events().emit(state.map_or_else(Event::NotReady, |()| Event::Ready));
-        }
+        self.readiness.observe(cx.now, &self.cluster);
         let deadlines = [
             self.coordinator.poll_timeout(),
             self.admin.poll_timeout(),
             self.status.poll_timeout(),
+            self.readiness.poll_timeout(),
             self.leave.poll_timeout(),
             self.shutdown.poll_timeout(),
         ];

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, LinkEnd, NodeId};
+use haystack_wire::keys::KeyRing;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::ClusterEvent;
@@ -78,7 +79,8 @@ impl Cluster {
         names.remember(&config.info(identity.node));
         Self {
             bootstrap: Bootstrap::new(&config, identity.node, identity.life, now, rng.fork()),
-            config,
+            // A copy of the keys would outlive their rotation.
+            config: Config { keys: KeyRing::empty(), ..config },
             local: LinkEnd { node: identity.node, boot: identity.boot },
             log,
             rng: rng.fork(),
@@ -236,9 +238,7 @@ impl Cluster {
 
     /// Spreads proof that a process has ended.
     pub(in crate::node) fn declare_gone(&mut self, cx: &mut Context<'_>, node: NodeId) {
-        if let Some(swim) = self.membership.swim() {
-            swim.gone(cx.now, node);
-        }
+        self.membership.declare_gone(cx.now, node);
         self.update_links(cx);
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::message::directory::{NodeState, Standing};
 
 use super::Context;
@@ -20,18 +20,32 @@ use crate::node::types::Unready;
 /// How long a group with a reachable majority may lack a leader before the node is unready. Elections take under a second.
 const ELECTION_GRACE: Duration = Duration::from_secs(5);
 
+/// How often readiness is evaluated without a trigger, to follow peer health. This rides on other timers.
+const REFRESH_PERIOD: Duration = Duration::from_millis(200);
+
 /// The readiness of one node.
 #[derive(Debug)]
 pub(super) struct Readiness {
     state: Result<(), Unready>,
     was_ready: bool,
+    /// Set by a change. An evaluation may visit every partition, so the changes of one loop iteration share it.
+    deadline: Option<Instant>,
+    next_refresh: Instant,
+    observed: (Epoch, Standing),
     /// Local voting replicas without a leader, and since when.
     leaderless: BTreeMap<GroupId, Instant>,
 }
 
 impl Default for Readiness {
     fn default() -> Self {
-        Self { state: Err(Unready::NotMember), was_ready: false, leaderless: BTreeMap::new() }
+        Self {
+            state: Err(Unready::NotMember),
+            was_ready: false,
+            deadline: None,
+            next_refresh: Instant::ZERO,
+            observed: (Epoch(0), Standing::Founding),
+            leaderless: BTreeMap::new(),
+        }
     }
 }
 
@@ -41,6 +55,7 @@ impl Readiness {
     }
 
     pub(super) fn set_leaderless(&mut self, now: Instant, group: GroupId, leaderless: bool) {
+        self.deadline = Some(now);
         if leaderless {
             self.leaderless.entry(group).or_insert(now);
         } else {
@@ -48,8 +63,28 @@ impl Readiness {
         }
     }
 
-    /// Evaluates readiness again, and returns it if it has changed.
-    pub(super) fn update(&mut self, cx: &Context<'_>, cluster: &Cluster) -> Option<Result<(), Unready>> {
+    /// Schedules an evaluation if the map or the node's phase has changed.
+    pub(super) fn observe(&mut self, now: Instant, cluster: &Cluster) {
+        let current = (cluster.epoch(), cluster.phase());
+        if std::mem::replace(&mut self.observed, current) != current {
+            self.deadline = Some(now);
+        }
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Evaluates readiness if that is due, and returns it if it has changed.
+    pub(super) fn handle_timeout(
+        &mut self,
+        cx: &Context<'_>,
+        cluster: &Cluster,
+    ) -> Option<Result<(), Unready>> {
+        if self.deadline.take().is_none() && cx.now < self.next_refresh {
+            return None;
+        }
+        self.next_refresh = cx.now + REFRESH_PERIOD;
         let state = self.evaluate(cx, cluster);
         self.was_ready |= state.is_ok();
         (std::mem::replace(&mut self.state, state) != state).then_some(state)

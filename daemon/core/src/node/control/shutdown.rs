@@ -79,6 +79,9 @@ impl Shutdown {
     }
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster) {
+        if matches!(self.phase, Phase::HandingOver { .. }) && !has_leadership(cx, cluster) {
+            self.deadline = Some(cx.now);
+        }
         while self.deadline.take_if(|at| *at <= cx.now).is_some() {
             match self.phase {
                 Phase::Guarded { since, reported } => self.check_guard(cx, cluster, since, reported),
@@ -139,11 +142,8 @@ impl Shutdown {
 
     fn hand_over(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster, since: Instant, attempts: usize) {
         cx.worker.hand_over(cx.now, attempts);
-        let leads = |group: &Group| {
-            group.replicas().len() > 1 && group.leader().is_some_and(|leader| leader.node == cluster.me())
-        };
         let limit = since + HAND_OVER_MAX;
-        if cx.now < limit && cx.worker.groups().any(leads) {
+        if cx.now < limit && has_leadership(cx, cluster) {
             let rtts =
                 cx.transport.peers().filter_map(|(_, node)| cx.transport.path_to(node)).map(|path| path.srtt);
             self.deadline = Some(limit.min(cx.now + CHECK_PERIOD.max(2 * rtts.max().unwrap_or_default())));
@@ -164,4 +164,10 @@ fn announce(cx: &mut Context<'_>, exiting: bool) {
     for (link, _) in cx.transport.peers().collect::<Vec<_>>() {
         cx.transport.try_send(cx.now, link, Class::Membership, &PeerMessage::Stopping { exiting });
     }
+}
+
+/// Whether this node leads a group that another replica could lead.
+fn has_leadership(cx: &Context<'_>, cluster: &Cluster) -> bool {
+    let shared = cx.worker.groups().filter(|group| group.replicas().len() > 1);
+    shared.filter_map(Group::leader).any(|leader| leader.node == cluster.me())
 }

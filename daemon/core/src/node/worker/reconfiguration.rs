@@ -153,9 +153,9 @@ impl Worker {
             }
             let leader = self.group(parent).and_then(Group::heir);
             let mut child = Group::half(&self.config, self.me, start.clone(), state, now, self.rng.fork());
+            self.outputs.push_back(Out::Entered(start));
             child.succeed(now, leader, &mut self.outputs);
             self.insert(child);
-            self.outputs.push_back(Out::Entered(start));
         }
     }
 

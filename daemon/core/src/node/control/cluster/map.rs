@@ -63,7 +63,7 @@ impl Cluster {
             self.events.publish(cx.now, ClusterEvent::Decided { node, state });
             if state == NodeState::Gone && node != self.me() {
                 cx.transport.drop_peer(node);
-                self.declare_gone(cx, node);
+                self.membership.declare_gone(cx.now, node);
             }
         }
     }

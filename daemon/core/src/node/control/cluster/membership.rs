@@ -59,6 +59,12 @@ impl Membership {
         self.detector.set_peers(now, peers.into_iter());
     }
 
+    pub(super) fn declare_gone(&mut self, now: Instant, node: NodeId) {
+        if let Some(swim) = &mut self.swim {
+            swim.gone(now, node);
+        }
+    }
+
     pub(super) fn handle_link_up(&mut self, now: Instant, node: NodeId) {
         self.detector.restarted(now, node);
     }
