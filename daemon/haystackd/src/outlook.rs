@@ -79,7 +79,7 @@ impl Replicas {
         if lost > 0 {
             let rest = if last > 0 { format!("; {risk}") } else { String::new() };
             format!(
-                "DATA IS LOST: {lost} of {all} partitions have no majority of their replicas left and refuse \
+                "DATA MAY BE LOST: {lost} of {all} partitions have no majority of their replicas left and refuse \
                  writes{rest}. {end}"
             )
         } else if !directory {
@@ -142,7 +142,7 @@ mod tests {
             "{one}"
         );
         let two = outlook(five, &["n1", "n2", "n3"]);
-        assert!(two.starts_with("DATA IS LOST: 4 of 8 partitions have no majority"), "{two}");
+        assert!(two.starts_with("DATA MAY BE LOST: 4 of 8 partitions have no majority"), "{two}");
         assert!(two.contains("2 of 8 partitions have a bare majority"), "{two}");
         let wide = "1 n1,n2,n3,n4,n5 8:n1,n2,n3,n4,n5";
         assert!(outlook(wide, &["n1", "n2", "n3", "n4"]).contains("tolerate another failure"));

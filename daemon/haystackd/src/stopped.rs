@@ -9,7 +9,7 @@ const NAMED: usize = 8;
 /// What to warn of, if a stop is not as good as none. `alone`: the cluster had no other daemon.
 pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<String> {
     if alone {
-        return Some("stopped. This was the only daemon of the cluster: its data is lost".to_owned());
+        return Some("This was the only daemon of the cluster: its data is lost".to_owned());
     }
     let those = |wanted: Outlook| {
         groups.iter().filter(move |(_, outlook)| *outlook == wanted).map(|(id, _)| *id).collect::<Vec<_>>()
@@ -19,10 +19,10 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
     if lost.is_empty() && last.is_empty() {
         return None;
     }
-    let mut said = "stopped.".to_owned();
+    let mut said = String::new();
     if !lost.is_empty() {
         said += &format!(
-            " DATA IS LOST WITH THIS STOP: this node sees no remaining majority for {}, so writes there fail. Keep \
+            " DATA MAY BE LOST: this stop removes the majority of {}, so writes there fail. Keep \
              the other daemons running, and run `haystackctl recover` to continue from their replicas, which may \
              lack the latest writes.",
             which(&lost, all)
@@ -37,7 +37,7 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
         );
     }
     said.pop();
-    Some(said)
+    Some(said.trim_start().to_owned())
 }
 
 /// Groups in words: group 0 is the directory, the others are partitions.
@@ -77,12 +77,10 @@ mod tests {
             last.contains("ONE MORE STOP WOULD LOSE DATA: only a bare majority remains for partition 1."),
             "{last}"
         );
-        assert!(!last.contains("DATA IS LOST"), "{last}");
+        assert!(!last.contains("DATA MAY BE LOST"), "{last}");
         let lost = said(&[Outlook::Lost, Outlook::Lost]);
         assert!(
-            lost.contains(
-                "DATA IS LOST WITH THIS STOP: this node sees no remaining majority for all partitions"
-            ),
+            lost.contains("DATA MAY BE LOST: this stop removes the majority of all partitions"),
             "{lost}"
         );
         assert!(lost.contains("haystackctl recover`") && !lost.contains("ONE MORE STOP"), "{lost}");

@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::fs::File;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
-use haystack_e2e::{Dev, feed, text};
+use haystack_e2e::{Dev, binary, feed, text};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -60,4 +60,16 @@ fn lost_output_is_an_error_unless_the_reader_closed_the_pipe() {
     for line in ["put k v", "get k", "dump", "key new", "status", "--version"] {
         assert_eq!(run(line, File::create("/dev/full").unwrap().into()), Some(2), "{line}");
     }
+}
+
+#[test]
+fn init_creates_its_directory_and_a_valid_config_for_any_port() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("new");
+    let run = |program, args: &[&str], path: &std::path::Path| {
+        let output = Command::new(binary(program)).args(args).arg(path).output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    };
+    run("haystackctl", &["init", "127.0.0.1:17431", "--dir"], &dir);
+    run("haystackd", &["check-config"], &dir.join("haystackd.toml"));
 }

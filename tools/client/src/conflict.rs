@@ -34,8 +34,9 @@ impl fmt::Display for ClusterConflict {
         };
         write!(
             f,
-            "{} clusters answer under one name ({}). Connect to each separately to find the one with your data, then \
-             stop all daemons of the other and restart them with empty state directories",
+            "{} clusters answer under one name ({}). If they are meant to be separate, list the addresses of only one. \
+             If one was created by mistake, connect to each to find your data, then stop all daemons of the other and \
+             restart them with empty state directories",
             if self.0.len() == 2 { "two" } else { "several" },
             self.0.iter().map(describe).collect::<Vec<_>>().join("; ")
         )

@@ -143,12 +143,12 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     }
     node.links.congestion = check.parsed("congestion", settings.congestion.as_deref());
     if let Some(millis) = settings.read_lease.filter(|millis| *millis > 0) {
-        let show = |n: u64| format!("{n} milliseconds");
+        let show = |n: u64| format!("{n}ms");
         check.range("read_lease", u64::from(millis), u64::from(LEASE_LEAST), u64::from(LEASE_MOST), show);
         node.read_lease = Duration::from_millis(u64::from(millis));
     }
     let busy_poll = settings.busy_poll.unwrap_or_default();
-    check.range("busy_poll", u64::from(busy_poll), 0, BUSY_POLL_MOST, |n| format!("{n} microseconds"));
+    check.range("busy_poll", u64::from(busy_poll), 0, BUSY_POLL_MOST, |n| format!("{n}us"));
     let busy_poll = Duration::from_micros(u64::from(busy_poll));
     let levels = check.parsed("log_level", settings.log_level.as_deref());
     let format = check.parsed("log_format", settings.log_format.as_deref());

@@ -34,7 +34,7 @@ impl EventLoop {
                     }
                 }
                 Event::AwaitingRepair => self.on_awaiting_repair(),
-                Event::HandingOver => info!(log, "stopping: handing leadership over first"),
+                Event::HandingOver => info!(log, "stopping: transferring leadership"),
                 Event::Standing { standing, waits_for } => self.tell_standing(standing, &waits_for),
                 Event::Peer { node, addr, up } => {
                     debug!(log, "peer link changed"; "peer" => self.parts.node.name_of(node), "addr" => %addr, "up" => up);
@@ -56,7 +56,7 @@ impl EventLoop {
                     let there = |member: &&Member| member.state <= MemberState::Suspect;
                     let others = self.parts.node.members().skip(1).filter(there).count();
                     match stopped::sentence(self.parts.alone && others == 0, &groups) {
-                        Some(sentence) => warn!(log, "{sentence}"),
+                        Some(sentence) => warn!(log, "stopped"; "warning" => sentence),
                         None => info!(log, "stopped"),
                     }
                 }

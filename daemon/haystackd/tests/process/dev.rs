@@ -79,7 +79,7 @@ fn a_daemon_that_died_is_started_again_and_takes_its_place() {
         kill(old[place], Signal::KILL);
         let told = dev.until(name).pop().unwrap();
         assert!(told.contains("was killed by SIGKILL") && told.contains("Restarting it"), "{told}");
-        assert!(!told.contains("DATA IS LOST"), "{told}");
+        assert!(!told.contains("DATA MAY BE LOST"), "{told}");
         let new = pids(&dev.until("process"));
         assert!(new.len() == 1 && new != [old[place]], "{new:?}");
         dev.until(&format!("every partition has all its replicas again, with {name}"));
@@ -97,7 +97,7 @@ fn stops_are_named_until_the_last() {
     assert!(told.contains(outlook), "{told}");
     kill(pids[0], Signal::TERM);
     let told = dev.until("n1").pop().unwrap();
-    assert!(told.contains("DATA IS LOST: 2 of 2 partitions have no majority"), "{told}");
+    assert!(told.contains("DATA MAY BE LOST: 2 of 2 partitions have no majority"), "{told}");
     kill(pids[2], Signal::TERM);
     let (status, _, err) = dev.end();
     assert_eq!(status.code(), Some(69));
@@ -122,7 +122,10 @@ fn two_deaths_of_five_lose_what_had_both_and_that_is_told() {
     );
     kill(pids[0], Signal::KILL);
     let told = dev.until("n1").pop().unwrap();
-    assert!(told.contains("DATA IS LOST") && told.contains("of 10 partitions have no majority"), "{told}");
+    assert!(
+        told.contains("DATA MAY BE LOST") && told.contains("of 10 partitions have no majority"),
+        "{told}"
+    );
 }
 
 #[test]

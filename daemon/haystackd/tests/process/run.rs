@@ -123,7 +123,7 @@ fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
     let (status, _, err) = first.end();
     assert_eq!(status.code(), Some(0), "{err}");
     assert!(
-        err.contains("handing leadership over") && err.contains("ONE MORE STOP WOULD LOSE DATA"),
+        err.contains("transferring leadership") && err.contains("ONE MORE STOP WOULD LOSE DATA"),
         "{err}"
     );
     let others: Vec<Daemon> = daemons.collect();
@@ -132,7 +132,7 @@ fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
     let second = others.into_iter().next().unwrap();
     second.signal(Signal::TERM);
     let (_, _, err) = second.end();
-    assert!(err.contains("DATA IS LOST WITH THIS STOP") && !err.contains("ONE MORE STOP"), "{err}");
+    assert!(err.contains("DATA MAY BE LOST") && !err.contains("ONE MORE STOP"), "{err}");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use haystack_client::DEFAULT_PORT;
 use haystack_wire::address::Address;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
 use haystack_wire::message::directory::FOUNDERS_LIMIT;
@@ -14,7 +15,7 @@ use serde_json::json;
 
 use super::key::random;
 use crate::cli::Init;
-use crate::context::Context;
+use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
@@ -56,9 +57,14 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
         )));
     }
     files.push((CONFIG, config(asked)?, 0o644));
+    fs::create_dir_all(&asked.dir)
+        .map_err(|error| Failure::usage(format!("cannot create {}: {error}", asked.dir.display())))?;
     for (name, text, mode) in &files {
         write(&path(name), text, *mode)
             .map_err(|error| Failure::usage(format!("cannot write {}: {error}", path(name).display())))?;
+    }
+    if !asked.join && shared_port(&asked.hosts).is_none() {
+        say("the hosts use different ports: on each host, add its port to `listen`, as in \"[::]:7401\"");
     }
     let names: Vec<&str> = files.iter().map(|(name, ..)| *name).collect();
     if context.json {
@@ -108,17 +114,30 @@ fn config(asked: &Init) -> Result<String, Failure> {
         // A founder finds itself in the list.
         String::new()
     };
+    let listen = match shared_port(&asked.hosts) {
+        Some(port) if !asked.join && port != DEFAULT_PORT => format!("[::]:{port}"),
+        _ => "[::]".to_owned(),
+    };
     Ok(format!(
         "# Configuration of haystackd. The manual page haystackd(8) explains all keys.\n\n\
          # {what}\n\
          {key} = [{}]\n\n\
          # Listen on all addresses of this host.\n\
-         listen = \"[::]\"\n\n\
+         listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
          # Prometheus metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
          metrics = \"127.0.0.1:9742\"\n",
         list.join(", ")
     ))
+}
+
+/// The port of the hosts, if they all use the same.
+fn shared_port(hosts: &[String]) -> Option<u16> {
+    let mut ports = hosts.iter().filter_map(|host| host.parse().ok()).map(|address| match address {
+        Address::Name(_, port) => port,
+        Address::Ip(addr) => addr.port(),
+    });
+    ports.next().filter(|first| ports.all(|port| port == *first))
 }
 
 /// The address that this host speaks to `host` from. Nothing is sent.

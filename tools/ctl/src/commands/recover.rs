@@ -202,8 +202,8 @@ fn explain(view: &View, lost: &[Lost<'_>], asked: Option<GroupId>) {
     let groups = count(lost.len() as u64, "group");
     say(&format!("{groups} without a majority: writes fail, and only `get --stale` can read"));
     say(&format!(
-        "If {missing} are only disconnected or paused, bring them back: no data is lost and no recovery is needed. \
-         A daemon that has exited has lost its data"
+        "Missing replicas: {missing}. A daemon that exited or was restarted has lost its data. If any are only \
+         disconnected or paused, bring them back first: with a majority, no recovery is needed"
     ));
     let which = asked.map_or(String::new(), |group| match group {
         GroupId::DIRECTORY => " directory".to_owned(),

@@ -78,7 +78,7 @@ pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) 
         let missing = match watch.look(goal, connection, context) {
             Seen::Reached => {
                 progress.finish();
-                say(&format!("{}, after {}", goal.reached(), units::about_time(now() - start)));
+                say(&format!("{} (waited {})", goal.reached(), units::about_time(now() - start)));
                 return Ok(Waited::Reached);
             }
             Seen::Revoked(why) => {

@@ -37,7 +37,7 @@ fn looking_tells_what_is_left_and_what_must_be_true_and_changes_nothing() {
     assert_eq!(rows[1][..5], ["directory", "n2,", "n3", "n1", "n1"], "{out}");
     assert_eq!(rows[2][..5], ["1", "n2,", "n3", "n1", "n1"], "{out}");
     for told in [
-        "If n2, n3 are only disconnected",
+        "Missing replicas: n2, n3.",
         "If they are permanently lost",
         "acknowledged writes",
         "Nothing was changed",

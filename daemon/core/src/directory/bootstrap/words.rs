@@ -13,9 +13,9 @@ impl fmt::Display for Blocker {
         match self {
             Self::Cluster { cluster, addr } => write!(
                 f,
-                "the daemon at {addr} belongs to cluster {}, so this daemon waits to join that cluster. If all its \
-                 daemons were restarted, the in-memory data is lost: run `haystackctl found --abandon-old-data` to \
-                 start an empty cluster",
+                "the daemon at {addr} belongs to cluster {}, so this daemon waits to join that cluster. Only if this \
+                 persists and all its daemons were restarted, so that the data is lost, run `haystackctl found \
+                 --abandon-old-data` to start an empty cluster",
                 cluster.short()
             ),
             Self::Seeds(seeds) => {

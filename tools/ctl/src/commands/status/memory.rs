@@ -9,7 +9,7 @@ use super::health::{group_name, who};
 use super::view::View;
 use crate::units;
 
-const REMEDY: &str = "delete keys, add nodes, or raise `memory_limit` and restart one node at a time";
+const REMEDY: &str = "delete keys, add nodes, or raise `memory_limit` (a restart is safe only when `haystackctl rolling-check` allows it)";
 
 /// `None` if the node did not report, or if it or the answering daemon runs an older release.
 fn usage(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {

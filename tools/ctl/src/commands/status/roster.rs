@@ -30,9 +30,7 @@ impl Row<'_> {
             ));
         }
         if !self.others.is_empty() && self.current.standing != Some(Standing::Member) {
-            return Some(
-                "was restarted and is standby until its previous process is confirmed dead".to_owned(),
-            );
+            return Some("was restarted and is standby until a coordinator admits it".to_owned());
         }
         let mut replicas = view.groups.iter().flat_map(|group| &group.replicas);
         let is_rebuilding =

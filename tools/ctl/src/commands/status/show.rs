@@ -55,6 +55,9 @@ fn headline(view: &View) -> String {
     let coordinator = match view.coordinator() {
         None => "none".to_owned(),
         Some(known) if known.answers => view.name_of(known.ballot.node),
+        Some(known) if view.row(known.ballot.node).is_some_and(|row| row.up) => {
+            format!("none (last: {})", view.name_of(known.ballot.node))
+        }
         Some(known) => format!("{} (does not answer)", view.name_of(known.ballot.node)),
     };
     let ready = if view.is_ready() { "ready" } else { "NOT ready" };
@@ -161,7 +164,7 @@ fn nodes(view: &View) -> String {
     let mut columns = vec![Column::left("node"), Column::left("address")];
     columns.extend(has_zones.then(|| Column::left("zone")));
     columns.extend(has_hosts.then(|| Column::left("host")));
-    columns.extend(["state", "up"].map(Column::left));
+    columns.extend(["state", "reachable"].map(Column::left));
     columns.extend(["replicas", "leads", "rtt", "loss"].map(Column::right));
     let has_memory = memory::is_reported(view);
     columns.extend(has_memory.then(|| Column::right("memory")));

@@ -97,7 +97,7 @@ impl Cluster {
     pub(in crate::node) fn waits_for(&self, transport: &Transport) -> String {
         let reason = self.bootstrap.waits_for();
         let hint = if self.bootstrap.is_settled() { None } else { mismatch_hint(transport) };
-        let sentences = [Some(reason.as_str()), hint, self.conflicts.first()];
+        let sentences = [self.conflicts.first(), Some(reason.as_str()), hint];
         sentences.into_iter().flatten().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(". ")
     }
 

@@ -54,8 +54,8 @@ fn describe(conflict: &Conflict, own: Option<ClusterId>, names: &Names) -> Strin
     match conflict {
         Conflict::Cluster { cluster, addr } => format!(
             "two clusters run under one name: this daemon belongs to cluster {}, and the daemon at {addr} to cluster \
-             {}. Find the one with your data, then stop all daemons of the other and restart them with empty state \
-             directories",
+             {}. If they are meant to be separate, correct `seeds` and `founders`. Otherwise find the one with your data, \
+             then stop all daemons of the other and restart them with empty state directories",
             own.map(|own| own.short()).unwrap_or_default(),
             cluster.short()
         ),
