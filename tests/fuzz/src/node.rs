@@ -14,6 +14,7 @@ use bytes::Bytes;
 use haystack_core::config::Config;
 use haystack_core::directory::life::Life;
 use haystack_core::node::{Identity, Node, Record};
+use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::frame::{Class, Frame, Part, decode_frames};
@@ -94,6 +95,7 @@ struct Stranger {
 struct World {
     now: Instant,
     nodes: Vec<Node>,
+    network: Network<Vec<u8>, SocketAddr>,
     strangers: Vec<Stranger>,
     /// Whether all founders are there.
     is_founded: bool,
@@ -135,6 +137,7 @@ impl World {
         let mut world = Self {
             now,
             nodes: (0..count).map(|number| begin(number, now)).collect(),
+            network: Network::new(0, Faults { delay: FLIGHT, ..Faults::NONE }),
             strangers: Vec::new(),
             is_founded,
             kept: Vec::new(),
@@ -291,13 +294,17 @@ impl World {
         let end = self.now + time;
         let mut turns = 0;
         loop {
-            self.exchange(end);
+            self.transmit();
+            let arrival = self.network.next_arrival().map(Instant::from_nanos);
             let nodes = self.nodes.iter().filter_map(|node| node.poll_timeout().map(|(at, _)| at));
             let strangers = self.strangers.iter().filter_map(|stranger| stranger.endpoint.poll_timeout());
-            let Some(at) = nodes.chain(strangers).min().filter(|at| *at <= end) else { break };
+            let Some(at) = nodes.chain(strangers).chain(arrival).min().filter(|at| *at <= end) else { break };
             turns += 1;
             assert!(turns < TURNS_MAX, "{turns} wake-ups in {time:?}");
             self.now = self.now.max(at);
+            while let Some(Envelope { from, to, mut message }) = self.network.receive(self.now.as_nanos()) {
+                self.deliver(from, to, &mut message);
+            }
             for node in &mut self.nodes {
                 node.handle_timeout(self.now);
             }
@@ -308,22 +315,8 @@ impl World {
         self.now = self.now.max(end);
     }
 
-    /// Carries what everybody has to say, and what follows from that, up to this time.
-    fn exchange(&mut self, end: Instant) {
-        loop {
-            let sent = self.collect();
-            for (from, to, mut datagram) in sent.iter().cloned() {
-                self.deliver(from, to, &mut datagram);
-            }
-            if sent.is_empty() || self.now >= end {
-                return;
-            }
-            self.now += FLIGHT;
-        }
-    }
-
-    fn collect(&mut self) -> Vec<(SocketAddr, SocketAddr, Vec<u8>)> {
-        let (mut sent, mut buf) = (Vec::new(), Vec::new());
+    fn transmit(&mut self) {
+        let (mut sent, mut buf) = (0, Vec::new());
         for (number, node) in (0..).zip(&mut self.nodes) {
             while let Some(Record::Life { lsn, .. }) = node.poll_persist(self.now) {
                 node.handle_persisted(self.now, lsn);
@@ -331,17 +324,17 @@ impl World {
             while node.poll_event().is_some() {}
             while let Some(transmit) = node.poll_transmit(self.now, &mut buf) {
                 assert!(!buf.is_empty() && buf.len() <= JUMBO, "a datagram of {} bytes", buf.len());
-                sent.push((founder(number), transmit.to, buf.clone()));
-                assert!(sent.len() < TURNS_MAX, "{} datagrams at one instant", sent.len());
+                self.network.send_datagram(self.now.as_nanos(), founder(number), transmit.to, &buf);
+                sent += 1;
+                assert!(sent < TURNS_MAX, "{sent} datagrams at one instant");
             }
         }
         for stranger in &mut self.strangers {
             while stranger.endpoint.poll_event().is_some() {}
             while let Some(transmit) = stranger.endpoint.poll_transmit(self.now, &mut buf) {
-                sent.push((stranger.addr, transmit.to, buf.clone()));
+                self.network.send_datagram(self.now.as_nanos(), stranger.addr, transmit.to, &buf);
             }
         }
-        sent
     }
 
     fn deliver(&mut self, from: SocketAddr, to: SocketAddr, datagram: &mut [u8]) {

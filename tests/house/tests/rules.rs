@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Crates and what of this workspace they may depend on. `tests/*` may see everything.
+/// Crates and what of this workspace they may depend on. Other `tests/*` may see everything.
 const DIRECTIONS: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("daemon/core", &["haystack-wire"]),
@@ -15,7 +15,11 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("tools/client", &["haystack-wire", "haystack-socket"]),
     ("tools/ctl", &["haystack-wire", "haystack-client", "haystack-input"]),
     ("tools/input", &[]),
-    ("tools/bench", &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket"]),
+    (
+        "tools/bench",
+        &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket", "haystack-kit"],
+    ),
+    ("tests/kit", &[]),
 ];
 
 /// Parts of the core that route through `node` and `group`, and so never name each other.
@@ -134,7 +138,7 @@ fn siblings_of_the_core_do_not_know_each_other() {
 #[test]
 fn deciding_code_touches_no_clock_no_randomness_no_socket() {
     let mut breaches = Vec::new();
-    for dir in ["wire/src", "daemon/core/src", "tools/client/src/core"] {
+    for dir in ["wire/src", "daemon/core/src", "tools/client/src/core", "tests/kit/src"] {
         for path in sources(&root().join(dir)) {
             for (number, line) in code(&path) {
                 for (banned, instead) in BANNED.iter().filter(|(banned, _)| line.contains(banned)) {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use haystack_client::core::{AdminTarget, Answer, Client, OpId};
 use haystack_core::directory::machine::{DirectoryCommand, Proposal};
+use haystack_kit::{Dice, Ppm};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
@@ -11,7 +12,6 @@ use haystack_wire::message::plan::{Order, Settings};
 
 use crate::actor::Record;
 use crate::check::{Check, Violation, ensure};
-use crate::dice::{Dice, Ppm};
 use crate::faults::Fault;
 use crate::host::Clock;
 use crate::scenario::SECONDS;

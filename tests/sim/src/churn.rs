@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use haystack_kit::{Bursts, Dice, Ppm};
 use haystack_wire::ids::NodeId;
 
 use crate::admin::{Deed, Habits};
-use crate::dice::{Dice, Ppm};
 use crate::faults::Fault;
 use crate::scenario::{Losses, MILLIS, SECONDS, Scenario, buggify};
 use crate::shape::{Joiner, Luggage};
@@ -76,8 +76,10 @@ pub(crate) fn stir(seed: u64, always: bool, scenario: &mut Scenario, enabled: &i
         seeds: (0..founders + joiners).collect(),
     };
     shape.joiners = (0..if enabled("joiners") { joiners } else { 0 }).map(|_| joins(dice)).collect();
-    scenario.weather.loss = scenario.weather.loss.min(50_000);
-    scenario.weather.burst_begins = scenario.weather.burst_begins.min(1_000);
+    scenario.weather.loss = scenario.weather.loss.min(0.05);
+    if let Some(Bursts::PerMessage(start, _)) = &mut scenario.weather.bursts {
+        *start = start.min(0.001);
+    }
     if enabled("buggify") && dice.coin() {
         scenario.buggify = buggify(dice);
     }

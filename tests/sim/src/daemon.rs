@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 
 use haystack_core::directory::life::{Grant, Life};
 use haystack_core::node::{Identity, Lsn, Node, Record};
+use haystack_kit::Dice;
 use haystack_wire::ids::{Boot, ClusterId, NodeId};
 use haystack_wire::message::directory::FoundingList;
 
 use crate::check::maps::MapWatch;
 use crate::check::replica::Watch;
-use crate::dice::Dice;
 
 /// A daemon's process.
 #[derive(Debug)]

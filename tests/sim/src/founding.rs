@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
 use haystack_core::faults::FaultRates;
+use haystack_kit::{Dice, Ppm};
 use haystack_wire::ids::GroupId;
 use haystack_wire::link;
 
 use crate::check::{Check, ensure};
-use crate::dice::{Dice, Ppm};
 use crate::faults::Fault;
 use crate::parts::Demand;
 use crate::phases::FOUNDED_LATE;
@@ -63,8 +63,8 @@ pub(crate) fn bend(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -
     scenario.bootstrap_delay = Duration::from_millis(if dice.coin() { 300 } else { 0 });
     scenario.at_leader = 0;
     let loss = if dice.coin() { 400_000 } else { dice.magnitude(1_000, 400_000) as Ppm };
-    scenario.weather.loss = if enabled("loss") { loss } else { 0 };
-    scenario.weather.burst_begins = 0;
+    scenario.weather.loss = if enabled("loss") { f64::from(loss) / 1e6 } else { 0.0 };
+    scenario.weather.bursts = None;
     scenario.limits = Limits::default();
     scenario.links = link::Limits::default();
     scenario.buggify = FaultRates::default();

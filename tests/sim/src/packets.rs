@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::dice::Dice;
+use haystack_kit::{Damage, Dice};
+
 use crate::faults::Fault;
-use crate::net::Damage;
 
 /// Old datagrams that are kept.
 const KEPT_MOST: usize = 256;
@@ -60,18 +60,7 @@ impl Packets {
         (packet.from, packet.foreign) = (from as u16, None);
         packet.bytes.clear();
         packet.bytes.extend_from_slice(bytes);
-        match damage {
-            Damage::None => {}
-            Damage::Flipped => {
-                for _ in 0..self.dice.range(1, 3) {
-                    let bit = self.dice.index((packet.bytes.len() * 8).max(1));
-                    if let Some(byte) = packet.bytes.get_mut(bit / 8) {
-                        *byte ^= 1 << (bit % 8);
-                    }
-                }
-            }
-            Damage::Truncated => packet.bytes.truncate(self.dice.index(bytes.len().max(1))),
-        }
+        damage.apply(&mut packet.bytes, &mut self.dice);
         number
     }
 

@@ -224,7 +224,7 @@ impl World {
         };
         let entries = self.lively().iter().map(lack).max().unwrap_or(0);
         let weather = &self.scenario.weather;
-        let trip = weather.delay.1 + weather.jitter + 4 * self.scenario.cpu.turn;
+        let trip = (weather.link_delay.1 + weather.jitter).as_nanos() as u64 + 4 * self.scenario.cpu.turn;
         let by_one = self.scenario.limits.chunk < ENTRY_BYTES;
         let parts = if self.scenario.buggify.lose_piece > 0 { PART_AGAIN } else { 0 };
         parts + if by_one { entries * 2 * trip } else { 0 }

@@ -93,7 +93,7 @@ pub(crate) fn count_client(coverage: &mut Coverage, actor: &Actor) {
 
 /// Every kind of fault, by how often it changed anything: the table that a soak is judged by.
 fn count_faults(world: &World, coverage: &mut Coverage) {
-    let hits = world.net.hits;
+    let hits = world.net.counts;
     let weather = [
         ("loss", hits.lost),
         ("burst", hits.lost_in_burst),
@@ -101,7 +101,7 @@ fn count_faults(world: &World, coverage: &mut Coverage) {
         ("reordering", hits.reordered),
         ("corruption", hits.flipped),
         ("truncation", hits.truncated),
-        ("mtu", hits.too_long),
+        ("mtu", hits.over_mtu),
         ("bandwidth", hits.overflowed),
         ("early_wakeups", 0),
         ("joiners", 0),
@@ -112,7 +112,7 @@ fn count_faults(world: &World, coverage: &mut Coverage) {
     coverage.add_all("fault", weather.into_iter());
     coverage.add_all("fault", world.nemesis.hits.iter().map(|(fault, hits)| (fault.name(), *hits)));
     coverage.add("net", "lost_in_cuts", hits.cut);
-    coverage.add("net", "lost_when_squeezed", hits.squeezed);
+    coverage.add("net", "lost_when_squeezed", hits.dropped_large);
 }
 
 /// Takes over what everybody counted, at the end.

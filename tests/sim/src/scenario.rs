@@ -8,14 +8,13 @@ use std::time::Duration;
 use haystack_core::broadcast::Limits;
 use haystack_core::config::LEASE_LEAST;
 use haystack_core::faults::FaultRates;
+use haystack_kit::{Bursts, Dice, Faults, Ppm};
 use haystack_wire::frame::Class;
 use haystack_wire::link;
 use haystack_wire::message::election::LEASE_MOST;
 
 use crate::admin::Habits;
-use crate::dice::{Dice, Ppm};
 use crate::faults::Fault;
-use crate::net::Weather;
 use crate::run::Options;
 use crate::shape::Shape;
 use crate::{churn, founding, steady, storm};
@@ -133,7 +132,7 @@ pub(crate) struct Scenario {
     /// The smallest memory limit among the daemons, unless they have the default.
     pub(crate) memory_limit: Option<u64>,
     /// The network while it misbehaves.
-    pub(crate) weather: Weather,
+    pub(crate) weather: Faults,
     /// Whether it misbehaves before the cluster is founded.
     pub(crate) founding_in_storm: bool,
     /// Whether nothing but the founding is looked at.
@@ -234,7 +233,7 @@ impl Scenario {
             load: load(dice),
         };
         if drawn.addressing == Addressing::Loopback {
-            drawn.weather.longest = 0;
+            drawn.weather.mtu = usize::MAX;
         }
         match options.profile {
             Profile::Founding => founding::bend(seed, &mut drawn, &enabled),
@@ -318,32 +317,33 @@ pub(crate) fn buggify(dice: &mut Dice) -> FaultRates {
     }
 }
 
-fn weather(dice: &mut Dice, enabled: &impl Fn(&str) -> bool) -> Weather {
+fn weather(dice: &mut Dice, enabled: &impl Fn(&str) -> bool) -> Faults {
     let far = dice.pick(&[100 * MICROS, 500 * MICROS, 5 * MILLIS, 30 * MILLIS]).unwrap_or(MILLIS);
     let mut rate = |name: &str, most: u64| {
-        let ppm = dice.magnitude(100, most) as Ppm;
-        if dice.coin() && enabled(name) { ppm } else { 0 }
+        let ppm = dice.magnitude(100, most);
+        if dice.coin() && enabled(name) { ppm as f64 / 1e6 } else { 0.0 }
     };
     let (loss, burst_begins) = (rate("loss", 300_000), rate("burst", 20_000));
     let (duplication, reordering) = (rate("duplication", 300_000), rate("reordering", 300_000));
     let (corruption, truncation) = (rate("corruption", 50_000), rate("truncation", 20_000));
     let jitter = dice.below(far);
-    Weather {
-        delay: (far / 20, far),
-        jitter,
+    Faults {
+        link_delay: (Duration::from_nanos(far / 20), Duration::from_nanos(far)),
+        jitter: Duration::from_nanos(jitter),
+        fifo: true,
         // Over tunnels, Ethernet and its jumbo frames; without a draw of its own, which would change all that follow.
-        longest: [1252, 1452, 1472, 8972][(jitter % 4) as usize],
+        mtu: [1252, 1452, 1472, 8972][(jitter % 4) as usize],
         bandwidth: dice.magnitude(2_000_000, 1_000_000_000),
-        queue: dice.magnitude(2, 100) * MILLIS,
+        queue_max: Duration::from_millis(dice.magnitude(2, 100)),
         loss,
-        burst_begins,
-        burst_ends: dice.magnitude(10_000, 500_000) as Ppm,
-        burst_loss: dice.range(300_000, 1_000_000) as Ppm,
+        bursts: Some(Bursts::PerMessage(burst_begins, dice.magnitude(10_000, 500_000) as f64 / 1e6)),
+        burst_loss: dice.range(300_000, 1_000_000) as f64 / 1e6,
         duplication,
         reordering,
-        reordered_by: dice.magnitude(100 * MICROS, 300 * MILLIS),
+        reorder_window: Duration::from_nanos(dice.magnitude(100 * MICROS, 300 * MILLIS)),
         corruption,
         truncation,
+        ..Faults::NONE
     }
 }
 

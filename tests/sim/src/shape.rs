@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::dice::{Dice, Ppm};
+use haystack_kit::{Dice, Ppm};
+
 use crate::scenario::{MILLIS, SECONDS, Scenario};
 
 /// Share of seeds in which daemons join.

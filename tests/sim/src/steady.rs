@@ -1,11 +1,13 @@
 //! Steady seeds: five daemons to which nothing happens, under a hundred operations a second. They measure the simulator, and
 //! what a cluster costs that has little to do.
 
+use std::time::Duration;
+
 use haystack_core::broadcast::Limits;
 use haystack_core::faults::FaultRates;
 use haystack_wire::link;
 
-use crate::scenario::{Contacts, Load, Losses, MICROS, MILLIS, SECONDS, Scenario};
+use crate::scenario::{Contacts, Load, Losses, MILLIS, SECONDS, Scenario};
 use crate::shape::Shape;
 
 /// How long a seed lasts.
@@ -22,9 +24,9 @@ pub(crate) fn calm(scenario: &mut Scenario) {
     scenario.limits = Limits::default();
     scenario.links = link::Limits::default();
     scenario.buggify = FaultRates::default();
-    scenario.weather = scenario.weather.calm();
-    scenario.weather.delay = (50 * MICROS, 100 * MICROS);
-    scenario.weather.jitter = 20 * MICROS;
+    scenario.weather = scenario.weather.healthy();
+    scenario.weather.link_delay = (Duration::from_micros(50), Duration::from_micros(100));
+    scenario.weather.jitter = Duration::from_micros(20);
     scenario.faults.fill(0);
     scenario.losses = Losses::Minority;
     (scenario.later, scenario.early_wakeups) = (0, 0);

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use haystack_core::faults::FaultRates;
+use haystack_kit::{Dice, Ppm};
 
-use crate::dice::{Dice, Ppm};
 use crate::faults::Fault;
 use crate::scenario::{Load, Losses, MICROS, MILLIS, SECONDS, Scenario};
 
@@ -60,10 +60,11 @@ pub(crate) fn brew(seed: u64, always: bool, scenario: &mut Scenario, enabled: &i
     scenario.strikes = dice.magnitude(100 * MILLIS, SECONDS);
     scenario.lasts = dice.magnitude(300 * MILLIS, 2 * SECONDS);
     scenario.at_leader = 900_000;
-    scenario.weather.delay = (50 * MICROS, dice.magnitude(100 * MICROS, 2 * MILLIS));
-    scenario.weather.jitter = dice.below(MILLIS);
-    scenario.weather.loss = scenario.weather.loss.min(30_000);
-    scenario.weather.burst_begins = 0;
+    scenario.weather.link_delay =
+        (Duration::from_micros(50), Duration::from_nanos(dice.magnitude(100 * MICROS, 2 * MILLIS)));
+    scenario.weather.jitter = Duration::from_nanos(dice.below(MILLIS));
+    scenario.weather.loss = scenario.weather.loss.min(0.03);
+    scenario.weather.bursts = None;
     limits(dice, scenario);
     if enabled("buggify") {
         // Where hardly a word gets through, who wanted to lead is overtaken before anybody knows.

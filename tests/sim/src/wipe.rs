@@ -2,11 +2,11 @@
 
 use haystack_core::config::BOOTSTRAP_DELAY;
 use haystack_core::mutation::Mutations;
+use haystack_kit::Dice;
 use haystack_wire::message::directory::Standing;
 use slog::{Logger, o};
 
 use crate::check::{Check, Violation, ensure};
-use crate::dice::Dice;
 use crate::scenario::{Losses, MILLIS, SECONDS};
 use crate::shape::{Joiner, Luggage};
 use crate::verdict::{self, Looked};

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use haystack_core::mutation::Mutations;
 use haystack_core::node::{Event as NodeEvent, Lsn};
+use haystack_kit::{Damage, Dice, Network, Queue};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::KeyRing;
 use slog::Logger;
@@ -16,11 +17,9 @@ use crate::check::replica::Clusters;
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
 use crate::daemon::{Daemon, Disk};
-use crate::dice::Dice;
 use crate::faults::{Fault, Nemesis};
 use crate::history::History;
 use crate::host::{Clock, Host, Process, address, resident};
-use crate::net::{Damage, Network};
 use crate::packets::Packets;
 use crate::scenario::{MILLIS, SECONDS, Scenario};
 use crate::transcript::Sent;
@@ -83,7 +82,7 @@ impl Trace {
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
-    pub(crate) queue: crate::queue::Queue<Event>,
+    pub(crate) queue: Queue<Event>,
     pub(crate) net: Network,
     pub(crate) hosts: Vec<Host>,
     pub(crate) disks: Vec<Disk>,
@@ -150,9 +149,10 @@ impl World {
             orders: BTreeMap::new(),
             seen: Seen::default(),
         };
-        let net = Network::new(hosts.len(), scenario.weather.calm(), Dice::new(seed, "net"));
+        let mut net = Network::new(seed, scenario.weather.healthy());
+        net.connect(hosts.len(), |_, _| true);
         let mut world = Self {
-            queue: crate::queue::Queue::new(),
+            queue: Queue::default(),
             net,
             disks: vec![Disk::default(); scenario.shape.daemons()],
             packets: Packets::new(Dice::new(seed, "packets")),
@@ -265,7 +265,7 @@ impl World {
 
     /// Puts a datagram on its way.
     pub(crate) fn send(&mut self, when: u64, from: usize, to: usize, bytes: &[u8]) {
-        let fate = self.net.send(when, from, to, bytes.len());
+        let fate = self.net.route(when, from, to, bytes.len());
         if let Some(tap) = &mut self.tap {
             let lost = fate[0].is_none() || matches!(self.hosts[to].process, Process::None);
             tap.push(Sent { at: when, from, to, bytes: bytes.to_vec(), lost });

@@ -1,9 +1,10 @@
 //! Pairs of endpoints with one bottleneck between them, in virtual time: what links make of a long path.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
+use haystack_kit::{Faults, Network};
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyRing, Role};
@@ -96,39 +97,6 @@ impl std::fmt::Debug for Delays {
     }
 }
 
-/// One way over the line.
-#[derive(Default)]
-struct Direction {
-    /// When the line has sent all that waits for it.
-    free_at: Instant,
-    /// What comes when, and to which link.
-    arriving: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
-    count: u64,
-}
-
-impl Direction {
-    fn put(&mut self, now: Instant, line: &Line, rng: &mut Rng, link: usize, datagram: &[u8]) {
-        let bytes = datagram.len() as u64 + HEADERS;
-        let start = self.free_at.max(now);
-        let waiting = (start - now).as_nanos() as u64 * line.rate / NANOS;
-        if waiting + bytes > line.queue || bytes > LONGEST {
-            return;
-        }
-        self.free_at = start + line.takes(bytes);
-        if !rng.chance(line.loss) {
-            let jitter = Duration::from_nanos(rng.below(line.jitter.as_nanos() as u64 + 1));
-            let at = self.free_at + line.round_trip / 2 + jitter;
-            self.arriving.insert((at, self.count), (link, datagram.to_vec()));
-            self.count += 1;
-        }
-    }
-
-    /// Whether the first datagram that comes is for this link, and here.
-    fn has(&self, now: Instant, link: usize) -> bool {
-        self.arriving.first_key_value().is_some_and(|((at, _), (to, _))| *at <= now && *to == link)
-    }
-}
-
 /// A message of class 1 on its way.
 struct Urgent {
     /// When it would arrive if it had left at once.
@@ -153,10 +121,9 @@ struct Pair {
 
 struct Bottleneck {
     now: Instant,
-    rng: Rng,
     line: Line,
-    /// From the senders, and to them.
-    directions: [Direction; 2],
+    /// Connects the two sides. Each datagram carries the index of its pair.
+    network: Network<(usize, Vec<u8>)>,
     pairs: Vec<Pair>,
     bulk: Bytes,
 }
@@ -175,11 +142,19 @@ pub(crate) fn measure<const LINKS: usize>(
 ) -> [Measured; LINKS] {
     let mut rng = Rng::from_u64(1);
     let pairs = limits.map(|limits| Pair::new(limits, &mut rng));
+    let faults = Faults {
+        delay: line.round_trip / 2,
+        jitter: line.jitter,
+        bandwidth: line.rate,
+        queue_max: line.takes(line.queue - LONGEST),
+        mtu: LONGEST as usize,
+        loss: line.loss,
+        ..Faults::NONE
+    };
     let mut net = Bottleneck {
         now: Instant::ZERO,
-        rng,
         line,
-        directions: Default::default(),
+        network: Network::new(1, faults),
         pairs: pairs.into(),
         bulk: Bytes::from(vec![7; BULK_BYTES]),
     };
@@ -243,14 +218,18 @@ impl Bottleneck {
     /// Lets time pass up to the next event.
     fn step(&mut self) {
         let due = |pair: &Pair| [SENDER, RECEIVER].into_iter().filter_map(|side| pair.due(side)).min();
-        let arrivals = self.directions.iter().filter_map(|way| Some(way.arriving.first_key_value()?.0.0));
+        let arrivals = self.network.next_arrival().map(Instant::from_nanos);
         let next = self.pairs.iter().filter_map(due).chain(arrivals).min();
         self.now = self.now.max(next.expect("somebody always waits for something"));
+        while let Some(arrived) = self.network.receive(self.now.as_nanos()) {
+            let (link, mut datagram) = arrived.message;
+            let pair = &mut self.pairs[link];
+            pair.endpoints[arrived.to].handle_datagram(self.now, address(arrived.from), &mut datagram);
+            pair.wake[arrived.to] = Some(self.now);
+        }
         for link in 0..self.pairs.len() {
             for side in [SENDER, RECEIVER] {
-                if self.directions[1 - side].has(self.now, link)
-                    || self.pairs[link].due(side).is_some_and(|at| at <= self.now)
-                {
+                if self.pairs[link].due(side).is_some_and(|at| at <= self.now) {
                     self.turn(link, side);
                 }
             }
@@ -261,11 +240,6 @@ impl Bottleneck {
     fn turn(&mut self, link: usize, side: usize) {
         let now = self.now;
         let pair = &mut self.pairs[link];
-        while self.directions[1 - side].has(now, link)
-            && let Some((_, (_, mut datagram))) = self.directions[1 - side].arriving.pop_first()
-        {
-            pair.endpoints[side].handle_datagram(now, address(1 - side), &mut datagram);
-        }
         if pair.endpoints[side].poll_timeout().is_some_and(|at| at <= now) {
             pair.endpoints[side].handle_timeout(now);
         }
@@ -285,14 +259,18 @@ impl Bottleneck {
             }
         }
         if side == SENDER {
-            pair.send(now, &self.line, self.directions[SENDER].free_at, &self.bulk);
+            let free_at = Instant::from_nanos(self.network.busy_until(SENDER, RECEIVER));
+            pair.send(now, &self.line, free_at, &self.bulk);
         }
         let mut datagram = Vec::new();
         while pair.endpoints[side].poll_transmit(now, &mut datagram).is_some() {
             if side == SENDER {
                 pair.sent += datagram.len() as u64 + HEADERS;
             }
-            self.directions[side].put(now, &self.line, &mut self.rng, link, &datagram);
+            let bytes = datagram.len() + HEADERS as usize;
+            if let [Some(arrival), _] = self.network.route(now.as_nanos(), side, 1 - side, bytes) {
+                self.network.deliver_at(arrival.at, side, 1 - side, (link, datagram.clone()));
+            }
         }
         pair.wake[side] = pair.endpoints[side].poll_timeout().map(|at| {
             let sleep = (at.saturating_since(now).as_nanos() as u64).next_multiple_of(SLEEP_NANOS);

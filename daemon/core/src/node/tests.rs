@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, Epoch, GroupId, HistoryId, Slot};
 use haystack_wire::keys::Rights;
@@ -41,8 +42,7 @@ struct World {
     events: Vec<Vec<Event>>,
     /// The node whose datagrams outside of links are lost, in both directions.
     links_only: Option<usize>,
-    /// Two of whom nothing gets from either to the other.
-    cuts: BTreeSet<(usize, usize)>,
+    network: Network<Vec<u8>>,
     /// An administrator's links.
     desk: Option<Endpoint>,
 }
@@ -69,7 +69,7 @@ impl World {
             nodes: Vec::new(),
             events: Vec::new(),
             links_only: None,
-            cuts: BTreeSet::new(),
+            network: Network::new(0, Faults::NONE),
             desk: None,
         };
         for at in 0..count {
@@ -124,7 +124,12 @@ impl World {
         let end = self.now + time;
         while self.now < end {
             self.now += TURN;
-            let mut sent = Vec::new();
+            let mut send = |from, to: SocketAddr, datagram: &[u8]| {
+                let Some(to) = (0..=DESK).find(|at| addr(*at) == to) else { return };
+                if !(self.links_only.is_some_and(|at| at == from || at == to) && is_gossip(datagram)) {
+                    self.network.send_datagram(self.now.as_nanos(), from, to, datagram);
+                }
+            };
             for (at, node) in self.nodes.iter_mut().enumerate() {
                 let Some(node) = node else { continue };
                 node.handle_timeout(self.now);
@@ -134,42 +139,29 @@ impl World {
                 self.events[at].extend(core::iter::from_fn(|| node.poll_event()));
                 let mut buf = Vec::new();
                 while let Some(transmit) = node.poll_transmit(self.now, &mut buf) {
-                    sent.push((addr(at), transmit.to, buf.clone()));
+                    send(at, transmit.to, &buf);
                 }
             }
             if let Some(desk) = &mut self.desk {
                 desk.handle_timeout(self.now);
                 let mut buf = Vec::new();
                 while let Some(transmit) = desk.poll_transmit(self.now, &mut buf) {
-                    sent.push((addr(DESK), transmit.to, buf.clone()));
+                    send(DESK, transmit.to, &buf);
                 }
             }
-            for (from, to, mut datagram) in sent {
-                if let Some(desk) = self.desk.as_mut().filter(|_| to == addr(DESK)) {
-                    desk.handle_datagram(self.now, from, &mut datagram);
-                    continue;
-                }
-                let ends = [from, to];
-                let lost = self.links_only.is_some_and(|at| ends.contains(&addr(at)));
-                if lost && is_gossip(&datagram) {
-                    continue;
-                }
-                let at = |wanted| (0..self.nodes.len()).find(|at| addr(*at) == wanted);
-                let to = at(to);
-                if at(from).zip(to).is_some_and(|(a, b)| self.cuts.contains(&(a.min(b), a.max(b)))) {
-                    continue;
-                }
-                if let Some(node) = to.and_then(|at| self.nodes[at].as_mut()) {
-                    node.handle_datagram(self.now, from, &mut datagram);
+            while let Some(Envelope { from, to, mut message }) = self.network.receive(self.now.as_nanos()) {
+                if let Some(Some(node)) = self.nodes.get_mut(to) {
+                    node.handle_datagram(self.now, addr(from), &mut message);
+                } else if let Some(desk) = self.desk.as_mut().filter(|_| to == DESK) {
+                    desk.handle_datagram(self.now, addr(from), &mut message);
                 }
             }
         }
     }
 
-    /// Nobody hears a node, and it hears nobody; or they do again.
+    /// Heals all links, then isolates a node from the other nodes if `cut` is set.
     fn cut_off(&mut self, at: usize, cut: bool) {
-        self.cuts =
-            (0..self.nodes.len()).filter(|_| cut).map(|other| (at.min(other), at.max(other))).collect();
+        self.network.connect(self.nodes.len(), |from, to| !cut || from != at && to != at);
     }
 
     /// What the table of the directory says of a process.

@@ -133,7 +133,7 @@ fn search_bears_many_unknown_outcomes() {
 /// Search against a checker that tries every order: the clever against the dumb.
 #[test]
 fn search_agrees_with_trying_every_order() {
-    let mut dice = crate::dice::Dice::new(1, "planted");
+    let mut dice = haystack_kit::Dice::new(1, "planted");
     let mut verdicts = [0; 2];
     for _ in 0..3_000 {
         let calls: Vec<Call> = (0..dice.range(2, 6)).map(|n| draw(&mut dice, n)).collect();
@@ -145,10 +145,10 @@ fn search_agrees_with_trying_every_order() {
     assert!(verdicts.iter().all(|count| *count > 300), "{verdicts:?}");
 }
 
-fn draw(dice: &mut crate::dice::Dice, number: u64) -> Call {
+fn draw(dice: &mut haystack_kit::Dice, number: u64) -> Call {
     let start = dice.below(12);
     let end = start + dice.range(1, 6);
-    let value = |dice: &mut crate::dice::Dice| dice.chance(700_000).then(|| dice.range(1, 4));
+    let value = |dice: &mut haystack_kit::Dice| dice.chance(700_000).then(|| dice.range(1, 4));
     let new = number + 1;
     let action = match dice.below(4) {
         0 => Action::Get,

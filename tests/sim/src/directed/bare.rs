@@ -1,11 +1,10 @@
 //! Schedules over bare broadcasts, for rules that groups cannot come to break: the election never draws a used ballot,
 //! and nothing proposes a stop-sign before views change.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use haystack_core::broadcast::{Broadcast, Config, Output, ProposeError};
 use haystack_core::mutation::Mutations;
+use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
@@ -18,8 +17,7 @@ const NOW: Instant = Instant::from_nanos(1_000_000_000);
 /// Replicas without elections and state: the schedule says who leads in which ballot.
 struct Bare {
     replicas: Vec<Broadcast>,
-    mail: VecDeque<(usize, usize, BroadcastMessage)>,
-    linked: Vec<usize>,
+    network: Network<BroadcastMessage>,
     /// What was applied, by whoever did it first.
     canon: Vec<Entry>,
 }
@@ -38,11 +36,11 @@ impl Bare {
         let config = |me: &NodeId| Config { mutations, ..Config::new(*me, replicas.clone()) };
         let bare = |me: &NodeId| Broadcast::new(config(me), NOW);
         let replicas = replicas.iter().map(bare).collect();
-        Self { replicas, mail: VecDeque::new(), linked: vec![0, 1, 2], canon: Vec::new() }
+        Self { replicas, network: Network::new(0, Faults::NONE), canon: Vec::new() }
     }
 
     fn link_only(&mut self, linked: &[usize]) {
-        self.linked = linked.to_vec();
+        self.network.connect(3, |a, b| linked.contains(&a) && linked.contains(&b));
     }
 
     /// A turn of one replica, and all that comes of it among those that are linked.
@@ -53,11 +51,9 @@ impl Bare {
     ) -> Result<T, crate::check::Violation> {
         let result = call(&mut self.replicas[replica]);
         self.turn(replica)?;
-        while let Some((from, to, message)) = self.mail.pop_front() {
-            if self.linked.contains(&from) && self.linked.contains(&to) {
-                self.replicas[to].handle_message(NOW, id(from), message);
-                self.turn(to)?;
-            }
+        while let Some(Envelope { from, to, message }) = self.network.receive(NOW.as_nanos()) {
+            self.replicas[to].handle_message(NOW, id(from), message);
+            self.turn(to)?;
         }
         Ok(result)
     }
@@ -68,7 +64,7 @@ impl Bare {
             match output {
                 Output::Send { to, message } => {
                     for to in (0..3).filter(|other| to.contains(&id(*other))) {
-                        self.mail.push_back((replica, to, message.clone()));
+                        self.network.send(NOW.as_nanos(), replica, to, message.clone());
                     }
                 }
                 Output::Decided { upto } => self.apply(replica, upto)?,

@@ -20,7 +20,7 @@ fn small() -> Limits {
 }
 
 fn broadcast(mail: &Mail) -> Option<&BroadcastMessage> {
-    match &mail.what {
+    match &mail.message {
         What::Broadcast(PeerMessage::Broadcast { message, .. }) => Some(message),
         _ => None,
     }
@@ -39,7 +39,7 @@ fn is_accept(mail: &Mail) -> bool {
 }
 
 pub(super) fn is_answer(mail: &Mail) -> bool {
-    matches!(&mail.what, What::Heartbeat(heartbeat) if matches!(heartbeat.body, HeartbeatBody::Answer(_)))
+    matches!(&mail.message, What::Heartbeat(heartbeat) if matches!(heartbeat.body, HeartbeatBody::Answer(_)))
 }
 
 pub(super) fn lose_if(lost: bool) -> Fate {

@@ -10,6 +10,7 @@ use haystack_core::config::Config;
 use haystack_core::group::{Group, Handled, Out, ReplyTo, Sink, first_view};
 use haystack_core::mutation::Mutations;
 use haystack_core::store;
+use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId, SessionId, Slot};
 use haystack_wire::keys::Rights;
@@ -48,12 +49,7 @@ pub(super) enum What {
 }
 
 /// A message on its way.
-#[derive(Clone, Debug)]
-pub(super) struct Mail {
-    pub(super) from: usize,
-    pub(super) to: usize,
-    pub(super) what: What,
-}
+pub(super) type Mail = Envelope<What>;
 
 /// What the schedule does with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,10 +73,8 @@ pub(super) struct Stage {
     fast: u32,
     /// What the clock showed before the next request came.
     shown: Option<Instant>,
-    mail: VecDeque<Mail>,
+    network: Network<What>,
     held: VecDeque<Mail>,
-    /// Who reaches whom: pairs are linked both ways.
-    linked: Vec<Vec<bool>>,
     /// Who has its turns when time passes. All others only answer what they are told.
     awake: Vec<bool>,
     rule: Option<Rule>,
@@ -126,9 +120,8 @@ impl Stage {
             now,
             fast,
             shown: None,
-            mail: VecDeque::new(),
+            network: Network::new(0, Faults::NONE),
             held: VecDeque::new(),
-            linked: vec![vec![true; count]; count],
             awake: vec![true; count],
             rule: None,
             canons: Canons::default(),
@@ -150,11 +143,7 @@ impl Stage {
 
     /// Only these reach each other.
     pub(super) fn link_only(&mut self, linked: &[usize]) {
-        for (a, row) in self.linked.iter_mut().enumerate() {
-            for (b, open) in row.iter_mut().enumerate() {
-                *open = linked.contains(&a) && linked.contains(&b);
-            }
-        }
+        self.network.connect(self.groups.len(), |a, b| linked.contains(&a) && linked.contains(&b));
     }
 
     pub(super) fn only_awake(&mut self, awake: &[usize]) {
@@ -245,10 +234,7 @@ impl Stage {
     /// Delivers until everybody is quiet.
     fn settle(&mut self) -> Check {
         for _ in 0..MESSAGES_MOST {
-            let Some(mail) = self.mail.pop_front() else { return Ok(()) };
-            if !self.linked[mail.from][mail.to] {
-                continue;
-            }
+            let Some(mail) = self.network.receive(self.now.as_nanos()) else { return Ok(()) };
             match self.rule.as_mut().map_or(Fate::Arrive, |rule| rule(&mail)) {
                 Fate::Arrive => self.deliver(mail)?,
                 Fate::Lost => {}
@@ -263,9 +249,9 @@ impl Stage {
         Ok(())
     }
 
-    fn deliver(&mut self, Mail { from, to, what }: Mail) -> Check {
+    fn deliver(&mut self, Mail { from, to, message }: Mail) -> Check {
         let from = id(from);
-        self.turn(to, |group, now, sink| match what {
+        self.turn(to, |group, now, sink| match message {
             What::Broadcast(PeerMessage::Broadcast { view, message, .. }) => {
                 group.on_broadcast(now, from, view, message, sink);
             }
@@ -324,7 +310,7 @@ impl Stage {
 
     fn post(&mut self, from: usize, to: NodeId, what: What) {
         if let Some(to) = (0..self.groups.len()).find(|replica| id(*replica) == to) {
-            self.mail.push_back(Mail { from, to, what });
+            self.network.send(self.now.as_nanos(), from, to, what);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Where drills take place: a founded cluster under steady writes, and a stopwatch.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use haystack_core::group::Group;
 use haystack_core::mutation::Mutations;
@@ -9,7 +10,6 @@ use slog::{Logger, o};
 
 use crate::check::{Check, Violation, ensure};
 use crate::history::Status;
-use crate::net::Trouble;
 use crate::run::Options;
 use crate::scenario::{Contacts, Load, MICROS, MILLIS, SECONDS, Scenario};
 use crate::verdict::{self, Looked};
@@ -44,8 +44,9 @@ pub(crate) fn calm(founders: usize, partitions: u32, apart: bool) -> Scenario {
     scenario.faults.fill(0);
     scenario.limits = haystack_core::broadcast::Limits::default();
     scenario.links = haystack_wire::link::Limits::default();
-    scenario.weather.delay = (50 * MICROS, 500 * MICROS);
-    (scenario.weather.jitter, scenario.weather.bandwidth) = (50 * MICROS, 1_000_000_000);
+    scenario.weather.link_delay = (Duration::from_micros(50), Duration::from_micros(500));
+    scenario.weather.jitter = Duration::from_micros(50);
+    scenario.weather.bandwidth = 1_000_000_000;
     scenario.cpu = crate::scenario::Cpu { turn: 5 * MICROS, datagram: MICROS };
     scenario.timer_grid = MILLIS;
     scenario.buffer = 4 << 20;
@@ -87,8 +88,7 @@ impl Stand {
         let (founders, auditor) = (self.world.founders(), self.world.auditor());
         for (number, client) in self.world.clients().enumerate().filter(|(_, client)| *client != auditor) {
             for at in founders.clone().filter(|at| *at != number) {
-                self.world.net.trouble(client, at, Trouble::Cut, true);
-                self.world.net.trouble(at, client, Trouble::Cut, true);
+                self.world.net.cut_both(client, at);
             }
         }
     }
@@ -121,7 +121,7 @@ impl Stand {
     pub(super) fn cut_ways(&mut self, cut: impl Fn(usize, usize) -> bool) {
         for from in self.world.founders() {
             for to in self.world.founders().filter(|to| *to != from && cut(from, *to)) {
-                self.world.net.trouble(from, to, Trouble::Cut, true);
+                self.world.net.cut(from, to);
             }
         }
     }
@@ -133,15 +133,15 @@ impl Stand {
 
     /// Everything arrives twice from now on.
     pub(super) fn duplicate_all(&mut self) {
-        let mut weather = self.world.scenario.weather.calm();
-        (weather.duplication, weather.reordered_by) = (1_000_000, MILLIS);
-        self.world.net.set_weather(weather);
+        let mut weather = self.world.scenario.weather.healthy();
+        (weather.duplication, weather.reorder_window) = (1.0, Duration::from_millis(1));
+        self.world.net.faults = weather;
     }
 
     /// All founders reach each other again.
     pub(super) fn heal(&mut self) {
         let founders = self.world.founders();
-        self.world.net.heal(|host| founders.contains(&host));
+        self.world.net.reset_links(|host| founders.contains(&host));
     }
 
     pub(super) fn kill(&mut self, at: usize) {

@@ -1,9 +1,9 @@
 //! Faults that follow leaders: they begin when somebody leads, and go on from one to the next.
 
+use haystack_kit::{LinkFault, Ppm};
+
 use super::{Fault, Ongoing, pairs};
-use crate::dice::Ppm;
 use crate::history::Note;
-use crate::net::Trouble;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 use crate::world::{Event, World};
 
@@ -57,18 +57,21 @@ impl World {
         }
         if self.nemesis.dice.coin() {
             let all = self.ghost();
-            self.net.heal(|host| host < all);
+            self.net.reset_links(|host| host < all);
         }
         let lasts = self.nemesis.dice.magnitude(50 * MILLIS, 2 * SECONDS);
         let others: Vec<usize> = self.daemons().filter(|host| *host != at).collect();
         let troubles = if fault == Fault::StallSource {
             let silent = self.nemesis.dice.pick(&others).unwrap_or(at);
-            vec![(silent, at, Trouble::Cut)]
+            vec![(silent, at, LinkFault::Cut)]
         } else {
-            others.iter().flat_map(|host| [(at, *host, Trouble::Cut), (*host, at, Trouble::Cut)]).collect()
+            others
+                .iter()
+                .flat_map(|host| [(at, *host, LinkFault::Cut), (*host, at, LinkFault::Cut)])
+                .collect()
         };
         for (from, to, trouble) in &troubles {
-            self.net.trouble(*from, *to, *trouble, true);
+            self.net.inject(*from, *to, *trouble);
         }
         self.lasts(Ongoing::Troubles(troubles), lasts, Some(fault));
         let what = fault.name().to_owned();
@@ -81,14 +84,14 @@ impl World {
         let Some(leader) = self.nemesis.dice.pick(&leaders) else { return };
         let others: Vec<usize> = self.daemons().filter(|host| *host != leader).collect();
         let Some(behind) = self.nemesis.dice.pick(&others) else { return };
-        let first = vec![(leader, behind, Trouble::Cut)];
-        self.net.trouble(leader, behind, Trouble::Cut, true);
+        let first = vec![(leader, behind, LinkFault::Cut)];
+        self.net.cut(leader, behind);
         let lags = self.nemesis.dice.magnitude(20 * MILLIS, 2 * SECONDS);
         let fault = self.lasts(Ongoing::Troubles(first), lags, None);
         let spared = self.nemesis.dice.coin();
         let cut = others.iter().filter(|host| !spared || **host != behind);
         let then =
-            cut.flat_map(|host| [(leader, *host, Trouble::Cut), (*host, leader, Trouble::Cut)]).collect();
+            cut.flat_map(|host| [(leader, *host, LinkFault::Cut), (*host, leader, LinkFault::Cut)]).collect();
         let isolated = self.nemesis.dice.magnitude(300 * MILLIS, 4 * SECONDS);
         self.nemesis.follows.insert(fault, (Ongoing::Troubles(then), isolated, Fault::Depose));
         let end = now + lags + isolated;
@@ -104,12 +107,12 @@ impl World {
         let Some(hub) = self.nemesis.dice.pick(&others) else { return };
         let cut = |keeps: &dyn Fn(usize, usize) -> bool| {
             let cut = pairs(daemons.len()).filter(|(from, to)| !keeps(*from, *to));
-            cut.map(|(from, to)| (from, to, Trouble::Cut)).collect::<Vec<_>>()
+            cut.map(|(from, to)| (from, to, LinkFault::Cut)).collect::<Vec<_>>()
         };
         let first = cut(&|from, to| from != hub && to != hub);
         let then = cut(&|from, to| (from == hub || to == hub) && from != leader && to != leader);
         for (from, to, trouble) in &first {
-            self.net.trouble(*from, *to, *trouble, true);
+            self.net.inject(*from, *to, *trouble);
         }
         let lags = self.nemesis.dice.magnitude(10 * MILLIS, 400 * MILLIS);
         let fault = self.lasts(Ongoing::Troubles(first), lags, None);
@@ -137,10 +140,10 @@ impl World {
         let linked = row.len() / 2 + 1;
         let cut: Vec<_> = pairs(row.len())
             .filter(|(a, b)| *a >= linked || *b >= linked)
-            .map(|(a, b)| (row[a], row[b], Trouble::Cut))
+            .map(|(a, b)| (row[a], row[b], LinkFault::Cut))
             .collect();
         for (from, to, trouble) in &cut {
-            self.net.trouble(*from, *to, *trouble, true);
+            self.net.inject(*from, *to, *trouble);
         }
         let nanos = self.nemesis.dice.range(300 * MILLIS, SECONDS);
         let fault = self.lasts(Ongoing::Troubles(cut), nanos, Some(Fault::Carousel));
@@ -157,9 +160,9 @@ impl World {
         let still = dice.range(300 * MILLIS, 1_500 * MILLIS);
         let late = still + dice.below(300 * MILLIS);
         let others = self.daemons().filter(|host| *host != leader);
-        let news: Vec<_> = others.map(|host| (host, leader, Trouble::Slow(late))).collect();
+        let news: Vec<_> = others.map(|host| (host, leader, LinkFault::Slow(late))).collect();
         for (from, to, trouble) in &news {
-            self.net.trouble(*from, *to, *trouble, true);
+            self.net.inject(*from, *to, *trouble);
         }
         self.lasts(Ongoing::Troubles(news), soon + 2 * late, None);
         let before = self.lasts(Ongoing::Troubles(Vec::new()), soon, None);

@@ -11,12 +11,11 @@ use std::collections::BTreeMap;
 
 use haystack_core::faults::FaultRates;
 use haystack_core::group::Group;
+use haystack_kit::{Dice, LinkFault};
 use haystack_wire::ids::GroupId;
 
-use crate::dice::Dice;
 use crate::history::Note;
 use crate::host::Process;
-use crate::net::Trouble;
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::{Event, World};
 
@@ -25,7 +24,7 @@ pub(crate) use kinds::Fault;
 /// What goes on until it ends.
 #[derive(Clone, Debug)]
 enum Ongoing {
-    Troubles(Vec<(usize, usize, Trouble)>),
+    Troubles(Vec<(usize, usize, LinkFault)>),
     Paused(Vec<usize>),
     SlowCpu(usize),
     SlowDisk(usize),
@@ -98,7 +97,7 @@ impl World {
     /// Faults begin.
     pub(crate) fn begin_storm(&mut self) {
         self.nemesis.begun_storm = true;
-        self.net.set_weather(self.scenario.weather.clone());
+        self.net.faults = self.scenario.weather;
         self.set_buggify();
         let now = self.queue.now();
         let first = self.nemesis.dice.wait(self.scenario.strikes);
@@ -172,7 +171,7 @@ impl World {
     fn suffered(&self, ongoing: &Ongoing) -> u64 {
         match ongoing {
             Ongoing::Troubles(troubles) => {
-                troubles.iter().map(|(from, to, trouble)| self.net.suffered(*from, *to, *trouble)).sum()
+                troubles.iter().map(|(from, to, trouble)| self.net.affected(*from, *to, *trouble)).sum()
             }
             Ongoing::Paused(hosts) => hosts.iter().map(|at| self.hosts[*at].suffered.stalls).sum(),
             Ongoing::SlowCpu(at) => self.hosts[*at].suffered.slow_turns,
@@ -232,7 +231,7 @@ impl World {
             _ => {
                 let troubles = self.troubles(fault)?;
                 for (from, to, trouble) in &troubles {
-                    self.net.trouble(*from, *to, *trouble, true);
+                    self.net.inject(*from, *to, *trouble);
                 }
                 Some(Some(Ongoing::Troubles(troubles)))
             }
@@ -284,7 +283,7 @@ impl World {
             match &follows {
                 Ongoing::Troubles(troubles) => {
                     for (from, to, trouble) in troubles {
-                        self.net.trouble(*from, *to, *trouble, true);
+                        self.net.inject(*from, *to, *trouble);
                     }
                 }
                 Ongoing::Paused(hosts) => hosts.iter().for_each(|at| self.hosts[*at].pauses += 1),
@@ -305,7 +304,7 @@ impl World {
         match lasting.ongoing {
             Ongoing::Troubles(troubles) => {
                 for (from, to, trouble) in troubles {
-                    self.net.trouble(from, to, trouble, false);
+                    self.net.revert(from, to, trouble);
                 }
             }
             Ongoing::Paused(hosts) => {
@@ -330,8 +329,8 @@ impl World {
                 admin.active = false;
             }
         }
-        self.net.set_weather(self.scenario.weather.calm());
-        self.net.heal(&healed);
+        self.net.faults = self.scenario.weather.healthy();
+        self.net.reset_links(&healed);
         // Like the weather it ends everywhere: a leader beyond the core may adopt a long log for ever over links that
         // lose what they took, which no election could know of.
         self.set_buggify();

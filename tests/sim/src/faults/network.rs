@@ -1,21 +1,21 @@
 //! What may be wrong with the network: which directions, and how.
 
+use haystack_kit::{LinkFault, Ppm};
+
 use super::pairs;
-use crate::dice::Ppm;
 use crate::faults::Fault;
-use crate::net::Trouble;
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
 impl World {
     /// A fault of the network, as what is wrong with which directions.
-    pub(super) fn troubles(&mut self, fault: Fault) -> Option<Vec<(usize, usize, Trouble)>> {
+    pub(super) fn troubles(&mut self, fault: Fault) -> Option<Vec<(usize, usize, LinkFault)>> {
         let victim = self.victim()?;
         let (daemons, all) = (self.daemons(), 0..self.ghost());
         let others: Vec<usize> = daemons.clone().filter(|host| *host != victim).collect();
         let other = self.nemesis.dice.pick(&others)?;
         let cut = |pairs: Vec<(usize, usize)>| {
-            pairs.into_iter().map(|(from, to)| (from, to, Trouble::Cut)).collect::<Vec<_>>()
+            pairs.into_iter().map(|(from, to)| (from, to, LinkFault::Cut)).collect::<Vec<_>>()
         };
         let both = |a: usize, b: usize| [(a, b), (b, a)];
         Some(match fault {
@@ -61,24 +61,26 @@ impl World {
             }
             Fault::Lossy => {
                 let ppm = self.nemesis.dice.range(300_000, 1_000_000) as Ppm;
-                vec![(victim, other, Trouble::Lossy(ppm))]
+                vec![(victim, other, LinkFault::Lossy(ppm))]
             }
             Fault::Slow => {
-                vec![(victim, other, Trouble::Slow(self.nemesis.dice.magnitude(MILLIS, 2 * SECONDS)))]
+                vec![(victim, other, LinkFault::Slow(self.nemesis.dice.magnitude(MILLIS, 2 * SECONDS)))]
             }
             Fault::Clog => {
                 let until = self.queue.now() + self.nemesis.dice.magnitude(10 * MILLIS, 2 * SECONDS);
-                vec![(victim, other, Trouble::Clogged(until))]
+                vec![(victim, other, LinkFault::Clogged(until))]
             }
             Fault::SlowHost => {
                 let nanos = self.nemesis.dice.magnitude(MILLIS, SECONDS);
-                all.filter(|host| *host != victim).map(|host| (victim, host, Trouble::Slow(nanos))).collect()
+                all.filter(|host| *host != victim)
+                    .map(|host| (victim, host, LinkFault::Slow(nanos)))
+                    .collect()
             }
             Fault::SlowNews => {
                 let nanos = self.nemesis.dice.magnitude(100 * MILLIS, 3 * SECONDS);
-                others.iter().map(|host| (*host, victim, Trouble::Slow(nanos))).collect()
+                others.iter().map(|host| (*host, victim, LinkFault::Slow(nanos))).collect()
             }
-            Fault::Squeeze => vec![(victim, other, Trouble::Squeezed)],
+            Fault::Squeeze => vec![(victim, other, LinkFault::DropLarge)],
             _ => return None,
         })
     }

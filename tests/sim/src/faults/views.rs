@@ -1,14 +1,13 @@
 //! Faults that follow changes of views: they begin when a plan is opened, when a log ends in a stop-sign, when a view
 //! has begun.
 
+use haystack_kit::{LinkFault, Ppm};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::plan::Plan;
 
 use super::{Fault, Ongoing};
 use crate::check::replica::Glance;
-use crate::dice::Ppm;
 use crate::host::Process;
-use crate::net::Trouble;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 use crate::world::{Event, World};
 
@@ -113,11 +112,11 @@ impl World {
                 let spared = if what == 3 { self.nemesis.dice.pick(&others) } else { None };
                 let cut = others.into_iter().filter(|host| Some(*host) != spared);
                 let troubles: Vec<_> = cut
-                    .flat_map(|host| [(at, host, Trouble::Cut), (host, at, Trouble::Cut)])
+                    .flat_map(|host| [(at, host, LinkFault::Cut), (host, at, LinkFault::Cut)])
                     .filter(|(from, ..)| what != 4 || *from == at)
                     .collect();
                 for (from, to, trouble) in &troubles {
-                    self.net.trouble(*from, *to, *trouble, true);
+                    self.net.inject(*from, *to, *trouble);
                 }
                 Ongoing::Troubles(troubles)
             }

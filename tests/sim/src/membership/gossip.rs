@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use haystack_core::membership::swim::{Config, Output, Swim, Timing};
+use haystack_kit::Dice;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode;
 use haystack_wire::datagram::{CRC_BYTES, LONG_HEADER_BYTES};
@@ -11,8 +12,7 @@ use haystack_wire::ids::{Boot, ClusterId, NodeId};
 use haystack_wire::message::membership::{Gossip, MemberState, Meta};
 use haystack_wire::rng::Rng;
 
-use super::world::{Act, Process, What};
-use crate::dice::Dice;
+use super::world::{Act, Protocol, What};
 
 /// Hosts whose addresses everybody is told.
 const SEEDS: usize = 3;
@@ -55,7 +55,7 @@ impl Gossiper {
     }
 }
 
-impl Process for Gossiper {
+impl Protocol for Gossiper {
     type Message = Box<Gossip>;
     type Setup = Cluster;
     const SAME: bool = false;

@@ -3,11 +3,11 @@
 //!
 //! Heartbeats and gossip are fair-loss. What gossip asks to be sent reliably is sent again until it arrives, as the
 //! perfect link would. Each host has a clock of its own phase, and everything is drawn from one seed. Detectors and
-//! memberships run in worlds of their own: the membership so is measured without the help that the heartbeats of
+//! memberships run in separate simulations: the membership so is measured without the help that the heartbeats of
 //! neighbours give it in the daemon.
 
+mod condition;
 mod gossip;
-mod net;
 mod table;
 mod tally;
 mod watch;
@@ -17,13 +17,14 @@ use std::time::Duration;
 
 use structopt::StructOpt;
 
+pub use condition::Condition;
 use gossip::{Cluster, Gossiper};
-pub use net::Network;
-use net::{MS, SECOND};
 use table::Pair;
 pub use tally::{Outcome, Samples};
 use watch::Watcher;
-use world::World;
+use world::{cluster, measure};
+
+use crate::scenario::{MILLIS, SECONDS};
 
 /// Longest that nodes may take to know each other before the measurement, in seconds.
 const ACQUAINTANCE: u64 = 600;
@@ -60,7 +61,7 @@ pub struct Plan {
     /// Nodes.
     pub nodes: usize,
     /// What is wrong all the time.
-    pub network: Network,
+    pub network: Condition,
     /// Whether nodes crash, one at a time: then the mistakes in between count as well.
     pub crashes: bool,
     /// Simulated seconds that are measured.
@@ -69,27 +70,26 @@ pub struct Plan {
 
 /// Runs failure detectors: all pairs up to 16 nodes, 16 peers each in more.
 pub fn watch(plan: &Plan) -> Outcome {
-    let mut world: World<Watcher> = World::new(plan.seed, plan.nodes, plan.network, 100 * MS, plan.nodes);
+    let mut world = cluster::<Watcher>(plan, 100 * MILLIS, plan.nodes);
     world.run(Duration::from_secs(WARM_UP));
-    world.measure(plan.crashes, Duration::from_secs_f64(plan.seconds))
+    measure(world, plan)
 }
 
 /// Runs memberships.
 pub fn gossip(plan: &Plan) -> Outcome {
-    let cluster = Cluster::new(plan.seed, plan.nodes);
-    let spread = 50 * MS * plan.nodes as u64;
-    let mut world: World<Gossiper> = World::new(plan.seed, plan.nodes, plan.network, spread, cluster);
-    world.outcome.converged = f64::INFINITY;
-    while world.now() < ACQUAINTANCE * SECOND {
+    let spread = 50 * MILLIS * plan.nodes as u64;
+    let mut world = cluster::<Gossiper>(plan, spread, Cluster::new(plan.seed, plan.nodes));
+    world.shared.outcome.converged = f64::INFINITY;
+    while world.now.as_nanos() < ACQUAINTANCE * SECONDS {
         world.run(Duration::from_millis(100));
-        let known = world.processes().map(Gossiper::living).min();
-        if world.processes().count() == plan.nodes && known >= Some(plan.nodes - 1) {
-            world.outcome.converged = world.now() as f64 / 1e9;
+        let known = world.nodes.iter().map(|node| node.protocol.living()).min();
+        if world.nodes.len() == plan.nodes && known >= Some(plan.nodes - 1) {
+            world.shared.outcome.converged = world.now.as_nanos() as f64 / 1e9;
             break;
         }
     }
     world.run(Duration::from_secs(WARM_UP));
-    world.measure(plan.crashes, Duration::from_secs_f64(plan.seconds))
+    measure(world, plan)
 }
 
 /// How long a number of nodes is watched for a row, in seconds: failure detectors, memberships with crashes and
@@ -134,7 +134,7 @@ pub fn tables(options: &Options) -> Result<(), String> {
     }
     if has("day") {
         println!("\n24 hours without a crash at 30 % loss\n{}", table::heading(5));
-        let plan = plan(5, Network::Loss(300_000), false, 24.0 * 3_600.0);
+        let plan = plan(5, Condition::Loss(300_000), false, 24.0 * 3_600.0);
         let calm = |calm| Pair { crashing: Outcome::default(), calm };
         println!("{}", table::row(plan.network, Some(&calm(watch(&plan))), Some(&calm(gossip(&plan)))));
     }
@@ -145,17 +145,17 @@ pub fn tables(options: &Options) -> Result<(), String> {
             "N", "messages", "bytes", "busiest node", "all known, s"
         );
         for nodes in TRAFFIC_NODES {
-            println!("{}", table::traffic(&gossip(&plan(nodes, Network::Loss(0), false, 60.0))));
+            println!("{}", table::traffic(&gossip(&plan(nodes, Condition::Loss(0), false, 60.0))));
         }
         println!("\nEPFD, the same");
         for nodes in TRAFFIC_NODES {
-            println!("{}", table::traffic(&watch(&plan(nodes, Network::Loss(0), false, 20.0))));
+            println!("{}", table::traffic(&watch(&plan(nodes, Condition::Loss(0), false, 20.0))));
         }
     }
     Ok(())
 }
 
-fn chosen(options: &Options) -> Result<Vec<Network>, String> {
+fn chosen(options: &Options) -> Result<Vec<Condition>, String> {
     if let Some(part) =
         options.parts.iter().find(|part| !["epfd", "swim", "day", "traffic"].contains(&part.as_str()))
     {
@@ -165,11 +165,11 @@ fn chosen(options: &Options) -> Result<Vec<Network>, String> {
         return Err(format!("{few} nodes are no membership; from 2 to 1024 can be simulated"));
     }
     if options.networks.is_empty() {
-        return Ok(Network::ALL.to_vec());
+        return Ok(Condition::ALL.to_vec());
     }
     let named = |name: &String| {
-        let known = Network::ALL.map(Network::name).join(", ");
-        let found = Network::ALL.into_iter().find(|network| network.name() == *name);
+        let known = Condition::ALL.map(Condition::name).join(", ");
+        let found = Condition::ALL.into_iter().find(|network| network.name() == *name);
         found.ok_or(format!("no network is called {name}; there are: {known}"))
     };
     options.networks.iter().map(named).collect()

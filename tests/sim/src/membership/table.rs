@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::net::Network;
+use super::condition::Condition;
 use super::tally::{Outcome, Samples};
 
 /// What a row of the table says of one detector.
@@ -62,7 +62,7 @@ impl Pair {
 }
 
 /// A row of it; either side may be left out.
-pub(super) fn row(network: Network, watch: Option<&Pair>, gossip: Option<&Pair>) -> String {
+pub(super) fn row(network: Condition, watch: Option<&Pair>, gossip: Option<&Pair>) -> String {
     let runs = |pair: &Pair| {
         let hours = pair.calm.node_hours();
         format!("{:>9}", format!("{}/{hours:.0}", pair.crashing.crashes))

@@ -10,7 +10,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::membership::Beat;
 
-use super::world::{Act, Process, What};
+use super::world::{Act, Protocol, What};
 
 /// Nodes up to which all watch all.
 const ALL_PAIRS: usize = 16;
@@ -52,7 +52,7 @@ pub(super) enum Heard {
 /// A detector; the setup is how many there are.
 pub(super) struct Watcher(pub(super) Detector);
 
-impl Process for Watcher {
+impl Protocol for Watcher {
     type Message = Heard;
     type Setup = usize;
     const SAME: bool = true;

@@ -1,38 +1,37 @@
-//! Hosts, the processes on them, and what befalls both.
+//! Runs a membership protocol through crashes, pauses and cuts, and scores its reports against the truth.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use haystack_kit::{Dice, Network, Process, Sim};
 use haystack_wire::Instant;
 
-use super::net::{MS, Net, Network, SECOND, exponential};
 use super::tally::Outcome;
-use crate::dice::Dice;
-use crate::queue::Queue;
+use super::{Condition, Plan};
+use crate::scenario::{MILLIS, SECONDS};
 
 /// Datagrams that wait for a process that stands still: a socket buffer of 208 KiB.
 const SOCKET_DATAGRAMS: usize = 256;
 /// How long a host stays away after a crash.
-const OUTAGE: u64 = 60 * SECOND;
+const OUTAGE: u64 = 60 * SECONDS;
 /// From the return of a host to the next crash.
-const CALM: (u64, u64) = (25 * SECOND, 40 * SECOND);
+const CALM: (u64, u64) = (25 * SECONDS, 40 * SECONDS);
 /// How long a process stands still.
-const PAUSE: u64 = 2 * SECOND;
+const PAUSE: u64 = 2 * SECONDS;
 /// How long a direction is cut.
-const CUT: u64 = 30 * SECOND;
+const CUT: u64 = 30 * SECONDS;
 /// One direction is cut at a time for each so many hosts, but one at least.
 const CUTS_PER: usize = 8;
 /// From pause to pause of a host, in the mean.
-const PAUSE_EVERY: u64 = 120 * SECOND;
+const PAUSE_EVERY: u64 = 120 * SECONDS;
 /// What a cut or a return explains in the time after it.
-const AFTERMATH: u64 = 2 * SECOND;
+const AFTERMATH: u64 = 2 * SECONDS;
 /// A lost reliable message goes again after this, doubling.
-const RETRY: (u64, u64) = (20 * MS, SECOND);
+const RETRY: (u64, u64) = (20 * MILLIS, SECONDS);
 /// A reliable message to a process that is gone is forgotten after this many attempts: about a minute.
 const RETRIES: u32 = 64;
 /// False deaths that are told one by one.
 const DEATHS_SHOWN: usize = 5;
-/// Timer calls in one instant after which a process is taken to spin.
-const SPINS: u32 = 10_000;
 
 /// What a process wants, or tells.
 pub(super) enum Act<M> {
@@ -58,9 +57,9 @@ pub(super) enum What {
 }
 
 /// A state machine under test.
-pub(super) trait Process: Sized {
+pub(super) trait Protocol: Sized + 'static {
     /// What they say to each other.
-    type Message;
+    type Message: Clone;
     /// What all share at the start.
     type Setup;
     /// Whether the process on a host that returns bears the identity of the one that crashed.
@@ -77,333 +76,207 @@ pub(super) trait Process: Sized {
     fn knows(&self, setup: &Self::Setup, crashed: (usize, u32)) -> bool;
 }
 
-/// A host with its process.
-struct Host<P: Process> {
-    process: Option<P>,
+/// A protocol instance whose clock is ahead of the simulation's by `offset`.
+pub(super) struct Node<P> {
+    pub(super) protocol: P,
+    offset: Duration,
+}
+
+/// The true history of a host.
+#[derive(Default)]
+struct Host {
     life: u32,
-    /// Its clock, ahead of the world's by this.
-    offset: u64,
-    /// When its timer is next called.
-    timer: Option<u64>,
-    /// Away, its process crashed, since then.
+    /// When it crashed, while it is down.
     crashed: Option<u64>,
-    /// When it returned.
+    /// When it last restarted.
     returned: u64,
-    /// Standing still until then, while datagrams wait.
-    paused: u64,
-    waiting: Vec<(usize, P::Message)>,
     sent: u64,
-    /// When it was believed dead by one that could not hear it and had nobody to ask, and by which.
+    /// When it was declared dead by a peer that was cut off from it and had no third node to ask, and that peer.
     doubted: Option<(u64, usize)>,
-    /// Whether anybody has suspected its crash yet.
+    /// Whether any peer has suspected its crash yet.
     noticed: bool,
 }
 
-enum Event<M> {
-    Start(usize),
-    Timer(usize),
-    Arrive { from: usize, to: usize, message: M },
-    Retry { from: usize, to: usize, life: u32, message: M, tries: u32 },
-    Crash,
-    Return(usize),
-    Pause(usize),
-    Resume(usize),
-    Cut,
-}
-
-/// The world of a run.
-pub(super) struct World<P: Process> {
-    pub(super) setup: P::Setup,
-    hosts: Vec<Host<P>>,
-    network: Network,
-    net: Net,
-    queue: Queue<Event<P::Message>>,
+/// The injected faults and the score of a run.
+pub(super) struct Shared<P: Protocol> {
+    setup: P::Setup,
+    hosts: Vec<Host>,
+    /// The end of the latest cut of each link.
+    cuts: BTreeMap<(usize, usize), u64>,
     dice: Dice,
-    /// Since when things count; nothing before.
-    measured: Option<u64>,
+    measuring: bool,
     /// When the last quarter of the measurement begins.
     late: u64,
-    spins: (u64, u32),
     pub(super) outcome: Outcome,
 }
 
-impl<P: Process> World<P>
-where
-    P::Message: Clone,
-{
-    /// Hosts that start within `spread`, one by one.
-    pub(super) fn new(seed: u64, hosts: usize, network: Network, spread: u64, setup: P::Setup) -> Self {
-        let mut dice = Dice::new(seed, "membership");
-        let net = Net::new(network, hosts, dice.fork());
-        let mut queue = Queue::new();
-        let hosts: Vec<_> = (0..hosts)
-            .map(|host| {
-                queue.push(spread * host as u64 / hosts as u64, Event::Start(host));
-                Host {
-                    process: None,
-                    life: 0,
-                    offset: dice.range(SECOND, 2 * SECOND),
-                    timer: None,
-                    crashed: None,
-                    returned: 0,
-                    paused: 0,
-                    waiting: Vec::new(),
-                    sent: 0,
-                    doubted: None,
-                    noticed: false,
-                }
-            })
-            .collect();
-        let outcome = Outcome { nodes: hosts.len(), ..Outcome::default() };
-        Self { setup, hosts, network, net, queue, dice, measured: None, late: 0, spins: (0, 0), outcome }
+impl<P: Protocol> Process for Node<P> {
+    type Instant = Instant;
+    type Message = P::Message;
+    type Shared = Shared<P>;
+
+    fn handle_message(&mut self, now: Instant, from: usize, message: P::Message) {
+        self.protocol.handle(now + self.offset, from, message);
     }
 
-    pub(super) fn now(&self) -> u64 {
-        self.queue.now()
+    fn handle_timeout(&mut self, now: Instant) {
+        self.protocol.handle_timeout(now + self.offset);
     }
 
-    /// The living processes.
-    pub(super) fn processes(&self) -> impl Iterator<Item = &P> {
-        self.hosts.iter().filter_map(|host| host.process.as_ref())
+    fn poll_timeout(&self) -> Option<Instant> {
+        Some(self.protocol.poll_timeout()? - self.offset)
     }
 
-    /// For so long things count, and go wrong: the network's faults, and with `crashes` a host at a time.
-    pub(super) fn measure(mut self, crashes: bool, span: Duration) -> Outcome {
-        self.begin(crashes, span);
-        self.run(span);
-        self.outcome.seconds = span.as_secs_f64();
-        self.outcome.messages = self.hosts.iter().map(|host| host.sent).sum();
-        self.outcome.busiest = self.hosts.iter().map(|host| host.sent).max().unwrap_or(0);
-        self.outcome
-    }
-
-    fn begin(&mut self, crashes: bool, span: Duration) {
-        let now = self.now();
-        self.measured = Some(now);
-        self.late = now + (span * 3 / 4).as_nanos() as u64;
-        if crashes {
-            self.queue.push(now + self.dice.range(CALM.0, CALM.1), Event::Crash);
-        }
-        match self.network {
-            Network::Pauses => {
-                for host in 0..self.hosts.len() {
-                    let wait = exponential(&mut self.dice, PAUSE_EVERY);
-                    self.queue.push(now + wait, Event::Pause(host));
-                }
-            }
-            Network::OneWayCuts => {
-                for _ in 0..(self.hosts.len() / CUTS_PER).max(1) {
-                    self.cut();
-                }
-            }
-            Network::Loss(_) | Network::Bursts => {}
-        }
-    }
-
-    pub(super) fn run(&mut self, span: Duration) {
-        let until = self.now() + span.as_nanos() as u64;
-        while let Some(event) = self.queue.pop(until) {
-            self.take(event);
-        }
-    }
-
-    fn take(&mut self, event: Event<P::Message>) {
-        let now = self.now();
-        match event {
-            Event::Start(host) => self.start(host),
-            Event::Timer(host) => {
-                if self.hosts[host].timer == Some(now) {
-                    self.hosts[host].timer = None;
-                    if self.runs(host) {
-                        self.tick(host);
+    fn drain(sim: &mut Sim<Self>, host: usize) {
+        while let Some(act) = sim.nodes[host].protocol.poll_act(&sim.shared.setup) {
+            match act {
+                Act::Send { to, message, bytes, reliable } => {
+                    if sim.shared.measuring {
+                        sim.shared.outcome.bytes += bytes as u64;
+                        sim.shared.hosts[host].sent += 1;
+                    }
+                    if reliable {
+                        send_reliably(sim, host, (to, sim.shared.hosts[to].life), message, 0);
+                    } else {
+                        sim.send(host, to, message);
                     }
                 }
-            }
-            Event::Arrive { from, to, message } => self.arrive(from, to, message),
-            Event::Retry { from, to, life, message, tries } => {
-                self.try_reliable(from, (to, life), message, tries)
-            }
-            Event::Crash => self.crash(),
-            Event::Return(host) => self.bring_back(host),
-            Event::Pause(host) => {
-                if self.runs(host) {
-                    self.hosts[host].paused = now + PAUSE;
-                    self.queue.push(now + PAUSE, Event::Resume(host));
-                }
-                let wait = exponential(&mut self.dice, PAUSE_EVERY);
-                self.queue.push(now + PAUSE + wait, Event::Pause(host));
-            }
-            Event::Resume(host) => self.wake(host),
-            Event::Cut => self.cut(),
-        }
-    }
-
-    fn start(&mut self, host: usize) {
-        let now = self.local(host);
-        let process = P::start(&mut self.setup, host, self.hosts[host].life, now);
-        self.hosts[host].process = Some(process);
-        self.drain(host);
-    }
-
-    fn local(&self, host: usize) -> Instant {
-        Instant::from_nanos(self.now() + self.hosts[host].offset)
-    }
-
-    /// Whether the host's process exists and does not stand still.
-    fn runs(&self, host: usize) -> bool {
-        let host = &self.hosts[host];
-        host.process.is_some() && host.crashed.is_none() && host.paused <= self.queue.now()
-    }
-
-    fn tick(&mut self, host: usize) {
-        let (at, count) = self.spins;
-        self.spins = if at == self.now() { (at, count + 1) } else { (self.now(), 0) };
-        assert!(self.spins.1 < SPINS, "a process asks to be called again and again");
-        let now = self.local(host);
-        if let Some(process) = &mut self.hosts[host].process {
-            process.handle_timeout(now);
-            self.drain(host);
-        }
-    }
-
-    fn arrive(&mut self, from: usize, to: usize, message: P::Message) {
-        if self.runs(to) {
-            let now = self.local(to);
-            if let Some(process) = &mut self.hosts[to].process {
-                process.handle(now, from, message);
-                self.drain(to);
-            }
-        } else if self.hosts[to].crashed.is_none() && self.hosts[to].waiting.len() < SOCKET_DATAGRAMS {
-            self.hosts[to].waiting.push((from, message));
-        }
-    }
-
-    /// A process goes on: it reads what waits for it, and then looks at its timers.
-    fn wake(&mut self, host: usize) {
-        let now = self.local(host);
-        let waiting = std::mem::take(&mut self.hosts[host].waiting);
-        if self.runs(host)
-            && let Some(process) = &mut self.hosts[host].process
-        {
-            for (from, message) in waiting {
-                process.handle(now, from, message);
-            }
-            process.handle_timeout(now);
-            self.drain(host);
-        }
-    }
-
-    fn crash(&mut self) {
-        let now = self.now();
-        let host = self.dice.index(self.hosts.len());
-        let calm = self.dice.range(CALM.0, CALM.1);
-        self.queue.push(now + OUTAGE + calm, Event::Crash);
-        if !self.runs(host) {
-            return;
-        }
-        self.outcome.crashes += 1;
-        let crashed = &mut self.hosts[host];
-        (crashed.crashed, crashed.noticed) = (Some(now), false);
-        (crashed.process, crashed.timer) = (None, None);
-        self.queue.push(now + OUTAGE, Event::Return(host));
-    }
-
-    fn bring_back(&mut self, host: usize) {
-        let crashed = (host, self.hosts[host].life);
-        let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != host);
-        let processes = others.filter_map(|(_, other)| other.process.as_ref());
-        self.outcome.missed +=
-            processes.filter(|process| !process.knows(&self.setup, crashed)).count() as u64;
-        self.hosts[host].crashed = None;
-        self.hosts[host].returned = self.now();
-        self.hosts[host].life += u32::from(!P::SAME);
-        self.start(host);
-        if let Some(greeting) = P::greeting() {
-            for other in (0..self.hosts.len()).filter(|other| *other != host) {
-                self.arrive(host, other, greeting.clone());
-            }
-        }
-    }
-
-    fn cut(&mut self) {
-        let now = self.now();
-        let count = self.hosts.len();
-        let from = self.dice.index(count);
-        let to = (from + 1 + self.dice.index(count - 1)) % count;
-        if self.net.cut_until(from, to) <= now {
-            self.net.cut(from, to, now + CUT);
-        }
-        let wait = exponential(&mut self.dice, CUT / 4);
-        self.queue.push(now + CUT + wait, Event::Cut);
-    }
-
-    fn drain(&mut self, host: usize) {
-        while let Some(process) = &mut self.hosts[host].process
-            && let Some(act) = process.poll_act(&self.setup)
-        {
-            match act {
-                Act::Send { to, message, bytes, reliable } => self.send(host, to, message, bytes, reliable),
-                Act::Tell { about, what } => self.told(host, about, what),
-                Act::Conflict => self.outcome.conflicts += 1,
+                Act::Tell { about, what } => sim.shared.score(sim.now.as_nanos(), host, about, what),
+                Act::Conflict => sim.shared.outcome.conflicts += 1,
                 Act::Nothing => {}
             }
         }
-        let offset = self.hosts[host].offset;
-        let due = self.hosts[host].process.as_ref().and_then(Process::poll_timeout);
-        if let Some(due) = due.map(|due| due.as_nanos().saturating_sub(offset).max(self.now()))
-            && self.hosts[host].timer.is_none_or(|timer| due < timer)
-        {
-            self.hosts[host].timer = Some(due);
-            self.queue.push(due, Event::Timer(host));
+    }
+}
+
+/// Hosts that start one by one within `spread`.
+pub(super) fn cluster<P: Protocol>(plan: &Plan, spread: u64, setup: P::Setup) -> Sim<Node<P>> {
+    let mut dice = Dice::new(plan.seed, "membership");
+    let network = Network::with_dice(dice.fork(), plan.network.faults());
+    let hosts = (0..plan.nodes).map(|_| Host::default()).collect();
+    let outcome = Outcome { nodes: plan.nodes, ..Outcome::default() };
+    let shared = Shared { setup, hosts, cuts: BTreeMap::new(), dice, measuring: false, late: 0, outcome };
+    let mut sim = Sim::<Node<P>>::new(Instant::ZERO, network, shared);
+    sim.backlog_max = SOCKET_DATAGRAMS;
+    for host in 0..plan.nodes {
+        let offset = Duration::from_nanos(sim.shared.dice.range(SECONDS, 2 * SECONDS));
+        sim.schedule(Duration::from_nanos(spread * host as u64 / plan.nodes as u64), move |sim| {
+            let protocol = P::start(&mut sim.shared.setup, host, 0, sim.now + offset);
+            sim.add(Node { protocol, offset });
+            sim.flush(host);
+        });
+    }
+    sim
+}
+
+/// Injects the plan's faults for its duration and returns the score.
+pub(super) fn measure<P: Protocol>(mut sim: Sim<Node<P>>, plan: &Plan) -> Outcome {
+    let span = Duration::from_secs_f64(plan.seconds);
+    (sim.shared.measuring, sim.shared.late) = (true, (sim.now + span * 3 / 4).as_nanos());
+    if plan.crashes {
+        let calm = sim.shared.dice.range(CALM.0, CALM.1);
+        sim.schedule(Duration::from_nanos(calm), crash);
+    }
+    match plan.network {
+        Condition::Pauses => (0..plan.nodes).for_each(|host| pause_after(&mut sim, host, 0)),
+        Condition::OneWayCuts => (0..(plan.nodes / CUTS_PER).max(1)).for_each(|_| cut(&mut sim)),
+        Condition::Loss(_) | Condition::Bursts => {}
+    }
+    sim.run(span);
+    let sent = || sim.shared.hosts.iter().map(|host| host.sent);
+    let (messages, busiest) = (sent().sum(), sent().max().unwrap_or(0));
+    Outcome { seconds: span.as_secs_f64(), messages, busiest, ..sim.shared.outcome }
+}
+
+fn pause_after<P: Protocol>(sim: &mut Sim<Node<P>>, host: usize, wait_min: u64) {
+    let wait = wait_min + sim.shared.dice.exponential(PAUSE_EVERY);
+    sim.schedule(Duration::from_nanos(wait), move |sim| {
+        sim.pause(host, Duration::from_nanos(PAUSE));
+        pause_after(sim, host, PAUSE);
+    });
+}
+
+fn crash<P: Protocol>(sim: &mut Sim<Node<P>>) {
+    let host = sim.shared.dice.index(sim.nodes.len());
+    let calm = sim.shared.dice.range(CALM.0, CALM.1);
+    sim.schedule(Duration::from_nanos(OUTAGE + calm), crash);
+    if sim.is_running(host) {
+        sim.crash(host);
+        sim.shared.outcome.crashes += 1;
+        (sim.shared.hosts[host].crashed, sim.shared.hosts[host].noticed) = (Some(sim.now.as_nanos()), false);
+        sim.schedule(Duration::from_nanos(OUTAGE), move |sim| restart(sim, host));
+    }
+}
+
+fn restart<P: Protocol>(sim: &mut Sim<Node<P>>, host: usize) {
+    let (now, life, offset) = (sim.now.as_nanos(), sim.shared.hosts[host].life, sim.nodes[host].offset);
+    for other in (0..sim.nodes.len()).filter(|other| *other != host) {
+        let knows = sim.nodes[other].protocol.knows(&sim.shared.setup, (host, life));
+        sim.shared.outcome.missed += u64::from(!knows);
+        if let Some(greeting) = P::greeting() {
+            sim.network.deliver_at(now, host, other, greeting);
         }
     }
+    let truth = &mut sim.shared.hosts[host];
+    (truth.crashed, truth.returned, truth.life) = (None, now, life + u32::from(!P::SAME));
+    let protocol = P::start(&mut sim.shared.setup, host, truth.life, sim.now + offset);
+    sim.restart(host, Node { protocol, offset });
+    sim.flush(host);
+}
 
-    fn send(&mut self, from: usize, to: usize, message: P::Message, bytes: usize, reliable: bool) {
-        if self.measured.is_some() {
-            self.outcome.bytes += bytes as u64;
-            self.hosts[from].sent += 1;
-        }
-        if reliable {
-            self.try_reliable(from, (to, self.hosts[to].life), message, 0);
-        } else if self.net.passes(self.now(), from, to) {
-            let at = self.now() + self.net.delay();
-            self.queue.push(at, Event::Arrive { from, to, message });
-        }
+fn cut<P: Protocol>(sim: &mut Sim<Node<P>>) {
+    let count = sim.nodes.len();
+    let from = sim.shared.dice.index(count);
+    let to = (from + 1 + sim.shared.dice.index(count - 1)) % count;
+    if !sim.network.is_cut(from, to) {
+        sim.network.cut(from, to);
+        sim.shared.cuts.insert((from, to), sim.now.as_nanos() + CUT);
+        sim.schedule(Duration::from_nanos(CUT), move |sim| sim.network.set_cut(from, to, false));
+    }
+    let wait = sim.shared.dice.exponential(CUT / 4);
+    sim.schedule(Duration::from_nanos(CUT + wait), cut);
+}
+
+fn send_reliably<P: Protocol>(
+    sim: &mut Sim<Node<P>>,
+    from: usize,
+    (to, life): (usize, u32),
+    message: P::Message,
+    tries: u32,
+) {
+    if sim.shared.hosts[to].life != life || tries >= RETRIES {
+        return;
+    }
+    if sim.network.transmit(sim.now.as_nanos(), from, to, 0) && sim.is_running(to) {
+        sim.network.deliver(sim.now.as_nanos(), from, to, message);
+    } else {
+        let wait = Duration::from_nanos((RETRY.0 << tries.min(10)).min(RETRY.1));
+        sim.schedule(wait, move |sim| send_reliably(sim, from, (to, life), message, tries + 1));
+    }
+}
+
+impl<P: Protocol> Shared<P> {
+    fn cut_until(&self, from: usize, to: usize) -> u64 {
+        self.cuts.get(&(from, to)).copied().unwrap_or(0)
     }
 
-    fn try_reliable(&mut self, from: usize, (to, life): (usize, u32), message: P::Message, tries: u32) {
-        let now = self.now();
-        if self.hosts[to].life != life || tries >= RETRIES {
-            return;
-        }
-        if self.net.passes(now, from, to) && self.runs(to) {
-            let at = now + self.net.delay();
-            self.queue.push(at, Event::Arrive { from, to, message });
-        } else {
-            let wait = (RETRY.0 << tries.min(10)).min(RETRY.1);
-            self.queue.push(now + wait, Event::Retry { from, to, life, message, tries: tries + 1 });
-        }
-    }
-
-    /// Whether the two cannot hear each other, or lately could not, and nobody else is there to ask; or whether such a
-    /// two spread the word: also to whoever comes as long as they are cut.
-    fn alone(&self, by: usize, about: usize) -> bool {
-        let now = self.now();
+    /// Whether a false death is unavoidable: the two were recently cut off from each other with no third node to ask,
+    /// or the report stems from such a pair.
+    fn alone(&self, now: u64, by: usize, about: usize) -> bool {
         let there =
-            |host: &&Host<P>| host.crashed.is_none() && (host.returned == 0 || host.returned + CUT < now);
-        let cut = |by| now < self.net.cut_until(by, about).max(self.net.cut_until(about, by)) + AFTERMATH;
+            |host: &&Host| host.crashed.is_none() && (host.returned == 0 || host.returned + CUT < now);
+        let cut = |by| now < self.cut_until(by, about).max(self.cut_until(about, by)) + AFTERMATH;
         let heard = self.hosts[about].doubted.is_some_and(|(at, by)| now < at + CUT || cut(by));
         heard || self.hosts.iter().filter(there).count() <= 2 && cut(by)
     }
 
-    fn told(&mut self, by: usize, (about, life): (usize, u32), what: What) {
-        let now = self.now();
+    fn score(&mut self, now: u64, by: usize, (about, life): (usize, u32), what: What) {
         let host = &self.hosts[about];
         let crashed = host.crashed.filter(|_| host.life == life);
-        if life < host.life || self.measured.is_none() {
+        if life < host.life || !self.measuring {
             return;
         }
-        let alone = crashed.is_none() && self.alone(by, about);
+        let alone = crashed.is_none() && self.alone(now, by, about);
         let host = &mut self.hosts[about];
         match (what, crashed) {
             (What::Suspect, Some(at)) => {
@@ -414,7 +287,7 @@ where
             }
             (What::Suspect, None) => {
                 let returned = P::SAME && now < host.returned + AFTERMATH && host.returned > 0;
-                let cut = P::SAME && now < self.net.cut_until(about, by) + AFTERMATH;
+                let cut = P::SAME && now < self.cut_until(about, by) + AFTERMATH;
                 let wrong = u64::from(!returned && !cut);
                 self.outcome.false_suspicions += wrong;
                 self.outcome.late_suspicions += if now >= self.late { wrong } else { 0 };
@@ -428,7 +301,7 @@ where
                 }
             }
             (What::Deaf, _) => {
-                let until = self.net.cut_until(by, about);
+                let until = self.cut_until(by, about);
                 if now < until + AFTERMATH {
                     let began = until - CUT;
                     if crashed.is_none()

@@ -14,7 +14,6 @@ use haystack_wire::ids::{GroupId, NodeId};
 use slog::{Logger, o};
 
 use crate::drill;
-use crate::net::Trouble;
 use crate::scenario::MILLIS;
 use crate::world::{Setting, World};
 use words::{Shows, TOPICS, Topic, say};
@@ -98,7 +97,7 @@ impl Stage {
                 let (world, one) = self.host(one)?;
                 cut(world, one, other);
             }
-            ["heal"] => self.world()?.net.heal(|_| true),
+            ["heal"] => self.world()?.net.reset_links(|_| true),
             ["kill", one] => {
                 let (world, one) = self.host(one)?;
                 world.kill(one);
@@ -158,15 +157,14 @@ fn topic(name: &str) -> Result<Topic, String> {
 }
 
 fn cut(world: &mut World, one: usize, other: usize) {
-    world.net.trouble(one, other, Trouble::Cut, true);
-    world.net.trouble(other, one, Trouble::Cut, true);
+    world.net.cut_both(one, other);
 }
 
 /// Daemons that are about to start, and a client that does what it is told.
 fn empty(count: usize) -> World {
     let mut scenario = drill::calm(count, 1, false);
-    scenario.weather.delay = (DELAY, DELAY);
-    scenario.weather.jitter = 0;
+    scenario.weather.link_delay = (Duration::from_nanos(DELAY), Duration::from_nanos(DELAY));
+    scenario.weather.jitter = Duration::ZERO;
     scenario.shape.degree = count.min(3) as u32;
     scenario.shape.repair_after = Duration::from_secs(1);
     scenario.load.clients = 0;

@@ -2,13 +2,13 @@
 //! log: an answer's position in it is its place in the order of all operations.
 
 use bytes::Bytes;
+use haystack_kit::Dice;
 use haystack_wire::ids::{HistoryId, LogIndex, SessionId};
 use haystack_wire::message::client::{Command, Expect, Outcome, Refusal, Reply, Request, RequestBody, Write};
 
 use super::world::GROUP;
 use crate::check::canons::Canons;
 use crate::check::{Check, ensure};
-use crate::dice::Dice;
 use crate::value;
 
 #[derive(Clone, Debug)]

@@ -1,11 +1,14 @@
 //! What goes wrong and what is wanted, until everything is healed.
 
+use std::time::Duration;
+
 use haystack_core::group::Group;
+use haystack_kit::Faults;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::view::{Change, ViewMessage};
 
-use super::net::What;
+use super::host::What;
 use super::plan::{HOSTS_MOST, MS};
 use super::world::{Event, GROUP, World, id, index};
 use crate::check::{Check, ensure};
@@ -71,6 +74,7 @@ impl World {
     fn peace(&mut self) -> Check {
         self.healed = true;
         self.net.heal();
+        self.net.faults = Faults { delay: Duration::from_micros(500), fifo: true, ..Faults::NONE };
         let now = self.queue.now();
         for host in &mut self.hosts {
             host.paused = host.paused.min(now);
@@ -238,13 +242,15 @@ impl World {
         self.say(|| format!("{fault:?} {one} {other}"));
         match fault {
             Fault::CutOneWay => self.net.cut(one, other),
-            Fault::CutBothWays => {
-                self.net.cut(one, other);
-                self.net.cut(other, one);
+            Fault::CutBothWays => self.net.cut_both(one, other),
+            Fault::Divide => {
+                let (left, right): (Vec<_>, Vec<_>) = live.iter().copied().partition(|_| self.dice.coin());
+                for a in left {
+                    right.iter().for_each(|b| self.net.cut_both(a, *b));
+                }
             }
-            Fault::Divide => self.net.divide(self.hosts.len()),
             Fault::Isolate => self.isolate(one),
-            Fault::Mend => self.net.mend(),
+            Fault::Mend => self.net.heal(),
             Fault::Pause => self.pause(one),
             Fault::Crash => self.crash(one),
             Fault::CrashLeader => self.crash(of(self, Group::leads).unwrap_or(one)),
@@ -263,8 +269,7 @@ impl World {
 
     pub(super) fn isolate(&mut self, one: usize) {
         for host in self.live() {
-            self.net.cut(one, host);
-            self.net.cut(host, one);
+            self.net.cut_both(one, host);
         }
     }
 

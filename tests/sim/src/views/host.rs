@@ -13,8 +13,16 @@ use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
 use haystack_wire::message::view::{ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
-use super::net::What;
 use super::world::GROUP;
+
+/// A message between processes.
+#[derive(Clone, Debug)]
+pub(super) enum What {
+    Broadcast(PeerMessage),
+    Bulk(PeerMessage),
+    Heartbeat(GroupHeartbeat),
+    View(ViewMessage),
+}
 
 /// A process.
 pub(super) struct Host {

@@ -7,7 +7,6 @@
 mod clients;
 mod course;
 mod host;
-mod net;
 mod plan;
 mod world;
 

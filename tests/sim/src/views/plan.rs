@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
-
-use crate::dice::{Dice, Ppm};
+use haystack_kit::{Dice, Faults, Ppm};
 
 pub(super) const MS: u64 = 1_000_000;
 /// Most processes at once, the crashed ones not counted.
@@ -70,6 +69,14 @@ fn tiny(dice: &mut Dice) -> Limits {
 }
 
 impl Plan {
+    /// The network's behaviour until it heals.
+    pub(super) fn network(&self) -> Faults {
+        let [loss, duplication, late] = [self.loss, self.repeat, self.late].map(|ppm| f64::from(ppm) / 1e6);
+        let [delay, max] = [self.delay.0, self.delay.1].map(Duration::from_nanos);
+        let (jitter, reorder_window) = (max - delay, 8 * max);
+        Faults { delay, jitter, fifo: self.fifo, loss, duplication, reorder_window, late, ..Faults::NONE }
+    }
+
     pub(super) fn draw(seed: u64) -> Self {
         let mut dice = Dice::new(seed, "views");
         let hosts = dice.range(4, 7) as usize;

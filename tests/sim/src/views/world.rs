@@ -6,6 +6,7 @@ use std::time::Duration;
 use haystack_core::config::Config;
 use haystack_core::group::{Group, Handled, Out, ReplyTo, Sink, first_view};
 use haystack_core::mutation::Mutations;
+use haystack_kit::{Dice, Network, Queue};
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
@@ -20,8 +21,7 @@ use haystack_wire::rng::Rng;
 use super::Views;
 use super::clients::Client;
 use super::course::Coordinator;
-use super::host::Host;
-use super::net::{Net, What};
+use super::host::{Host, What};
 use super::plan::{MS, Plan};
 use crate::check::canon::Applied;
 use crate::check::canons::Canons;
@@ -29,8 +29,6 @@ use crate::check::replica::Watch;
 use crate::check::views::Tally;
 use crate::check::{Check, Violation, ensure};
 use crate::coverage::Coverage;
-use crate::dice::Dice;
-use crate::queue::Queue;
 
 /// The group that changes.
 pub(super) const GROUP: GroupId = GroupId(1);
@@ -87,7 +85,7 @@ pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) config: Config,
     pub(super) queue: Queue<Event>,
-    pub(super) net: Net,
+    pub(super) net: Network,
     pub(super) dice: Dice,
     pub(super) hosts: Vec<Host>,
     watches: Vec<Watch>,
@@ -153,8 +151,8 @@ impl World {
         let coordinators = (0..plan.coordinators).map(|_| Coordinator::default()).collect();
         let mut world = Self {
             config,
-            queue: Queue::new(),
-            net: Net::new(seed),
+            queue: Queue::default(),
+            net: Network::new(seed, plan.network()),
             dice: Dice::new(seed, "views course"),
             hosts: Vec::new(),
             watches: Vec::new(),
@@ -381,8 +379,7 @@ impl World {
             (0..self.hosts.len()).flat_map(|old| (0..self.hosts.len()).map(move |new| (old, new)))
         {
             if !is_new(old) && is_new(new) {
-                self.net.cut(old, new);
-                self.net.cut(new, old);
+                self.net.cut_both(old, new);
             }
         }
     }
@@ -455,10 +452,9 @@ impl World {
                     }
                 }
                 Out::Report(report) => {
-                    for arrival in
-                        self.net.arrivals(&self.plan, self.queue.now(), at, COORDINATOR).into_iter().flatten()
+                    for arrival in self.net.route(self.queue.now(), at, COORDINATOR, 0).into_iter().flatten()
                     {
-                        self.queue.push(arrival, Event::Report(Box::new(report.clone())));
+                        self.queue.push(arrival.at, Event::Report(Box::new(report.clone())));
                     }
                 }
                 Out::Applied { group, index, kind, chain, digest, body } => {
@@ -495,8 +491,8 @@ impl World {
         if to == from {
             return self.queue.push(self.queue.now(), Event::Mail { from, to, what: Box::new(what) });
         }
-        for arrival in self.net.arrivals(&self.plan, self.queue.now(), from, to).into_iter().flatten() {
-            self.queue.push(arrival, Event::Mail { from, to, what: Box::new(what.clone()) });
+        for arrival in self.net.route(self.queue.now(), from, to, 0).into_iter().flatten() {
+            self.queue.push(arrival.at, Event::Mail { from, to, what: Box::new(what.clone()) });
         }
     }
 

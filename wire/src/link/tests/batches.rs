@@ -1,5 +1,7 @@
 //! Messages that join others which wait.
 
+use haystack_kit::Faults;
+
 use super::super::*;
 use super::net::*;
 use crate::batch;
@@ -71,7 +73,8 @@ fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
         let most = 200_000;
         let mut net =
             pair(seed, Limits { unacknowledged_bytes: most, ..Limits::default() }, Limits::default());
-        net.faults = Faults { loss: 0.2, duplication: 0.1, delay: 2 * MS, jitter: 5 * MS, ..net.faults };
+        net.network.faults =
+            Faults { loss: 0.2, duplication: 0.1, delay: 2 * MS, jitter: 5 * MS, ..net.network.faults };
         let (mut taken, mut got) = (Vec::new(), Vec::new());
         for id in 0..3000 {
             // Few at first, so that the last one is often half on its way; then more than the link takes.
@@ -84,7 +87,7 @@ fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
                 got.extend(fetch(&mut net, 1));
             }
         }
-        net.faults.loss = 0.0;
+        net.network.faults.loss = 0.0;
         net.run(20 * SECOND);
         got.extend(fetch(&mut net, 1));
         assert!(got.len() < taken.len() && taken.len() < 3000, "some are batched, some refused");
@@ -98,12 +101,12 @@ fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
 #[test]
 fn batches_made_for_a_wider_path_arrive_in_pieces() {
     let mut net = pair(3, Limits::default(), Limits::default());
-    net.longest = 1472;
+    net.network.faults.mtu = 1472;
     say(&mut net, 1, 0, 200_000).unwrap();
     net.run(5 * SECOND);
     assert_eq!(fetch(&mut net, 0), [[0]]);
     (0..400).for_each(|id| say(&mut net, 1, id, 320).unwrap());
-    net.longest = 1200;
+    net.network.faults.mtu = 1200;
     net.run(20 * SECOND);
     let mut got = fetch(&mut net, 0);
     got.sort_unstable();

@@ -12,9 +12,9 @@ fn an_idle_link_takes_at_most_4_kib() {
             net.send(1, 0, class, 300).unwrap();
         }
     }
-    net.faults.loss = 0.2;
+    net.network.faults.loss = 0.2;
     net.run(5 * SECOND);
-    net.faults.loss = 0.0;
+    net.network.faults.loss = 0.0;
     net.run(20 * SECOND);
     assert_eq!(net.witness.deliveries, 1600);
     for host in [0, 1] {

@@ -1,6 +1,7 @@
 //! How messages share datagrams, windows and the path.
 
 use bytes::Bytes;
+use haystack_kit::Faults;
 
 use super::super::*;
 use super::net::*;
@@ -10,7 +11,7 @@ use crate::time::Duration;
 /// Sizes of the datagrams recorded since the last call.
 fn recorded(net: &mut Net) -> Vec<usize> {
     net.flush();
-    net.record.replace(Vec::new()).unwrap_or_default().iter().map(|wire| wire.bytes.len()).collect()
+    net.record.replace(Vec::new()).unwrap_or_default().iter().map(|wire| wire.message.len()).collect()
 }
 
 #[test]
@@ -86,7 +87,7 @@ fn a_full_window_says_so_and_loses_nothing() {
     assert_eq!(net.send(0, 1, Class::Client, 10_000), Ok(()), "classes do not fill each other");
     net.run(60 * SECOND);
     assert_eq!(net.hosts[0].events.len(), 1);
-    net.cuts.clear();
+    net.network.heal();
     let writable = LinkEvent::Writable { link, class: Class::Broadcast };
     net.run_until(3 * SECOND, "writable", |net| net.hosts[0].events.last() == Some(&writable));
     assert_eq!(net.send(0, 1, Class::Broadcast, 10_000), Ok(()));
@@ -112,7 +113,7 @@ fn messages_over_the_limit_are_refused_for_good() {
 fn who_does_not_fetch_slows_the_sender_down_and_starves_nobody() {
     for loss in [0.0, 0.02] {
         let mut net = Net::pair(6, false);
-        net.faults.loss = loss;
+        net.network.faults.loss = loss;
         net.hosts[1].fetching = false;
         let mut sent = 0;
         for _ in 0..300 {
@@ -137,7 +138,7 @@ fn who_does_not_fetch_slows_the_sender_down_and_starves_nobody() {
 fn many_small_messages_wait_for_credit_and_arrive() {
     for class in Class::ALL {
         let mut net = Net::pair(7, false);
-        net.faults.loss = 0.1;
+        net.network.faults.loss = 0.1;
         let mut sent = 0;
         for _ in 0..200 {
             while sent < 40_000 && net.send(0, 1, class, 8) == Ok(()) {
@@ -190,7 +191,7 @@ fn classes_share_eight_to_three_to_one() {
 #[test]
 fn heartbeats_go_on_while_the_window_is_full() {
     let mut net = Net::pair(10, false);
-    net.faults.delay = 100 * MS;
+    net.network.faults.delay = 100 * MS;
     (0..2).for_each(|_| net.send(0, 1, Class::Bulk, 16 << 20).unwrap());
     net.run(90 * MS);
     let (link, before) = (net.link(0, 1).unwrap(), net.hosts[1].datagrams.len());
@@ -220,7 +221,7 @@ fn a_new_fair_loss_message_pushes_out_the_oldest() {
 #[test]
 fn a_reordering_path_is_learned_and_not_taken_for_a_losing_one() {
     let mut net = Net::pair(12, false);
-    net.faults = Faults { delay: 10 * MS, jitter: 10 * MS, ..Faults::default() };
+    net.network.faults = Faults { delay: 10 * MS, jitter: 10 * MS, ..ETHERNET };
     let mut before = (0, 0);
     for round in 1..=3 {
         net.send(0, 1, Class::Bulk, 4 << 20).unwrap();
@@ -241,9 +242,9 @@ fn a_loss_that_was_none_costs_no_window() {
     net.send(0, 1, Class::Bulk, 16 << 20).unwrap();
     // A real loss ends slow start, in which the window would make good for anything.
     net.run(150 * MS);
-    net.faults.loss = 0.1;
+    net.network.faults.loss = 0.1;
     net.run_until(SECOND, "a loss", |net| net.stats(0).packets_lost > 0);
-    net.faults.loss = 0.0;
+    net.network.faults.loss = 0.0;
     net.run(300 * MS);
     let (lost, spurious) = (net.stats(0).packets_lost, net.stats(0).packets_spuriously_lost);
     assert!(lost > spurious);
@@ -252,10 +253,10 @@ fn a_loss_that_was_none_costs_no_window() {
         link.path.as_deref().unwrap().congestion.window()
     };
     // One burst is put out of order.
-    net.faults.jitter = 5 * MS;
+    net.network.faults.jitter = 5 * MS;
     let sent = net.hosts[0].sent;
     net.run_until(SECOND, "a burst", |net| net.hosts[0].sent >= sent + 5);
-    net.faults.jitter = Duration::ZERO;
+    net.network.faults.jitter = Duration::ZERO;
     let mut before = 0;
     let until = net.now + SECOND;
     while net.stats(0).packets_lost == lost {
@@ -303,7 +304,7 @@ fn a_healed_path_flows_again_within_about_a_second_and_a_dead_one_is_quiet() {
         let per_second = (net.hosts[0].sent - before) as f64 / 600.0;
         // Two or three probes, as the smallest window allows, and a HELLO.
         assert!(per_second <= 4.0, "{per_second} datagrams a second into the void");
-        net.cuts.clear();
+        net.network.heal();
         let took = net.run_until(3 * SECOND, "flow", |net| net.witness.deliveries == 100);
         assert!(took <= 1300 * MS, "{took:?}");
     }
@@ -326,7 +327,7 @@ fn daemons_of_two_releases_find_each_other_as_soon() {
         net.restart(0, later.clone());
         net.connect(0, 1);
         net.run(60 * SECOND);
-        net.cuts.clear();
+        net.network.heal();
         let took = net.run_until(3 * SECOND, "a link", |net| net.is_established(0, 1));
         assert!(took <= 1300 * MS, "{took:?}");
     }
@@ -337,14 +338,15 @@ fn one_way_cuts_lose_nothing_either() {
     let mut net = Net::pair(14, true);
     let (a, b) = (net.hosts[0].addr, net.hosts[1].addr);
     for (from, to) in [(a, b), (b, a)] {
-        net.cuts = vec![(from, to)];
+        net.network.heal();
+        net.network.cut(from, to);
         for _ in 0..30 {
             net.send(0, 1, Class::Broadcast, 1000).unwrap();
             net.send(1, 0, Class::Client, 1000).unwrap();
             net.run(SECOND);
         }
     }
-    net.cuts.clear();
+    net.network.heal();
     net.run_until(2 * SECOND, "flow", |net| net.witness.deliveries == 120);
 }
 

@@ -82,7 +82,7 @@ fn who_repeats_packets_from_elsewhere_gets_nothing() {
     send_all(&mut net, 1000);
     net.run(SECOND);
     for wire in net.record.replace(Vec::new()).unwrap() {
-        net.inject(usize::from(wire.to == net.hosts[1].addr), thief, &wire.bytes);
+        net.inject(usize::from(wire.to == net.hosts[1].addr), thief, &wire.message);
         net.flush();
     }
     net.run(SECOND);
@@ -101,14 +101,14 @@ fn who_is_faster_than_the_process_itself_gets_one_question_and_no_message() {
         net.send(0, 1, Class::Client, 100).unwrap();
         net.flush();
         let caught = net.record.replace(Vec::new()).unwrap();
-        let stolen: usize = caught.iter().map(|wire| wire.bytes.len()).sum();
+        let stolen: usize = caught.iter().map(|wire| wire.message.len()).sum();
         for wire in &caught {
-            net.inject(1, thief, &wire.bytes);
+            net.inject(1, thief, &wire.message);
         }
         net.send(1, 0, Class::Client, 1000).unwrap();
         net.run(20 * MS);
         let sent = net.record.take().unwrap();
-        let to_thief = sent.iter().filter(|wire| wire.to == thief).map(|wire| wire.bytes.len());
+        let to_thief = sent.iter().filter(|wire| wire.to == thief).map(|wire| wire.message.len());
         assert!(to_thief.clone().sum::<usize>() <= stolen && to_thief.count() <= 1);
         assert_eq!(addr_of(&net, 1, 0), true_addr);
     }
@@ -131,7 +131,7 @@ fn an_address_that_never_answers_is_asked_now_and_then_and_not_used() {
     let sent = net.record.take().unwrap();
     let asked = sent.iter().filter(|wire| wire.to == thief);
     assert!((1..=200).contains(&asked.clone().count()));
-    assert!(asked.map(|wire| wire.bytes.len()).all(|len| len <= 43));
+    assert!(asked.map(|wire| wire.message.len()).all(|len| len <= 43));
     assert_eq!(addr_of(&net, 1, 0), here);
     assert_unbroken(&net);
 }

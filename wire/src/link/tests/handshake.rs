@@ -11,7 +11,7 @@ use crate::keys::{KeyRing, Rights, Role, new_cluster_key};
 fn transcript(net: &Net) -> Vec<String> {
     let name = |addr| net.hosts.iter().position(|host| host.addr == addr).map_or(9, |at| at);
     let line = |wire: &Wire| {
-        let what = match peek(&wire.bytes) {
+        let what = match peek(&wire.message) {
             Ok(Peeked::Short { packet_number, .. }) => format!("packet {packet_number}"),
             Ok(Peeked::Long { kind, .. }) => {
                 let kinds = [LongKind::Hello, LongKind::Retry, LongKind::Welcome];
@@ -51,7 +51,7 @@ fn a_handshake_takes_five_datagrams_and_two_round_trips() {
             ["0: Hello", "1: Retry", "0: Hello", "1: Welcome", "0: packet 0", "1: packet 0", "0: packet 1"];
         assert_eq!(transcript(&net), expected, "the last two: credits, and their acknowledgement");
         let record = net.record.as_deref().unwrap();
-        assert!(record.iter().all(|wire| wire.bytes.len() <= 1200));
+        assert!(record.iter().all(|wire| wire.message.len() <= 1200));
         for at in [0, 1] {
             let host = &net.hosts[at];
             let (remote, link) = (net.hosts[1 - at].end, host.links[0]);
@@ -79,7 +79,7 @@ fn whichever_datagram_of_a_handshake_is_lost_the_link_is_up_within_a_second_and_
                 // Everything that is on its way when the datagram would be is lost with it.
                 let cut = sent > lost && !dropped;
                 if cut {
-                    net.drop_queue();
+                    net.network.drop_in_flight();
                     dropped = true;
                 }
                 if !net.step(until) {
@@ -270,7 +270,7 @@ fn a_session_that_one_end_has_ended_is_replaced_and_both_are_told() {
         net.hosts[0].endpoint.close(now, link);
         net.cut(0, 1);
         net.flush();
-        net.cuts.clear();
+        net.network.heal();
         assert_eq!(net.hosts[0].downs(DownReason::ClosedHere), 1);
         net.send(1, 0, Class::Client, 50).unwrap();
         net.run(3 * SECOND);
@@ -355,7 +355,8 @@ fn peers_are_told_from_clients_by_their_address() {
 fn without_third_leg(net: &mut Net) {
     net.connect(0, 1);
     net.run_until(SECOND, "a WELCOME", |net| net.stats(1).welcome_out == 1);
-    net.cuts = vec![(net.hosts[0].addr, net.hosts[1].addr)];
+    net.network.heal();
+    net.network.cut(net.hosts[0].addr, net.hosts[1].addr);
     net.run_until(SECOND, "half of a link", |net| net.link(0, 1).is_some());
     net.flush();
     assert_eq!(net.stats(1).half_open, 1);
@@ -366,9 +367,9 @@ fn a_third_leg_counts_from_the_address_that_was_validated() {
     let mut net = two(17, true);
     without_third_leg(&mut net);
     let third = net.record.as_ref().unwrap().last().unwrap().clone();
-    net.inject(1, "10.6.6.6:666".parse().unwrap(), &third.bytes);
+    net.inject(1, "10.6.6.6:666".parse().unwrap(), &third.message);
     assert_eq!((net.stats(1).links, net.stats(1).half_open), (0, 1));
-    net.inject(1, third.from, &third.bytes);
+    net.inject(1, third.from, &third.message);
     assert_eq!((net.stats(1).links, net.stats(1).half_open), (1, 0));
 }
 
@@ -387,12 +388,12 @@ fn a_session_that_only_one_end_began_is_begun_again_without_a_word_or_a_loss() {
             // The next handshake is the other one's call.
             net.hosts[0].endpoint.disconnect(addr);
             net.run(5 * MS);
-            net.cuts.clear();
+            net.network.heal();
             net.connect(1, 0);
             net.run(6 * MS);
             assert_eq!(net.stats(0).welcome_out, 1);
         } else {
-            net.cuts.clear();
+            net.network.heal();
             net.hosts[0].endpoint.unreachable(now, addr);
         }
         net.run_until(3 * SECOND, "all", |net| net.witness.deliveries == 40);

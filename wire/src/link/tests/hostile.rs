@@ -58,9 +58,9 @@ impl Stranger {
         net.flush();
         let answers: Vec<_> = net.record.take().unwrap();
         assert!(answers.iter().all(|wire| wire.to == self.addr), "only the packet's own source is answered");
-        let out: usize = answers.iter().map(|wire| wire.bytes.len()).sum();
+        let out: usize = answers.iter().map(|wire| wire.message.len()).sum();
         assert!(out <= datagram.len(), "{out} bytes for {}", datagram.len());
-        answers.into_iter().map(|wire| wire.bytes).collect()
+        answers.into_iter().map(|wire| wire.message).collect()
     }
 
     fn cookie(&mut self, net: &mut Net) -> Vec<u8> {
@@ -204,7 +204,7 @@ fn replayed_datagrams_of_all_kinds_do_nothing() {
         for _ in 0..3 {
             for wire in &record {
                 let host = usize::from(wire.to == net.hosts[1].addr);
-                net.inject(host, wire.from, &wire.bytes);
+                net.inject(host, wire.from, &wire.message);
                 net.flush();
             }
             net.run(100 * MS);
@@ -238,8 +238,8 @@ fn an_older_hello_that_is_replayed_takes_no_place_of_a_newer_one() {
             net.inject(1, caller, hello);
         }
         net.run(SECOND);
-        let is_hello = |wire: &Wire| wire.from == caller && wire.bytes.len() == 1200;
-        hellos.extend(net.record.take().unwrap().into_iter().filter(is_hello).map(|wire| wire.bytes));
+        let is_hello = |wire: &Wire| wire.from == caller && wire.message.len() == 1200;
+        hellos.extend(net.record.take().unwrap().into_iter().filter(is_hello).map(|wire| wire.message));
     }
     assert_eq!((net.stats(1).handshakes, net.stats(1).drop_unknown_connection), (3, 0));
 }
@@ -258,7 +258,7 @@ fn old_packets_are_no_sign_of_life() {
     net.run(SECOND);
     let from = net.hosts[1].addr;
     for wire in record.iter().filter(|wire| wire.from == from) {
-        net.inject(0, from, &wire.bytes);
+        net.inject(0, from, &wire.message);
     }
     assert_eq!(net.hosts[0].endpoint.remote(link).unwrap().last_heard, before);
     assert!(net.stats(0).drop_duplicate >= 20);
@@ -353,7 +353,7 @@ fn who_speaks_no_common_version_is_called_on_and_never_believed() {
     net.record = Some(Vec::new());
     net.hosts[0].endpoint.connect(now, to);
     net.flush();
-    let hello = net.record.take().unwrap().remove(0).bytes;
+    let hello = net.record.take().unwrap().remove(0).message;
     let Ok(Peeked::Long { src_cid, .. }) = peek(&hello) else { panic!("no HELLO") };
     let mut answer = Vec::new();
     crate::datagram::put_version_negotiation(
@@ -480,7 +480,7 @@ fn any_bytes_from_anywhere_are_survived() {
         for _ in 0..30_000 {
             let mut bytes = match rng.below(3) {
                 0 => (0..rng.below(100)).map(|_| rng.u64() as u8).collect(),
-                _ => record[rng.below(record.len() as u64) as usize].bytes.clone(),
+                _ => record[rng.below(record.len() as u64) as usize].message.clone(),
             };
             for _ in 0..rng.below(4) {
                 if !bytes.is_empty() {

@@ -1,5 +1,7 @@
 //! Keys are replaced within their usage limit, and sessions continue.
 
+use haystack_kit::Faults;
+
 use super::net::*;
 use crate::datagram::{Peeked, peek};
 use crate::frame::Class;
@@ -37,7 +39,7 @@ fn finish(net: &mut Net) -> u64 {
     net.run_until(60 * SECOND, "delivery", |net| net.witness.missing(a, b) + net.witness.missing(b, a) == 0);
     let mut events = net.hosts.iter().flat_map(|host| &host.events);
     assert!(!events.any(|event| matches!(event, LinkEvent::Down { .. })), "a session ended");
-    let counts = net.record.iter().flatten().filter_map(|wire| match peek(&wire.bytes) {
+    let counts = net.record.iter().flatten().filter_map(|wire| match peek(&wire.message) {
         Ok(Peeked::Short { packet_number, .. }) => Some(packet_number + 1),
         _ => None,
     });
@@ -50,7 +52,8 @@ fn keys_are_replaced_early_even_if_only_one_end_counts() {
         for (client, from) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
             for (seed, rate) in [(1, 0.0), (2, 0.05), (3, 0.1)] {
                 let mut net = pair(seed, true, client, limits);
-                net.faults = Faults { loss: rate, duplication: rate, replay: rate, jitter: MS, ..net.faults };
+                net.network.faults =
+                    Faults { loss: rate, duplication: rate, replay: rate, jitter: MS, ..net.network.faults };
                 stream(&mut net, from);
                 let (used, handshakes) = (finish(&mut net), net.stats(0).handshakes);
                 let case = format!("{limits:?}, client {client}, from {from}, seed {seed}");
@@ -66,10 +69,10 @@ fn an_exhausted_key_is_not_used_while_handshakes_fail() {
     for (client, from) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut net = pair(4, true, client, [LIMIT, LIMIT]);
         // Messages fit, a padded HELLO does not.
-        let longest = core::mem::replace(&mut net.longest, 1000);
+        let longest = core::mem::replace(&mut net.network.faults.mtu, 1000);
         stream(&mut net, from);
         assert!(!net.is_established(from, 1 - from));
-        net.longest = longest;
+        net.network.faults.mtu = longest;
         assert_eq!(finish(&mut net), LIMIT);
     }
 }
@@ -80,9 +83,9 @@ fn packets_that_fail_authentication_count_against_the_key() {
     net.send(0, 1, Class::Client, 100).unwrap();
     net.flush();
     let mut corrupt = net.record.as_ref().unwrap()[0].clone();
-    *corrupt.bytes.last_mut().unwrap() ^= 1;
+    *corrupt.message.last_mut().unwrap() ^= 1;
     for _ in 0..LIMIT {
-        net.inject(1, corrupt.from, &corrupt.bytes);
+        net.inject(1, corrupt.from, &corrupt.message);
         net.run(MS);
     }
     assert_eq!(net.stats(1).handshakes, 2);

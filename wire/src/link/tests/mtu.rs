@@ -10,9 +10,9 @@ fn transfer(net: &mut Net) -> (usize, crate::time::Duration) {
     let (before, start) = (net.witness.deliveries, net.now);
     net.send(0, 1, Class::Bulk, 4 << 20).unwrap();
     net.run_until(60 * SECOND, "4 MiB", |net| net.witness.deliveries > before);
-    let longest = net.longest;
+    let longest = net.network.faults.mtu;
     let sent = net.record.take().unwrap();
-    let arrived = sent.iter().map(|wire| wire.bytes.len()).filter(|len| *len <= longest);
+    let arrived = sent.iter().map(|wire| wire.message.len()).filter(|len| *len <= longest);
     (arrived.max().unwrap(), net.now - start)
 }
 
@@ -32,7 +32,7 @@ fn datagrams_become_as_long_as_the_path_takes() {
         assert!(net.stats(0).mtu_probes <= 5);
     }
     let mut jumbo = Net::pair_at(2, true, 5 * MS);
-    jumbo.longest = 9000;
+    jumbo.network.faults.mtu = 9000;
     assert_eq!(transfer(&mut jumbo).0, 1472, "jumbo frames are rare, and tried only where much is sent");
     use_much(&mut jumbo);
     assert_eq!(transfer(&mut jumbo).0, 8972);
@@ -43,7 +43,7 @@ fn a_path_that_becomes_narrow_in_the_middle_holds_nothing_up_for_long() {
     let mut net = Net::pair_at(3, true, 5 * MS);
     let usual = transfer(&mut net).1;
     for (longest, narrowed) in [(1400, 1), (1250, 2)] {
-        net.longest = longest;
+        net.network.faults.mtu = longest;
         let (arrived, took) = transfer(&mut net);
         assert!(arrived <= longest && arrived >= 1200);
         assert_eq!(net.stats(0).paths_narrowed, narrowed);
@@ -51,7 +51,7 @@ fn a_path_that_becomes_narrow_in_the_middle_holds_nothing_up_for_long() {
         // What lies between is found again.
         assert_eq!(transfer(&mut net).0, if longest == 1400 { 1372 } else { 1200 });
     }
-    net.longest = 1472;
+    net.network.faults.mtu = 1472;
     net.run(601 * SECOND);
     transfer(&mut net);
     assert_eq!(transfer(&mut net).0, 1472, "it is tried again after a while");
@@ -61,7 +61,7 @@ fn a_path_that_becomes_narrow_in_the_middle_holds_nothing_up_for_long() {
 fn a_lone_message_comes_through_a_path_that_has_become_narrow() {
     let mut net = Net::pair_at(4, false, 5 * MS);
     transfer(&mut net);
-    net.longest = 1250;
+    net.network.faults.mtu = 1250;
     let before = net.witness.deliveries;
     net.send(0, 1, Class::Broadcast, 1400).unwrap();
     net.run_until(SECOND, "a message of one long datagram", |net| net.witness.deliveries > before);
@@ -71,9 +71,9 @@ fn a_lone_message_comes_through_a_path_that_has_become_narrow() {
 fn what_still_fits_does_not_hide_that_longer_datagrams_vanish() {
     for (before, after, long, fits) in [(8972, 1472, 8000, 1300), (1472, 1372, 1420, 1300)] {
         let mut net = Net::pair_at(5, true, 5 * MS);
-        net.longest = before;
+        net.network.faults.mtu = before;
         use_much(&mut net);
-        net.longest = after;
+        net.network.faults.mtu = after;
         for _ in 0..20 {
             for len in [long, fits] {
                 net.send(0, 1, Class::Client, len).unwrap();
@@ -92,14 +92,14 @@ fn what_still_fits_does_not_hide_that_longer_datagrams_vanish() {
 fn a_path_that_was_cut_is_as_wide_as_before() {
     for length in 1_u32..40 {
         let mut net = Net::pair_at(length.into(), true, 5 * MS);
-        net.faults.jitter = 5 * MS;
+        net.network.faults.jitter = 5 * MS;
         transfer(&mut net);
         net.cut(0, 1);
         for _ in 0..40 {
             net.send(0, 1, Class::Bulk, 60_000).unwrap();
         }
         net.run(length * 50 * MS);
-        net.cuts.clear();
+        net.network.heal();
         transfer(&mut net);
         assert_eq!(net.stats(0).paths_narrowed, 0, "after {length} times 50 ms");
     }
@@ -109,7 +109,7 @@ fn a_path_that_was_cut_is_as_wide_as_before() {
 fn fair_loss_messages_come_through_a_path_that_has_become_narrow() {
     let mut net = Net::pair_at(7, true, 5 * MS);
     transfer(&mut net);
-    net.longest = 1250;
+    net.network.faults.mtu = 1250;
     net.hosts[1].datagrams.clear();
     let link = net.link(0, 1).unwrap();
     for _ in 0..20 {

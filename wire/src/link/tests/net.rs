@@ -1,9 +1,10 @@
-//! A small network in virtual time: endpoints, faults, and a witness of what was sent and delivered.
+//! Endpoints on a simulated network, with a checker of the perfect-link properties.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use haystack_kit::{Envelope, Faults, Network};
 
 use super::super::*;
 use crate::frame::Class;
@@ -15,19 +16,8 @@ use crate::time::{Duration, Instant};
 pub(super) const MS: Duration = Duration::from_millis(1);
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const NETWORK: NetworkId = NetworkId([9; 16]);
-
-/// What the network does to datagrams.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Faults {
-    pub(super) loss: f64,
-    pub(super) duplication: f64,
-    pub(super) corruption: f64,
-    /// Delay in either direction, and how much more it may be.
-    pub(super) delay: Duration,
-    pub(super) jitter: Duration,
-    /// Chance that a recorded older datagram is sent once more, to the same receiver from the same address.
-    pub(super) replay: f64,
-}
+/// A healthy link with the UDP payload limit of Ethernet and IPv4.
+pub(super) const ETHERNET: Faults = Faults { delay: MS, mtu: 1472, ..Faults::NONE };
 
 /// One process.
 pub(super) struct Host {
@@ -45,12 +35,7 @@ pub(super) struct Host {
 }
 
 /// A datagram that was sent.
-#[derive(Clone)]
-pub(super) struct Wire {
-    pub(super) from: SocketAddr,
-    pub(super) to: SocketAddr,
-    pub(super) bytes: Vec<u8>,
-}
+pub(super) type Wire = Envelope<Vec<u8>, SocketAddr>;
 
 impl Host {
     pub(super) fn downs(&self, wanted: DownReason) -> usize {
@@ -65,20 +50,13 @@ pub(super) struct Net {
     pub(super) now: Instant,
     pub(super) rng: Rng,
     pub(super) hosts: Vec<Host>,
-    pub(super) faults: Faults,
+    pub(super) network: Network<Vec<u8>, SocketAddr>,
     /// More addresses of hosts. They answer from the address that was asked.
     pub(super) aliases: Vec<(SocketAddr, usize)>,
     /// What goes to the first address leaves from the second.
     pub(super) routes: Vec<(SocketAddr, SocketAddr)>,
-    /// Directions that swallow everything.
-    pub(super) cuts: Vec<(SocketAddr, SocketAddr)>,
-    /// Longest datagram that arrives, in bytes.
-    pub(super) longest: usize,
     /// Everything that was sent, if recorded.
     pub(super) record: Option<Vec<Wire>>,
-    queue: BTreeMap<(Instant, u64), Wire>,
-    queued: u64,
-    old: Vec<Wire>,
     pub(super) witness: Witness,
     /// Timeouts are handled at every occasion, whether due or not.
     pub(super) spurious: bool,
@@ -96,9 +74,6 @@ pub(super) struct Witness {
     floor: BTreeMap<(LinkEnd, LinkEnd, Class), usize>,
     pub(super) deliveries: u64,
 }
-
-/// Longest datagram over Ethernet and IPv4, in bytes.
-const ETHERNET: usize = 1472;
 
 /// A message that names itself.
 pub(super) fn message(number: u64, len: usize) -> Bytes {
@@ -187,15 +162,10 @@ impl Net {
             now: Instant::ZERO + SECOND,
             rng,
             hosts: Vec::new(),
-            faults: Faults { delay: MS, ..Faults::default() },
+            network: Network::new(seed, ETHERNET),
             aliases: Vec::new(),
             routes: Vec::new(),
-            cuts: Vec::new(),
-            longest: ETHERNET,
             record: None,
-            queue: BTreeMap::new(),
-            queued: 0,
-            old: Vec::new(),
             witness: Witness::default(),
             spurious: false,
             trace: 0,
@@ -356,8 +326,8 @@ impl Net {
             let (from, before) = (self.hosts[at].addr, buf.len());
             while let Some(transmit) = self.hosts[at].endpoint.append_transmit(self.now, &mut buf) {
                 self.hosts[at].sent += 1;
-                let bytes = buf.split_off(before);
-                self.put_on_wire(Wire { from, to: transmit.to, bytes });
+                let message = buf.split_off(before);
+                self.put_on_wire(Wire { from, to: transmit.to, message });
             }
             assert_eq!(buf, b"others");
         }
@@ -368,11 +338,6 @@ impl Net {
         let usual = core::mem::replace(&mut self.hosts[at].addr, from);
         self.flush();
         self.hosts[at].addr = usual;
-    }
-
-    /// Loses all that is on its way.
-    pub(super) fn drop_queue(&mut self) {
-        self.queue.clear();
     }
 
     fn fetch(&mut self, at: usize) {
@@ -397,48 +362,12 @@ impl Net {
 
     fn put_on_wire(&mut self, mut wire: Wire) {
         wire.from = self.routes.iter().find(|(to, _)| *to == wire.to).map_or(wire.from, |(_, from)| *from);
-        let sum = self.now.as_nanos() ^ u64::from(crc32fast::hash(&wire.bytes)) << 20;
+        let sum = self.now.as_nanos() ^ u64::from(crc32fast::hash(&wire.message)) << 20;
         self.trace = self.trace.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17) ^ sum;
+        self.network.send_datagram(self.now.as_nanos(), wire.from, wire.to, &wire.message);
         if let Some(record) = &mut self.record {
-            record.push(wire.clone());
+            record.push(wire);
         }
-        if self.faults.replay > 0.0 {
-            if self.old.len() < 2000 {
-                self.old.push(wire.clone());
-            } else {
-                let at = self.rng.below(2000) as usize;
-                self.old[at] = wire.clone();
-            }
-            if self.rng.chance(self.faults.replay) {
-                let at = self.rng.below(self.old.len() as u64) as usize;
-                self.schedule(self.old[at].clone());
-            }
-        }
-        if wire.bytes.len() > self.longest && !wire.to.ip().is_loopback() {
-            return;
-        }
-        if self.cuts.contains(&(wire.from, wire.to)) || self.rng.chance(self.faults.loss) {
-            return;
-        }
-        if self.rng.chance(self.faults.duplication) {
-            self.schedule(wire.clone());
-        }
-        if self.rng.chance(self.faults.corruption) {
-            let bit = self.rng.below(wire.bytes.len() as u64 * 8) as usize;
-            wire.bytes[bit / 8] ^= 1 << (bit % 8);
-            if self.rng.chance(0.3) {
-                let len = self.rng.below(wire.bytes.len() as u64) as usize;
-                wire.bytes.truncate(len);
-            }
-        }
-        self.schedule(wire);
-    }
-
-    fn schedule(&mut self, wire: Wire) {
-        let jitter = self.rng.below(self.faults.jitter.as_nanos() as u64 + 1);
-        let at = self.now + self.faults.delay + Duration::from_nanos(jitter);
-        self.queue.insert((at, self.queued), wire);
-        self.queued += 1;
     }
 
     /// Hands a datagram in as if it came from `from`.
@@ -449,7 +378,7 @@ impl Net {
 
     /// When something happens next.
     fn next(&self) -> Option<Instant> {
-        let arrival = self.queue.first_key_value().map(|((at, _), _)| *at);
+        let arrival = self.network.next_arrival().map(Instant::from_nanos);
         let timeouts = self.hosts.iter().filter_map(|host| host.endpoint.poll_timeout());
         timeouts.chain(arrival).min()
     }
@@ -462,14 +391,11 @@ impl Net {
             return false;
         };
         self.now = self.now.max(next);
-        while let Some(((at, _), _)) = self.queue.first_key_value()
-            && *at <= self.now
-        {
-            let (_, wire) = self.queue.pop_first().unwrap();
+        while let Some(wire) = self.network.receive(self.now.as_nanos()) {
             let alias = self.aliases.iter().find(|(addr, _)| *addr == wire.to).map(|(_, host)| *host);
             let receiver = alias.or_else(|| self.hosts.iter().position(|host| host.addr == wire.to));
             if let Some(host) = receiver {
-                self.inject(host, wire.from, &wire.bytes);
+                self.inject(host, wire.from, &wire.message);
                 if alias.is_some() {
                     self.flush_as(host, wire.to);
                 }
@@ -524,7 +450,7 @@ impl Net {
     /// The same at this distance.
     pub(super) fn pair_at(seed: u64, sealed: bool, delay: Duration) -> Self {
         let mut net = Self::new(seed, sealed);
-        net.faults.delay = delay;
+        net.network.faults.delay = delay;
         let setup = net.peer();
         net.add(setup.clone());
         net.add(setup);
@@ -536,7 +462,6 @@ impl Net {
 
     /// Cuts both directions.
     pub(super) fn cut(&mut self, a: usize, b: usize) {
-        let (a, b) = (self.hosts[a].addr, self.hosts[b].addr);
-        self.cuts.extend([(a, b), (b, a)]);
+        self.network.cut_both(self.hosts[a].addr, self.hosts[b].addr);
     }
 }

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use haystack_kit::Faults;
+
 use super::super::{DownReason, LinkEvent};
 use super::net::*;
 use crate::frame::Class;
@@ -22,7 +24,7 @@ fn random_faults(rng: &mut Rng) -> Faults {
     let (loss, duplication, corruption, replay) = (some(0.4), some(0.3), some(0.1), some(0.1));
     let delay = Duration::from_micros(10 + rng.below(60_000));
     let jitter = if rng.chance(0.5) { Duration::from_micros(rng.below(100_000)) } else { Duration::ZERO };
-    Faults { loss, duplication, corruption, delay, jitter, replay }
+    Faults { loss, duplication, corruption, truncation: 0.3 * corruption, delay, jitter, replay, ..ETHERNET }
 }
 
 fn all_arrived(net: &Net) -> bool {
@@ -33,11 +35,10 @@ fn all_arrived(net: &Net) -> bool {
 /// Cuts, heals and new handshakes of processes that know each other already.
 fn disturb(net: &mut Net, a: usize, b: usize) {
     if net.rng.chance(0.2) {
-        let cut = (net.hosts[a].addr, net.hosts[b].addr);
-        net.cuts.push(cut);
+        net.network.cut(net.hosts[a].addr, net.hosts[b].addr);
     }
     if net.rng.chance(0.2) {
-        net.cuts.clear();
+        net.network.heal();
     }
     if net.rng.chance(0.2) {
         let (now, addr) = (net.now, net.hosts[b].addr);
@@ -66,7 +67,7 @@ fn storm_in(mut net: Net, seed: u64) -> u64 {
     for _ in 0..3 {
         net.add(setup.clone());
     }
-    net.faults = random_faults(&mut net.rng);
+    net.network.faults = random_faults(&mut net.rng);
     for (a, b) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
         net.connect(a, b);
     }
@@ -77,8 +78,8 @@ fn storm_in(mut net: Net, seed: u64) -> u64 {
         disturb(&mut net, a, b);
         send_some(&mut net, a, b);
     }
-    net.cuts.clear();
-    net.faults.loss = net.faults.loss.min(0.2);
+    net.network.heal();
+    net.network.faults.loss = net.network.faults.loss.min(0.2);
     net.run_until(120 * SECOND, "everything arrives", all_arrived);
     net.run_until(30 * SECOND, "all links up", |net| net.hosts.iter().all(|host| host.links.len() >= 2));
     net.run(2 * SECOND);
@@ -127,7 +128,7 @@ fn churn(seed: u64, sealed: bool) {
     for setup in &setups {
         net.add(setup.clone());
     }
-    net.faults = random_faults(&mut net.rng);
+    net.network.faults = random_faults(&mut net.rng);
     let calls = [(0, 1), (1, 0), (0, 2), (2, 1), (3, 0), (3, 1), (3, 2)];
     for (a, b) in calls {
         net.connect(a, b);
@@ -160,8 +161,8 @@ fn churn(seed: u64, sealed: bool) {
             net.hosts[3].endpoint.close(now, link);
         }
     }
-    net.cuts.clear();
-    net.faults = Faults { delay: net.faults.delay, ..Faults::default() };
+    net.network.heal();
+    net.network.faults = Faults { delay: net.network.faults.delay, ..ETHERNET };
     let up = |net: &Net| calls.iter().all(|(a, b)| net.is_established(*a, *b) && net.is_established(*b, *a));
     // Who has nothing to say to a process does not notice its end: there are heartbeats.
     for _ in 0..200 {
@@ -207,8 +208,8 @@ fn crossed_handshakes_do_not_mix_sessions() {
             net.aliases.push((alias, host));
             net.hosts[1 - host].endpoint.connect(now, alias);
         }
-        net.faults.jitter = net.rng.below(3) as u32 * MS;
-        net.faults.loss = net.rng.below(3) as f64 * 0.1;
+        net.network.faults.jitter = net.rng.below(3) as u32 * MS;
+        net.network.faults.loss = net.rng.below(3) as f64 * 0.1;
         for _ in 0..40 {
             net.run(MS);
             send_some(&mut net, 0, 1);
@@ -226,7 +227,7 @@ fn crossed_handshakes_do_not_mix_sessions() {
 #[test]
 fn a_message_of_16_mib_arrives_over_a_bad_path() {
     let mut net = Net::pair(5, false);
-    net.faults = Faults { loss: 0.02, duplication: 0.02, delay: MS, jitter: MS, ..Faults::default() };
+    net.network.faults = Faults { loss: 0.02, duplication: 0.02, delay: MS, jitter: MS, ..ETHERNET };
     net.send(0, 1, Class::Bulk, 16 << 20).unwrap();
     net.send(0, 1, Class::Broadcast, 100).unwrap();
     net.run_until(60 * SECOND, "16 MiB", all_arrived);
@@ -238,7 +239,7 @@ fn a_link_between_peers_outlives_any_silence() {
     net.cut(0, 1);
     net.send(0, 1, Class::Broadcast, 100).unwrap();
     net.run(24 * 3600 * SECOND);
-    net.cuts.clear();
+    net.network.heal();
     net.run_until(2 * SECOND, "the message of yesterday", all_arrived);
     assert!(net.hosts.iter().all(|host| host.links.len() == 1 && host.events.len() == 1));
 }
@@ -264,24 +265,24 @@ fn late_answer_over_another_way(seed: u64, confirmed: bool) {
     net.hosts[0].endpoint.connect(now, other_there);
     net.record = Some(Vec::new());
     net.run_until(SECOND, "half open", |net| net.stats(1).half_open == 1);
-    net.drop_queue();
+    net.network.drop_in_flight();
     let answer = net.record.take().unwrap().pop().unwrap();
     assert_eq!((answer.from, answer.to), (other_there, other_here));
-    net.cuts.push((other_there, other_here));
+    net.network.cut(other_there, other_here);
     net.connect(0, 1);
     net.run_until(SECOND, "up here", |net| net.is_established(0, 1));
     if confirmed {
         net.run(10 * MS);
     }
-    net.cuts.push((there, here));
+    net.network.cut(there, here);
     for class in Class::ALL {
         net.send(0, 1, class, 100).unwrap();
     }
     net.run(4 * SECOND);
     assert_eq!(net.witness.deliveries, 4);
-    net.inject(0, answer.from, &answer.bytes);
+    net.inject(0, answer.from, &answer.message);
     net.run(SECOND);
-    net.cuts.clear();
+    net.network.heal();
     net.run(5 * SECOND);
     for (from, to) in [(0, 1), (1, 0)] {
         net.send(from, to, Class::Client, 100).unwrap();
@@ -305,7 +306,7 @@ fn a_third_leg_that_comes_late_over_another_way_doubles_nothing() {
         let (mut net, [here, there], [_, other_there]) = two_ways(seed);
         net.connect(0, 1);
         net.run_until(SECOND, "up here", |net| net.is_established(0, 1));
-        net.drop_queue();
+        net.network.drop_in_flight();
         net.cut(0, 1);
         net.record = Some(Vec::new());
         net.send(0, 1, Class::Broadcast, 100).unwrap();
@@ -316,9 +317,9 @@ fn a_third_leg_that_comes_late_over_another_way_doubles_nothing() {
         let (now, before) = (net.now, net.stats(1).welcome_out);
         net.hosts[0].endpoint.connect(now, other_there);
         net.run_until(SECOND, "an answer over the other way", |net| net.stats(1).welcome_out > before);
-        net.inject(1, late.from, &late.bytes);
+        net.inject(1, late.from, &late.message);
         net.run(5 * SECOND);
-        net.cuts.clear();
+        net.network.heal();
         net.run(5 * SECOND);
         assert_eq!(net.witness.deliveries, 1);
         assert!(net.hosts.iter().all(|host| host.events.len() == 1), "one session from beginning to end");

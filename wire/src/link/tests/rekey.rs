@@ -34,7 +34,7 @@ fn give(net: &mut Net, text: &str) {
 
 fn mesh(seed: u64, loss: f64) -> Net {
     let mut net = Net::new(seed, true);
-    net.faults.loss = loss;
+    net.network.faults.loss = loss;
     let setup = net.peer();
     for _ in 0..HOSTS {
         net.add(setup.clone());

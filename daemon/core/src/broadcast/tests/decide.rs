@@ -48,19 +48,19 @@ fn an_old_acknowledgement_arrives(mutations: Mutations) -> Net {
     let settle = Duration::from_millis(500);
     net.lead(0);
     net.run_for(settle);
-    net.cut = (0..5).map(|from| (0..5).map(|to| from.max(to) > 1).collect()).collect();
+    net.network.connect(5, |from, to| from.max(to) <= 1);
     net.hold = Some(|message| matches!(message, Message::Accepted { len, .. } if len.0 == 3));
     (1..=3).for_each(|value| assert!(net.propose(0, value)));
     net.run_for(settle);
     let old = net.held.pop().expect("an acknowledgement of three entries");
     assert_eq!((old.0, old.1), (1, 0));
     // 2, 3 and 4 decide something else, and tell 0 and 1.
-    net.cut = (0..5).map(|from| (0..5).map(|to| from.min(to) < 2).collect()).collect();
+    net.network.connect(5, |from, to| from.min(to) >= 2);
     net.lead(2);
     net.run_for(settle);
     assert!(net.propose(2, 4));
     net.run_for(settle);
-    net.cut = vec![vec![false; 5]; 5];
+    net.network.heal();
     net.run_for(Duration::from_secs(2));
     assert_eq!(net.core(1).len(), at(1));
     // 0 leads again with a majority, but only 3 takes its new entries.
@@ -68,17 +68,13 @@ fn an_old_acknowledgement_arrives(mutations: Mutations) -> Net {
     net.hold = None;
     net.lead(0);
     net.run_for(settle);
-    net.cut = (0..5)
-        .map(|from| (0..5).map(|to| ![0, 3].contains(&from) || ![0, 3].contains(&to)).collect())
-        .collect();
+    net.network.connect(5, |from, to| [0, 3].contains(&from) && [0, 3].contains(&to));
     (5..=6).for_each(|value| assert!(net.propose(0, value)));
     net.run_for(settle);
     net.deliver(old.0, old.1, old.2);
     net.run_for(settle);
     // Those who never saw the new entries go on without them.
-    net.cut = (0..5)
-        .map(|from| (0..5).map(|to| [0, 3].contains(&from) || [0, 3].contains(&to)).collect())
-        .collect();
+    net.network.connect(5, |from, to| ![0, 3].contains(&from) && ![0, 3].contains(&to));
     net.lead(1);
     net.run_for(settle);
     assert!(net.propose(1, 7));

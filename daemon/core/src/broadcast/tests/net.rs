@@ -1,38 +1,23 @@
-//! A small deterministic network of replicas with their state machines, and the checks that always run.
+//! Replicas with their state machines on a simulated network, and the invariants that are checked after every input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::rng::Rng;
+use haystack_wire::time::earliest;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 use super::super::{Broadcast, Config, Counters, ENTRY_OVERHEAD, Limits, Observed, Output, Role};
 use crate::mutation::Mutations;
 
-/// What goes wrong, and how often.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Faults {
-    pub(super) loss: f64,
-    pub(super) dup: f64,
-    /// Longest delay of a message, in microseconds.
-    pub(super) delay_us: u64,
-    /// Keeps messages of one sender and receiver in order.
-    pub(super) fifo: bool,
-    /// Chance that a turn goes on before it is flushed.
-    pub(super) lazy_flush: f64,
-    /// Chance that a snapshot's transfer fails.
-    pub(super) fetch_loss: f64,
-}
-
-impl Faults {
-    pub(super) const NONE: Self =
-        Self { loss: 0.0, dup: 0.0, delay_us: 1000, fifo: true, lazy_flush: 0.0, fetch_loss: 0.0 };
-}
+pub(super) const HEALTHY: Faults =
+    Faults { delay: Duration::from_micros(1), jitter: Duration::from_millis(1), fifo: true, ..Faults::NONE };
 
 /// Limits so small that chunks, windows, gaps, compaction and snapshots happen within a few entries.
 pub(super) fn tiny() -> Limits {
@@ -61,13 +46,14 @@ pub(super) struct Replica {
     seen: (Ballot, Ballot, LogIndex),
 }
 
+/// An input of a replica.
 #[derive(Clone, Debug)]
-enum Event {
-    Deliver { from: usize, to: usize, message: BroadcastMessage },
-    Seen { from: usize, to: usize, seen: Observed },
-    Flush(usize),
-    Frozen { node: usize, snapshot: SnapshotId },
-    Fetched { node: usize, from: NodeId, snapshot: SnapshotId },
+pub(super) enum Event {
+    Message(BroadcastMessage),
+    Heartbeat(Observed),
+    Flush,
+    Frozen(SnapshotId),
+    Fetched(NodeId, SnapshotId),
 }
 
 /// All replicas, what is on its way between them, and the one history that all must agree on.
@@ -76,21 +62,19 @@ pub(super) struct Net {
     pub(super) now: Instant,
     pub(super) ids: Vec<NodeId>,
     pub(super) nodes: Vec<Option<Replica>>,
-    pub(super) faults: Faults,
-    /// `cut[from][to]`: nothing passes.
-    pub(super) cut: Vec<Vec<bool>>,
+    pub(super) network: Network<Event>,
+    /// Probability that a flush is deferred.
+    pub(super) lazy_flush: f64,
+    /// Probability that a snapshot transfer fails.
+    pub(super) fetch_loss: f64,
     pub(super) canonical: Vec<u64>,
     pub(super) proposed: BTreeSet<u64>,
     /// Outgoing messages that match are kept here instead of sent.
     pub(super) hold: Option<fn(&BroadcastMessage) -> bool>,
     pub(super) held: Vec<(usize, usize, BroadcastMessage)>,
     pub(super) trace: u64,
-    pub(super) steps: u64,
     config: Config,
     chains: Vec<u64>,
-    queue: BTreeMap<(Instant, u64), Event>,
-    last_arrival: BTreeMap<(usize, usize), Instant>,
-    sequence: u64,
     top: u64,
     dead: Counted,
 }
@@ -135,19 +119,16 @@ impl Net {
             rng: Rng::from_u64(seed),
             now: Instant::from_nanos(1_000_000_000),
             nodes: Vec::new(),
-            faults: Faults::NONE,
-            cut: vec![vec![false; count]; count],
+            network: Network::new(seed, HEALTHY),
+            lazy_flush: 0.0,
+            fetch_loss: 0.0,
             canonical: Vec::new(),
             proposed: BTreeSet::new(),
             hold: None,
             held: Vec::new(),
             trace: seed,
-            steps: 0,
             config,
             chains: vec![crate::digest::EMPTY],
-            queue: BTreeMap::new(),
-            last_arrival: BTreeMap::new(),
-            sequence: 0,
             top: 0,
             dead: Counted::new(),
             ids,
@@ -193,13 +174,11 @@ impl Net {
         sum
     }
 
-    fn schedule(&mut self, at: Instant, event: Event) {
-        self.sequence += 1;
-        self.queue.insert((at, self.sequence), event);
-    }
-
-    fn delay(&mut self) -> Duration {
-        Duration::from_micros(1 + self.rng.below(self.faults.delay_us))
+    /// Delivers an event after `hops` network delays, outside the order of the link.
+    fn schedule(&mut self, hops: u32, from: usize, to: usize, event: Event) {
+        let Faults { delay, jitter, .. } = self.network.faults;
+        let hop = delay + Duration::from_nanos(self.rng.below(jitter.as_nanos() as u64));
+        self.network.deliver_at((self.now + hop * hops).as_nanos(), from, to, event);
     }
 
     /// Calls a method of a replica, ends the turn (now or soon), and does what it puts out.
@@ -210,9 +189,8 @@ impl Net {
     ) -> Option<T> {
         let now = self.now;
         let result = call(&mut self.nodes[node].as_mut()?.core, now);
-        if self.rng.chance(self.faults.lazy_flush) {
-            let at = now + self.delay();
-            self.schedule(at, Event::Flush(node));
+        if self.rng.chance(self.lazy_flush) {
+            self.schedule(1, node, node, Event::Flush);
         } else {
             self.nodes[node].as_mut()?.core.flush(now);
         }
@@ -241,8 +219,7 @@ impl Net {
                 Output::Fetch { from, snapshot } => {
                     replica.fetching = Some((from, snapshot));
                     replica.fetched = None;
-                    let at = self.now + self.delay() * 10;
-                    self.schedule(at, Event::Fetched { node, from, snapshot });
+                    self.schedule(10, node, node, Event::Fetched(from, snapshot));
                 }
                 Output::Install { snapshot } => {
                     let (id, state) = replica.fetched.take().expect("only what was fetched is installed");
@@ -302,31 +279,18 @@ impl Net {
             replica.core.snapshot_frozen(self.now, snapshot);
             replica.core.flush(self.now);
         } else {
-            let at = self.now + self.delay();
-            self.schedule(at, Event::Frozen { node, snapshot });
+            self.schedule(1, node, node, Event::Frozen(snapshot));
         }
     }
 
     pub(super) fn send(&mut self, from: usize, to: usize, message: BroadcastMessage) {
-        assert_ne!(from, to, "nobody writes to himself");
+        assert_ne!(from, to, "a replica sent a message to itself");
         self.check_size(&message);
         if self.hold.is_some_and(|hold| hold(&message)) {
             self.held.push((from, to, message));
             return;
         }
-        let copies = 1 + usize::from(self.rng.chance(self.faults.dup));
-        for _ in 0..copies {
-            if self.cut[from][to] || self.rng.chance(self.faults.loss) {
-                continue;
-            }
-            let mut at = self.now + self.delay();
-            if self.faults.fifo {
-                let last = self.last_arrival.entry((from, to)).or_default();
-                at = at.max(*last + Duration::from_nanos(1));
-                *last = at;
-            }
-            self.schedule(at, Event::Deliver { from, to, message: message.clone() });
-        }
+        self.network.send(self.now.as_nanos(), from, to, Event::Message(message));
     }
 
     /// Rule 10.
@@ -392,36 +356,26 @@ impl Net {
             len: core.len(),
             decided: core.decided(),
         };
-        if !self.cut[from][to] && !self.rng.chance(self.faults.loss) {
-            let at = self.now + self.delay();
-            self.schedule(at, Event::Seen { from, to, seen });
+        if self.network.transmit(self.now.as_nanos(), from, to, 0) {
+            self.schedule(1, from, to, Event::Heartbeat(seen));
         }
     }
 
-    fn handle(&mut self, event: Event) {
-        match event {
-            Event::Deliver { from, to, message } => {
-                let from = self.ids[from];
-                self.with(to, |core, now| core.handle_message(now, from, message));
-            }
-            Event::Seen { from, to, seen } => {
-                let from = self.ids[from];
-                self.with(to, |core, now| core.observe(now, from, seen));
-            }
-            Event::Flush(node) => {
-                self.with(node, |core, now| core.flush(now));
-            }
-            Event::Frozen { node, snapshot } => {
-                self.with(node, |core, now| core.snapshot_frozen(now, snapshot));
-            }
-            Event::Fetched { node, from, snapshot } => self.fetched(node, from, snapshot),
+    fn handle(&mut self, Envelope { from, to, message }: Envelope<Event>) {
+        let from = self.ids[from];
+        match message {
+            Event::Message(message) => _ = self.with(to, |core, now| core.handle_message(now, from, message)),
+            Event::Heartbeat(seen) => _ = self.with(to, |core, now| core.observe(now, from, seen)),
+            Event::Flush => _ = self.with(to, |core, now| core.flush(now)),
+            Event::Frozen(snapshot) => _ = self.with(to, |core, now| core.snapshot_frozen(now, snapshot)),
+            Event::Fetched(source, snapshot) => self.fetched(to, source, snapshot),
         }
     }
 
     fn fetched(&mut self, node: usize, from: NodeId, snapshot: SnapshotId) {
         let source = self.ids.iter().position(|id| *id == from).expect("a replica");
-        let reachable = !self.cut[source][node] && !self.cut[node][source];
-        let lost = !reachable || self.rng.chance(self.faults.fetch_loss);
+        let reachable = !self.network.is_cut(source, node) && !self.network.is_cut(node, source);
+        let lost = !reachable || self.rng.chance(self.fetch_loss);
         let frozen = self.nodes[source].as_ref().and_then(|replica| replica.frozen.clone());
         let Some(replica) = &mut self.nodes[node] else { return };
         if replica.fetching != Some((from, snapshot)) {
@@ -439,33 +393,23 @@ impl Net {
         }
     }
 
-    /// Lets everything happen that happens until `until`.
-    pub(super) fn run_until(&mut self, until: Instant) {
+    pub(super) fn run_for(&mut self, time: Duration) {
+        let until = self.now + time;
         loop {
             let timer =
                 self.live().into_iter().filter_map(|node| Some((self.core(node).poll_timeout()?, node)));
             let timer = timer.min();
-            let event = self.queue.first_key_value().map(|(key, _)| *key);
-            let at = timer.map(|(at, _)| at).into_iter().chain(event.map(|(at, _)| at)).min();
-            let Some(at) = at.filter(|at| *at <= until) else { break };
-            self.steps += 1;
+            let arrival = self.network.next_arrival().map(Instant::from_nanos);
+            let next = earliest([timer.map(|(at, _)| at), arrival]);
+            let Some(at) = next.filter(|at| *at <= until) else { break };
             self.now = self.now.max(at);
-            match (timer, event) {
-                (Some((due, node)), _) if due <= at => {
-                    self.with(node, |core, now| core.handle_timeout(now));
-                }
-                (_, Some(key)) => {
-                    let event = self.queue.remove(&key).expect("just seen");
-                    self.handle(event);
-                }
-                _ => break,
+            if let Some((_, node)) = timer.filter(|(due, _)| *due <= at) {
+                self.with(node, |core, now| core.handle_timeout(now));
+            } else if let Some(envelope) = self.network.receive(at.as_nanos()) {
+                self.handle(envelope);
             }
         }
-        self.now = self.now.max(until);
-    }
-
-    pub(super) fn run_for(&mut self, time: Duration) {
-        self.run_until(self.now + time);
+        self.now = until;
     }
 
     /// The ready leader with the highest ballot, if it is also the highest promise anywhere.
@@ -477,6 +421,6 @@ impl Net {
 
     /// Gives `to` a message of `from`, now.
     pub(super) fn deliver(&mut self, from: usize, to: usize, message: BroadcastMessage) {
-        self.handle(Event::Deliver { from, to, message });
+        self.handle(Envelope { from, to, message: Event::Message(message) });
     }
 }

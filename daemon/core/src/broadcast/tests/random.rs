@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use haystack_kit::Faults;
 use haystack_wire::rng::Rng;
 
 use super::super::Role;
-use super::net::{Counted, Faults, Net, STOP, tiny};
+use super::net::{Counted, HEALTHY, Net, STOP, tiny};
 use crate::mutation::Mutations;
 
 /// What a run does beside breaking links; the fields are chances per action.
@@ -13,6 +14,8 @@ use crate::mutation::Mutations;
 pub(super) struct Chaos {
     pub(super) count: usize,
     pub(super) faults: Faults,
+    lazy_flush: f64,
+    fetch_loss: f64,
     pub(super) actions: u64,
     pub(super) lead: f64,
     pub(super) cut: f64,
@@ -31,13 +34,14 @@ impl Chaos {
         let mut pick = |choices: &[f64]| choices[rng.below(choices.len() as u64) as usize];
         let faults = Faults {
             loss: pick(&[0.0, 0.02, 0.1, 0.3]),
-            dup: pick(&[0.0, 0.1, 0.4]),
-            delay_us: pick(&[1000.0, 10_000.0, 60_000.0, 250_000.0]) as u64,
+            duplication: pick(&[0.0, 0.1, 0.4]),
+            jitter: Duration::from_micros(pick(&[1000.0, 10_000.0, 60_000.0, 250_000.0]) as u64),
             fifo: pick(&[0.0, 0.0, 1.0]) > 0.5,
-            lazy_flush: pick(&[0.0, 0.3]),
-            fetch_loss: pick(&[0.0, 0.3]),
+            ..HEALTHY
         };
         Self {
+            lazy_flush: pick(&[0.0, 0.3]),
+            fetch_loss: pick(&[0.0, 0.3]),
             count: pick(&[3.0, 3.0, 5.0]) as usize,
             faults,
             actions: 300,
@@ -64,7 +68,7 @@ pub(super) fn run(seed: u64, mutations: Mutations, adjust: impl FnOnce(&mut Chao
     let mut chaos = Chaos::draw(&mut rng);
     adjust(&mut chaos);
     let mut net = Net::new(seed ^ 0x5eed, chaos.count, tiny(), mutations);
-    net.faults = chaos.faults;
+    (net.network.faults, net.lazy_flush, net.fetch_loss) = (chaos.faults, chaos.lazy_flush, chaos.fetch_loss);
     let mut value = 0;
     for action in 0..chaos.actions {
         act(&mut net, &mut rng, &chaos, &mut value);
@@ -75,7 +79,7 @@ pub(super) fn run(seed: u64, mutations: Mutations, adjust: impl FnOnce(&mut Chao
             value += 1;
             net.propose(leader, STOP + value);
         }
-        let pause = rng.below(chaos.faults.delay_us * 2);
+        let pause = rng.below(chaos.faults.jitter.as_micros() as u64 * 2);
         net.run_for(Duration::from_micros(pause));
     }
     // Half of the seeds must get by on timers alone.
@@ -112,13 +116,14 @@ fn act(net: &mut Net, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
     }
     if rng.chance(chaos.cut) {
         let (a, b) = (rng.below(chaos.count as u64) as usize, rng.below(chaos.count as u64) as usize);
-        net.cut[a][b] = !net.cut[a][b];
+        let cut = !net.network.is_cut(a, b);
+        net.network.set_cut(a, b, cut);
         if rng.chance(0.5) {
-            net.cut[b][a] = net.cut[a][b];
+            net.network.set_cut(b, a, cut);
         }
     }
     if rng.chance(chaos.cut / 4.0) {
-        net.cut = vec![vec![false; chaos.count]; chaos.count];
+        net.network.heal();
     }
     if rng.chance(chaos.crash) && live.len() * 2 > chaos.count + 1 {
         net.crash(node);
@@ -142,9 +147,8 @@ fn act(net: &mut Net, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
 
 /// All cuts heal; the crashed stay gone. Every live replica must get everything, old and new.
 fn heal(net: &mut Net, rng: &mut Rng, value: &mut u64, heartbeats: bool) {
-    let count = net.nodes.len();
-    net.faults = Faults::NONE;
-    net.cut = vec![vec![false; count]; count];
+    (net.network.faults, net.lazy_flush, net.fetch_loss) = (HEALTHY, 0.0, 0.0);
+    net.network.heal();
     let live = net.live();
     let mut wanted: Vec<u64> = Vec::new();
     for round in 0..300 {

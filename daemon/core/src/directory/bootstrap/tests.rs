@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::message::directory::ListId;
 
 use super::*;
@@ -19,13 +20,14 @@ struct Host {
     writing: Option<(u64, Vec<u8>)>,
 }
 
+/// The sending process, the receiving process and the payload.
+type Message = (NodeId, NodeId, DirectoryMessage);
+
 struct World {
     now: Instant,
     rng: Rng,
     hosts: Vec<Host>,
-    wire: Vec<(NodeId, NodeId, DirectoryMessage)>,
-    cut: BTreeSet<(usize, usize)>,
-    loss: f64,
+    network: Network<Message>,
     founded: BTreeSet<ClusterId>,
     members: BTreeMap<NodeId, ClusterId>,
     /// Where each process lives or lived.
@@ -42,13 +44,12 @@ impl World {
                 writing: None,
             })
             .collect();
+        let faults = Faults { jitter: STEP, reordering: 0.1, reorder_window: 3 * STEP, ..Faults::NONE };
         Self {
             now: Instant::ZERO,
             rng: Rng::from_u64(seed),
             hosts,
-            wire: Vec::new(),
-            cut: BTreeSet::new(),
-            loss: 0.0,
+            network: Network::new(seed, faults),
             founded: BTreeSet::new(),
             members: BTreeMap::new(),
             lived: BTreeMap::new(),
@@ -78,13 +79,14 @@ impl World {
 
     /// The link between two hosts comes up, if it may: each hears the other's introduction.
     fn introduce(&mut self, from: usize, to: usize) {
-        if from == to || self.cut.contains(&(from, to)) {
+        if from == to {
             return;
         }
         let (Some(sender), Some(receiver)) = (&self.hosts[from].process, &self.hosts[to].process) else {
             return;
         };
-        self.wire.push((sender.me.node, receiver.me.node, sender.introduction()));
+        let message = (sender.me.node, receiver.me.node, sender.introduction());
+        self.network.send(self.now.as_nanos(), from, to, message);
     }
 
     fn crash(&mut self, at: usize) {
@@ -102,12 +104,6 @@ impl World {
         }
     }
 
-    fn host_of(&self, node: NodeId) -> Option<usize> {
-        self.hosts
-            .iter()
-            .position(|host| host.process.as_ref().is_some_and(|process| process.me.node == node))
-    }
-
     fn turn(&mut self) {
         self.now += STEP;
         for at in 0..self.hosts.len() {
@@ -118,27 +114,22 @@ impl World {
             }
             self.pump(at);
         }
-        for _ in 0..self.wire.len().min(20) {
-            let pick = self.rng.below(self.wire.len() as u64) as usize;
-            let (from, to, message) = self.wire.swap_remove(pick);
-            self.deliver(from, to, &message);
+        while let Some(envelope) = self.network.receive(self.now.as_nanos()) {
+            self.deliver(envelope);
         }
     }
 
-    fn deliver(&mut self, from: NodeId, to: NodeId, message: &DirectoryMessage) {
-        // What a process sent before it crashed may still arrive.
-        let sender = self.host_of(from).or_else(|| self.lived.get(&from).copied());
-        let (Some(sender), Some(at)) = (sender, self.host_of(to)) else { return };
-        if self.cut.contains(&(sender, at)) || self.rng.chance(self.loss) {
-            return;
-        }
-        let addr = self.hosts[sender].addr;
-        let now = self.now;
-        let Some(process) = &mut self.hosts[at].process else { return };
+    /// A message may outlive its sender, but never reaches a successor of its receiver.
+    fn deliver(
+        &mut self,
+        Envelope { from: sender, to: at, message: (from, to, message) }: Envelope<Message>,
+    ) {
+        let (now, addr) = (self.now, self.hosts[sender].addr);
+        let Some(process) = self.hosts[at].process.as_mut().filter(|one| one.me.node == to) else { return };
         if matches!(message, DirectoryMessage::Introduce { .. }) {
-            process.on_introduce(now, from, addr, message);
+            process.on_introduce(now, from, addr, &message);
         } else {
-            process.on_message(now, from, message.clone());
+            process.on_message(now, from, message);
         }
         self.pump(at);
     }
@@ -161,7 +152,10 @@ impl World {
         while let Some(output) = process.poll_output() {
             match output {
                 Output::ContactsChanged => {}
-                Output::Send { to, message } => self.wire.push((process.me.node, to, message)),
+                Output::Send { to, message } => {
+                    let message = (process.me.node, to, message);
+                    self.network.send(self.now.as_nanos(), at, self.lived[&to], message);
+                }
                 Output::Announce(..) => announce = true,
                 Output::Founded(list) => {
                     let before = self.members.insert(process.me.node, list.cluster);
@@ -177,8 +171,8 @@ impl World {
 
     /// Everyone runs, hears everyone, and nothing is lost any more.
     fn heal(&mut self) {
-        self.cut.clear();
-        self.loss = 0.0;
+        self.network.heal();
+        self.network.faults.loss = 0.0;
         for at in 0..self.hosts.len() {
             if self.hosts[at].process.is_none() {
                 self.start(at);
@@ -343,18 +337,16 @@ fn one_list_never_makes_two_clusters_and_always_one_after_healing() {
     for seed in 0..2_000 {
         let mut world = World::new(seed, if seed % 2 == 0 { 3 } else { 5 });
         let count = world.hosts.len();
-        world.loss = [0.0, 0.1, 0.4][(seed % 3) as usize];
+        world.network.faults.loss = [0.0, 0.1, 0.4][(seed % 3) as usize];
         for _ in 0..world.rng.below(400) {
             let (at, other) =
                 (world.rng.below(count as u64) as usize, world.rng.below(count as u64) as usize);
             match world.rng.below(40) {
                 0..4 if world.hosts[at].process.is_none() => world.start(at),
                 4 => world.crash(at),
-                5 => {
-                    world.cut.insert((at, other));
-                }
+                5 => world.network.cut(at, other),
                 6 => {
-                    world.cut.clear();
+                    world.network.heal();
                     (0..count).for_each(|to| world.introduce(at, to));
                 }
                 _ => {}

@@ -4,7 +4,7 @@ use haystack_wire::message::election::HeartbeatBody;
 use haystack_wire::time::Duration;
 
 use super::bench::{Bench, ack, ballot};
-use super::world::{World, ms, node};
+use super::world::{Harness, World, ms, node};
 use crate::election::Output;
 
 fn minutes(count: u64) -> Duration {
@@ -15,15 +15,15 @@ fn minutes(count: u64) -> Duration {
 fn assert_no_churn(mut world: World, name: &str) {
     let leader = world.settle();
     world.run(minutes(10));
-    assert_eq!(world.leads.len(), 1, "{name}: {:?}", world.leads);
-    assert!(world.step_downs.is_empty(), "{name}: {:?}", world.step_downs);
+    assert_eq!(world.shared.leads.len(), 1, "{name}: {:?}", world.shared.leads);
+    assert!(world.shared.step_downs.is_empty(), "{name}: {:?}", world.shared.step_downs);
     assert_eq!(world.worker(), Some(leader), "{name}");
 }
 
 #[test]
 fn one_leader_stays_for_ten_minutes_of_good_links() {
     for count in [1, 2, 3, 5] {
-        assert_no_churn(World::new(count as u64, count), &format!("{count} replicas"));
+        assert_no_churn(World::start(count as u64, count), &format!("{count} replicas"));
     }
 }
 
@@ -31,8 +31,8 @@ fn one_leader_stays_for_ten_minutes_of_good_links() {
 fn one_leader_stays_for_ten_minutes_of_five_percent_loss() {
     for count in [2, 3, 5] {
         for seed in 0..3 {
-            let mut world = World::new(seed, count);
-            world.all_links(|link| link.loss = 0.05);
+            let mut world = World::start(seed, count);
+            world.network.faults.loss = 0.05;
             assert_no_churn(world, &format!("{count} replicas, seed {seed}"));
         }
     }
@@ -41,12 +41,10 @@ fn one_leader_stays_for_ten_minutes_of_five_percent_loss() {
 #[test]
 fn duplicated_and_reordered_heartbeats_change_nothing() {
     for count in [2, 3, 5] {
-        let mut world = World::new(count as u64, count);
-        world.all_links(|link| {
-            link.duplication = 0.3;
-            link.loss = 0.02;
-            link.delay = (Duration::from_micros(50), ms(20));
-        });
+        let mut world = World::start(count as u64, count);
+        world.network.faults.duplication = 0.3;
+        world.network.faults.loss = 0.02;
+        world.network.faults.set_delay(Duration::from_micros(50), ms(20));
         assert_no_churn(world, &format!("{count} replicas"));
     }
 }
@@ -54,19 +52,21 @@ fn duplicated_and_reordered_heartbeats_change_nothing() {
 #[test]
 fn rounds_stretch_with_the_round_trip() {
     for (count, half) in [(3, 40), (5, 120)] {
-        let mut world = World::new(half, count);
-        world.all_links(|link| {
-            link.delay = (ms(half), ms(half + half / 8));
-            link.loss = 0.02;
-        });
-        for replica in &mut world.replicas {
+        let mut world = World::start(half, count);
+        world.network.faults.set_delay(ms(half), ms(half + half / 8));
+        world.network.faults.loss = 0.02;
+        for replica in &mut world.nodes {
             replica.election.set_rtt(ms(2 * half + half / 4));
         }
         world.run(ms(10_000));
         let leader = world.worker().expect("a leader over long links");
-        let (leads, step_downs) = (world.leads.len(), world.step_downs.len());
+        let (leads, step_downs) = (world.shared.leads.len(), world.shared.step_downs.len());
         world.run(minutes(10));
-        assert_eq!((world.leads.len(), world.step_downs.len()), (leads, step_downs), "{half} ms");
+        assert_eq!(
+            (world.shared.leads.len(), world.shared.step_downs.len()),
+            (leads, step_downs),
+            "{half} ms"
+        );
         assert_eq!(world.worker(), Some(leader));
     }
 }
@@ -118,21 +118,21 @@ fn answers_that_are_late_even_for_the_longest_round_keep_nobody_leading() {
 #[test]
 fn rounds_lengthen_by_themselves_when_all_answers_come_late() {
     for count in [2, 3, 5] {
-        let mut world = World::new(count as u64, count);
+        let mut world = World::start(count as u64, count);
         world.settle();
         let short = world.timeout();
         // Nobody tells the round trip, which is suddenly 300 ms in rounds of 100 ms.
-        world.all_links(|link| link.delay = (ms(150), ms(160)));
+        world.network.faults.set_delay(ms(150), ms(160));
         world.run(ms(6000));
         let leader = world.worker().expect("a leader in spite of late answers");
-        let leads = world.leads.len();
+        let leads = world.shared.leads.len();
         world.run(minutes(10));
-        assert_eq!((world.worker(), world.leads.len()), (Some(leader), leads), "{count} replicas");
+        assert_eq!((world.worker(), world.shared.leads.len()), (Some(leader), leads), "{count} replicas");
         // And they shorten again.
-        world.all_links(|link| link.delay = (ms(1), ms(2)));
+        world.network.faults.set_delay(ms(1), ms(2));
         world.run(minutes(5));
         assert_eq!(world.timeout(), short);
-        assert_eq!((world.worker(), world.leads.len()), (Some(leader), leads), "{count} replicas");
+        assert_eq!((world.worker(), world.shared.leads.len()), (Some(leader), leads), "{count} replicas");
     }
 }
 
@@ -140,11 +140,11 @@ fn rounds_lengthen_by_themselves_when_all_answers_come_late() {
 fn the_preferred_replica_leads_first() {
     for count in [1, 2, 3, 5] {
         for seed in 0..50 {
-            let mut world = World::new(seed, count);
-            world.all_links(|link| link.loss = 0.05 * (seed % 3) as f64);
+            let mut world = World::start(seed, count);
+            world.network.faults.loss = 0.05 * (seed % 3) as f64;
             let took = world.run_until(ms(1000), |world| world.worker().is_some());
             assert!(took.is_some(), "{count} replicas, seed {seed}");
-            assert_eq!(world.leads.len(), 1, "{count} replicas, seed {seed}");
+            assert_eq!(world.shared.leads.len(), 1, "{count} replicas, seed {seed}");
             assert_eq!(world.worker(), Some(count - 1), "{count} replicas, seed {seed}");
         }
     }
@@ -153,7 +153,7 @@ fn the_preferred_replica_leads_first() {
 #[test]
 fn founding_takes_a_few_round_trips_where_all_answer() {
     for seed in 0..50 {
-        let mut world = World::new(seed, 3);
+        let mut world = World::start(seed, 3);
         let took = world.run_until(ms(1000), |world| world.worker().is_some()).unwrap();
         assert!(took <= ms(40), "seed {seed}: {took:?}");
     }
@@ -162,8 +162,8 @@ fn founding_takes_a_few_round_trips_where_all_answer() {
 #[test]
 fn another_leads_when_the_preferred_replica_is_not_there() {
     for seed in 0..50 {
-        let mut world = World::new(seed, 3);
-        world.crash(2);
+        let mut world = World::start(seed, 3);
+        world.kill(2);
         let took = world.run_until(4 * world.timeout(), |world| world.worker().is_some());
         assert!(took.is_some(), "seed {seed}");
         assert_eq!(world.worker(), Some(1), "seed {seed}: the next by priority");
@@ -175,28 +175,28 @@ fn staggered_starts_found_once_a_majority_is_there_and_late_comers_follow() {
     for seed in 0..50 {
         let mut world = World::with_starts(seed, &[ms(0), ms(700 + seed), ms(3000), ms(3900), ms(9000)]);
         world.run(ms(2900));
-        assert!(world.leads.is_empty(), "two of five lead nothing");
+        assert!(world.shared.leads.is_empty(), "two of five lead nothing");
         let took = world.run_until(ms(100) + 4 * world.timeout(), |world| world.worker().is_some());
         assert!(took.is_some(), "seed {seed}");
         world.run(ms(1000));
         let leader = world.worker().unwrap();
         world.run(ms(20_000));
         assert_eq!(world.worker(), Some(leader), "seed {seed}");
-        let ballot = world.replicas[leader].state.promised;
+        let ballot = world.nodes[leader].state.promised;
         let follows =
-            |world: &World| world.replicas.iter().all(|replica| replica.state.accepted_round == ballot);
+            |world: &World| world.nodes.iter().all(|replica| replica.state.accepted_round == ballot);
         assert!(follows(&world), "seed {seed}: late comers follow");
     }
 }
 
 #[test]
 fn everybody_trusts_the_leader_and_counts_the_living() {
-    let mut world = World::new(7, 5);
+    let mut world = World::start(7, 5);
     let leader = world.settle();
-    let ballot = world.replicas[leader].state.promised;
-    world.crash((leader + 1) % 5);
+    let ballot = world.nodes[leader].state.promised;
+    world.kill((leader + 1) % 5);
     world.run(ms(500));
-    for replica in world.replicas.iter().filter(|replica| replica.alive) {
+    for replica in world.alive().map(|index| &world.nodes[index]) {
         assert_eq!(replica.election.leader(), Some(ballot));
         assert_eq!(replica.election.live(), 4);
         assert!(!replica.election.answers(node((leader + 1) % 5)));
@@ -207,58 +207,58 @@ fn everybody_trusts_the_leader_and_counts_the_living() {
 #[test]
 fn stalls_of_observers_condemn_nobody() {
     for seed in 0..20 {
-        let mut world = World::new(seed, 3);
+        let mut world = World::start(seed, 3);
         let leader = world.settle();
         for turn in 0..60 {
             let observer = (leader + 1 + turn % 2) % 3;
-            let length = ms(20 + world.rng.below(1500));
+            let length = ms(20 + world.shared.rng.below(1500));
             world.stall(observer, length);
             world.run(ms(2000));
         }
-        assert_eq!(world.leads.len(), 1, "seed {seed}");
+        assert_eq!(world.shared.leads.len(), 1, "seed {seed}");
     }
 }
 
 #[test]
 fn short_stalls_of_the_leader_do_not_depose_it() {
     for seed in 0..20 {
-        let mut world = World::new(seed, 3);
+        let mut world = World::start(seed, 3);
         let leader = world.settle();
         for _ in 0..60 {
-            let length = ms(20 + world.rng.below(120));
+            let length = ms(20 + world.shared.rng.below(120));
             world.stall(leader, length);
             world.run(ms(1000));
         }
-        assert_eq!(world.leads.len(), 1, "seed {seed}");
-        assert!(world.step_downs.is_empty());
+        assert_eq!(world.shared.leads.len(), 1, "seed {seed}");
+        assert!(world.shared.step_downs.is_empty());
     }
 }
 
 #[test]
 fn idle_replicas_cost_two_messages_a_second_per_pair_and_direction_and_no_memory() {
-    let mut world = World::new(1, 3);
+    let mut world = World::start(1, 3);
     world.settle();
     let capacities = |world: &World| -> Vec<usize> {
-        world.replicas.iter().map(|replica| replica.election.outputs.capacity()).collect()
+        world.nodes.iter().map(|replica| replica.election.outputs.capacity()).collect()
     };
-    let (before, memory) = (world.messages, capacities(&world));
+    let (before, memory) = (world.shared.messages, capacities(&world));
     world.run(ms(100_000));
-    let rate = (world.messages - before) as f64 / 100.0;
+    let rate = (world.shared.messages - before) as f64 / 100.0;
     assert!((11.9..=12.1).contains(&rate), "{rate} messages a second");
     assert_eq!(capacities(&world), memory);
-    assert!(world.replicas.iter().all(|replica| replica.election.stats().asks_repeated < 20));
+    assert!(world.nodes.iter().all(|replica| replica.election.stats().asks_repeated < 20));
 }
 
 #[test]
 fn the_dead_and_lasting_trouble_are_asked_about_once_per_round() {
     // One of three is dead; or three of five are, and the others can do nothing about it.
     for (count, dead) in [(3, 1), (5, 3)] {
-        let mut world = World::new(1, count);
+        let mut world = World::start(1, count);
         let leader = world.settle();
-        (1..=dead).for_each(|away| world.crash((leader + away) % count));
+        (1..=dead).for_each(|away| world.kill((leader + away) % count));
         world.run(ms(3000));
         let repeated = |world: &World| -> u64 {
-            let alive = world.replicas.iter().filter(|replica| replica.alive);
+            let alive = world.alive().map(|index| &world.nodes[index]);
             alive.map(|replica| replica.election.stats().asks_repeated).sum()
         };
         let before = repeated(&world);
@@ -270,19 +270,19 @@ fn the_dead_and_lasting_trouble_are_asked_about_once_per_round() {
 
 #[test]
 fn the_rounds_of_all_groups_of_a_node_end_together() {
-    let mut world = World::new(3, 3);
+    let mut world = World::start(3, 3);
     world.run(ms(1000));
-    for replica in &world.replicas {
+    for replica in &world.nodes {
         assert_eq!(replica.election.closes.as_nanos() % 100_000_000, 0);
     }
 }
 
 #[test]
 fn spurious_timeouts_are_no_ops() {
-    let mut world = World::new(9, 3);
+    let mut world = World::start(9, 3);
     world.settle();
     let now = world.now;
-    for replica in &mut world.replicas {
+    for replica in &mut world.nodes {
         let before = (*replica.election.stats(), replica.election.poll_timeout());
         assert!(replica.election.poll_timeout() > Some(now));
         replica.election.handle_timeout(now, &replica.state);
@@ -294,15 +294,15 @@ fn spurious_timeouts_are_no_ops() {
 #[test]
 fn a_leader_that_dies_after_a_jam_is_not_missed_for_longer_than_others() {
     for seed in 0..10 {
-        let mut world = World::new(seed, 3);
+        let mut world = World::start(seed, 3);
         world.settle();
-        let quick = world.links[0][1].delay;
-        world.all_links(|link| link.delay = (ms(2000), ms(2010)));
+        let quick = world.network.faults;
+        world.network.faults.set_delay(ms(2000), ms(2010));
         world.run(ms(20_000));
-        world.all_links(|link| link.delay = quick);
+        world.network.faults = quick;
         world.run(ms(6000));
         let leader = world.worker().expect("somebody leads after the jam");
-        world.crash(leader);
+        world.kill(leader);
         let took = world.run_until(ms(1000), |world| world.worker().is_some());
         assert!(took.is_some(), "seed {seed}: {:?}", world.timeout());
     }

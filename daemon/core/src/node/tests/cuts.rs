@@ -9,11 +9,6 @@ use crate::group::Machine;
 const GROUP: GroupId = GroupId(1);
 
 impl World {
-    /// Nothing gets from one node to the other any more.
-    fn part(&mut self, one: usize, other: usize) {
-        self.cuts.insert((one.min(other), one.max(other)));
-    }
-
     fn place_of(&self, node: NodeId) -> usize {
         (0..self.nodes.len()).find(|at| self.node(*at).id() == node).unwrap()
     }
@@ -96,8 +91,8 @@ fn a_split_is_known_though_the_first_to_pass_it_on_does_not_reach_the_coordinato
     let directory = world.node(0).map().unwrap().directory.replicas.clone();
     let first =
         directory.into_iter().map(|node| world.place_of(node)).find(|at| ![leader, office].contains(at));
-    world.part(leader, office);
-    world.part(first.unwrap(), office);
+    world.network.cut_both(leader, office);
+    world.network.cut_both(first.unwrap(), office);
     world.pass(Duration::from_secs(60));
     assert!(world.live().any(|node| node.map().unwrap().partition(new).is_some()));
 }
@@ -108,8 +103,8 @@ fn a_request_is_passed_on_though_the_first_replica_does_not_reach_the_leader() {
     world.pass(Duration::from_secs(3));
     let asked = (0..5).find(|at| !world.node(*at).hosts(GROUP)).unwrap();
     let (leader, first) = (world.leader(), world.followers()[0]);
-    world.part(asked, leader);
-    world.part(first, leader);
+    world.network.cut_both(asked, leader);
+    world.network.cut_both(first, leader);
     world.pass(Duration::from_secs(5));
     assert!(world.serves(asked));
 }
@@ -122,7 +117,7 @@ fn a_request_is_passed_on_though_the_old_leader_answers_and_is_cut_off_from_the_
     let old = world.leader();
     let id = world.node(old).id();
     world.nodes[asked].as_mut().unwrap().router.set_route(GROUP, id);
-    world.followers().into_iter().for_each(|other| world.part(old, other));
+    world.followers().into_iter().for_each(|other| world.network.cut_both(old, other));
     world.pass(Duration::from_secs(5));
     assert!(world.serves(asked));
 }

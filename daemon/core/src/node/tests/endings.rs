@@ -11,13 +11,13 @@ fn who_took_its_grant_back_has_no_vote_in_what_was_founded_and_says_so() {
     }
     // Its grant is on its way; the word that all granted does not come.
     world.pass(TURN);
-    world.cuts = [(0, 2), (1, 2)].into();
+    world.cut_off(2, true);
     world.pass(Duration::from_secs(3));
     assert_eq!(world.node(0).standing(), Standing::Member);
     let now = world.now;
     let told = world.nodes[2].as_mut().unwrap().admin(now, &AdminRequest::AbandonOldData).unwrap();
     assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
-    world.cuts.clear();
+    world.network.heal();
     world.pass(Duration::from_secs(20));
     assert_eq!(world.node(2).standing(), Standing::Standby);
     assert_eq!(world.node(2).groups().count(), 0);

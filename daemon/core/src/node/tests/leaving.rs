@@ -52,12 +52,12 @@ fn whoever_leaves_asks_on_until_there_is_a_coordinator() {
     let coordinator = world.node(0).coordinator().unwrap().node;
     let office = world.live().position(|node| node.id() == coordinator).unwrap();
     let at = (office + 1) % 5;
-    world.cuts.insert((at.min(office), at.max(office)));
+    world.network.cut_both(at, office);
     world.pass(Duration::from_secs(3));
     begin(&mut world, at);
     world.pass(Duration::from_secs(10));
     assert_eq!(told(&world, at), None);
-    world.cuts.clear();
+    world.network.heal();
     assert_eq!(outcome(&mut world, at), Ok(()));
 }
 

@@ -78,13 +78,14 @@ fn a_copy_that_joins_where_the_original_is_not_heard_ends_nobody() {
     world.pass(Duration::from_secs(3));
     let old = world.node(2).id();
     let copy = world.nodes.len();
-    world.cuts = [(0, 2), (2, copy)].into();
+    world.network.cut_both(0, 2);
+    world.network.cut_both(2, copy);
     let mut config = Config::new("copy", addr(copy), Vec::new());
     config.seeds = vec![addr(0)];
     world.add(config, &[old]);
     world.pass(Duration::from_secs(60));
     assert_eq!(world.node(1).map().unwrap().record(old).map(|record| record.state), Some(NodeState::Up));
-    world.cuts.clear();
+    world.network.heal();
     world.pass(Duration::from_secs(10));
     assert!(told(&world));
 }
@@ -94,14 +95,14 @@ fn a_copy_that_joins_one_who_is_cut_off_from_all_ends_nobody() {
     let mut world = World::founders(3, 3, 4);
     world.pass(Duration::from_secs(3));
     let old = world.node(2).id();
-    world.cuts = [(0, 1), (0, 2), (1, 3), (2, 3)].into();
+    world.network.isolated = [0, 3].into();
     // Until it takes all others for dead, and there is nobody left to ask.
     world.pass(Duration::from_secs(60));
     let mut config = Config::new("copy", addr(3), Vec::new());
     config.seeds = vec![addr(0)];
     world.add(config, &[old]);
     world.pass(Duration::from_secs(30));
-    world.cuts.clear();
+    world.network.heal();
     world.pass(Duration::from_secs(30));
     assert_eq!(world.state_of(old), Some(NodeState::Up));
     assert!(told(&world));

@@ -386,7 +386,7 @@ fn a_split_is_known_though_its_leader_does_not_reach_the_coordinator() {
     while !world.live().any(|node| node.hosts(new)) {
         world.pass(TURN);
     }
-    world.cuts.insert((leader.min(office), leader.max(office)));
+    world.network.cut_both(leader, office);
     world.pass(Duration::from_secs(120));
     assert!(
         world.live().any(|node| node.map().unwrap().partition(new).is_some()),

@@ -52,7 +52,7 @@ fn a_grant_that_waits_is_a_reason_to_worry_only_after_a_while() {
     while !world.node(2).waits_for().contains("accepted the proposal") {
         world.pass(TURN);
     }
-    world.cuts = [(0, 2), (1, 2)].into();
+    world.cut_off(2, true);
     world.pass(Duration::from_secs(4));
     let word = world.node(2).waits_for();
     assert!(word.contains("n0 to confirm") && !word.contains("abandon"), "{word}");

@@ -296,7 +296,7 @@ fn a_daemon_that_sleeps_in_an_old_history_is_not_the_only_one_that_is_asked() {
         cluster.group(1).leader = Some(2);
     }
     // Only the others reach who serves now, and one of them has not heard of it.
-    world.cut.insert(world.daemons[2].addr);
+    world.network.isolated.insert(world.daemons[2].addr);
     world.daemons[0].habit = Act::Refuse(Refusal::HistoryForked { history: HistoryId(0) });
     put(&mut world, &Bytes::from("a"), "1");
 }

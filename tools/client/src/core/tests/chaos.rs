@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use haystack_wire::message::client::{Refusal, Write};
 
-use super::fake::{Act, World, ms};
+use super::fake::{Act, World, lossy, ms};
 use crate::core::{Answer, OpId, Operation};
 use crate::error::Error;
 
@@ -28,17 +28,17 @@ fn disturb(world: &mut World) {
     match world.rng.below(14) {
         0 => {
             let addr = world.daemons[index].addr;
-            if !world.cut.remove(&addr) {
-                world.cut.insert(addr);
+            if !world.network.isolated.remove(&addr) {
+                world.network.isolated.insert(addr);
             }
         }
-        1 => world.cut.clear(),
+        1 => world.network.heal(),
         2 | 3 => {
             let group = 1 + world.rng.below(2) as u32;
             let leader = world.rng.chance(0.8).then_some(index);
             world.cluster().group(group).leader = leader;
         }
-        4 => world.loss = [0.0, 0.1, 0.3][world.rng.below(3) as usize],
+        4 => world.network.faults = lossy([0.0, 0.1, 0.3][world.rng.below(3) as usize]),
         5 => {
             let act = match world.rng.below(6) {
                 0 => Act::ServeSilently,
@@ -78,8 +78,8 @@ fn disturb(world: &mut World) {
 }
 
 fn heal(world: &mut World) {
-    world.cut.clear();
-    world.loss = 0.0;
+    world.network.heal();
+    world.network.faults = lossy(0.0);
     for index in 0..world.daemons.len() {
         world.daemons[index].habit = Act::Serve;
         world.release(index);

@@ -1,12 +1,13 @@
 //! Fake daemons that share one truth instead of agreeing on it, and the network between them and a client.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::Instant;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::frame::Class;
@@ -68,26 +69,21 @@ impl Daemon {
     }
 }
 
-type Flight = (SocketAddr, SocketAddr, Vec<u8>);
-
 /// Fake daemons, one client, and the network between them.
 pub(super) struct World {
     pub(super) now: Instant,
     pub(super) client: Client,
     pub(super) daemons: Vec<Daemon>,
     pub(super) done: BTreeMap<OpId, Completion>,
-    /// Addresses that nothing reaches or leaves.
-    pub(super) cut: BTreeSet<SocketAddr>,
-    /// Share of datagrams lost and of datagrams doubled.
-    pub(super) loss: f64,
+    pub(super) network: Network<Vec<u8>, SocketAddr>,
     pub(super) rng: Rng,
-    flights: BTreeMap<(Instant, u64), Flight>,
-    flown: u64,
-    buf: Vec<u8>,
 }
 
-/// One way, in milliseconds.
-const DELAY_MS: u64 = 1;
+/// A network that loses and duplicates datagrams at this rate, and reorders them unless the rate is zero.
+pub(super) fn lossy(rate: f64) -> Faults {
+    let jitter = ms(if rate > 0.0 { 5 } else { 0 });
+    Faults { delay: ms(1), jitter, loss: rate, duplication: rate, ..Faults::NONE }
+}
 
 pub(super) fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -130,18 +126,7 @@ impl World {
         let mut config = Config::new(nodes.iter().map(|(_, addr)| *addr).collect());
         change(&mut config);
         let client = Client::new(config, now, rng.fork()).unwrap();
-        Self {
-            now,
-            client,
-            daemons,
-            done: BTreeMap::new(),
-            cut: BTreeSet::new(),
-            loss: 0.0,
-            rng,
-            flights: BTreeMap::new(),
-            flown: 0,
-            buf: Vec::new(),
-        }
+        Self { now, client, daemons, done: BTreeMap::new(), network: Network::new(seed, lossy(0.0)), rng }
     }
 
     pub(super) fn cluster(&self) -> std::cell::RefMut<'_, Cluster> {
@@ -199,20 +184,23 @@ impl World {
     /// What happens next, if it happens before `limit`.
     fn step(&mut self, limit: Instant) -> bool {
         self.drain();
-        let flight = self.flights.keys().next().map(|(at, _)| *at);
+        let arrival = self.network.next_arrival().map(Instant::from_nanos);
         let timers = self
             .daemons
             .iter()
             .filter(|daemon| daemon.alive)
             .filter_map(|daemon| daemon.endpoint.poll_timeout());
-        let Some(next) = timers.chain(self.client.poll_timeout()).chain(flight).min() else { return false };
+        let Some(next) = timers.chain(self.client.poll_timeout()).chain(arrival).min() else { return false };
         if next > limit {
             return false;
         }
         self.now = self.now.max(next);
-        while let Some(entry) = self.flights.first_entry().filter(|entry| entry.key().0 <= self.now) {
-            let (from, to, mut bytes) = entry.remove();
-            self.land(from, to, &mut bytes);
+        while let Some(Envelope { from, to, mut message }) = self.network.receive(self.now.as_nanos()) {
+            if to == client_addr() {
+                self.client.handle_datagram(self.now, from, &mut message);
+            } else if let Some(daemon) = self.daemons.iter_mut().find(|one| one.addr == to && one.alive) {
+                daemon.endpoint.handle_datagram(self.now, from, &mut message);
+            }
         }
         self.client.handle_timeout(self.now);
         for daemon in self.daemons.iter_mut().filter(|daemon| daemon.alive) {
@@ -222,44 +210,21 @@ impl World {
         true
     }
 
-    fn land(&mut self, from: SocketAddr, to: SocketAddr, bytes: &mut [u8]) {
-        if to == client_addr() {
-            return self.client.handle_datagram(self.now, from, bytes);
-        }
-        let now = self.now;
-        if let Some(daemon) = self.daemons.iter_mut().find(|daemon| daemon.addr == to && daemon.alive) {
-            daemon.endpoint.handle_datagram(now, from, bytes);
-        }
-    }
-
     fn drain(&mut self) {
+        let (now, mut buf) = (self.now.as_nanos(), Vec::new());
         for index in 0..self.daemons.len() {
             if self.daemons[index].alive {
                 self.serve(index);
-                while let Some(transmit) = self.daemons[index].endpoint.poll_transmit(self.now, &mut self.buf)
-                {
-                    self.fly(self.daemons[index].addr, transmit.to);
+                while let Some(transmit) = self.daemons[index].endpoint.poll_transmit(self.now, &mut buf) {
+                    self.network.send_datagram(now, self.daemons[index].addr, transmit.to, &buf);
                 }
             }
         }
-        while let Some(transmit) = self.client.poll_transmit(self.now, &mut self.buf) {
-            self.fly(client_addr(), transmit.to);
+        while let Some(transmit) = self.client.poll_transmit(self.now, &mut buf) {
+            self.network.send_datagram(now, client_addr(), transmit.to, &buf);
         }
         while let Some(completion) = self.client.poll_completion() {
             assert!(self.done.insert(completion.op, completion).is_none(), "an operation ends once");
-        }
-    }
-
-    fn fly(&mut self, from: SocketAddr, to: SocketAddr) {
-        if self.cut.contains(&from) || self.cut.contains(&to) || self.rng.chance(self.loss) {
-            return;
-        }
-        let copies = if self.rng.chance(self.loss) { 2 } else { 1 };
-        for _ in 0..copies {
-            let jitter = if self.loss > 0.0 { self.rng.below(5_000_000) } else { 0 };
-            let at = self.now + ms(DELAY_MS) + Duration::from_nanos(jitter);
-            self.flown += 1;
-            self.flights.insert((at, self.flown), (from, to, self.buf.clone()));
         }
     }
 

@@ -355,10 +355,10 @@ fn a_stale_read_spreads_over_the_replicas() {
 fn a_one_second_cut_from_every_daemon_is_outlived() {
     let mut world = World::new(15, 3, 1);
     written(world.call(Operation::put("a", "1"), 5000));
-    world.cut = world.daemons.iter().map(|daemon| daemon.addr).collect();
+    world.network.isolated = world.daemons.iter().map(|daemon| daemon.addr).collect();
     let op = world.submit(Operation::put("a", "2"), 10_000);
     world.run(1000);
-    world.cut.clear();
+    world.network.heal();
     let start = world.now;
     written(world.finish(op));
     assert!(world.now - start < ms(1500), "{:?}", world.now - start);

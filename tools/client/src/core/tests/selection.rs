@@ -48,9 +48,9 @@ fn nothing_is_sent_until_the_conflict_ends_whichever_cluster_answers_first() {
 fn a_cluster_that_answers_late_stops_further_operations() {
     let mut world = World::new(2, 3, 1);
     split_off(&mut world, 0);
-    world.cut = [world.daemons[1].addr, world.daemons[2].addr].into();
+    world.network.isolated = [world.daemons[1].addr, world.daemons[2].addr].into();
     put(&mut world).unwrap();
-    world.cut.clear();
+    world.network.heal();
     world.run(2000);
     assert!(put(&mut world).unwrap_err().is_cluster_conflict());
 }
@@ -64,9 +64,9 @@ fn an_established_client_reports_a_second_cluster_and_never_switches_to_it() {
     put(&mut world).unwrap();
     world.run(3000);
     assert_eq!(world.client.cluster_conflict().unwrap().clusters().len(), 2);
-    world.cut = [world.daemons[1].addr, world.daemons[2].addr].into();
+    world.network.isolated = [world.daemons[1].addr, world.daemons[2].addr].into();
     assert!(matches!(put(&mut world), Err(Error::Unknown(_))));
-    world.cut.clear();
+    world.network.heal();
     put(&mut world).unwrap();
     assert!(world.daemons[0].seen.is_empty());
 }

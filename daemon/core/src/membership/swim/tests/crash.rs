@@ -5,7 +5,7 @@ use core::time::Duration;
 use haystack_wire::message::membership::MemberState;
 
 use super::super::{Output, Timing};
-use super::world::{SECOND, World, addr, seconds};
+use super::world::{Harness, SECOND, World, addr, seconds};
 
 /// From the crash to the last survivor's word: a round of probes at worst, the probe itself, the suspicion at its
 /// longest, and its spreading.
@@ -44,7 +44,7 @@ fn members_are_known_by_their_addresses_dead_or_alive() {
     let mut world = World::formed(3, 5);
     let known = |world: &World| {
         let swim = &world.nodes[0].swim;
-        let at = |node: &super::world::Process| swim.is_member_at(node.addr);
+        let at = |node: &super::world::Node| swim.is_member_at(node.addr);
         world.nodes.iter().all(at) && !swim.is_member_at(addr(77))
     };
     assert!(known(&world));
@@ -56,8 +56,8 @@ fn members_are_known_by_their_addresses_dead_or_alive() {
 #[test]
 fn a_crash_is_confirmed_under_loss() {
     let mut world = World::formed(2, 5);
-    world.loss = 0.3;
-    world.doubled = 0.05;
+    world.network.faults.loss = 0.3;
+    world.network.faults.duplication = 0.05;
     world.run(seconds(60));
     world.crash(4);
     let took = world.until(seconds(200), |world| world.buried(4)).expect("nobody sees the crash");
@@ -78,9 +78,9 @@ fn an_accusation_under_loss_is_not_spent_on_the_accused() {
 
 fn lossy(seed: u64, loss: f64, nodes: usize) -> World {
     let mut world = World::formed(seed, nodes);
-    world.by_bytes = false;
-    (world.loss, world.doubled) = (loss, 0.02);
-    world.delay = (Duration::from_millis(1), Duration::from_millis(40));
+    world.shared.check_codec = false;
+    (world.network.faults.loss, world.network.faults.duplication) = (loss, 0.02);
+    world.network.faults.set_delay(Duration::from_millis(1), Duration::from_millis(40));
     world
 }
 
@@ -136,19 +136,17 @@ fn detection_under_loss() {
 #[test]
 fn a_suspect_that_lives_refutes_and_is_alive_everywhere() {
     let mut world = World::formed(3, 5);
-    let victim = world.nodes[4].addr;
-    let others: Vec<_> = world.nodes[..4].iter().map(|node| node.addr).collect();
-    world.island.insert(victim);
+    world.network.isolated.insert(4);
     world.run(seconds(4));
     assert!((0..4).any(|node| world.counter(node, "suspected") > 0));
-    world.island.clear();
+    world.network.heal();
     assert!(world.until(seconds(10), World::complete).is_some());
     world.run(seconds(60));
     assert!(world.complete());
     assert_eq!(world.deaths(), []);
     assert!(world.nodes[4].swim.me().incarnation > 0);
     // A cut in one direction with one other is got round.
-    world.cuts.insert((victim, others[0]));
+    world.network.cut(4, 0);
     world.run(seconds(600));
     assert_eq!(world.deaths(), []);
 }
@@ -158,13 +156,12 @@ fn a_node_that_hears_nobody_kills_nobody() {
     for seed in 0..4 {
         let mut world = World::formed(10 + seed, 5);
         let deaf = world.id(4);
-        let others: Vec<_> = world.nodes[..4].iter().map(|node| node.addr).collect();
-        world.cuts.extend(others.iter().map(|other| (*other, world.nodes[4].addr)));
+        world.network.connect(5, |_, to| to != 4);
         world.run(seconds(600));
         assert!((0..4).all(|node| world.sees(node, 4) == Some(MemberState::Dead)));
         assert!(world.deaths().iter().all(|(by, dead)| *by == 4 || *dead == deaf));
         assert!((0..4).any(|node| world.counter(node, "drop_accuser") > 0));
-        world.cuts.clear();
+        world.network.heal();
         assert!(world.until(seconds(40), World::complete).is_some());
     }
 }
@@ -172,15 +169,14 @@ fn a_node_that_hears_nobody_kills_nobody() {
 #[test]
 fn a_node_that_nobody_hears_dies_and_comes_back() {
     let mut world = World::formed(15, 5);
-    let others: Vec<_> = world.nodes[..4].iter().map(|node| node.addr).collect();
-    world.cuts.extend(others.iter().map(|other| (world.nodes[4].addr, *other)));
+    world.network.connect(5, |from, _| from != 4);
     assert!(
         world
             .until(seconds(40), |world| (0..4).all(|node| world.sees(node, 4) == Some(MemberState::Dead)))
             .is_some()
     );
     world.run(seconds(600));
-    world.cuts.clear();
+    world.network.heal();
     assert!(world.until(seconds(40), World::complete).is_some());
 }
 

@@ -1,15 +1,15 @@
 //! The cost does not grow with the cluster.
 
-use super::world::{World, seconds};
+use super::world::{Harness, World, seconds};
 
 const MINUTES: u64 = 5;
 
 /// Messages and bytes of one node in a second with nothing happening.
 fn idle(nodes: usize) -> (f64, f64) {
-    let mut world = World::new(nodes as u64);
-    world.by_bytes = nodes <= 32;
+    let mut world = World::empty(nodes as u64);
+    world.shared.check_codec = nodes <= 32;
     for _ in 0..nodes {
-        world.add();
+        world.join();
     }
     let took = world.until(seconds(120), World::complete).expect("they do not find each other");
     world.run(seconds(60));
@@ -41,7 +41,7 @@ fn with_nothing_happening_the_traffic_is_flat_to_512_nodes() {
     let (messages, bytes) = idle(512);
     assert!((2.0..2.1).contains(&messages) && bytes <= 160.0, "{messages} messages, {bytes} bytes");
     let mut world = World::formed(2, 512);
-    world.by_bytes = false;
+    world.shared.check_codec = false;
     world.crash(100);
     let took = world.until(seconds(120), |world| world.buried(100)).expect("nobody sees the crash");
     println!("512 nodes: a crash is known everywhere after {took:?}");

@@ -13,7 +13,7 @@ use haystack_wire::message::membership::{
 use haystack_wire::rng::Rng;
 
 use super::super::{Conflict, DEAD_MOST, INCARNATION_MOST, MEMBERS_MOST, Output, TOMBSTONES_MOST};
-use super::world::{CLUSTER, World, addr, seconds};
+use super::world::{CLUSTER, Harness, World, addr, seconds};
 
 fn from(node: NodeId, body: GossipBody, updates: Vec<Update>) -> Gossip {
     Gossip { cluster: Some(CLUSTER), from: node, beacon: Beacon::default(), body, updates }
@@ -21,7 +21,7 @@ fn from(node: NodeId, body: GossipBody, updates: Vec<Update>) -> Gossip {
 
 fn stranger(world: &mut World, host: usize) -> Member {
     Member {
-        node: NodeId(world.rng.bytes()),
+        node: NodeId(world.shared.rng.bytes()),
         boot: Boot(0),
         incarnation: 0,
         state: MemberState::Alive,
@@ -45,7 +45,7 @@ fn forged_incarnations_kill_nobody() {
                 Update::Dead { whom },
                 Update::Member(Member { incarnation, addr: addr(99), ..me.clone() }),
             ];
-            world.fly(addr(1), addr(to), from(world.id(1), GossipBody::Delta, lies));
+            world.inject(addr(1), addr(to), from(world.id(1), GossipBody::Delta, lies));
         }
         world.run(seconds(60));
         assert!(world.complete(), "{incarnation}");
@@ -56,7 +56,7 @@ fn forged_incarnations_kill_nobody() {
 #[test]
 fn the_verdict_of_a_suspect_is_at_most_a_suspicion() {
     let mut world = World::formed(8, 5);
-    world.island.insert(addr(1));
+    world.network.isolated.insert(1);
     let suspected = |world: &World| world.sees(0, 1) == Some(MemberState::Suspect);
     assert!(world.until(seconds(10), suspected).is_some());
     let whom = Accused { node: world.id(2), boot: Boot(0), incarnation: 0 };
@@ -72,7 +72,7 @@ fn the_verdict_of_a_suspect_is_at_most_a_suspicion() {
 fn a_lie_within_reach_is_refuted() {
     let mut world = World::formed(2, 5);
     let whom = Accused { node: world.id(4), boot: Boot(0), incarnation: 60_000 };
-    world.fly(addr(1), addr(0), from(world.id(1), GossipBody::Delta, vec![Update::Dead { whom }]));
+    world.inject(addr(1), addr(0), from(world.id(1), GossipBody::Delta, vec![Update::Dead { whom }]));
     assert!(world.until(seconds(10), |world| world.sees(0, 4) == Some(MemberState::Dead)).is_some());
     assert!(world.until(seconds(10), World::complete).is_some());
     assert!(world.nodes[4].swim.me().incarnation > 60_000);
@@ -84,7 +84,7 @@ fn who_has_no_incarnation_left_says_so() {
     let node = world.id(2);
     let whom = Accused { node, boot: Boot(0), incarnation: INCARNATION_MOST };
     for _ in 0..2 {
-        world.fly(addr(1), addr(2), from(world.id(1), GossipBody::Delta, vec![Update::Dead { whom }]));
+        world.inject(addr(1), addr(2), from(world.id(1), GossipBody::Delta, vec![Update::Dead { whom }]));
     }
     world.run(seconds(5));
     assert_eq!(world.conflicts(2), [Conflict::Exhausted]);
@@ -94,20 +94,20 @@ fn who_has_no_incarnation_left_says_so() {
 #[test]
 fn floods_of_strangers_take_bounded_memory() {
     let mut world = World::formed(4, 3);
-    world.by_bytes = false;
+    world.shared.check_codec = false;
     let liar = world.id(1);
     for host in 0..6000 {
         let member = stranger(&mut world, 1000 + host);
-        let whom = Accused { node: NodeId(world.rng.bytes()), boot: Boot(0), incarnation: 0 };
+        let whom = Accused { node: NodeId(world.shared.rng.bytes()), boot: Boot(0), incarnation: 0 };
         let update = match host % 3 {
             0 => Update::Left { whom },
             _ => Update::Member(member.clone()),
         };
-        world.fly(addr(1), addr(0), from(liar, GossipBody::Delta, vec![update]));
+        world.inject(addr(1), addr(0), from(liar, GossipBody::Delta, vec![update]));
         let ping = GossipBody::Ping { sequence: 1, target: world.id(0) };
-        world.fly(addr(1000 + host), addr(0), from(member.node, ping, vec![]));
+        world.inject(addr(1000 + host), addr(0), from(member.node, ping, vec![]));
         let relay = GossipBody::PingReq { sequence: 1, target: member.node, addr: member.addr };
-        world.fly(addr(1), addr(0), from(liar, relay, vec![]));
+        world.inject(addr(1), addr(0), from(liar, relay, vec![]));
     }
     let bounded = |world: &World| {
         let [records, dead, tombstones, order] = world.nodes[0].swim.table.sizes();

@@ -4,7 +4,7 @@ use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::membership::{Accused, GossipBody, Member, MemberState, Update};
 
 use super::super::{Conflict, Output};
-use super::world::{SECOND, World, addr, seconds};
+use super::world::{Harness, SECOND, World, addr, seconds};
 
 fn succeeded(world: &World, old: NodeId) -> bool {
     let said = world.nodes.iter().flat_map(|node| &node.said);
@@ -96,9 +96,9 @@ fn a_copy_that_joins_where_the_original_is_not_heard_ends_nobody() {
     for seed in 20..30 {
         let mut world = World::formed(seed, 5);
         let old = world.id(4);
-        for (one, other) in [(0, 4), (4, 0), (40, 4), (4, 40)] {
-            world.cuts.insert((addr(one), addr(other)));
-        }
+        // The copy becomes node 5.
+        world.network.cut_both(0, 4);
+        world.network.cut_both(5, 4);
         let mut config = world.config(40);
         config.succeeds = vec![old];
         config.seeds = vec![addr(0)];
@@ -114,7 +114,7 @@ fn nobody_ends_by_the_silence_of_those_who_might_know() {
     let mut world = World::formed(14, 5);
     let old = world.id(4);
     // One is cut off from all others, and has not noticed yet.
-    world.island = [addr(0), addr(40)].into();
+    world.network.isolated = [0, 5].into();
     let mut config = world.config(40);
     config.succeeds = vec![old];
     config.seeds = vec![addr(0)];
@@ -127,7 +127,7 @@ fn nobody_ends_by_the_silence_of_those_who_might_know() {
 #[test]
 fn a_graceful_leave_spreads_and_never_comes_back() {
     let mut world = World::formed(3, 8);
-    world.loss = 0.1;
+    world.network.faults.loss = 0.1;
     let gone = world.id(7);
     let old = Update::Member(world.nodes[7].swim.me().clone());
     world.act(7, |swim, now| swim.leave(now));
@@ -140,7 +140,7 @@ fn a_graceful_leave_spreads_and_never_comes_back() {
         let (from, to) = (world.nodes[(node + 1) % 7].addr, world.nodes[node].addr);
         let swim = &world.nodes[(node + 1) % 7].swim;
         let gossip = swim.compose(GossipBody::Delta, vec![old.clone()]);
-        world.fly(from, to, gossip);
+        world.inject(from, to, gossip);
     }
     world.run(seconds(120));
     assert_eq!(world.nodes[7].sent, before);
@@ -167,7 +167,7 @@ fn the_farewell_of_one_that_was_never_met_is_told_once() {
     let whom = Accused { node: NodeId([7; 16]), boot: Boot(0), incarnation: 0 };
     for _ in 0..2 {
         let gossip = world.nodes[1].swim.compose(GossipBody::Delta, vec![Update::Left { whom }]);
-        world.fly(addr(1), addr(0), gossip);
+        world.inject(addr(1), addr(0), gossip);
         world.run(SECOND);
     }
     let said: Vec<_> = world.nodes[0].said.iter().map(|(_, output)| output).collect();
@@ -180,7 +180,7 @@ fn the_farewell_of_one_that_was_never_met_is_told_once() {
 #[test]
 fn tombstones_end_after_a_day() {
     let mut world = World::formed(5, 3);
-    world.by_bytes = false;
+    world.shared.check_codec = false;
     world.act(2, |swim, now| swim.leave(now));
     world.run(seconds(60));
     let stones = |world: &World| [0, 1].map(|node| world.nodes[node].swim.table.sizes()[2]);
@@ -205,10 +205,10 @@ fn a_name_that_two_bear_is_reported() {
         assert_eq!(world.conflicts(node), std::slice::from_ref(&conflict));
     }
     // Whoever forgets it with the death of one hears of it again when that one is back.
-    world.island.insert(addr(2));
+    world.network.isolated.insert(2);
     world.run(seconds(120));
     assert_eq!(world.sees(0, 2), Some(MemberState::Dead));
-    world.island.clear();
+    world.network.heal();
     assert!(world.until(seconds(60), World::complete).is_some());
     world.run(seconds(30));
     assert_eq!(world.conflicts(0), [conflict.clone(), conflict]);
@@ -222,12 +222,12 @@ fn another_address_or_life_of_an_identity_is_reported() {
         let me = world.nodes[at].swim.me().clone();
         let update = Update::Member(copy(&me, boot, 77));
         let gossip = world.nodes[0].swim.compose(GossipBody::Delta, vec![update]);
-        world.fly(addr(0), addr(at), gossip);
+        world.inject(addr(0), addr(at), gossip);
         world.run(SECOND);
         assert_eq!(world.conflicts(at), [Conflict::Identity { node: me.node, addr: addr(77) }]);
     }
     let own = world.nodes[3].swim.compose(GossipBody::Delta, Vec::new());
-    world.fly(addr(88), addr(3), own);
+    world.inject(addr(88), addr(3), own);
     world.run(SECOND);
     assert_eq!(world.conflicts(3), [Conflict::Identity { node: world.id(3), addr: addr(88) }]);
 }
@@ -251,7 +251,7 @@ fn a_later_life_of_one_identity_takes_the_place_of_the_earlier() {
     let whom = Accused { node, boot: Boot(0), incarnation: 5 };
     let stale =
         world.nodes[0].swim.compose(GossipBody::Delta, vec![Update::Dead { whom }, Update::Left { whom }]);
-    world.fly(addr(0), addr(1), stale);
+    world.inject(addr(0), addr(1), stale);
     world.run(seconds(30));
     assert!(back(&world));
 }

@@ -4,23 +4,23 @@ use haystack_wire::ids::{Ballot, ClusterId, Epoch, HistoryId, ViewId};
 use haystack_wire::message::membership::{Beacon, GOSSIP_LIMIT, MemberState};
 
 use super::super::Output;
-use super::world::{World, addr, seconds};
+use super::world::{Harness, World, addr, seconds};
 
 #[test]
 fn a_partition_of_an_hour_heals_by_itself() {
     for seed in 0..3 {
         let mut world = World::formed(seed, 7);
-        world.by_bytes = false;
-        world.loss = 0.05;
+        world.shared.check_codec = false;
+        world.network.faults.loss = 0.05;
         // The seeds are all on one side.
-        world.island.extend((3..7).map(addr));
+        world.network.isolated.extend(3..7);
         world.run(seconds(3600));
         for (one, other) in [(0, 3), (6, 2)] {
             assert_eq!(world.sees(one, other), Some(MemberState::Dead));
         }
         assert_eq!(world.sees(0, 1), Some(MemberState::Alive));
         assert_eq!(world.sees(5, 6), Some(MemberState::Alive));
-        world.island.clear();
+        world.network.heal();
         let took = world.until(seconds(60), World::complete);
         assert!(took.is_some(), "the parts do not find each other");
     }
@@ -32,28 +32,28 @@ fn parts_without_seeds_heal_too() {
     for node in 0..4 {
         world.act(node, |swim, now| swim.set_seeds(now, Vec::new()));
     }
-    world.island.extend([addr(2), addr(3)]);
+    world.network.isolated.extend([2, 3]);
     world.run(seconds(600));
     assert_eq!(world.sees(0, 2), Some(MemberState::Dead));
-    world.island.clear();
+    world.network.heal();
     assert!(world.until(seconds(60), World::complete).is_some());
 }
 
 #[test]
 fn a_node_that_was_cut_off_alone_joins_again() {
     let mut world = World::formed(6, 5);
-    world.island.insert(addr(0));
+    world.network.isolated.insert(0);
     world.run(seconds(300));
     assert!(world.nodes[0].swim.wants_seeds());
     assert!(!world.nodes[1].swim.wants_seeds());
-    world.island.clear();
+    world.network.heal();
     assert!(world.until(seconds(40), World::complete).is_some());
     assert!(!world.nodes[0].swim.wants_seeds());
 }
 
 #[test]
 fn two_clusters_with_each_others_seeds_never_merge() {
-    let mut world = World::new(7);
+    let mut world = World::empty(7);
     for host in 0..6 {
         let mut config = world.config(host);
         config.seeds = (0..6).map(addr).collect();
@@ -72,8 +72,8 @@ fn two_clusters_with_each_others_seeds_never_merge() {
 
 #[test]
 fn a_wish_to_join_is_no_proof_that_its_sender_knows_this_node() {
-    let mut world = World::new(11);
-    world.cuts.insert((addr(0), addr(1)));
+    let mut world = World::empty(11);
+    world.network.cut(0, 1);
     for (host, seed) in [(0, 1), (1, 0)] {
         let mut config = world.config(host);
         config.seeds = vec![addr(seed)];
@@ -82,7 +82,7 @@ fn a_wish_to_join_is_no_proof_that_its_sender_knows_this_node() {
     assert!(world.until(seconds(2), |world| world.sees(0, 1).is_some()).is_some());
     // From now on all depends on the one that was asked, and that nobody has answered.
     world.act(1, |swim, now| swim.set_seeds(now, Vec::new()));
-    world.cuts.clear();
+    world.network.heal();
     assert!(world.until(seconds(3), World::complete).is_some());
 }
 
@@ -91,7 +91,7 @@ fn who_joined_through_one_that_forgets_it_becomes_known_to_all() {
     for seed in 13..16 {
         let mut world = World::formed(seed, 4);
         // The only one that was asked tells nobody, and ends.
-        world.cuts.extend((1..4).map(|other| (addr(0), addr(other))));
+        world.network.connect(4, |from, _| from != 0);
         let mut config = world.config(4);
         config.seeds = vec![addr(0)];
         world.start(config);
@@ -105,7 +105,7 @@ fn who_joined_through_one_that_forgets_it_becomes_known_to_all() {
 
 #[test]
 fn a_seed_that_others_found_stops_looking_for_others() {
-    let mut world = World::new(12);
+    let mut world = World::empty(12);
     for (host, seed) in [(0, 9), (1, 0)] {
         let mut config = world.config(host);
         config.seeds = vec![addr(seed)];
@@ -134,12 +134,12 @@ fn a_node_that_moves_is_found_at_its_new_address() {
 fn a_cluster_that_moves_as_a_whole_finds_itself_through_its_seeds() {
     let mut world = World::formed(9, 6);
     // A farm of machines gets new addresses while nobody hears anybody.
-    world.loss = 1.0;
+    world.network.faults.loss = 1.0;
     for node in 0..6 {
         world.move_to(node, addr(600 + node));
     }
     world.run(seconds(90));
-    world.loss = 0.0;
+    world.network.faults.loss = 0.0;
     assert!((0..6).all(|node| world.nodes[node].swim.wants_seeds()));
     for node in 0..6 {
         world.act(node, |swim, now| swim.set_seeds(now, vec![addr(600), addr(601)]));

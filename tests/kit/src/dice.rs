@@ -1,18 +1,18 @@
-//! The simulation's own randomness: small, fast, and the same on every machine (integers only).
+//! Seeded randomness that gives the same numbers on every machine.
 
-/// Millionths: how rates are written down here.
-pub(crate) type Ppm = u32;
+/// A rate in parts per million.
+pub type Ppm = u32;
 
 /// A stream of numbers that is a function of its seed (SplitMix64: Steele, Lea, Flood, OOPSLA 2014).
 ///
 /// The parts of a simulation each have a stream of their own, so that leaving one out does not change the draws of
-/// the others: a failing seed can be cut down.
+/// the others: a failing seed can be shrunk.
 #[derive(Clone, Debug)]
-pub(crate) struct Dice(u64);
+pub struct Dice(u64);
 
 impl Dice {
     /// The stream of `seed` for the part called `part`.
-    pub(crate) fn new(seed: u64, part: &str) -> Self {
+    pub fn new(seed: u64, part: &str) -> Self {
         let mut dice = Self(seed);
         for byte in part.bytes() {
             dice.0 ^= dice.u64() ^ u64::from(byte);
@@ -20,13 +20,13 @@ impl Dice {
         dice
     }
 
-    /// A stream of its own for one of many alike.
-    pub(crate) fn fork(&mut self) -> Self {
+    /// Derives an independent stream.
+    pub fn fork(&mut self) -> Self {
         Self(self.u64())
     }
 
     /// A uniform number.
-    pub(crate) fn u64(&mut self) -> u64 {
+    pub fn u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -35,22 +35,22 @@ impl Dice {
     }
 
     /// A number in `0..bound`; 0 if `bound` is.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
+    pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }
 
     /// An index in `0..len`.
-    pub(crate) fn index(&mut self, len: usize) -> usize {
+    pub fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
 
     /// A number in `low..=high`.
-    pub(crate) fn range(&mut self, low: u64, high: u64) -> u64 {
+    pub fn range(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
     /// A number in `low..=high` whose magnitude is uniform: as many between 1 and 10 as between 10 and 100.
-    pub(crate) fn magnitude(&mut self, low: u64, high: u64) -> u64 {
+    pub fn magnitude(&mut self, low: u64, high: u64) -> u64 {
         let bits = |number: u64| u64::from(64 - number.max(1).leading_zeros());
         let exponent = self.range(bits(low), bits(high)).min(63);
         let floor = 1_u64 << (exponent - 1);
@@ -58,28 +58,43 @@ impl Dice {
     }
 
     /// True in `ppm` of a million cases.
-    pub(crate) fn chance(&mut self, ppm: Ppm) -> bool {
+    pub fn chance(&mut self, ppm: Ppm) -> bool {
         ppm > 0 && ((self.u64() >> 32) * 1_000_000) >> 32 < u64::from(ppm)
     }
 
-    /// True in every second case.
-    pub(crate) fn coin(&mut self) -> bool {
+    /// True with the given probability, rounded to parts per million.
+    pub(crate) fn bernoulli(&mut self, probability: f64) -> bool {
+        self.chance((probability * 1e6 + 0.5) as Ppm)
+    }
+
+    /// An exponentially distributed waiting time. The logarithm is piecewise linear, to stay in integers.
+    pub fn exponential(&mut self, mean: u64) -> u64 {
+        let draw = self.u64() | 1;
+        let halvings = u64::from(draw.leading_zeros());
+        let rest = u64::MAX - (draw << halvings);
+        // Each halving adds ln 2 of the mean.
+        let thousandths = 693 * halvings + ((693 * (u128::from(rest) * 2)) >> 64) as u64;
+        (u128::from(mean) * u128::from(thousandths) / 1_000) as u64 + 1
+    }
+
+    /// A fair coin toss.
+    pub fn coin(&mut self) -> bool {
         self.u64() >> 63 == 1
     }
 
     /// A waiting time of mean `mean`, memoryless enough: the least of two uniform draws with the same mean.
-    pub(crate) fn wait(&mut self, mean: u64) -> u64 {
+    pub fn wait(&mut self, mean: u64) -> u64 {
         let most = mean.saturating_mul(3);
         self.below(most).min(self.below(most)) + 1
     }
 
-    /// One of them, if there are any.
-    pub(crate) fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
+    /// A random element, unless the slice is empty.
+    pub fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
         (!from.is_empty()).then(|| from[self.index(from.len())])
     }
 
     /// An index, each as likely as its weight says; `None` if all weights are 0.
-    pub(crate) fn weighted(&mut self, weights: &[u32]) -> Option<usize> {
+    pub fn weighted(&mut self, weights: &[u32]) -> Option<usize> {
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
         if total == 0 {
             return None;
@@ -93,7 +108,7 @@ impl Dice {
     }
 
     /// Puts the items in a random order.
-    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
+    pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.index(last + 1));
         }
@@ -124,5 +139,7 @@ mod tests {
         assert_eq!(dice.weighted(&[0, 0]), None);
         let small = (0..10_000).filter(|_| dice.magnitude(1, 1023) < 32).count();
         assert!((4500..5500).contains(&small), "half of the magnitudes are below the middle: {small}");
+        let sum: u64 = (0..100_000).map(|_| dice.exponential(1_000)).sum();
+        assert!((95_000_000..108_000_000).contains(&sum), "{sum}");
     }
 }

@@ -1,4 +1,4 @@
-//! Virtual time: what happens next. Things of one instant happen in the order in which they were scheduled.
+//! The event queue and its virtual clock.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -31,34 +31,40 @@ impl<E> Ord for Entry<E> {
     }
 }
 
-/// Events by time.
+/// Events ordered by time, then by insertion. The clock starts at zero and advances as events are taken.
 #[derive(Debug)]
-pub(crate) struct Queue<E> {
+pub struct Queue<E> {
     heap: BinaryHeap<Reverse<Entry<E>>>,
     scheduled: u64,
     now: u64,
 }
 
+impl<E> Default for Queue<E> {
+    fn default() -> Self {
+        Self { heap: BinaryHeap::new(), scheduled: 0, now: 0 }
+    }
+}
+
 impl<E> Queue<E> {
-    /// An empty queue at time 0.
-    pub(crate) fn new() -> Self {
-        Self { heap: BinaryHeap::with_capacity(1024), scheduled: 0, now: 0 }
+    /// The time of the next event.
+    pub fn next_time(&self) -> Option<u64> {
+        self.heap.peek().map(|entry| entry.0.at)
     }
 
-    /// The time of the last event taken.
-    pub(crate) const fn now(&self) -> u64 {
+    /// The current time.
+    pub const fn now(&self) -> u64 {
         self.now
     }
 
     /// Schedules an event; one in the past happens now.
-    pub(crate) fn push(&mut self, at: u64, event: E) {
+    pub fn push(&mut self, at: u64, event: E) {
         let order = self.scheduled;
         self.scheduled += 1;
         self.heap.push(Reverse(Entry { at: at.max(self.now), order, event }));
     }
 
     /// Takes the next event that is not after `until`, and moves the time to it, or else to `until`.
-    pub(crate) fn pop(&mut self, until: u64) -> Option<E> {
+    pub fn pop(&mut self, until: u64) -> Option<E> {
         match self.heap.peek() {
             Some(Reverse(entry)) if entry.at <= until => {
                 let Reverse(entry) = self.heap.pop()?;
@@ -79,7 +85,7 @@ mod tests {
 
     #[test]
     fn events_come_by_time_and_then_by_order() {
-        let mut queue = Queue::new();
+        let mut queue = Queue::default();
         queue.push(5, 'c');
         queue.push(3, 'a');
         queue.push(3, 'b');

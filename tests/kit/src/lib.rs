@@ -1,0 +1,26 @@
+//! Building blocks for deterministic tests in virtual time. Use the highest layer that fits:
+//!
+//! | Layer | Provides | For tests that |
+//! |---|---|---|
+//! | [`Sim`] | event loop, timers, crashes, pauses | run one kind of state machine behind a [`Process`] adapter |
+//! | [`Network`] | messages in flight, [`Faults`], cuts | must control the order of calls within a loop iteration |
+//! | [`Queue`], [`Network::route`] | clock, arrival times | merge arrivals with their own events |
+//!
+//! A run depends only on the seed of its [`Dice`]. A time given as `u64` counts nanoseconds. The kit depends on no
+//! other crate, so every crate's unit tests can use it.
+
+mod dice;
+mod faults;
+mod network;
+mod queue;
+mod sim;
+
+pub use dice::{Dice, Ppm};
+pub use faults::{Bursts, Damage, FaultCounts, Faults, LinkFault};
+pub use network::{Arrival, Envelope, Network};
+pub use queue::Queue;
+pub use sim::{Process, Sim};
+
+const fn nanos(duration: std::time::Duration) -> u64 {
+    duration.as_nanos() as u64
+}

@@ -1,0 +1,55 @@
+//! The conditions under which failure detection is measured.
+
+use std::time::Duration;
+
+use haystack_kit::{Bursts, Faults};
+
+/// What is wrong with the network, or with the processes, all the time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// Each datagram gets lost by itself, in so many of a million cases.
+    Loss(u32),
+    /// Gilbert-Elliott: each direction of each pair loses 90 % in bursts of 0.25 s every 5 s, in the mean: 4.3 %.
+    Bursts,
+    /// Single directions of pairs let nothing through for 30 s; one at a time for each eight nodes.
+    OneWayCuts,
+    /// Each process stands still for 2 s every two minutes, in the mean.
+    Pauses,
+}
+
+impl Condition {
+    /// All that the table shows.
+    pub const ALL: [Self; 9] = [
+        Self::Loss(0),
+        Self::Loss(10_000),
+        Self::Loss(50_000),
+        Self::Loss(100_000),
+        Self::Loss(200_000),
+        Self::Loss(300_000),
+        Self::Bursts,
+        Self::OneWayCuts,
+        Self::Pauses,
+    ];
+
+    /// Its name in the table and on the command line.
+    pub fn name(self) -> String {
+        match self {
+            Self::Loss(ppm) => format!("loss-{}", ppm / 10_000),
+            Self::Bursts => "bursts".to_owned(),
+            Self::OneWayCuts => "one-way".to_owned(),
+            Self::Pauses => "pauses".to_owned(),
+        }
+    }
+
+    /// A local network under load, with this condition's loss.
+    pub(super) fn faults(self) -> Faults {
+        let bursts = Some(Bursts::Timed(Duration::from_secs(5), Duration::from_millis(250)));
+        let mut faults = match self {
+            Self::Loss(ppm) => Faults { loss: f64::from(ppm) / 1e6, ..Faults::NONE },
+            Self::Bursts => Faults { bursts, burst_loss: 0.9, ..Faults::NONE },
+            Self::OneWayCuts | Self::Pauses => Faults::NONE,
+        };
+        faults.set_delay(Duration::from_micros(200), Duration::from_millis(1));
+        faults
+    }
+}
