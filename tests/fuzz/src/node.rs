@@ -50,17 +50,17 @@ const CRC: usize = 4;
 /// Runs the input.
 pub fn node(data: &[u8]) {
     let mut input = Input(data);
-    let mut world = World::new(input.byte() & 1 == 0);
-    world.pass(SETTLED);
+    let mut sim = Cluster::new(input.byte() & 1 == 0);
+    sim.pass(SETTLED);
     for _ in 0..STEPS_MAX {
         if input.0.is_empty() {
             break;
         }
-        world.step(&mut input);
-        world.pass(FLIGHT * 2);
+        sim.step(&mut input);
+        sim.pass(FLIGHT * 2);
     }
-    world.pass(SETTLED);
-    world.check();
+    sim.pass(SETTLED);
+    sim.check();
 }
 
 /// Takes what it needs from the front; zeros when nothing is left.
@@ -92,7 +92,7 @@ struct Stranger {
     addr: SocketAddr,
 }
 
-struct World {
+struct Cluster {
     now: Instant,
     nodes: Vec<Node>,
     network: Network<Vec<u8>, SocketAddr>,
@@ -130,11 +130,11 @@ fn begin(number: u8, now: Instant) -> Node {
     Node::new(config, identity, now, Rng::from_u64(number.into()), log)
 }
 
-impl World {
+impl Cluster {
     fn new(is_founded: bool) -> Self {
         let now = Instant::from_nanos(1_000_000_000);
         let count = if is_founded { FOUNDERS } else { FOUNDERS - 1 };
-        let mut world = Self {
+        let mut sim = Self {
             now,
             nodes: (0..count).map(|number| begin(number, now)).collect(),
             network: Network::new(0, Faults { delay: FLIGHT, ..Faults::NONE }),
@@ -144,9 +144,9 @@ impl World {
             heard: Vec::new(),
             books: BTreeMap::new(),
         };
-        world.invite(Role::Peer);
-        world.invite(KeyRing::empty().client_role());
-        world
+        sim.invite(Role::Peer);
+        sim.invite(KeyRing::empty().client_role());
+        sim
     }
 
     fn invite(&mut self, role: Role) {

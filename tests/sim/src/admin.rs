@@ -12,10 +12,10 @@ use haystack_wire::message::plan::{Order, Settings};
 
 use crate::actor::Record;
 use crate::check::{Check, Violation, ensure};
+use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::host::Clock;
 use crate::scenario::SECONDS;
-use crate::world::World;
 
 /// How long an administrator waits for an answer: a little more than the daemons do.
 const PATIENCE: u64 = 8 * SECONDS;
@@ -230,7 +230,7 @@ impl Administrator {
     }
 }
 
-impl World {
+impl Cluster {
     /// An administrator's turn, as a client's.
     pub(crate) fn admin_turn(
         &mut self,

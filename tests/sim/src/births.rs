@@ -14,13 +14,13 @@ use haystack_wire::rng::Rng;
 
 use crate::actor::Actor;
 use crate::admin::Administrator;
+use crate::cluster::Cluster;
 use crate::daemon::Daemon;
 use crate::host::Process;
 use crate::scenario::{Contacts, Scenario};
 use crate::shape::Luggage;
-use crate::world::World;
 
-impl World {
+impl Cluster {
     /// A new process begins on a host.
     pub(crate) fn start(&mut self, host: usize) {
         let now = self.queue.now();

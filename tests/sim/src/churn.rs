@@ -7,10 +7,10 @@ use haystack_kit::{Bursts, Dice, Ppm};
 use haystack_wire::ids::NodeId;
 
 use crate::admin::{Deed, Habits};
+use crate::cluster::{Cluster, Event};
 use crate::faults::Fault;
 use crate::scenario::{Losses, MILLIS, SECONDS, Scenario, buggify};
 use crate::shape::{Joiner, Luggage};
-use crate::world::{Event, World};
 
 /// Share of seeds that are churn.
 const SHARE: Ppm = 200_000;
@@ -76,8 +76,8 @@ pub(crate) fn stir(seed: u64, always: bool, scenario: &mut Scenario, enabled: &i
         seeds: (0..founders + joiners).collect(),
     };
     shape.joiners = (0..if enabled("joiners") { joiners } else { 0 }).map(|_| joins(dice)).collect();
-    scenario.weather.loss = scenario.weather.loss.min(0.05);
-    if let Some(Bursts::PerMessage(start, _)) = &mut scenario.weather.bursts {
+    scenario.network.loss = scenario.network.loss.min(0.05);
+    if let Some(Bursts::PerMessage(start, _)) = &mut scenario.network.bursts {
         *start = start.min(0.001);
     }
     if enabled("buggify") && dice.coin() {
@@ -98,7 +98,7 @@ pub(crate) fn stir(seed: u64, always: bool, scenario: &mut Scenario, enabled: &i
     };
 }
 
-impl World {
+impl Cluster {
     /// The next daemon is restarted, one after the other, as for a new version: as soon as the cluster can spare it.
     pub(crate) fn roll(&mut self, at: usize) {
         let Some(pace) = self.scenario.rolling.filter(|_| !self.nemesis.calm) else { return };

@@ -11,11 +11,11 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::link;
 
 use crate::check::{Check, ensure};
+use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::parts::Demand;
 use crate::phases::FOUNDED_LATE;
 use crate::scenario::{Contacts, Load, Losses, MILLIS, SECONDS, Scenario};
-use crate::world::World;
 
 /// What may happen, with the greatest weight of each.
 const TROUBLES: [(Fault, u32); 16] = [
@@ -63,8 +63,8 @@ pub(crate) fn bend(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -
     scenario.bootstrap_delay = Duration::from_millis(if dice.coin() { 300 } else { 0 });
     scenario.at_leader = 0;
     let loss = if dice.coin() { 400_000 } else { dice.magnitude(1_000, 400_000) as Ppm };
-    scenario.weather.loss = if enabled("loss") { f64::from(loss) / 1e6 } else { 0.0 };
-    scenario.weather.bursts = None;
+    scenario.network.loss = if enabled("loss") { f64::from(loss) / 1e6 } else { 0.0 };
+    scenario.network.bursts = None;
     scenario.limits = Limits::default();
     scenario.links = link::Limits::default();
     scenario.buggify = FaultRates::default();
@@ -83,7 +83,7 @@ pub(crate) fn bend(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -
     };
 }
 
-impl World {
+impl Cluster {
     /// The course of a founding seed once its storm is over: everything heals at once.
     pub(crate) fn founding_ends(&mut self) -> Check {
         let healed_at = self.queue.now();
@@ -99,7 +99,7 @@ impl World {
             self.coverage.add("founding", "state_directory_lost", 1);
             return self.run(healed_at + FOUNDED_LATE);
         }
-        let one = self.reach(FOUNDED_LATE, World::is_one_cluster)?;
+        let one = self.reach(FOUNDED_LATE, Cluster::is_one_cluster)?;
         ensure!(
             one,
             Founding,
@@ -113,7 +113,7 @@ impl World {
             return Ok(());
         }
         let left = (healed_at + FOUNDED_LATE).saturating_sub(self.queue.now());
-        let serves = self.reach(left, World::has_leaders)?;
+        let serves = self.reach(left, Cluster::has_leaders)?;
         ensure!(
             serves,
             Live,

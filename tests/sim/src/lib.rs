@@ -10,6 +10,7 @@ mod admin;
 mod births;
 pub mod check;
 mod churn;
+mod cluster;
 mod coverage;
 mod daemon;
 mod directed;
@@ -39,7 +40,6 @@ mod value;
 mod verdict;
 mod views;
 mod wipe;
-mod world;
 
 pub use coverage::Coverage;
 pub use directed::Schedule;

@@ -8,10 +8,10 @@ use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
 
 use crate::admin::names;
 use crate::check::{Check, ensure};
+use crate::cluster::Cluster;
 use crate::phases::SETTLED_WITHIN;
 use crate::promise::Living;
 use crate::scenario::{MILLIS, SECONDS};
-use crate::world::World;
 
 /// After all healed everything that was ordered is done within this time. Who died is known after 60 s at most (see the
 /// roster); a group that got nowhere with a node tries others for 300 s before that one again, and a plan counts as
@@ -22,7 +22,7 @@ const STEP: u64 = 100 * MILLIS;
 /// Replicas of the directory where there are as many nodes.
 const DIRECTORY_LEAST: usize = 3;
 
-impl World {
+impl Cluster {
     /// After all healed: everything that was ordered comes true, and stays so.
     pub(crate) fn order_returns(&mut self) -> Check {
         let healed_at = self.queue.now();
@@ -148,7 +148,7 @@ impl World {
             actor.write_all(keys.into_iter());
         }
         self.schedule_turn(auditor);
-        let answered = self.reach(SETTLED_WITHIN, World::is_answered)?;
+        let answered = self.reach(SETTLED_WITHIN, Cluster::is_answered)?;
         ensure!(answered, Live, "writes to an orderly cluster have no answer: {}", self.scene());
         let failed = self.record.history.ops[before..].iter().find(|op| op.is_refused());
         ensure!(failed.is_none(), Live, "an orderly cluster does not do {failed:?}: {}", self.scene());

@@ -11,8 +11,8 @@ use haystack_wire::message::directory::FoundingList;
 
 use crate::check::canon::Canon;
 use crate::check::views::Tally;
+use crate::cluster::Cluster;
 use crate::scenario::Losses;
-use crate::world::World;
 
 /// A group and its replicas.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub(crate) enum Demand {
     Service,
 }
 
-impl World {
+impl Cluster {
     /// The groups that there are, the directory first: none before a cluster is founded, and only the directory until
     /// it has decided on a map.
     pub(crate) fn parts(&self) -> Vec<Part> {

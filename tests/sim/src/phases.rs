@@ -7,9 +7,9 @@ use haystack_wire::ids::GroupId;
 
 use crate::check::canon::Canon;
 use crate::check::{Check, Violation, ensure};
+use crate::cluster::Cluster;
 use crate::parts::Demand;
 use crate::scenario::{Losses, MILLIS, SECONDS};
-use crate::world::World;
 
 /// A cluster is founded within this time if nothing hinders it.
 const FOUNDED_WITHIN: u64 = 3 * SECONDS;
@@ -33,7 +33,7 @@ const ENTRY_BYTES: u64 = 512;
 /// Between two looks at whether something is reached.
 const STEP: u64 = 20 * MILLIS;
 
-impl World {
+impl Cluster {
     /// Runs the whole course.
     pub(crate) fn course(&mut self, until: u64) -> Check {
         self.storm(until)?;
@@ -52,7 +52,7 @@ impl World {
         if self.scenario.founding_in_storm {
             self.begin_storm();
         } else {
-            let founded = self.reach(FOUNDED_WITHIN, World::serves)?;
+            let founded = self.reach(FOUNDED_WITHIN, Cluster::serves)?;
             ensure!(
                 founded,
                 Live,
@@ -110,12 +110,12 @@ impl World {
         let parts = self.parts().len();
         self.coverage.add("losses", "of_some_groups", u64::from(self.lively().len() < parts));
         let mut within = self.leader_within();
-        let mut leads = self.reach(within, World::has_leaders)?;
+        let mut leads = self.reach(within, Cluster::has_leaders)?;
         // Answers that were under way when it healed still teach long round trips.
         while !leads && self.leader_within() > within {
             within = self.leader_within();
             let left = (healed_at + within).saturating_sub(self.queue.now());
-            leads = self.reach(left, World::has_leaders)?;
+            leads = self.reach(left, Cluster::has_leaders)?;
         }
         ensure!(
             leads,
@@ -131,7 +131,7 @@ impl World {
         self.run(self.queue.now().max(healed_at + LOAD_GOES_ON))?;
         self.rest_clients(healed_at)?;
         let left = (healed_at + SETTLED_WITHIN).saturating_sub(self.queue.now());
-        let answered = self.reach(left, World::is_answered)?;
+        let answered = self.reach(left, Cluster::is_answered)?;
         ensure!(
             answered,
             Live,
@@ -141,7 +141,7 @@ impl World {
         self.audit(healed_at)?;
         ensure!(self.is_answered(), Live, "reads after healing have no answer: {}", self.scene());
         let left = (healed_at + SETTLED_WITHIN + self.adoption()).saturating_sub(self.queue.now());
-        let equal = self.reach(left, |world| world.is_equal(&core))?;
+        let equal = self.reach(left, |sim| sim.is_equal(&core))?;
         ensure!(equal, Live, "replicas differ 10 s after the core {core:?} healed: {}", self.scene());
         self.coverage.add("live", "settled_after_ms", (self.queue.now() - healed_at) / MILLIS);
         self.no_refusals(healed_at)
@@ -163,7 +163,7 @@ impl World {
             return self.roster_agrees();
         }
         let all: BTreeSet<usize> = self.daemons().collect();
-        let equal = self.reach(SETTLED_WITHIN, |world| world.is_equal(&all))?;
+        let equal = self.reach(SETTLED_WITHIN, |sim| sim.is_equal(&all))?;
         ensure!(equal, Live, "replicas differ 10 s after all healed: {}", self.scene());
         self.roster_agrees()?;
         self.order_returns()
@@ -209,7 +209,7 @@ impl World {
             logs.iter().max().unwrap_or(&0) - logs.iter().min().unwrap_or(&0)
         };
         let bytes: u64 = self.lively().iter().map(lack).sum();
-        4 * bytes * SECONDS / self.scenario.weather.bandwidth.clamp(1, SLOW_LINE)
+        4 * bytes * SECONDS / self.scenario.network.bandwidth.clamp(1, SLOW_LINE)
     }
 
     /// How long it may take to pull what a leader lacks: piece by piece, each after a round trip. Or a snapshot, if only
@@ -223,8 +223,8 @@ impl World {
             len.saturating_sub(logs().map(|log| log.applied().0).min().unwrap_or(0))
         };
         let entries = self.lively().iter().map(lack).max().unwrap_or(0);
-        let weather = &self.scenario.weather;
-        let trip = (weather.link_delay.1 + weather.jitter).as_nanos() as u64 + 4 * self.scenario.cpu.turn;
+        let network = &self.scenario.network;
+        let trip = (network.link_delay.1 + network.jitter).as_nanos() as u64 + 4 * self.scenario.cpu.turn;
         let by_one = self.scenario.limits.chunk < ENTRY_BYTES;
         let parts = if self.scenario.buggify.lose_piece > 0 { PART_AGAIN } else { 0 };
         parts + if by_one { entries * 2 * trip } else { 0 }
@@ -270,7 +270,7 @@ impl World {
         }
         self.schedule_turn(auditor);
         let left = (healed_at + SETTLED_WITHIN).saturating_sub(self.queue.now());
-        self.reach(left, World::is_answered).map(drop)
+        self.reach(left, Cluster::is_answered).map(drop)
     }
 
     /// What was asked well after healing was done, and not refused or lost.

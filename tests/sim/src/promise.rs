@@ -9,13 +9,13 @@ use haystack_wire::ids::{GroupId, LogIndex, NodeId, ViewId};
 
 use crate::check::views::Tally;
 use crate::check::{Check, ensure};
+use crate::cluster::Cluster;
 use crate::scenario::Losses;
-use crate::world::World;
 
 /// Processes that live and stay, with their hosts.
 pub(crate) type Living = BTreeMap<NodeId, usize>;
 
-impl World {
+impl Cluster {
     /// Everybody who can be counted on.
     pub(crate) fn alive(&self) -> Living {
         self.nodes().map(|(at, node)| (node.id(), at)).filter(|(node, _)| !self.is_lost(*node)).collect()

@@ -16,10 +16,10 @@ use haystack_wire::rng::Rng;
 
 use crate::check::linear::Action;
 use crate::check::{Check, Violation, ensure};
+use crate::cluster::Cluster;
 use crate::history::Status;
 use crate::scenario::{MILLIS, SECONDS};
 use crate::value;
-use crate::world::World;
 
 /// Time that each question has.
 const PATIENCE: u64 = 10 * SECONDS;
@@ -40,7 +40,7 @@ struct Lost {
     left: Vec<(Bytes, Vec<Option<Bytes>>)>,
 }
 
-impl World {
+impl Cluster {
     /// Lets all groups that are lost go on, and holds them to what is promised then.
     pub(crate) fn recover_lost(&mut self) -> Check {
         let lost = self.lost();

@@ -9,11 +9,11 @@ use haystack_wire::message::plan::Purpose;
 
 use crate::actor::Actor;
 use crate::check::Violation;
+use crate::cluster::Cluster;
 use crate::coverage::Coverage;
 use crate::daemon::Daemon;
 use crate::host::Process;
 use crate::verdict::Looked;
-use crate::world::World;
 
 /// What a run came to.
 #[derive(Clone, Debug)]
@@ -92,9 +92,9 @@ pub(crate) fn count_client(coverage: &mut Coverage, actor: &Actor) {
 }
 
 /// Every kind of fault, by how often it changed anything: the table that a soak is judged by.
-fn count_faults(world: &World, coverage: &mut Coverage) {
-    let hits = world.net.counts;
-    let weather = [
+fn count_faults(sim: &Cluster, coverage: &mut Coverage) {
+    let hits = sim.net.counts;
+    let network = [
         ("loss", hits.lost),
         ("burst", hits.lost_in_burst),
         ("duplication", hits.duplicated),
@@ -109,27 +109,27 @@ fn count_faults(world: &World, coverage: &mut Coverage) {
         ("versions", 0),
         ("unknown_frames", 0),
     ];
-    coverage.add_all("fault", weather.into_iter());
-    coverage.add_all("fault", world.nemesis.hits.iter().map(|(fault, hits)| (fault.name(), *hits)));
+    coverage.add_all("fault", network.into_iter());
+    coverage.add_all("fault", sim.nemesis.hits.iter().map(|(fault, hits)| (fault.name(), *hits)));
     coverage.add("net", "lost_in_cuts", hits.cut);
     coverage.add("net", "lost_when_squeezed", hits.dropped_large);
 }
 
 /// Takes over what everybody counted, at the end.
-pub(crate) fn count_all(world: &mut World, looked: Looked) {
-    world.settle_all();
-    let mut coverage = std::mem::take(&mut world.coverage);
-    for host in &world.hosts {
+pub(crate) fn count_all(sim: &mut Cluster, looked: Looked) {
+    sim.settle_all();
+    let mut coverage = std::mem::take(&mut sim.coverage);
+    for host in &sim.hosts {
         match &host.process {
             Process::Daemon(daemon) => count_daemon(&mut coverage, daemon),
             Process::Client(actor) => count_client(&mut coverage, actor),
             Process::Admin(_) | Process::None => {}
         }
     }
-    count_faults(world, &mut coverage);
-    coverage.add_all("answers", world.record.seen.iter());
-    world.record.orders.iter().for_each(|((part, name), count)| coverage.add(part, name, *count));
-    for (_, canon) in world.record.canons.iter() {
+    count_faults(sim, &mut coverage);
+    coverage.add_all("answers", sim.record.seen.iter());
+    sim.record.orders.iter().for_each(|((part, name), count)| coverage.add(part, name, *count));
+    for (_, canon) in sim.record.canons.iter() {
         let rare = canon.model.rare;
         let named = [
             ("duplicates", rare.duplicates),
@@ -143,11 +143,11 @@ pub(crate) fn count_all(world: &mut World, looked: Looked) {
         ];
         coverage.add_all("log", named.into_iter());
     }
-    coverage.add("scenario", "churn", u64::from(world.scenario.churn));
-    coverage.add("scenario", "consensus_storm", u64::from(world.scenario.consensus_storm));
+    coverage.add("scenario", "churn", u64::from(sim.scenario.churn));
+    coverage.add("scenario", "consensus_storm", u64::from(sim.scenario.consensus_storm));
     coverage.add("check", "keys_searched", looked.searched);
     coverage.add("check", "keys_too_large", looked.too_large);
     coverage.add("check", "unknown_that_applied", looked.unknown_applied);
     coverage.end_run();
-    world.coverage = coverage;
+    sim.coverage = coverage;
 }

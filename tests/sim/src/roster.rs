@@ -9,8 +9,8 @@ use haystack_wire::message::membership::MemberState;
 
 use crate::check::canons::News;
 use crate::check::{Check, ensure};
+use crate::cluster::Cluster;
 use crate::scenario::{MILLIS, SECONDS};
-use crate::world::World;
 
 /// After all healed the daemons agree on who is there within this time: a living one that was taken for dead is asked every
 /// 10 s, in turn with up to a dozen others, by each that lost it; then the coordinator looks on for its hold-down of up to 10 s.
@@ -20,7 +20,7 @@ const PROBE: u64 = 9 * SECONDS;
 /// Between two looks.
 const STEP: u64 = 200 * MILLIS;
 
-impl World {
+impl Cluster {
     /// After all healed: everybody's view of the others becomes the same, and right.
     pub(crate) fn roster_agrees(&mut self) -> Check {
         let healed_at = self.queue.now();

@@ -8,12 +8,12 @@ use haystack_core::mutation::Mutations;
 use slog::{Drain, Logger, OwnedKVList, o};
 
 use crate::check::{Check, Property, Violation, ensure};
+use crate::cluster::{Cluster, Setting};
 use crate::faults::Fault;
 use crate::report::{self, Report};
 use crate::scenario::{Profile, Scenario};
 use crate::shrink::AtMost;
 use crate::verdict::{self, Looked};
-use crate::world::{Setting, World};
 
 /// How to run a seed.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ pub struct Options {
 
 /// The names that [`Options::without`] knows.
 pub fn faults() -> impl Iterator<Item = &'static str> {
-    let weather = [
+    let network = [
         "loss",
         "burst",
         "duplication",
@@ -61,7 +61,7 @@ pub fn faults() -> impl Iterator<Item = &'static str> {
         "orders",
         "rolling",
     ];
-    Fault::ALL.iter().map(|fault| fault.name()).chain(weather)
+    Fault::ALL.iter().map(|fault| fault.name()).chain(network)
 }
 
 /// What is run.
@@ -163,40 +163,40 @@ fn run_once(seed: u64, options: &Options) -> Report {
     }
     let log = if options.verbose { Logger::root(Printer, o!()) } else { Logger::root(slog::Discard, o!()) };
     let setting = Setting { seed, scenario, mutations: options.mutations, log };
-    let mut world = World::new(setting);
+    let mut sim = Cluster::new(setting);
     let until = options.until.map_or(u64::MAX, |until| until.as_nanos() as u64);
     let mut looked = Looked::default();
     let safety_only = options.safety_only || options.profile == Profile::Memory;
     let violation = guard(Subject::Seed(seed), || {
-        world.course(until)?;
-        last_look(&world, &mut looked)?;
-        if options.until.is_none() && !safety_only { world.recover_lost() } else { Ok(()) }
+        sim.course(until)?;
+        last_look(&sim, &mut looked)?;
+        if options.until.is_none() && !safety_only { sim.recover_lost() } else { Ok(()) }
     });
     let violation = violation.filter(|violation| !safety_only || violation.property != Property::Live);
     if options.verbose && violation.is_some() {
-        println!("{}", world.scene_with(true));
+        println!("{}", sim.scene_with(true));
     }
-    report::count_all(&mut world, looked);
+    report::count_all(&mut sim, looked);
     let mut history = Vec::new();
     if options.history {
-        world.record.history.write(&world.record.keys, &mut history).expect("memory takes what is written");
+        sim.record.history.write(&sim.record.keys, &mut history).expect("memory takes what is written");
     }
     Report {
         seed,
-        trace: world.trace.hash(),
+        trace: sim.trace.hash(),
         violation,
-        simulated: Duration::from_nanos(world.queue.now()),
-        ops: world.record.history.counts(),
-        entries: world.entries(),
-        coverage: world.coverage,
+        simulated: Duration::from_nanos(sim.queue.now()),
+        ops: sim.record.history.counts(),
+        entries: sim.entries(),
+        coverage: sim.coverage,
         history,
     }
 }
 
-fn last_look(world: &World, looked: &mut Looked) -> Check {
-    let amplified = world.amplified;
+fn last_look(sim: &Cluster, looked: &mut Looked) -> Check {
+    let amplified = sim.amplified;
     ensure!(amplified == 0, Amplification, "{amplified} bytes more went to an address than came in its name");
-    verdict::check(&world.record, looked)
+    verdict::check(&sim.record, looked)
 }
 
 /// The simulated time.

@@ -132,7 +132,7 @@ pub(crate) struct Scenario {
     /// The smallest memory limit among the daemons, unless they have the default.
     pub(crate) memory_limit: Option<u64>,
     /// The network while it misbehaves.
-    pub(crate) weather: Faults,
+    pub(crate) network: Faults,
     /// Whether it misbehaves before the cluster is founded.
     pub(crate) founding_in_storm: bool,
     /// Whether nothing but the founding is looked at.
@@ -211,7 +211,7 @@ impl Scenario {
             } else {
                 900_000
             }),
-            weather: weather(dice, &enabled),
+            network: network(dice, &enabled),
             founding_in_storm: dice.chance(400_000) && enabled("founding_in_storm"),
             founding_only: false,
             bootstrap_delay: Duration::ZERO,
@@ -233,7 +233,7 @@ impl Scenario {
             load: load(dice),
         };
         if drawn.addressing == Addressing::Loopback {
-            drawn.weather.mtu = usize::MAX;
+            drawn.network.mtu = usize::MAX;
         }
         match options.profile {
             Profile::Founding => founding::bend(seed, &mut drawn, &enabled),
@@ -317,7 +317,7 @@ pub(crate) fn buggify(dice: &mut Dice) -> FaultRates {
     }
 }
 
-fn weather(dice: &mut Dice, enabled: &impl Fn(&str) -> bool) -> Faults {
+fn network(dice: &mut Dice, enabled: &impl Fn(&str) -> bool) -> Faults {
     let far = dice.pick(&[100 * MICROS, 500 * MICROS, 5 * MILLIS, 30 * MILLIS]).unwrap_or(MILLIS);
     let mut rate = |name: &str, most: u64| {
         let ppm = dice.magnitude(100, most);

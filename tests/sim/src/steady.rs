@@ -24,9 +24,9 @@ pub(crate) fn calm(scenario: &mut Scenario) {
     scenario.limits = Limits::default();
     scenario.links = link::Limits::default();
     scenario.buggify = FaultRates::default();
-    scenario.weather = scenario.weather.healthy();
-    scenario.weather.link_delay = (Duration::from_micros(50), Duration::from_micros(100));
-    scenario.weather.jitter = Duration::from_micros(20);
+    scenario.network = scenario.network.healthy();
+    scenario.network.link_delay = (Duration::from_micros(50), Duration::from_micros(100));
+    scenario.network.jitter = Duration::from_micros(20);
     scenario.faults.fill(0);
     scenario.losses = Losses::Minority;
     (scenario.later, scenario.early_wakeups) = (0, 0);

@@ -60,11 +60,11 @@ pub(crate) fn brew(seed: u64, always: bool, scenario: &mut Scenario, enabled: &i
     scenario.strikes = dice.magnitude(100 * MILLIS, SECONDS);
     scenario.lasts = dice.magnitude(300 * MILLIS, 2 * SECONDS);
     scenario.at_leader = 900_000;
-    scenario.weather.link_delay =
+    scenario.network.link_delay =
         (Duration::from_micros(50), Duration::from_nanos(dice.magnitude(100 * MICROS, 2 * MILLIS)));
-    scenario.weather.jitter = Duration::from_nanos(dice.below(MILLIS));
-    scenario.weather.loss = scenario.weather.loss.min(0.03);
-    scenario.weather.bursts = None;
+    scenario.network.jitter = Duration::from_nanos(dice.below(MILLIS));
+    scenario.network.loss = scenario.network.loss.min(0.03);
+    scenario.network.bursts = None;
     limits(dice, scenario);
     if enabled("buggify") {
         // Where hardly a word gets through, who wanted to lead is overtaken before anybody knows.

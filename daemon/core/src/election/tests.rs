@@ -2,8 +2,8 @@
 
 mod bench;
 mod faults;
+mod harness;
 mod reads;
 mod rest;
 mod rules;
 mod stable;
-mod world;

@@ -33,10 +33,10 @@ mod views;
 mod words;
 
 const TURN: Duration = Duration::from_millis(10);
-/// The place of the administrator's address.
-const DESK: usize = 1000;
+/// The host index of the admin client.
+const ADMIN: usize = 1000;
 
-struct World {
+struct NodeSim {
     now: Instant,
     nodes: Vec<Option<Node>>,
     events: Vec<Vec<Event>>,
@@ -44,7 +44,7 @@ struct World {
     links_only: Option<usize>,
     network: Network<Vec<u8>>,
     /// An administrator's links.
-    desk: Option<Endpoint>,
+    admin: Option<Endpoint>,
 }
 
 /// Whether a datagram is a gossip outside of any link: long, of kind 7.
@@ -56,7 +56,7 @@ fn addr(at: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 7400 + at as u16))
 }
 
-impl World {
+impl NodeSim {
     /// The first `count` of three founders.
     fn new(count: usize) -> Self {
         Self::founders(count, 3, 2)
@@ -64,20 +64,20 @@ impl World {
 
     /// The first `count` of `all` founders.
     fn founders(count: usize, all: usize, partitions: u32) -> Self {
-        let mut world = Self {
+        let mut sim = Self {
             now: Instant::ZERO,
             nodes: Vec::new(),
             events: Vec::new(),
             links_only: None,
             network: Network::new(0, Faults::NONE),
-            desk: None,
+            admin: None,
         };
         for at in 0..count {
             let mut config = Config::new(&format!("n{at}"), addr(at), (0..all).map(addr).collect());
             config.partitions = partitions;
-            world.add(config, &[]);
+            sim.add(config, &[]);
         }
-        world
+        sim
     }
 
     /// A process that succeeds others in its state directory.
@@ -125,7 +125,7 @@ impl World {
         while self.now < end {
             self.now += TURN;
             let mut send = |from, to: SocketAddr, datagram: &[u8]| {
-                let Some(to) = (0..=DESK).find(|at| addr(*at) == to) else { return };
+                let Some(to) = (0..=ADMIN).find(|at| addr(*at) == to) else { return };
                 if !(self.links_only.is_some_and(|at| at == from || at == to) && is_gossip(datagram)) {
                     self.network.send_datagram(self.now.as_nanos(), from, to, datagram);
                 }
@@ -142,18 +142,18 @@ impl World {
                     send(at, transmit.to, &buf);
                 }
             }
-            if let Some(desk) = &mut self.desk {
-                desk.handle_timeout(self.now);
+            if let Some(admin) = &mut self.admin {
+                admin.handle_timeout(self.now);
                 let mut buf = Vec::new();
-                while let Some(transmit) = desk.poll_transmit(self.now, &mut buf) {
-                    send(DESK, transmit.to, &buf);
+                while let Some(transmit) = admin.poll_transmit(self.now, &mut buf) {
+                    send(ADMIN, transmit.to, &buf);
                 }
             }
             while let Some(Envelope { from, to, mut message }) = self.network.receive(self.now.as_nanos()) {
                 if let Some(Some(node)) = self.nodes.get_mut(to) {
                     node.handle_datagram(self.now, addr(from), &mut message);
-                } else if let Some(desk) = self.desk.as_mut().filter(|_| to == DESK) {
-                    desk.handle_datagram(self.now, addr(from), &mut message);
+                } else if let Some(admin) = self.admin.as_mut().filter(|_| to == ADMIN) {
+                    admin.handle_datagram(self.now, addr(from), &mut message);
                 }
             }
         }
@@ -181,48 +181,48 @@ impl World {
 
 #[test]
 fn founders_that_wait_know_who_is_there_and_who_has_gone() {
-    let mut world = World::new(2);
+    let mut sim = NodeSim::new(2);
     for _ in 0..20 {
-        world.pass(Duration::from_millis(370));
-        if world.now > Instant::ZERO + Duration::from_secs(2) {
-            assert_eq!(world.up(), [true, true, false], "at {:?}", world.now);
+        sim.pass(Duration::from_millis(370));
+        if sim.now > Instant::ZERO + Duration::from_secs(2) {
+            assert_eq!(sim.up(), [true, true, false], "at {:?}", sim.now);
         }
     }
-    assert!(world.node(0).status(world.now).waits_for.contains("2 of 3"));
-    world.nodes[1] = None;
-    world.pass(Duration::from_secs(3));
-    assert_eq!(world.up(), [true, false, false]);
-    assert!(world.node(0).status(world.now).waits_for.contains("1 of 3"));
+    assert!(sim.node(0).status(sim.now).waits_for.contains("2 of 3"));
+    sim.nodes[1] = None;
+    sim.pass(Duration::from_secs(3));
+    assert_eq!(sim.up(), [true, false, false]);
+    assert!(sim.node(0).status(sim.now).waits_for.contains("1 of 3"));
 }
 
 #[test]
 fn three_found_a_cluster_and_say_when_it_serves_and_when_it_does_not() {
-    let mut world = World::new(3);
-    world.pass(Duration::from_secs(5));
+    let mut sim = NodeSim::new(3);
+    sim.pass(Duration::from_secs(5));
     for at in 0..3 {
-        let events = &world.events[at];
+        let events = &sim.events[at];
         assert!(events.contains(&Event::Ready), "{events:?}");
         let member = Event::Standing { standing: Standing::Member, waits_for: String::new() };
         assert_eq!(events.iter().filter(|event| **event == member).count(), 1, "{events:?}");
-        let status = world.node(at).status(world.now);
+        let status = sim.node(at).status(sim.now);
         assert!(status.nodes.iter().all(|node| node.up && node.standing == Some(Standing::Member)));
         assert_eq!(status.groups.len(), 3);
     }
-    world.nodes[1] = None;
-    world.nodes[2] = None;
-    world.pass(Duration::from_secs(3));
-    let ready = world.events[0].iter().rfind(|event| matches!(event, Event::Ready | Event::NotReady(_)));
-    assert_eq!(ready, Some(&Event::NotReady(Unready::NoLeader)), "{:?}", world.events[0]);
-    assert!(world.node(0).status(world.now).groups.iter().all(|group| group.leader.is_none()));
-    assert_eq!(world.up(), [true, false, false]);
+    sim.nodes[1] = None;
+    sim.nodes[2] = None;
+    sim.pass(Duration::from_secs(3));
+    let ready = sim.events[0].iter().rfind(|event| matches!(event, Event::Ready | Event::NotReady(_)));
+    assert_eq!(ready, Some(&Event::NotReady(Unready::NoLeader)), "{:?}", sim.events[0]);
+    assert!(sim.node(0).status(sim.now).groups.iter().all(|group| group.leader.is_none()));
+    assert_eq!(sim.up(), [true, false, false]);
 }
 
 #[test]
 fn nine_found_a_cluster_of_three_replicas_each_and_all_know_the_coordinator() {
-    let mut world = World::founders(9, 9, 64);
-    world.pass(Duration::from_secs(3));
-    let coordinator = world.node(0).coordinator().expect("a coordinator").node;
-    for node in world.live() {
+    let mut sim = NodeSim::founders(9, 9, 64);
+    sim.pass(Duration::from_secs(3));
+    let coordinator = sim.node(0).coordinator().expect("a coordinator").node;
+    for node in sim.live() {
         let map = node.map().expect("a map");
         assert_eq!(map.directory.replicas.len(), 5);
         assert!(map.directory.replicas.contains(&coordinator));
@@ -232,22 +232,22 @@ fn nine_found_a_cluster_of_three_replicas_each_and_all_know_the_coordinator() {
         assert!((21..=22).contains(&held), "64 times 3 replicas on 9: {held}");
         assert!(node.groups().all(|group| group.leader().is_some()));
     }
-    let status = world.gathered(8);
+    let status = sim.gathered(8);
     assert!(status.groups.iter().all(|group| group.leader.is_some() && group.replicas.len() >= 3));
     assert!(status.groups.iter().flat_map(|group| &group.replicas).all(|replica| replica.report.is_some()));
 }
 
 #[test]
 fn founders_have_their_part_though_the_first_map_they_hear_of_is_a_later_one() {
-    let mut world = World::founders(9, 9, 64);
-    while world.live().all(|node| node.map().is_none()) {
-        world.pass(TURN);
+    let mut sim = NodeSim::founders(9, 9, 64);
+    while sim.live().all(|node| node.map().is_none()) {
+        sim.pass(TURN);
     }
-    let mut map = world.live().find_map(Node::map).cloned().unwrap();
+    let mut map = sim.live().find_map(Node::map).cloned().unwrap();
     map.epoch = Epoch(map.epoch.0 + 2);
-    let now = world.now;
+    let now = sim.now;
     let late =
-        world.nodes.iter_mut().flatten().find(|node| node.map().is_none()).expect("one that waits for a map");
+        sim.nodes.iter_mut().flatten().find(|node| node.map().is_none()).expect("one that waits for a map");
     late.adopt_map(now, map);
     let held = late.groups().filter(|group| group.id() != GroupId::DIRECTORY).count();
     assert!((21..=22).contains(&held), "64 times 3 replicas on 9: {held}");
@@ -255,28 +255,25 @@ fn founders_have_their_part_though_the_first_map_they_hear_of_is_a_later_one() {
 
 #[test]
 fn one_member_with_a_map_is_enough_for_all_that_are_told_of_it() {
-    let mut world = World::founders(9, 9, 1);
-    world.pass(Duration::from_secs(2));
-    let map = world.node(0).map().cloned().expect("the cluster is founded");
-    let told: Vec<usize> = (0..9).filter(|at| !world.node(*at).hosts(GroupId::DIRECTORY)).collect();
+    let mut sim = NodeSim::founders(9, 9, 1);
+    sim.pass(Duration::from_secs(2));
+    let map = sim.node(0).map().cloned().expect("the cluster is founded");
+    let told: Vec<usize> = (0..9).filter(|at| !sim.node(*at).hosts(GroupId::DIRECTORY)).collect();
     assert_eq!(told.len(), 4);
     // The first word of it was lost.
     for at in (0..9).filter(|at| *at != told[0]) {
-        world.nodes[at]
-            .as_mut()
-            .expect("it runs")
-            .with_cluster(world.now, |cluster, cx| cluster.forget_map(cx));
+        sim.nodes[at].as_mut().expect("it runs").with_cluster(sim.now, |cluster, cx| cluster.forget_map(cx));
     }
-    world.pass(Duration::from_secs(20));
-    assert!(told.iter().all(|at| world.node(*at).map() == Some(&map)));
+    sim.pass(Duration::from_secs(20));
+    assert!(told.iter().all(|at| sim.node(*at).map() == Some(&map)));
 }
 
 #[test]
 fn a_map_alone_makes_nobody_begin_the_new_half_of_a_partition_that_was_divided() {
-    let mut world = World::founders(3, 3, 2);
-    world.pass(Duration::from_secs(1));
-    let now = world.now;
-    let node = world.nodes[0].as_mut().expect("it runs");
+    let mut sim = NodeSim::founders(3, 3, 2);
+    sim.pass(Duration::from_secs(1));
+    let now = sim.now;
+    let node = sim.nodes[0].as_mut().expect("it runs");
     let mut map = node.map().cloned().expect("the cluster is founded");
     let mut half = map.partitions[1].clone();
     (half.group, half.first) = (GroupId(3), Slot(half.last.0 - 9));
@@ -289,128 +286,128 @@ fn a_map_alone_makes_nobody_begin_the_new_half_of_a_partition_that_was_divided()
 
 #[test]
 fn a_coordinator_that_dies_is_replaced_and_the_table_tells_who_is_missing() {
-    let mut world = World::founders(5, 5, 8);
-    world.pass(Duration::from_secs(3));
-    let old = world.node(0).coordinator().unwrap().node;
-    let at = world.live().position(|node| node.id() == old).unwrap();
-    world.nodes[at] = None;
-    world.pass(Duration::from_secs(2));
-    for node in world.live() {
+    let mut sim = NodeSim::founders(5, 5, 8);
+    sim.pass(Duration::from_secs(3));
+    let old = sim.node(0).coordinator().unwrap().node;
+    let at = sim.live().position(|node| node.id() == old).unwrap();
+    sim.nodes[at] = None;
+    sim.pass(Duration::from_secs(2));
+    for node in sim.live() {
         assert_ne!(node.coordinator().unwrap().node, old, "{} knows the new one", node.id());
         assert!(node.groups().all(|group| group.leader().is_some()));
     }
-    world.pass(Duration::from_secs(40));
+    sim.pass(Duration::from_secs(40));
     let survivor = (0..5).find(|other| *other != at).unwrap();
-    let down = world.states(survivor).iter().filter(|state| **state == NodeState::Down).count();
-    assert_eq!(down, 1, "{:?}", world.states(survivor));
+    let down = sim.states(survivor).iter().filter(|state| **state == NodeState::Down).count();
+    assert_eq!(down, 1, "{:?}", sim.states(survivor));
 }
 
 #[test]
 fn a_daemon_with_seeds_joins_as_a_spare_and_forwards() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let at = world.join("n9", &[]);
-    world.pass(Duration::from_secs(5));
-    assert_eq!(world.node(at).standing(), Standing::Member);
-    assert_eq!(world.node(at).groups().count(), 0);
-    assert!(world.events[at].contains(&Event::Ready));
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let at = sim.join("n9", &[]);
+    sim.pass(Duration::from_secs(5));
+    assert_eq!(sim.node(at).standing(), Standing::Member);
+    assert_eq!(sim.node(at).groups().count(), 0);
+    assert!(sim.events[at].contains(&Event::Ready));
     for other in 0..3 {
-        assert_eq!(world.states(other), [NodeState::Up; 4]);
+        assert_eq!(sim.states(other), [NodeState::Up; 4]);
     }
 }
 
 #[test]
 fn a_restarted_daemon_takes_its_predecessors_place_in_the_table_at_once() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let old = world.node(2).id();
-    world.nodes[2] = None;
-    let at = world.join("n2", &[old]);
-    world.pass(Duration::from_secs(5));
-    assert_eq!(world.node(at).standing(), Standing::Member);
-    let map = world.node(0).map().unwrap();
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let old = sim.node(2).id();
+    sim.nodes[2] = None;
+    let at = sim.join("n2", &[old]);
+    sim.pass(Duration::from_secs(5));
+    assert_eq!(sim.node(at).standing(), Standing::Member);
+    let map = sim.node(0).map().unwrap();
     assert_eq!(map.record(old), None, "no group names it any more");
-    assert!(map.partitions.iter().all(|partition| partition.replicas.contains(&world.node(at).id())));
-    assert_eq!(map.record(world.node(at).id()).map(|record| record.state), Some(NodeState::Up));
+    assert!(map.partitions.iter().all(|partition| partition.replicas.contains(&sim.node(at).id())));
+    assert_eq!(map.record(sim.node(at).id()).map(|record| record.state), Some(NodeState::Up));
 }
 
 #[test]
 fn a_daemon_whose_life_file_names_the_cluster_gossips_from_its_start_on() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let old = world.node(2).id();
-    let cluster = world.node(2).cluster().unwrap();
-    world.nodes[2] = None;
-    let mut config = Config::new("n2", addr(world.nodes.len()), Vec::new());
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let old = sim.node(2).id();
+    let cluster = sim.node(2).cluster().unwrap();
+    sim.nodes[2] = None;
+    let mut config = Config::new("n2", addr(sim.nodes.len()), Vec::new());
     config.seeds = vec![addr(0), addr(1)];
     let grant = crate::directory::life::Grant::Joined { cluster };
-    let at = world.add_to(Life { grant, ..Life::fresh("n2") }, config, &[old]);
-    world.pass(Duration::from_secs(5));
-    assert_eq!(world.node(at).standing(), Standing::Member);
-    assert_eq!(world.node(at).members().filter(|member| member.state == MemberState::Alive).count(), 3);
+    let at = sim.add_to(Life { grant, ..Life::fresh("n2") }, config, &[old]);
+    sim.pass(Duration::from_secs(5));
+    assert_eq!(sim.node(at).standing(), Standing::Member);
+    assert_eq!(sim.node(at).members().filter(|member| member.state == MemberState::Alive).count(), 3);
 }
 
 #[test]
 fn a_daemon_whose_name_is_taken_is_not_admitted_and_says_why() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let at = world.join("n1", &[]);
-    world.pass(Duration::from_secs(20));
-    assert_eq!(world.node(at).standing(), Standing::Standby);
-    let status = world.node(at).status(world.now);
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let at = sim.join("n1", &[]);
+    sim.pass(Duration::from_secs(20));
+    assert_eq!(sim.node(at).standing(), Standing::Standby);
+    let status = sim.node(at).status(sim.now);
     assert!(status.waits_for.contains("two daemons are called `n1`"), "{}", status.waits_for);
-    assert_eq!(world.states(0), [NodeState::Up; 3]);
+    assert_eq!(sim.states(0), [NodeState::Up; 3]);
 }
 
 #[test]
 fn two_clusters_with_each_others_seeds_stay_two() {
-    let mut world = World::founders(3, 3, 4);
+    let mut sim = NodeSim::founders(3, 3, 4);
     for at in 3..6 {
         let mut config = Config::new(&format!("m{at}"), addr(at), (3..6).map(addr).collect());
         config.partitions = 4;
         config.seeds = vec![addr(0)];
         // They must not find the first cluster before their own is founded.
         if at == 3 {
-            world.nodes.iter_mut().for_each(|node| assert!(node.is_some()));
+            sim.nodes.iter_mut().for_each(|node| assert!(node.is_some()));
         }
         config.seeds.clear();
-        world.add(config, &[]);
+        sim.add(config, &[]);
     }
-    world.pass(Duration::from_secs(3));
-    let clusters = |world: &World| (world.node(0).cluster().unwrap(), world.node(3).cluster().unwrap());
-    let before = clusters(&world);
+    sim.pass(Duration::from_secs(3));
+    let clusters = |sim: &NodeSim| (sim.node(0).cluster().unwrap(), sim.node(3).cluster().unwrap());
+    let before = clusters(&sim);
     assert_ne!(before.0, before.1);
-    let now = world.now;
+    let now = sim.now;
     for (at, seed) in [(0, 3), (3, 0)] {
-        world.nodes[at].as_mut().unwrap().set_seeds(now, Vec::new(), vec![addr(seed)]);
+        sim.nodes[at].as_mut().unwrap().set_seeds(now, Vec::new(), vec![addr(seed)]);
     }
-    world.pass(Duration::from_secs(60));
-    assert_eq!(clusters(&world), before);
-    assert_eq!((world.states(0).len(), world.states(3).len()), (3, 3));
-    assert!(world.live().all(|node| node.members().count() == 3));
-    assert!(world.node(0).waits_for().contains(&before.1.short()));
-    assert!(world.node(3).waits_for().contains(&before.0.short()));
-    world.nodes.truncate(3);
-    world.pass(Duration::from_secs(30));
-    assert_eq!(world.node(0).waits_for(), "", "the conflict ends with the other cluster");
+    sim.pass(Duration::from_secs(60));
+    assert_eq!(clusters(&sim), before);
+    assert_eq!((sim.states(0).len(), sim.states(3).len()), (3, 3));
+    assert!(sim.live().all(|node| node.members().count() == 3));
+    assert!(sim.node(0).waits_for().contains(&before.1.short()));
+    assert!(sim.node(3).waits_for().contains(&before.0.short()));
+    sim.nodes.truncate(3);
+    sim.pass(Duration::from_secs(30));
+    assert_eq!(sim.node(0).waits_for(), "", "the conflict ends with the other cluster");
 }
 
 #[test]
 fn who_survives_a_lost_majority_says_what_must_come_before_its_data_is_given_up() {
-    let mut world = World::founders(3, 3, 2);
-    world.pass(Duration::from_secs(3));
-    let ask = |world: &mut World| {
-        let now = world.now;
-        let node = world.nodes[0].as_mut().unwrap();
+    let mut sim = NodeSim::founders(3, 3, 2);
+    sim.pass(Duration::from_secs(3));
+    let ask = |sim: &mut NodeSim| {
+        let now = sim.now;
+        let node = sim.nodes[0].as_mut().unwrap();
         match node.admin(now, &AdminRequest::AbandonOldData).unwrap() {
             AdminReply::Refused(why) => why,
             other => panic!("{other:?}"),
         }
     };
-    assert!(ask(&mut world).contains("a running cluster"));
-    (world.nodes[1], world.nodes[2]) = (None, None);
-    world.pass(Duration::from_secs(5));
-    let why = ask(&mut world);
+    assert!(ask(&mut sim).contains("a running cluster"));
+    (sim.nodes[1], sim.nodes[2]) = (None, None);
+    sim.pass(Duration::from_secs(5));
+    let why = ask(&mut sim);
     assert!(
         why.contains("no reachable majority")
             && why.contains("DO NOT STOP THIS DAEMON: `haystackctl recover`"),
@@ -420,26 +417,26 @@ fn who_survives_a_lost_majority_says_what_must_come_before_its_data_is_given_up(
 }
 
 /// What a daemon that stops says of its groups.
-fn stop(world: &mut World, at: usize) -> Vec<Outlook> {
-    let now = world.now;
-    world.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
-    world.pass(Duration::from_secs(2));
-    world.nodes[at] = None;
-    let told = world.events[at].iter().find_map(|event| match event {
+fn stop(sim: &mut NodeSim, at: usize) -> Vec<Outlook> {
+    let now = sim.now;
+    sim.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
+    sim.pass(Duration::from_secs(2));
+    sim.nodes[at] = None;
+    let told = sim.events[at].iter().find_map(|event| match event {
         Event::Stopped { groups } => Some(groups.iter().map(|(_, outlook)| *outlook).collect()),
         _ => None,
     });
-    world.pass(Duration::from_secs(2));
+    sim.pass(Duration::from_secs(2));
     told.unwrap()
 }
 
 #[test]
 fn a_stop_says_what_it_leaves_of_every_group() {
-    let mut world = World::founders(3, 3, 2);
-    world.pass(Duration::from_secs(3));
-    assert_eq!(stop(&mut world, 2), [Outlook::LastMajority; 3]);
-    assert_eq!(stop(&mut world, 1), [Outlook::Lost; 3]);
-    assert_eq!(stop(&mut world, 0), [Outlook::Lost; 3]);
+    let mut sim = NodeSim::founders(3, 3, 2);
+    sim.pass(Duration::from_secs(3));
+    assert_eq!(stop(&mut sim, 2), [Outlook::LastMajority; 3]);
+    assert_eq!(stop(&mut sim, 1), [Outlook::Lost; 3]);
+    assert_eq!(stop(&mut sim, 0), [Outlook::Lost; 3]);
     let all = (1..=5).map(|live| Outlook::of(5, live)).collect::<Vec<_>>();
     let (lost, last, fine) = (Outlook::Lost, Outlook::LastMajority, Outlook::Fine);
     assert_eq!(all, [lost, lost, lost, last, fine]);
@@ -447,36 +444,36 @@ fn a_stop_says_what_it_leaves_of_every_group() {
 
 #[test]
 fn a_daemon_that_stops_leaves_and_is_gone_at_once() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let now = world.now;
-    world.nodes[2].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
-    world.pass(Duration::from_secs(2));
-    assert!(world.events[2].iter().any(|event| matches!(event, Event::Stopped { .. })));
-    world.nodes[2] = None;
-    world.pass(Duration::from_millis(500));
-    let left = world.states(0);
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let now = sim.now;
+    sim.nodes[2].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
+    sim.pass(Duration::from_secs(2));
+    assert!(sim.events[2].iter().any(|event| matches!(event, Event::Stopped { .. })));
+    sim.nodes[2] = None;
+    sim.pass(Duration::from_millis(500));
+    let left = sim.states(0);
     assert_eq!(left.iter().filter(|state| **state == NodeState::Gone).count(), 1, "{left:?}");
 }
 
 /// The coordinator at a place decides to admit one that no member met.
-fn admit_ghost(world: &mut World, at: usize, host: u8) {
+fn admit_ghost(sim: &mut NodeSim, at: usize, host: u8) {
     let info = NodeInfo::new(NodeId([host; 16]), &format!("ghost-{host}"), addr(host.into()));
-    let node = world.nodes[at].as_mut().unwrap();
+    let node = sim.nodes[at].as_mut().unwrap();
     node.worker.propose_directory(&DirectoryCommand::Admit(info));
 }
 
 /// `from` passes on to `to` that `node` has left.
-fn tell_farewell(world: &mut World, from: usize, to: usize, node: NodeId) {
+fn tell_farewell(sim: &mut NodeSim, from: usize, to: usize, node: NodeId) {
     let gossip = Gossip {
-        cluster: world.node(to).cluster(),
+        cluster: sim.node(to).cluster(),
         from: NodeId([from as u8 + 1; 16]),
         beacon: Beacon::default(),
         body: GossipBody::Delta,
         updates: vec![Update::Left { whom: Accused { node, boot: Boot::default(), incarnation: 0 } }],
     };
-    let now = world.now;
-    world.nodes[to]
+    let now = sim.now;
+    sim.nodes[to]
         .as_mut()
         .unwrap()
         .with_cluster(now, |cluster, _| cluster.handle_gossip(now, addr(from), gossip));
@@ -484,20 +481,20 @@ fn tell_farewell(world: &mut World, from: usize, to: usize, node: NodeId) {
 
 #[test]
 fn one_that_leaves_before_the_coordinator_met_it_is_gone_and_not_just_silent() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let coordinator = world.node(0).coordinator().unwrap().node;
-    let at = world.live().position(|node| node.id() == coordinator).unwrap();
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let coordinator = sim.node(0).coordinator().unwrap().node;
+    let at = sim.live().position(|node| node.id() == coordinator).unwrap();
     let other = (at + 1) % 3;
     let slow = NodeId([9; 16]);
-    tell_farewell(&mut world, other, at, slow);
+    tell_farewell(&mut sim, other, at, slow);
     // The farewell may come before what an earlier coordinator decided, and other news in between.
     for host in [8, 9] {
-        admit_ghost(&mut world, at, host);
-        world.pass(Duration::from_millis(500));
+        admit_ghost(&mut sim, at, host);
+        sim.pass(Duration::from_millis(500));
     }
-    assert!(world.events[at].contains(&Event::Cluster(ClusterEvent::Left { node: slow })));
-    let decided = world.events[at].iter().filter_map(|event| match event {
+    assert!(sim.events[at].contains(&Event::Cluster(ClusterEvent::Left { node: slow })));
+    let decided = sim.events[at].iter().filter_map(|event| match event {
         Event::Cluster(ClusterEvent::Decided { node, state }) if *node == slow => Some(*state),
         _ => None,
     });
@@ -506,25 +503,25 @@ fn one_that_leaves_before_the_coordinator_met_it_is_gone_and_not_just_silent() {
 
 #[test]
 fn who_has_left_is_called_no_more_though_nobody_can_decide_that() {
-    let mut world = World::founders(3, 3, 2);
-    world.pass(Duration::from_secs(3));
-    assert_eq!(*world.node(0).transport.dialed(), [addr(1), addr(2)].into());
-    let gone = world.node(2).id();
-    (world.nodes[1], world.nodes[2]) = (None, None);
-    tell_farewell(&mut world, 1, 0, gone);
-    world.pass(Duration::from_secs(1));
-    assert_eq!(world.states(0), [NodeState::Up; 3]);
-    assert_eq!(*world.node(0).transport.dialed(), [addr(1)].into());
+    let mut sim = NodeSim::founders(3, 3, 2);
+    sim.pass(Duration::from_secs(3));
+    assert_eq!(*sim.node(0).transport.dialed(), [addr(1), addr(2)].into());
+    let gone = sim.node(2).id();
+    (sim.nodes[1], sim.nodes[2]) = (None, None);
+    tell_farewell(&mut sim, 1, 0, gone);
+    sim.pass(Duration::from_secs(1));
+    assert_eq!(sim.states(0), [NodeState::Up; 3]);
+    assert_eq!(*sim.node(0).transport.dialed(), [addr(1)].into());
 }
 
 /// What the first of two founders says it waits for beside a second one that is set up otherwise.
 fn said_beside(set: impl FnOnce(&mut Config)) -> String {
-    let mut world = World::founders(1, 2, 2);
+    let mut sim = NodeSim::founders(1, 2, 2);
     let mut config = Config::new("n1", addr(1), (0..2).map(addr).collect());
     set(&mut config);
-    world.add(config, &[]);
-    world.pass(Duration::from_secs(2));
-    world.node(0).status(world.now).waits_for
+    sim.add(config, &[]);
+    sim.pass(Duration::from_secs(2));
+    sim.node(0).status(sim.now).waits_for
 }
 
 #[test]
@@ -540,27 +537,27 @@ fn a_daemon_that_hears_only_strangers_says_what_to_compare() {
 
 #[test]
 fn a_host_that_was_away_for_long_takes_its_predecessors_place_in_the_table_too() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let old = world.node(2).id();
-    world.nodes[2] = None;
-    world.pass(Duration::from_secs(60));
-    let state = |world: &World| world.node(0).map().unwrap().record(old).map(|record| record.state);
-    assert_eq!(state(&world), Some(NodeState::Down));
-    let at = world.join("n2", &[old]);
-    world.pass(Duration::from_secs(10));
-    assert_eq!(world.node(at).standing(), Standing::Member);
-    assert_eq!(state(&world), None, "its successor testifies, and has its replicas");
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let old = sim.node(2).id();
+    sim.nodes[2] = None;
+    sim.pass(Duration::from_secs(60));
+    let state = |sim: &NodeSim| sim.node(0).map().unwrap().record(old).map(|record| record.state);
+    assert_eq!(state(&sim), Some(NodeState::Down));
+    let at = sim.join("n2", &[old]);
+    sim.pass(Duration::from_secs(10));
+    assert_eq!(sim.node(at).standing(), Standing::Member);
+    assert_eq!(state(&sim), None, "its successor testifies, and has its replicas");
 }
 
 #[test]
 fn who_gives_a_cluster_up_forgets_its_map_and_its_coordinator() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let (old, cluster) = (world.node(0).id(), world.node(0).cluster().unwrap());
-    let ids: Vec<NodeId> = (0..3).map(|at| world.node(at).id()).collect();
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let (old, cluster) = (sim.node(0).id(), sim.node(0).cluster().unwrap());
+    let ids: Vec<NodeId> = (0..3).map(|at| sim.node(at).id()).collect();
     // A majority restarts, hears of the old map from who is left, and is never admitted.
-    let restart = |world: &mut World, at: usize, node: NodeId| {
+    let restart = |sim: &mut NodeSim, at: usize, node: NodeId| {
         let config =
             Config { partitions: 4, ..Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect()) };
         let grant = crate::directory::life::Grant::Joined { cluster };
@@ -569,28 +566,28 @@ fn who_gives_a_cluster_up_forgets_its_map_and_its_coordinator() {
         life.begin(node);
         let identity = Identity { node, boot: Boot::default(), life };
         let log = Logger::root(slog::Discard, o!());
-        world.nodes[at] = Some(Node::new(config, identity, world.now, Rng::from_u64(99), log));
+        sim.nodes[at] = Some(Node::new(config, identity, sim.now, Rng::from_u64(99), log));
     };
-    (world.nodes[1], world.nodes[2]) = (None, None);
-    world.pass(Duration::from_secs(1));
-    restart(&mut world, 1, NodeId([21; 16]));
-    restart(&mut world, 2, NodeId([22; 16]));
-    world.pass(Duration::from_secs(10));
-    assert_eq!(world.node(1).standing(), Standing::Standby);
-    assert!(world.node(1).map().is_some(), "the map of who is left");
+    (sim.nodes[1], sim.nodes[2]) = (None, None);
+    sim.pass(Duration::from_secs(1));
+    restart(&mut sim, 1, NodeId([21; 16]));
+    restart(&mut sim, 2, NodeId([22; 16]));
+    sim.pass(Duration::from_secs(10));
+    assert_eq!(sim.node(1).standing(), Standing::Standby);
+    assert!(sim.node(1).map().is_some(), "the map of who is left");
     // The cure that the daemons name.
-    world.nodes[0] = None;
-    world.pass(Duration::from_secs(2));
-    restart(&mut world, 0, NodeId([20; 16]));
-    world.pass(Duration::from_secs(5));
+    sim.nodes[0] = None;
+    sim.pass(Duration::from_secs(2));
+    restart(&mut sim, 0, NodeId([20; 16]));
+    sim.pass(Duration::from_secs(5));
     for at in 0..3 {
-        let now = world.now;
-        let node = world.nodes[at].as_mut().unwrap();
+        let now = sim.now;
+        let node = sim.nodes[at].as_mut().unwrap();
         let told = node.admin(now, &AdminRequest::AbandonOldData).unwrap();
         assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
     }
-    world.pass(Duration::from_secs(10));
-    for node in world.live() {
+    sim.pass(Duration::from_secs(10));
+    for node in sim.live() {
         assert_eq!(node.standing(), Standing::Member, "{}", node.waits_for());
         assert_ne!(node.cluster(), Some(cluster));
         assert_eq!(node.map().map(|map| map.cluster), node.cluster());
@@ -602,15 +599,15 @@ fn who_gives_a_cluster_up_forgets_its_map_and_its_coordinator() {
 
 #[test]
 fn who_is_heard_on_its_link_is_neither_suspected_nor_succeeded() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let old = world.node(2).id();
-    world.links_only = Some(2);
-    world.join("copy", &[old]);
-    world.pass(Duration::from_secs(60));
-    assert_eq!(world.node(0).map().unwrap().record(old).map(|record| record.state), Some(NodeState::Up));
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let old = sim.node(2).id();
+    sim.links_only = Some(2);
+    sim.join("copy", &[old]);
+    sim.pass(Duration::from_secs(60));
+    assert_eq!(sim.node(0).map().unwrap().record(old).map(|record| record.state), Some(NodeState::Up));
     let counted = |name: &str| {
-        let all = world.node(0).status(world.now).counters;
+        let all = sim.node(0).status(sim.now).counters;
         all.iter().find(|(counter, _)| counter == name).map(|(_, count)| *count)
     };
     assert_eq!((counted("swim.suspected"), counted("swim.died")), (Some(0), Some(0)));
@@ -618,22 +615,22 @@ fn who_is_heard_on_its_link_is_neither_suspected_nor_succeeded() {
 
 #[test]
 fn seeds_are_kept_when_their_names_cannot_be_looked_up() {
-    let mut world = World::founders(3, 3, 4);
-    let at = world.join("n9", &[]);
-    let now = world.now;
-    world.nodes[at].as_mut().unwrap().set_seeds(now, Vec::new(), Vec::new());
-    world.pass(Duration::from_secs(8));
-    assert_eq!(world.node(at).standing(), Standing::Member);
+    let mut sim = NodeSim::founders(3, 3, 4);
+    let at = sim.join("n9", &[]);
+    let now = sim.now;
+    sim.nodes[at].as_mut().unwrap().set_seeds(now, Vec::new(), Vec::new());
+    sim.pass(Duration::from_secs(8));
+    assert_eq!(sim.node(at).standing(), Standing::Member);
 }
 
 #[test]
 fn a_process_that_the_cluster_gave_up_says_so() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
-    let (old, now) = (world.node(2).id(), world.now);
-    world.nodes[0].as_mut().unwrap().with_cluster(now, |cluster, cx| cluster.declare_gone(cx, old));
-    world.pass(Duration::from_secs(30));
-    assert_eq!(world.node(1).map().unwrap().record(old).map(|record| record.state), Some(NodeState::Gone));
-    let word = world.node(2).waits_for();
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
+    let (old, now) = (sim.node(2).id(), sim.now);
+    sim.nodes[0].as_mut().unwrap().with_cluster(now, |cluster, cx| cluster.declare_gone(cx, old));
+    sim.pass(Duration::from_secs(30));
+    assert_eq!(sim.node(1).map().unwrap().record(old).map(|record| record.state), Some(NodeState::Gone));
+    let word = sim.node(2).waits_for();
     assert!(word.contains("was removed from the cluster"), "{word:?}");
 }

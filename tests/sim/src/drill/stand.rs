@@ -9,11 +9,11 @@ use haystack_wire::ids::GroupId;
 use slog::{Logger, o};
 
 use crate::check::{Check, Violation, ensure};
+use crate::cluster::{Cluster, Setting};
 use crate::history::Status;
 use crate::run::Options;
 use crate::scenario::{Contacts, Load, MICROS, MILLIS, SECONDS, Scenario};
 use crate::verdict::{self, Looked};
-use crate::world::{Setting, World};
 
 /// Two rounds of 100 ms; the round trips here are too short to stretch them.
 const ELECTION_TIMEOUT: u64 = 200 * MILLIS;
@@ -25,7 +25,7 @@ const STEP: u64 = 5 * MILLIS;
 
 /// A founded cluster, and what was measured.
 pub(super) struct Stand {
-    world: World,
+    sim: Cluster,
     apart: bool,
     /// What broke last, when, and the first operation after it.
     broke: (&'static str, u64, usize),
@@ -44,9 +44,9 @@ pub(crate) fn calm(founders: usize, partitions: u32, apart: bool) -> Scenario {
     scenario.faults.fill(0);
     scenario.limits = haystack_core::broadcast::Limits::default();
     scenario.links = haystack_wire::link::Limits::default();
-    scenario.weather.link_delay = (Duration::from_micros(50), Duration::from_micros(500));
-    scenario.weather.jitter = Duration::from_micros(50);
-    scenario.weather.bandwidth = 1_000_000_000;
+    scenario.network.link_delay = (Duration::from_micros(50), Duration::from_micros(500));
+    scenario.network.jitter = Duration::from_micros(50);
+    scenario.network.bandwidth = 1_000_000_000;
     scenario.cpu = crate::scenario::Cpu { turn: 5 * MICROS, datagram: MICROS };
     scenario.timer_grid = MILLIS;
     scenario.buffer = 4 << 20;
@@ -70,12 +70,12 @@ impl Stand {
     pub(super) fn new(founders: usize, partitions: u32, apart: bool) -> Result<Self, Violation> {
         let scenario = calm(founders, partitions, apart);
         let log = Logger::root(slog::Discard, o!());
-        let mut world = World::new(Setting { seed: 1, scenario, mutations: Mutations::none(), log });
-        let serves = world.reach(3 * SECONDS, World::serves)?;
-        ensure!(serves, Live, "the cluster does not serve after 3 s: {}", world.scene());
+        let mut sim = Cluster::new(Setting { seed: 1, scenario, mutations: Mutations::none(), log });
+        let serves = sim.reach(3 * SECONDS, Cluster::serves)?;
+        ensure!(serves, Live, "the cluster does not serve after 3 s: {}", sim.scene());
         // Everybody has met everybody, and every partition has taken writes.
-        world.run(world.queue.now() + 2 * SECONDS)?;
-        let mut stand = Self { world, apart, broke: ("", 0, 0), told: Vec::new() };
+        sim.run(sim.queue.now() + 2 * SECONDS)?;
+        let mut stand = Self { sim, apart, broke: ("", 0, 0), told: Vec::new() };
         if apart {
             stand.part_clients();
             stand.pass(SECONDS)?;
@@ -85,10 +85,10 @@ impl Stand {
 
     /// Each client reaches only the daemon of its number.
     fn part_clients(&mut self) {
-        let (founders, auditor) = (self.world.founders(), self.world.auditor());
-        for (number, client) in self.world.clients().enumerate().filter(|(_, client)| *client != auditor) {
+        let (founders, auditor) = (self.sim.founders(), self.sim.auditor());
+        for (number, client) in self.sim.clients().enumerate().filter(|(_, client)| *client != auditor) {
             for at in founders.clone().filter(|at| *at != number) {
-                self.world.net.cut_both(client, at);
+                self.sim.net.cut_both(client, at);
             }
         }
     }
@@ -96,32 +96,32 @@ impl Stand {
     /// The host of a group's leader.
     pub(super) fn leader(&self, group: GroupId) -> Result<usize, Violation> {
         let leads = |replica: &Group| replica.id() == group && replica.leads();
-        let found = self.world.nodes().find(|(_, node)| node.groups().any(leads));
+        let found = self.sim.nodes().find(|(_, node)| node.groups().any(leads));
         ensure!(found.is_some(), Live, "group {group} has no leader before anything broke");
         Ok(found.map_or(0, |(at, _)| at))
     }
 
     /// The founder after `at`.
     pub(super) fn other(&self, at: usize) -> usize {
-        (at + 1) % self.world.founders().end
+        (at + 1) % self.sim.founders().end
     }
 
     /// Whether a founder has a replica of the directory.
     pub(super) fn directs(&self, at: usize) -> bool {
-        self.world.replica(at, GroupId::DIRECTORY).is_some()
+        self.sim.replica(at, GroupId::DIRECTORY).is_some()
     }
 
     /// All founders, from `first` on.
     pub(super) fn row_from(&self, first: usize) -> Vec<usize> {
-        let count = self.world.founders().end;
+        let count = self.sim.founders().end;
         (0..count).map(|step| (first + step) % count).collect()
     }
 
     /// Cuts every direction between founders that `cut` names.
     pub(super) fn cut_ways(&mut self, cut: impl Fn(usize, usize) -> bool) {
-        for from in self.world.founders() {
-            for to in self.world.founders().filter(|to| *to != from && cut(from, *to)) {
-                self.world.net.cut(from, to);
+        for from in self.sim.founders() {
+            for to in self.sim.founders().filter(|to| *to != from && cut(from, *to)) {
+                self.sim.net.cut(from, to);
             }
         }
     }
@@ -133,40 +133,40 @@ impl Stand {
 
     /// Everything arrives twice from now on.
     pub(super) fn duplicate_all(&mut self) {
-        let mut weather = self.world.scenario.weather.healthy();
-        (weather.duplication, weather.reorder_window) = (1.0, Duration::from_millis(1));
-        self.world.net.faults = weather;
+        let mut network = self.sim.scenario.network.healthy();
+        (network.duplication, network.reorder_window) = (1.0, Duration::from_millis(1));
+        self.sim.net.faults = network;
     }
 
     /// All founders reach each other again.
     pub(super) fn heal(&mut self) {
-        let founders = self.world.founders();
-        self.world.net.reset_links(|host| founders.contains(&host));
+        let founders = self.sim.founders();
+        self.sim.net.reset_links(|host| founders.contains(&host));
     }
 
     pub(super) fn kill(&mut self, at: usize) {
-        self.world.kill(at);
+        self.sim.kill(at);
     }
 
     pub(super) fn pause(&mut self, at: usize, still: bool) {
-        self.world.hosts[at].pauses = u32::from(still);
-        self.world.schedule_turn(at);
+        self.sim.hosts[at].pauses = u32::from(still);
+        self.sim.schedule_turn(at);
     }
 
     pub(super) fn pass(&mut self, nanos: u64) -> Check {
-        self.world.run(self.world.queue.now() + nanos)
+        self.sim.run(self.sim.queue.now() + nanos)
     }
 
     /// The stopwatch starts.
     pub(super) fn breaks(&mut self, what: &'static str) -> Check {
-        self.broke = (what, self.world.queue.now(), self.world.record.history.ops.len());
+        self.broke = (what, self.sim.queue.now(), self.sim.record.history.ops.len());
         Ok(())
     }
 
     /// In every partition that can live, a write that was begun after the break succeeds in time.
     pub(super) fn serves_in_time(&mut self) -> Check {
-        let lively = self.world.lively();
-        let parts = self.world.parts().len();
+        let lively = self.sim.lively();
+        let parts = self.sim.parts().len();
         let groups: Vec<GroupId> =
             lively.keys().copied().filter(|group| *group != GroupId::DIRECTORY).collect();
         let mut slowest = 0;
@@ -187,17 +187,17 @@ impl Stand {
     /// Through every daemon a write that was begun after the break succeeds in time.
     pub(super) fn serves_through_each(&mut self) -> Check {
         let mut slowest = 0;
-        for at in self.world.founders() {
-            let client = self.world.clients().start + at;
-            let first = self.first_write(|world, number, _| {
-                world.hosts[client].actor().is_some_and(|actor| actor.numbers().contains(&number))
+        for at in self.sim.founders() {
+            let client = self.sim.clients().start + at;
+            let first = self.first_write(|sim, number, _| {
+                sim.hosts[client].actor().is_some_and(|actor| actor.numbers().contains(&number))
             })?;
             slowest = slowest.max(self.in_time(first, &format!("n{}", at + 1))?);
         }
         let (what, ..) = self.broke;
         self.tell(&format!(
             "{what}: a write through each of {} daemons succeeds after {} ms at the latest",
-            self.world.founders().end,
+            self.sim.founders().end,
             slowest / MILLIS
         ));
         Ok(())
@@ -219,7 +219,7 @@ impl Stand {
             "{what}: a write at {place} succeeds only after {} ms{}: {}",
             took / MILLIS,
             if first.is_none() { " or never" } else { "" },
-            self.world.scene()
+            self.sim.scene()
         );
         Ok(took)
     }
@@ -228,17 +228,17 @@ impl Stand {
     /// the client's number and group.
     fn first_write(
         &mut self,
-        wanted: impl Fn(&World, u32, GroupId) -> bool,
+        wanted: impl Fn(&Cluster, u32, GroupId) -> bool,
     ) -> Result<Option<u64>, Violation> {
         let (_, since, from) = self.broke;
         loop {
-            let ops = self.world.record.history.ops.iter().skip(from);
+            let ops = self.sim.record.history.ops.iter().skip(from);
             let done = ops.filter(|op| matches!(op.status, Status::Done(_)));
-            let done = done.filter(|op| op.group.is_some_and(|group| wanted(&self.world, op.client, group)));
+            let done = done.filter(|op| op.group.is_some_and(|group| wanted(&self.sim, op.client, group)));
             if let Some(end) = done.filter_map(|op| op.end).min() {
                 return Ok(Some(end - since));
             }
-            if self.world.queue.now() >= since + PATIENCE {
+            if self.sim.queue.now() >= since + PATIENCE {
                 return Ok(None);
             }
             self.pass(STEP)?;
@@ -250,51 +250,51 @@ impl Stand {
         let (what, since, _) = self.broke;
         loop {
             let named: BTreeSet<_> = self
-                .world
+                .sim
                 .nodes()
-                .filter(|(at, _)| self.world.hosts[*at].runs() && !self.is_cut_off(*at))
+                .filter(|(at, _)| self.sim.hosts[*at].runs() && !self.is_cut_off(*at))
                 .map(|(_, node)| node.coordinator().map(|ballot| ballot.node))
                 .collect();
-            let in_office = self.world.nodes().filter(|(at, node)| {
+            let in_office = self.sim.nodes().filter(|(at, node)| {
                 let held =
                     |group: &Group| group.id() == GroupId::DIRECTORY && group.as_coordinator().is_some();
-                self.world.hosts[*at].runs() && !self.is_cut_off(*at) && node.groups().any(held)
+                self.sim.hosts[*at].runs() && !self.is_cut_off(*at) && node.groups().any(held)
             });
             let in_office: BTreeSet<_> = in_office.map(|(_, node)| Some(node.id())).collect();
             if named.len() == 1 && named == in_office {
                 break;
             }
             ensure!(
-                self.world.queue.now() < since + PATIENCE,
+                self.sim.queue.now() < since + PATIENCE,
                 Membership,
                 "{what}: the survivors name {named:?}, and in office is {in_office:?}"
             );
             self.pass(STEP)?;
         }
-        let took = (self.world.queue.now() - since) / MILLIS;
+        let took = (self.sim.queue.now() - since) / MILLIS;
         self.told.push(format!("{what}: all survivors name the coordinator in office after {took} ms"));
         Ok(())
     }
 
     /// Whether a founder reaches no other.
     fn is_cut_off(&self, at: usize) -> bool {
-        self.world.founders().filter(|other| *other != at).all(|other| self.world.net.is_cut(at, other))
+        self.sim.founders().filter(|other| *other != at).all(|other| self.sim.net.is_cut(at, other))
     }
 
     /// All heals: replicas come to one log, and what clients were told has one order.
     pub(super) fn end(&mut self) -> Check {
-        self.world.heal(|_| true);
+        self.sim.heal(|_| true);
         if self.apart {
             self.pass(SECONDS)?;
         }
-        for at in self.world.clients() {
-            if let Some(actor) = self.world.hosts[at].actor_mut() {
+        for at in self.sim.clients() {
+            if let Some(actor) = self.sim.hosts[at].actor_mut() {
                 actor.active = false;
             }
         }
-        let all: BTreeSet<usize> = self.world.founders().collect();
-        let equal = self.world.reach(10 * SECONDS, |world| world.is_equal(&all) && world.is_answered())?;
-        ensure!(equal, Live, "replicas differ 10 s after all healed: {}", self.world.scene());
-        verdict::check(&self.world.record, &mut Looked::default())
+        let all: BTreeSet<usize> = self.sim.founders().collect();
+        let equal = self.sim.reach(10 * SECONDS, |sim| sim.is_equal(&all) && sim.is_answered())?;
+        ensure!(equal, Live, "replicas differ 10 s after all healed: {}", self.sim.scene());
+        verdict::check(&self.sim.record, &mut Looked::default())
     }
 }

@@ -2,10 +2,10 @@
 //! name.
 
 use super::Fault;
+use crate::cluster::Cluster;
 use crate::scenario::SECONDS;
-use crate::world::World;
 
-impl World {
+impl Cluster {
     /// Old datagrams arrive again, at their receivers or at others, from their senders or from nowhere.
     pub(super) fn replay(&mut self) {
         let now = self.queue.now();

@@ -8,11 +8,11 @@ use haystack_wire::ids::{GroupId, NodeId};
 
 use super::{Fault, Ongoing};
 use crate::check::views::Tally;
+use crate::cluster::Cluster;
 use crate::host::{Process, moved};
 use crate::scenario::{Losses, MILLIS, SECONDS};
-use crate::world::World;
 
-impl World {
+impl Cluster {
     /// Somebody stands still, or is slow.
     pub(super) fn begin_stall(&mut self, fault: Fault) -> Option<Option<Ongoing>> {
         let victims = match fault {

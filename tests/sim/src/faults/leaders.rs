@@ -3,14 +3,14 @@
 use haystack_kit::{LinkFault, Ppm};
 
 use super::{Fault, Ongoing, pairs};
+use crate::cluster::{Cluster, Event};
 use crate::history::Note;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
-use crate::world::{Event, World};
 
 /// Share of new leaders that are ambushed, in millionths per weight.
 const AMBUSH: Ppm = 80_000;
 
-impl World {
+impl Cluster {
     /// A daemon has begun to lead a group, or to ask for that.
     pub(crate) fn on_leader(&mut self, at: usize) {
         if !self.nemesis.begun_storm || self.nemesis.calm {
@@ -73,7 +73,7 @@ impl World {
         for (from, to, trouble) in &troubles {
             self.net.inject(*from, *to, *trouble);
         }
-        self.lasts(Ongoing::Troubles(troubles), lasts, Some(fault));
+        self.lasts(Ongoing::Links(troubles), lasts, Some(fault));
         let what = fault.name().to_owned();
         self.record.history.notes.push(Note { what, start: now, end: now + lasts });
     }
@@ -87,13 +87,13 @@ impl World {
         let first = vec![(leader, behind, LinkFault::Cut)];
         self.net.cut(leader, behind);
         let lags = self.nemesis.dice.magnitude(20 * MILLIS, 2 * SECONDS);
-        let fault = self.lasts(Ongoing::Troubles(first), lags, None);
+        let fault = self.lasts(Ongoing::Links(first), lags, None);
         let spared = self.nemesis.dice.coin();
         let cut = others.iter().filter(|host| !spared || **host != behind);
         let then =
             cut.flat_map(|host| [(leader, *host, LinkFault::Cut), (*host, leader, LinkFault::Cut)]).collect();
         let isolated = self.nemesis.dice.magnitude(300 * MILLIS, 4 * SECONDS);
-        self.nemesis.follows.insert(fault, (Ongoing::Troubles(then), isolated, Fault::Depose));
+        self.nemesis.follows.insert(fault, (Ongoing::Links(then), isolated, Fault::Depose));
         let end = now + lags + isolated;
         self.record.history.notes.push(Note { what: Fault::Depose.name().to_owned(), start: now, end });
     }
@@ -115,9 +115,9 @@ impl World {
             self.net.inject(*from, *to, *trouble);
         }
         let lags = self.nemesis.dice.magnitude(10 * MILLIS, 400 * MILLIS);
-        let fault = self.lasts(Ongoing::Troubles(first), lags, None);
+        let fault = self.lasts(Ongoing::Links(first), lags, None);
         let lasts = self.nemesis.dice.magnitude(300 * MILLIS, 4 * SECONDS);
-        self.nemesis.follows.insert(fault, (Ongoing::Troubles(then), lasts, Fault::Constrained));
+        self.nemesis.follows.insert(fault, (Ongoing::Links(then), lasts, Fault::Constrained));
         let what = Fault::Constrained.name().to_owned();
         self.record.history.notes.push(Note { what, start: now, end: now + lags + lasts });
     }
@@ -146,7 +146,7 @@ impl World {
             self.net.inject(*from, *to, *trouble);
         }
         let nanos = self.nemesis.dice.range(300 * MILLIS, SECONDS);
-        let fault = self.lasts(Ongoing::Troubles(cut), nanos, Some(Fault::Carousel));
+        let fault = self.lasts(Ongoing::Links(cut), nanos, Some(Fault::Carousel));
         self.nemesis.carousel = Some((fault, until));
     }
 
@@ -164,8 +164,8 @@ impl World {
         for (from, to, trouble) in &news {
             self.net.inject(*from, *to, *trouble);
         }
-        self.lasts(Ongoing::Troubles(news), soon + 2 * late, None);
-        let before = self.lasts(Ongoing::Troubles(Vec::new()), soon, None);
+        self.lasts(Ongoing::Links(news), soon + 2 * late, None);
+        let before = self.lasts(Ongoing::Links(Vec::new()), soon, None);
         self.nemesis.follows.insert(before, (Ongoing::Paused(vec![leader]), still, Fault::Zombie));
         let end = now + soon + 2 * late;
         self.record.history.notes.push(Note { what: Fault::Zombie.name().to_owned(), start: now, end });

@@ -14,17 +14,17 @@ use haystack_core::group::Group;
 use haystack_kit::{Dice, LinkFault};
 use haystack_wire::ids::GroupId;
 
+use crate::cluster::{Cluster, Event};
 use crate::history::Note;
 use crate::host::Process;
 use crate::scenario::{MILLIS, SECONDS};
-use crate::world::{Event, World};
 
 pub(crate) use kinds::Fault;
 
 /// What goes on until it ends.
 #[derive(Clone, Debug)]
 enum Ongoing {
-    Troubles(Vec<(usize, usize, LinkFault)>),
+    Links(Vec<(usize, usize, LinkFault)>),
     Paused(Vec<usize>),
     SlowCpu(usize),
     SlowDisk(usize),
@@ -93,11 +93,11 @@ pub(crate) const fn stopped(host: usize) -> u32 {
     u32::MAX - host as u32
 }
 
-impl World {
+impl Cluster {
     /// Faults begin.
     pub(crate) fn begin_storm(&mut self) {
         self.nemesis.begun_storm = true;
-        self.net.faults = self.scenario.weather;
+        self.net.faults = self.scenario.network;
         self.set_buggify();
         let now = self.queue.now();
         let first = self.nemesis.dice.wait(self.scenario.strikes);
@@ -170,7 +170,7 @@ impl World {
     /// How often the victims of a fault have suffered from what it does, since the beginning.
     fn suffered(&self, ongoing: &Ongoing) -> u64 {
         match ongoing {
-            Ongoing::Troubles(troubles) => {
+            Ongoing::Links(troubles) => {
                 troubles.iter().map(|(from, to, trouble)| self.net.affected(*from, *to, *trouble)).sum()
             }
             Ongoing::Paused(hosts) => hosts.iter().map(|at| self.hosts[*at].suffered.stalls).sum(),
@@ -233,7 +233,7 @@ impl World {
                 for (from, to, trouble) in &troubles {
                     self.net.inject(*from, *to, *trouble);
                 }
-                Some(Some(Ongoing::Troubles(troubles)))
+                Some(Some(Ongoing::Links(troubles)))
             }
         }
     }
@@ -281,7 +281,7 @@ impl World {
             && !self.nemesis.calm
         {
             match &follows {
-                Ongoing::Troubles(troubles) => {
+                Ongoing::Links(troubles) => {
                     for (from, to, trouble) in troubles {
                         self.net.inject(*from, *to, *trouble);
                     }
@@ -302,7 +302,7 @@ impl World {
         let Some(lasting) = self.nemesis.ongoing.remove(&fault) else { return };
         self.settle(&lasting);
         match lasting.ongoing {
-            Ongoing::Troubles(troubles) => {
+            Ongoing::Links(troubles) => {
                 for (from, to, trouble) in troubles {
                     self.net.revert(from, to, trouble);
                 }
@@ -329,9 +329,9 @@ impl World {
                 admin.active = false;
             }
         }
-        self.net.faults = self.scenario.weather.healthy();
+        self.net.faults = self.scenario.network.healthy();
         self.net.reset_links(&healed);
-        // Like the weather it ends everywhere: a leader beyond the core may adopt a long log for ever over links that
+        // Like the network faults it ends everywhere: a leader beyond the core may adopt a long log for ever over links that
         // lose what they took, which no election could know of.
         self.set_buggify();
         for at in (0..self.ghost()).filter(|at| healed(*at)) {

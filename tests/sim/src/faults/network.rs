@@ -3,11 +3,11 @@
 use haystack_kit::{LinkFault, Ppm};
 
 use super::pairs;
+use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::scenario::{MILLIS, SECONDS};
-use crate::world::World;
 
-impl World {
+impl Cluster {
     /// A fault of the network, as what is wrong with which directions.
     pub(super) fn troubles(&mut self, fault: Fault) -> Option<Vec<(usize, usize, LinkFault)>> {
         let victim = self.victim()?;

@@ -7,14 +7,14 @@ use haystack_wire::message::plan::Plan;
 
 use super::{Fault, Ongoing};
 use crate::check::replica::Glance;
+use crate::cluster::{Cluster, Event};
 use crate::host::Process;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
-use crate::world::{Event, World};
 
 /// Share of moments that are used, in millionths per weight.
 const TURNOVER: Ppm = 50_000;
 
-impl World {
+impl Cluster {
     /// A process has just ended a view, or is the first in one.
     pub(crate) fn on_turn_of_views(&mut self, at: usize, glance: Glance) {
         let Some(group) = glance.ends.or(glance.begins) else { return };
@@ -118,7 +118,7 @@ impl World {
                 for (from, to, trouble) in &troubles {
                     self.net.inject(*from, *to, *trouble);
                 }
-                Ongoing::Troubles(troubles)
+                Ongoing::Links(troubles)
             }
         };
         self.lasts(ongoing, lasts, Some(Fault::Turnover));

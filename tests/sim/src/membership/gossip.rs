@@ -12,7 +12,7 @@ use haystack_wire::ids::{Boot, ClusterId, NodeId};
 use haystack_wire::message::membership::{Gossip, MemberState, Meta};
 use haystack_wire::rng::Rng;
 
-use super::world::{Act, Protocol, What};
+use super::harness::{Act, Protocol, What};
 
 /// Hosts whose addresses everybody is told.
 const SEEDS: usize = 3;
@@ -32,14 +32,14 @@ fn host(addr: SocketAddr) -> usize {
 }
 
 /// What all memberships of a run share.
-pub(super) struct Cluster {
+pub(super) struct Registry {
     dice: Dice,
     hosts: usize,
     nodes: BTreeMap<NodeId, (usize, u32)>,
     ids: BTreeMap<(usize, u32), NodeId>,
 }
 
-impl Cluster {
+impl Registry {
     pub(super) fn new(seed: u64, hosts: usize) -> Self {
         Self { dice: Dice::new(seed, "gossip"), hosts, nodes: BTreeMap::new(), ids: BTreeMap::new() }
     }
@@ -57,14 +57,14 @@ impl Gossiper {
 
 impl Protocol for Gossiper {
     type Message = Box<Gossip>;
-    type Setup = Cluster;
+    type Setup = Registry;
     const SAME: bool = false;
 
-    fn start(cluster: &mut Cluster, host: usize, life: u32, now: Instant) -> Self {
-        let mut rng = Rng::from_u64(cluster.dice.u64());
+    fn start(registry: &mut Registry, host: usize, life: u32, now: Instant) -> Self {
+        let mut rng = Rng::from_u64(registry.dice.u64());
         let node = NodeId(rng.bytes());
-        cluster.nodes.insert(node, (host, life));
-        cluster.ids.insert((host, life), node);
+        registry.nodes.insert(node, (host, life));
+        registry.ids.insert((host, life), node);
         let config = Config {
             node,
             boot: Boot(0),
@@ -73,7 +73,7 @@ impl Protocol for Gossiper {
             name: format!("node-{host}"),
             meta: Meta { zone: format!("rack-{}", host % 8), host: format!("host-{host}"), tags: Vec::new() },
             cluster: ClusterId([7; 16]),
-            seeds: (0..cluster.hosts.min(SEEDS)).filter(|seed| *seed != host).map(addr).collect(),
+            seeds: (0..registry.hosts.min(SEEDS)).filter(|seed| *seed != host).map(addr).collect(),
             succeeds: Vec::new(),
             founders_hash: 0,
             timing: Timing::default(),
@@ -97,8 +97,8 @@ impl Protocol for Gossiper {
         self.0.poll_timeout()
     }
 
-    fn poll_act(&mut self, cluster: &Cluster) -> Option<Act<Box<Gossip>>> {
-        let tell = |node: NodeId, what| match cluster.nodes.get(&node) {
+    fn poll_act(&mut self, registry: &Registry) -> Option<Act<Box<Gossip>>> {
+        let tell = |node: NodeId, what| match registry.nodes.get(&node) {
             Some(about) => Act::Tell { about: *about, what },
             None => Act::Nothing,
         };
@@ -114,8 +114,8 @@ impl Protocol for Gossiper {
         })
     }
 
-    fn knows(&self, cluster: &Cluster, crashed: (usize, u32)) -> bool {
-        let member = cluster.ids.get(&crashed).and_then(|node| self.0.get(*node));
+    fn knows(&self, registry: &Registry, crashed: (usize, u32)) -> bool {
+        let member = registry.ids.get(&crashed).and_then(|node| self.0.get(*node));
         member.is_none_or(|member| member.state >= MemberState::Dead)
     }
 }

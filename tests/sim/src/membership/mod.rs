@@ -8,21 +8,21 @@
 
 mod condition;
 mod gossip;
+mod harness;
 mod table;
 mod tally;
 mod watch;
-mod world;
 
 use std::time::Duration;
 
 use structopt::StructOpt;
 
 pub use condition::Condition;
-use gossip::{Cluster, Gossiper};
+use gossip::{Gossiper, Registry};
+use harness::{cluster, measure};
 use table::Pair;
 pub use tally::{Outcome, Samples};
 use watch::Watcher;
-use world::{cluster, measure};
 
 use crate::scenario::{MILLIS, SECONDS};
 
@@ -70,26 +70,26 @@ pub struct Plan {
 
 /// Runs failure detectors: all pairs up to 16 nodes, 16 peers each in more.
 pub fn watch(plan: &Plan) -> Outcome {
-    let mut world = cluster::<Watcher>(plan, 100 * MILLIS, plan.nodes);
-    world.run(Duration::from_secs(WARM_UP));
-    measure(world, plan)
+    let mut sim = cluster::<Watcher>(plan, 100 * MILLIS, plan.nodes);
+    sim.run(Duration::from_secs(WARM_UP));
+    measure(sim, plan)
 }
 
 /// Runs memberships.
 pub fn gossip(plan: &Plan) -> Outcome {
     let spread = 50 * MILLIS * plan.nodes as u64;
-    let mut world = cluster::<Gossiper>(plan, spread, Cluster::new(plan.seed, plan.nodes));
-    world.shared.outcome.converged = f64::INFINITY;
-    while world.now.as_nanos() < ACQUAINTANCE * SECONDS {
-        world.run(Duration::from_millis(100));
-        let known = world.nodes.iter().map(|node| node.protocol.living()).min();
-        if world.nodes.len() == plan.nodes && known >= Some(plan.nodes - 1) {
-            world.shared.outcome.converged = world.now.as_nanos() as f64 / 1e9;
+    let mut sim = cluster::<Gossiper>(plan, spread, Registry::new(plan.seed, plan.nodes));
+    sim.shared.outcome.converged = f64::INFINITY;
+    while sim.now.as_nanos() < ACQUAINTANCE * SECONDS {
+        sim.run(Duration::from_millis(100));
+        let known = sim.nodes.iter().map(|node| node.protocol.living()).min();
+        if sim.nodes.len() == plan.nodes && known >= Some(plan.nodes - 1) {
+            sim.shared.outcome.converged = sim.now.as_nanos() as f64 / 1e9;
             break;
         }
     }
-    world.run(Duration::from_secs(WARM_UP));
-    measure(world, plan)
+    sim.run(Duration::from_secs(WARM_UP));
+    measure(sim, plan)
 }
 
 /// How long a number of nodes is watched for a row, in seconds: failure detectors, memberships with crashes and

@@ -10,7 +10,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::membership::Beat;
 
-use super::world::{Act, Protocol, What};
+use super::harness::{Act, Protocol, What};
 
 /// Nodes up to which all watch all.
 const ALL_PAIRS: usize = 16;

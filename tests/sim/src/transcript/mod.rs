@@ -13,9 +13,9 @@ use haystack_core::mutation::Mutations;
 use haystack_wire::ids::{GroupId, NodeId};
 use slog::{Logger, o};
 
+use crate::cluster::{Cluster, Setting};
 use crate::drill;
 use crate::scenario::MILLIS;
-use crate::world::{Setting, World};
 use words::{Shows, TOPICS, Topic, say};
 
 /// Nanoseconds that every datagram takes, so that times can be read.
@@ -38,7 +38,7 @@ pub(crate) struct Sent {
 /// # Errors
 /// What is wrong with a step, with its line.
 pub fn play(transcript: &str) -> Result<String, String> {
-    let mut stage = Stage { world: None, shows: Shows::default(), between: None, names: BTreeMap::new() };
+    let mut stage = Stage { sim: None, shows: Shows::default(), between: None, names: BTreeMap::new() };
     let mut text = String::new();
     for (at, line) in transcript.lines().enumerate() {
         let step = line.strip_prefix("> ");
@@ -55,7 +55,7 @@ pub fn play(transcript: &str) -> Result<String, String> {
 }
 
 struct Stage {
-    world: Option<World>,
+    sim: Option<Cluster>,
     shows: Shows,
     /// Only what these two say to each other is shown, if that is set.
     between: Option<[usize; 2]>,
@@ -68,7 +68,7 @@ impl Stage {
         let words: Vec<&str> = step.split_whitespace().collect();
         let number = |word: &str| word.parse::<u64>().map_err(|_| format!("{word} is no number"));
         match words[..] {
-            ["daemons", count] => self.world = Some(empty(number(count)? as usize)),
+            ["daemons", count] => self.sim = Some(empty(number(count)? as usize)),
             ["show", ref topics @ ..] => {
                 self.shows.topics = topics.iter().map(|name| topic(name)).collect::<Result<_, _>>()?;
             }
@@ -76,62 +76,62 @@ impl Stage {
             ["between", one, other] => self.between = Some([self.host(one)?.1, self.host(other)?.1]),
             ["run", millis] => return self.run(number(millis)?, |_| false),
             ["serve"] => {
-                let heard = self.run(PATIENCE, World::serves)?;
-                return if self.world()?.serves() { Ok(heard) } else { Err("nobody serves".to_owned()) };
+                let heard = self.run(PATIENCE, Cluster::serves)?;
+                return if self.sim()?.serves() { Ok(heard) } else { Err("nobody serves".to_owned()) };
             }
             ["write", count] => {
-                let world = self.world()?;
-                let auditor = world.auditor();
-                if let Some(actor) = world.hosts[auditor].actor_mut() {
+                let sim = self.sim()?;
+                let auditor = sim.auditor();
+                if let Some(actor) = sim.hosts[auditor].actor_mut() {
                     actor.write_all(0..number(count)? as u32);
                 }
-                world.schedule_turn(auditor);
+                sim.schedule_turn(auditor);
             }
             ["cut", one] => {
-                let (world, one) = self.host(one)?;
-                let others: Vec<usize> = world.daemons().filter(|other| *other != one).collect();
-                others.into_iter().for_each(|other| cut(world, one, other));
+                let (sim, one) = self.host(one)?;
+                let others: Vec<usize> = sim.daemons().filter(|other| *other != one).collect();
+                others.into_iter().for_each(|other| cut(sim, one, other));
             }
             ["cut", one, other] => {
                 let other = self.host(other)?.1;
-                let (world, one) = self.host(one)?;
-                cut(world, one, other);
+                let (sim, one) = self.host(one)?;
+                cut(sim, one, other);
             }
-            ["heal"] => self.world()?.net.reset_links(|_| true),
+            ["heal"] => self.sim()?.net.reset_links(|_| true),
             ["kill", one] => {
-                let (world, one) = self.host(one)?;
-                world.kill(one);
+                let (sim, one) = self.host(one)?;
+                sim.kill(one);
             }
             ["start", one] => {
-                let (world, one) = self.host(one)?;
-                world.start_at(one, world.queue.now());
+                let (sim, one) = self.host(one)?;
+                sim.start_at(one, sim.queue.now());
             }
             _ => return Err(format!("{step} is no step")),
         }
         Ok(Vec::new())
     }
 
-    fn world(&mut self) -> Result<&mut World, String> {
-        self.world.as_mut().ok_or_else(|| "there are no daemons yet".to_owned())
+    fn sim(&mut self) -> Result<&mut Cluster, String> {
+        self.sim.as_mut().ok_or_else(|| "there are no daemons yet".to_owned())
     }
 
-    fn host(&mut self, name: &str) -> Result<(&mut World, usize), String> {
-        let world = self.world()?;
-        let found = world.hosts.iter().position(|host| host.name.split('.').next() == Some(name));
-        found.map(|at| (world, at)).ok_or_else(|| format!("nobody is called {name}"))
+    fn host(&mut self, name: &str) -> Result<(&mut Cluster, usize), String> {
+        let sim = self.sim()?;
+        let found = sim.hosts.iter().position(|host| host.name.split('.').next() == Some(name));
+        found.map(|at| (sim, at)).ok_or_else(|| format!("nobody is called {name}"))
     }
 
     /// Lets time pass until something is reached, and gives what was said meanwhile, as far as it is wanted.
-    fn run(&mut self, millis: u64, reached: impl Fn(&World) -> bool) -> Result<Vec<String>, String> {
-        let world = self.world()?;
-        let since = world.queue.now();
-        world.tap = Some(Vec::new());
-        world.reach(millis * MILLIS, reached).map_err(|violation| violation.to_string())?;
-        let sent = world.tap.take().unwrap_or_default();
+    fn run(&mut self, millis: u64, reached: impl Fn(&Cluster) -> bool) -> Result<Vec<String>, String> {
+        let sim = self.sim()?;
+        let since = sim.queue.now();
+        sim.tap = Some(Vec::new());
+        sim.reach(millis * MILLIS, reached).map_err(|violation| violation.to_string())?;
+        let sent = sim.tap.take().unwrap_or_default();
         let (now, hosts): (u64, Vec<String>) =
-            (world.queue.now(), world.hosts.iter().map(|host| host.name.to_string()).collect());
-        let daemons = world.daemons();
-        let living: Vec<_> = world.nodes().map(|(at, node)| (node.id(), hosts[at].clone())).collect();
+            (sim.queue.now(), sim.hosts.iter().map(|host| host.name.to_string()).collect());
+        let daemons = sim.daemons();
+        let living: Vec<_> = sim.nodes().map(|(at, node)| (node.id(), hosts[at].clone())).collect();
         self.names.extend(living);
         let (mut lines, shows) = (Vec::new(), &self.shows);
         let wanted = |sent: &&Sent| {
@@ -156,19 +156,19 @@ fn topic(name: &str) -> Result<Topic, String> {
     found.ok_or_else(|| format!("{name} is not one of {}", known()))
 }
 
-fn cut(world: &mut World, one: usize, other: usize) {
-    world.net.cut_both(one, other);
+fn cut(sim: &mut Cluster, one: usize, other: usize) {
+    sim.net.cut_both(one, other);
 }
 
 /// Daemons that are about to start, and a client that does what it is told.
-fn empty(count: usize) -> World {
+fn empty(count: usize) -> Cluster {
     let mut scenario = drill::calm(count, 1, false);
-    scenario.weather.link_delay = (Duration::from_nanos(DELAY), Duration::from_nanos(DELAY));
-    scenario.weather.jitter = Duration::ZERO;
+    scenario.network.link_delay = (Duration::from_nanos(DELAY), Duration::from_nanos(DELAY));
+    scenario.network.jitter = Duration::ZERO;
     scenario.shape.degree = count.min(3) as u32;
     scenario.shape.repair_after = Duration::from_secs(1);
     scenario.load.clients = 0;
     scenario.sealed = false;
     let log = Logger::root(slog::Discard, o!());
-    World::new(Setting { seed: 1, scenario, mutations: Mutations::none(), log })
+    Cluster::new(Setting { seed: 1, scenario, mutations: Mutations::none(), log })
 }

@@ -6,7 +6,7 @@ use haystack_kit::Dice;
 use haystack_wire::ids::{HistoryId, LogIndex, SessionId};
 use haystack_wire::message::client::{Command, Expect, Outcome, Refusal, Reply, Request, RequestBody, Write};
 
-use super::world::GROUP;
+use super::harness::GROUP;
 use crate::check::canons::Canons;
 use crate::check::{Check, ensure};
 use crate::value;

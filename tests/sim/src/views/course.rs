@@ -8,9 +8,9 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::view::{Change, ViewMessage};
 
+use super::harness::{Event, GROUP, ViewSim, id, index};
 use super::host::What;
 use super::plan::{HOSTS_MOST, MS};
-use super::world::{Event, GROUP, World, id, index};
 use crate::check::{Check, ensure};
 
 /// How soon the last wish must have come true after everything was healed.
@@ -56,7 +56,7 @@ pub(super) struct Coordinator {
     wish: Option<(PlanId, Vec<NodeId>)>,
 }
 
-impl World {
+impl ViewSim {
     /// Trouble, then peace.
     pub(super) fn course(&mut self) -> Check {
         for client in 0..self.clients.len() {
@@ -98,17 +98,17 @@ impl World {
         let until = now + PROGRESS;
         let before: Vec<u64> = self.clients.iter().map(|client| client.writes).collect();
         let served =
-            |world: &Self| world.clients.iter().zip(&before).all(|(client, before)| client.writes > *before);
-        let done = self.run(until, |world| world.is_whole(&target) && served(world))?;
+            |sim: &Self| sim.clients.iter().zip(&before).all(|(client, before)| client.writes > *before);
+        let done = self.run(until, |sim| sim.is_whole(&target) && served(sim))?;
         if self.doomed {
             return Ok(());
         }
         ensure!(self.newest() == target, Live, "{live:?} do not get the group");
         ensure!(done, Live, "{live:?} have the group, and do not serve it");
         self.quiet = true;
-        let alone = |world: &Self| {
-            world.hosts.iter().all(|host| host.group.is_none() || target.contains(&host.me))
-                && world.is_whole(&target)
+        let alone = |sim: &Self| {
+            sim.hosts.iter().all(|host| host.group.is_none() || target.contains(&host.me))
+                && sim.is_whole(&target)
         };
         let took = self.queue.now() - now;
         self.coverage.add("views", "healed (ms, sum)", took / MS);
@@ -235,8 +235,8 @@ impl World {
         }
         let Some(fault) = self.dice.weighted(&self.plan.weights) else { return Ok(()) };
         let (Some(one), Some(other)) = (self.dice.pick(&live), self.dice.pick(&live)) else { return Ok(()) };
-        let of = |world: &Self, is: fn(&Group) -> bool| {
-            live.iter().copied().find(|host| world.hosts[*host].group.as_ref().is_some_and(is))
+        let of = |sim: &Self, is: fn(&Group) -> bool| {
+            live.iter().copied().find(|host| sim.hosts[*host].group.as_ref().is_some_and(is))
         };
         let fault = Fault::ALL[fault];
         self.say(|| format!("{fault:?} {one} {other}"));

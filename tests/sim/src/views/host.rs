@@ -13,7 +13,7 @@ use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
 use haystack_wire::message::view::{ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
-use super::world::GROUP;
+use super::harness::GROUP;
 
 /// A message between processes.
 #[derive(Clone, Debug)]

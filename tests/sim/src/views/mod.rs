@@ -6,9 +6,9 @@
 
 mod clients;
 mod course;
+mod harness;
 mod host;
 mod plan;
-mod world;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,8 +17,8 @@ use haystack_core::mutation::Mutations;
 
 use crate::check::Violation;
 use crate::coverage::Coverage;
+use harness::ViewSim;
 use plan::Plan;
-use world::World;
 
 /// What a run came to.
 #[derive(Debug)]
@@ -43,12 +43,12 @@ pub fn views(seed: u64, mutations: Mutations, verbose: bool) -> Views {
     if verbose {
         println!("{plan:#?}");
     }
-    let mut world = World::new(seed, plan, mutations, verbose);
-    let violation = crate::run::guarded_views(seed, || world.course());
+    let mut sim = ViewSim::new(seed, plan, mutations, verbose);
+    let violation = crate::run::guarded_views(seed, || sim.course());
     if verbose && violation.is_some() {
-        world.describe();
+        sim.describe();
     }
-    world.end(seed, violation)
+    sim.end(seed, violation)
 }
 
 /// Runs `count` seeds from `from` on, on `jobs` threads, and tells each violation. With `stop`, no seed begins after one.

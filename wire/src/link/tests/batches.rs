@@ -3,32 +3,32 @@
 use haystack_kit::Faults;
 
 use super::super::*;
-use super::net::*;
+use super::harness::*;
 use crate::batch;
 use crate::ids::{GroupId, HistoryId};
 use crate::message::ClientMessage;
 use crate::message::client::{Request, RequestBody};
 
 /// A daemon and its client with these limits, whose deliveries are left for [`fetch`].
-fn pair(seed: u64, daemon: Limits, client: Limits) -> Net {
-    let mut net = Net::new(seed, true);
-    net.add(Setup { limits: daemon, ..net.peer() });
-    net.add(Setup { limits: client, ..net.client() });
-    net.connect(1, 0);
-    net.run(2 * SECOND);
-    net.hosts.iter_mut().for_each(|host| host.fetching = false);
-    net
+fn pair(seed: u64, daemon: Limits, client: Limits) -> LinkSim {
+    let mut sim = LinkSim::new(seed, true);
+    sim.add(Setup { limits: daemon, ..sim.peer() });
+    sim.add(Setup { limits: client, ..sim.client() });
+    sim.connect(1, 0);
+    sim.run(2 * SECOND);
+    sim.hosts.iter_mut().for_each(|host| host.fetching = false);
+    sim
 }
 
-fn say(net: &mut Net, from: usize, id: u64, len: usize) -> Result<(), SendError> {
+fn say(sim: &mut LinkSim, from: usize, id: u64, len: usize) -> Result<(), SendError> {
     let body = RequestBody::Command(vec![id as u8; len].into());
     let message = ClientMessage::Request(Request { id, group: GroupId(1), history: HistoryId(0), body });
-    let link = net.link(from, 1 - from).unwrap();
-    net.hosts[from].endpoint.send_batched(link, &message)
+    let link = sim.link(from, 1 - from).unwrap();
+    sim.hosts[from].endpoint.send_batched(link, &message)
 }
 
 /// The ids in each message that was delivered.
-fn fetch(net: &mut Net, at: usize) -> Vec<Vec<u64>> {
+fn fetch(sim: &mut LinkSim, at: usize) -> Vec<Vec<u64>> {
     let id = |message| match message {
         Ok(ClientMessage::Request(Request { id, body: RequestBody::Command(bytes), .. })) => {
             assert!(bytes.iter().all(|byte| *byte == id as u8));
@@ -36,7 +36,7 @@ fn fetch(net: &mut Net, at: usize) -> Vec<Vec<u64>> {
         }
         other => panic!("{other:?}"),
     };
-    let events = std::iter::from_fn(|| net.hosts[at].endpoint.poll_event());
+    let events = std::iter::from_fn(|| sim.hosts[at].endpoint.poll_event());
     let ids = events.filter_map(|event| match event {
         LinkEvent::Deliver { message, .. } => Some(batch::messages(&message).map(id).collect()),
         _ => None,
@@ -46,23 +46,23 @@ fn fetch(net: &mut Net, at: usize) -> Vec<Vec<u64>> {
 
 #[test]
 fn a_batch_takes_what_fits_a_datagram_until_it_leaves() {
-    let mut net = pair(1, Limits::default(), Limits::default());
-    (0..4).for_each(|id| say(&mut net, 1, id, 300).unwrap());
-    net.flush();
-    say(&mut net, 1, 4, 1).unwrap();
-    net.run(SECOND);
-    assert_eq!(fetch(&mut net, 0), [vec![0, 1, 2], vec![3], vec![4]]);
+    let mut sim = pair(1, Limits::default(), Limits::default());
+    (0..4).for_each(|id| say(&mut sim, 1, id, 300).unwrap());
+    sim.flush();
+    say(&mut sim, 1, 4, 1).unwrap();
+    sim.run(SECOND);
+    assert_eq!(fetch(&mut sim, 0), [vec![0, 1, 2], vec![3], vec![4]]);
 }
 
 #[test]
 fn there_are_no_batches_unless_both_ends_know_them() {
     let (new, old) = (Limits::default(), Limits { features: Features::NONE, ..Limits::default() });
     for (daemon, client, messages) in [(new, new, 1), (new, old, 3), (old, new, 3)] {
-        let mut net = pair(2, daemon, client);
+        let mut sim = pair(2, daemon, client);
         for from in [0, 1] {
-            (0..3).for_each(|id| say(&mut net, from, id, 10).unwrap());
-            net.run(SECOND);
-            assert_eq!(fetch(&mut net, 1 - from).len(), messages);
+            (0..3).for_each(|id| say(&mut sim, from, id, 10).unwrap());
+            sim.run(SECOND);
+            assert_eq!(fetch(&mut sim, 1 - from).len(), messages);
         }
     }
 }
@@ -71,44 +71,44 @@ fn there_are_no_batches_unless_both_ends_know_them() {
 fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
     for seed in 0..10 {
         let most = 200_000;
-        let mut net =
+        let mut sim =
             pair(seed, Limits { unacknowledged_bytes: most, ..Limits::default() }, Limits::default());
-        net.network.faults =
-            Faults { loss: 0.2, duplication: 0.1, delay: 2 * MS, jitter: 5 * MS, ..net.network.faults };
+        sim.network.faults =
+            Faults { loss: 0.2, duplication: 0.1, delay: 2 * MS, jitter: 5 * MS, ..sim.network.faults };
         let (mut taken, mut got) = (Vec::new(), Vec::new());
         for id in 0..3000 {
             // Few at first, so that the last one is often half on its way; then more than the link takes.
-            let longest = if net.rng.chance(0.1) { 3000 } else { 200 };
-            let len = net.rng.below(longest) as usize;
-            taken.extend(say(&mut net, 0, id, len).map(|()| id));
-            assert!(net.hosts[0].endpoint.owed <= most / 2);
-            if id < 2000 && net.rng.chance(0.2) {
-                net.run(6 * MS);
-                got.extend(fetch(&mut net, 1));
+            let longest = if sim.rng.chance(0.1) { 3000 } else { 200 };
+            let len = sim.rng.below(longest) as usize;
+            taken.extend(say(&mut sim, 0, id, len).map(|()| id));
+            assert!(sim.hosts[0].endpoint.owed <= most / 2);
+            if id < 2000 && sim.rng.chance(0.2) {
+                sim.run(6 * MS);
+                got.extend(fetch(&mut sim, 1));
             }
         }
-        net.network.faults.loss = 0.0;
-        net.run(20 * SECOND);
-        got.extend(fetch(&mut net, 1));
+        sim.network.faults.loss = 0.0;
+        sim.run(20 * SECOND);
+        got.extend(fetch(&mut sim, 1));
         assert!(got.len() < taken.len() && taken.len() < 3000, "some are batched, some refused");
         let mut got = got.concat();
         got.sort_unstable();
         assert!(got == taken, "seed {seed}");
-        assert_eq!(net.hosts[0].endpoint.owed, 0);
+        assert_eq!(sim.hosts[0].endpoint.owed, 0);
     }
 }
 
 #[test]
 fn batches_made_for_a_wider_path_arrive_in_pieces() {
-    let mut net = pair(3, Limits::default(), Limits::default());
-    net.network.faults.mtu = 1472;
-    say(&mut net, 1, 0, 200_000).unwrap();
-    net.run(5 * SECOND);
-    assert_eq!(fetch(&mut net, 0), [[0]]);
-    (0..400).for_each(|id| say(&mut net, 1, id, 320).unwrap());
-    net.network.faults.mtu = 1200;
-    net.run(20 * SECOND);
-    let mut got = fetch(&mut net, 0);
+    let mut sim = pair(3, Limits::default(), Limits::default());
+    sim.network.faults.mtu = 1472;
+    say(&mut sim, 1, 0, 200_000).unwrap();
+    sim.run(5 * SECOND);
+    assert_eq!(fetch(&mut sim, 0), [[0]]);
+    (0..400).for_each(|id| say(&mut sim, 1, id, 320).unwrap());
+    sim.network.faults.mtu = 1200;
+    sim.run(20 * SECOND);
+    let mut got = fetch(&mut sim, 0);
     got.sort_unstable();
     assert_eq!((got.len(), got.concat()), (100, (0..400).collect()));
 }

@@ -1,78 +1,78 @@
 //! What clients can do to a daemon, its peers and each other, whatever they send.
 
 use super::super::*;
-use super::net::*;
+use super::harness::*;
 use crate::frame::{Class, Extent, Part, put_message};
 
 /// A daemon, a peer of it and so many clients; all but the first call it.
-fn served(seed: u64, clients: usize, change: impl FnOnce(&mut Limits)) -> Net {
-    let mut net = Net::new(seed, true);
-    let (peer, client) = (net.peer(), net.client());
+fn served(seed: u64, clients: usize, change: impl FnOnce(&mut Limits)) -> LinkSim {
+    let mut sim = LinkSim::new(seed, true);
+    let (peer, client) = (sim.peer(), sim.client());
     let mut daemon = peer.clone();
     change(&mut daemon.limits);
-    net.add(daemon);
-    net.add(peer);
+    sim.add(daemon);
+    sim.add(peer);
     for _ in 0..clients {
-        net.add(client.clone());
+        sim.add(client.clone());
     }
-    for host in 1..net.hosts.len() {
-        net.connect(host, 0);
+    for host in 1..sim.hosts.len() {
+        sim.connect(host, 0);
     }
-    net.run(2 * SECOND);
-    net
+    sim.run(2 * SECOND);
+    sim
 }
 
 #[test]
 fn a_client_that_speaks_in_a_class_of_peers_ends_its_link() {
     for class in [Class::Membership, Class::Broadcast, Class::Bulk] {
-        let mut net = served(1, 1, |_| ());
-        net.say(2, 0, |out| put_message(out, class, 0, Part::Piece { offset: 1 }, b"x", Extent::Rest));
-        assert_eq!(net.hosts[0].downs(DownReason::Violation), 1, "{class:?}");
+        let mut sim = served(1, 1, |_| ());
+        sim.say(2, 0, |out| put_message(out, class, 0, Part::Piece { offset: 1 }, b"x", Extent::Rest));
+        assert_eq!(sim.hosts[0].downs(DownReason::Violation), 1, "{class:?}");
     }
 }
 
 /// Leaves 50,000 bytes of a message that is never completed at the daemon.
-fn leave_piece(net: &mut Net, client: usize, number: usize) {
+fn leave_piece(sim: &mut LinkSim, client: usize, number: usize) {
     let part = Part::Piece { offset: 1 + 50_000 * (number % 50) as u32 };
-    net.say(client, 0, |out| {
+    sim.say(client, 0, |out| {
         put_message(out, Class::Client, number as u64 / 50, part, &[7; 50_000], Extent::Rest);
     });
 }
 
 #[test]
 fn messages_that_clients_never_complete_keep_none_of_a_peer_out() {
-    let mut net = served(2, 2, |limits| limits.assembly_bytes = 1 << 20);
-    (0..21).for_each(|number| leave_piece(&mut net, 2, number));
-    leave_piece(&mut net, 3, 0);
-    net.send(1, 0, Class::Broadcast, 100_000).unwrap();
-    net.run_until(SECOND, "an entry of more than a datagram", |net| net.witness.deliveries == 1);
+    let mut sim = served(2, 2, |limits| limits.assembly_bytes = 1 << 20);
+    (0..21).for_each(|number| leave_piece(&mut sim, 2, number));
+    leave_piece(&mut sim, 3, 0);
+    sim.send(1, 0, Class::Broadcast, 100_000).unwrap();
+    sim.run_until(SECOND, "an entry of more than a datagram", |sim| sim.checker.deliveries == 1);
 }
 
 #[test]
 fn a_client_that_completes_nothing_makes_room_for_others() {
-    let mut net = served(3, 3, |limits| limits.assembly_bytes = 1 << 20);
-    (0..21).for_each(|number| leave_piece(&mut net, 2, number));
-    leave_piece(&mut net, 3, 0);
-    net.send(4, 0, Class::Client, 100_000).unwrap();
+    let mut sim = served(3, 3, |limits| limits.assembly_bytes = 1 << 20);
+    (0..21).for_each(|number| leave_piece(&mut sim, 2, number));
+    leave_piece(&mut sim, 3, 0);
+    sim.send(4, 0, Class::Client, 100_000).unwrap();
     for number in 1..100 {
-        if net.link(3, 0).is_some_and(|link| net.hosts[3].endpoint.link(link).unwrap().path.is_some()) {
-            leave_piece(&mut net, 3, number);
+        if sim.link(3, 0).is_some_and(|link| sim.hosts[3].endpoint.link(link).unwrap().path.is_some()) {
+            leave_piece(&mut sim, 3, number);
         }
-        net.run(100 * MS);
-        assert!(net.kept(0) <= (1 << 20) + (8 << 20));
+        sim.run(100 * MS);
+        assert!(sim.kept(0) <= (1 << 20) + (8 << 20));
     }
-    assert_eq!(net.witness.deliveries, 1);
+    assert_eq!(sim.checker.deliveries, 1);
 }
 
 #[test]
 fn answers_that_nobody_acknowledges_have_a_common_bound() {
     const MOST: usize = 32 << 20;
     for replaced in [false, true] {
-        let mut net = served(4, 6, |limits| limits.unacknowledged_bytes = MOST);
-        let (now, answer, alive) = (net.now, message(0, 1 << 20), 7);
-        let links: Vec<LinkId> = (2..alive).map(|client| net.link(0, client).unwrap()).collect();
-        (2..alive).for_each(|client| net.cut(0, client));
-        let endpoint = &mut net.hosts[0].endpoint;
+        let mut sim = served(4, 6, |limits| limits.unacknowledged_bytes = MOST);
+        let (now, answer, alive) = (sim.now, message(0, 1 << 20), 7);
+        let links: Vec<LinkId> = (2..alive).map(|client| sim.link(0, client).unwrap()).collect();
+        (2..alive).for_each(|client| sim.cut(0, client));
+        let endpoint = &mut sim.hosts[0].endpoint;
         for link in &links {
             while endpoint.send(now, *link, Class::Client, answer.clone()).is_ok() {}
             if replaced {
@@ -83,28 +83,28 @@ fn answers_that_nobody_acknowledges_have_a_common_bound() {
         let held: usize = links.iter().map(|link| endpoint.unacknowledged(*link, Class::Client)).sum();
         assert!(held > MOST / 2 && held <= MOST, "{held} bytes");
         // Who is there gets answers all the same, and long ones once others have proven to be away.
-        net.send(0, alive, Class::Client, 100_000).unwrap();
-        net.run(30 * SECOND);
-        assert!(net.hosts[0].endpoint.owed <= MOST / 2);
-        (0..4).for_each(|_| net.send(0, alive, Class::Client, 1 << 20).unwrap());
-        net.run(5 * SECOND);
-        assert_eq!(net.witness.deliveries, 5);
-        net.run(300 * SECOND);
-        assert_eq!(net.hosts[0].endpoint.owed, 0);
+        sim.send(0, alive, Class::Client, 100_000).unwrap();
+        sim.run(30 * SECOND);
+        assert!(sim.hosts[0].endpoint.owed <= MOST / 2);
+        (0..4).for_each(|_| sim.send(0, alive, Class::Client, 1 << 20).unwrap());
+        sim.run(5 * SECOND);
+        assert_eq!(sim.checker.deliveries, 5);
+        sim.run(300 * SECOND);
+        assert_eq!(sim.hosts[0].endpoint.owed, 0);
     }
 }
 
 #[test]
 fn a_peer_gets_a_link_where_clients_have_taken_all() {
-    let mut net = served(5, 0, |limits| limits.links = 3);
-    let (peer, client) = (net.peer(), net.client());
+    let mut sim = served(5, 0, |limits| limits.links = 3);
+    let (peer, client) = (sim.peer(), sim.client());
     for _ in 0..4 {
-        let client = net.add(client.clone());
-        net.connect(client, 0);
+        let client = sim.add(client.clone());
+        sim.connect(client, 0);
     }
-    net.run(2 * SECOND);
-    assert_eq!(net.stats(0).links, 3);
-    let peer = net.add(peer);
-    net.connect(peer, 0);
-    net.run_until(SECOND, "a link of a peer", |net| net.is_established(0, peer));
+    sim.run(2 * SECOND);
+    assert_eq!(sim.stats(0).links, 3);
+    let peer = sim.add(peer);
+    sim.connect(peer, 0);
+    sim.run_until(SECOND, "a link of a peer", |sim| sim.is_established(0, peer));
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::super::answer::PEERS_MORE;
 use super::super::*;
-use super::net::*;
+use super::harness::*;
 use crate::datagram::{
     ConnectionId, DropReason, LongKind, Parameters, Peeked, VERSION, VERSIONS, Versions, peek,
 };
@@ -24,10 +24,10 @@ struct Stranger {
 }
 
 impl Stranger {
-    fn new(net: &mut Net, addr: SocketAddr) -> Self {
-        let end = LinkEnd { node: NodeId(net.rng.bytes()), boot: Boot(0) };
-        let sealer = LongSealer::new(NETWORK, end, Role::Peer, net.keys(), net.rng.bytes()).unwrap();
-        Self { end, sealer, addr, id: ConnectionId(net.rng.u64() & !1), random: net.rng.bytes() }
+    fn new(sim: &mut LinkSim, addr: SocketAddr) -> Self {
+        let end = LinkEnd { node: NodeId(sim.rng.bytes()), boot: Boot(0) };
+        let sealer = LongSealer::new(NETWORK, end, Role::Peer, sim.keys(), sim.rng.bytes()).unwrap();
+        Self { end, sealer, addr, id: ConnectionId(sim.rng.u64() & !1), random: sim.rng.bytes() }
     }
 
     fn hello(&mut self, cookie: Option<&[u8]>, versions: Versions) -> Vec<u8> {
@@ -47,24 +47,24 @@ impl Stranger {
     }
 
     /// Sends a HELLO and returns the answers to its address.
-    fn call(&mut self, net: &mut Net, cookie: Option<&[u8]>) -> Vec<Vec<u8>> {
+    fn call(&mut self, sim: &mut LinkSim, cookie: Option<&[u8]>) -> Vec<Vec<u8>> {
         let hello = self.hello(cookie, VERSIONS);
-        self.deliver(net, &hello)
+        self.deliver(sim, &hello)
     }
 
-    fn deliver(&self, net: &mut Net, datagram: &[u8]) -> Vec<Vec<u8>> {
-        net.record = Some(Vec::new());
-        net.inject(0, self.addr, datagram);
-        net.flush();
-        let answers: Vec<_> = net.record.take().unwrap();
+    fn deliver(&self, sim: &mut LinkSim, datagram: &[u8]) -> Vec<Vec<u8>> {
+        sim.record = Some(Vec::new());
+        sim.inject(0, self.addr, datagram);
+        sim.flush();
+        let answers: Vec<_> = sim.record.take().unwrap();
         assert!(answers.iter().all(|wire| wire.to == self.addr), "only the packet's own source is answered");
         let out: usize = answers.iter().map(|wire| wire.message.len()).sum();
         assert!(out <= datagram.len(), "{out} bytes for {}", datagram.len());
         answers.into_iter().map(|wire| wire.message).collect()
     }
 
-    fn cookie(&mut self, net: &mut Net) -> Vec<u8> {
-        let mut answers = self.call(net, None);
+    fn cookie(&mut self, sim: &mut LinkSim) -> Vec<u8> {
+        let mut answers = self.call(sim, None);
         assert_eq!(answers.len(), 1);
         let opened = self.sealer.open(&mut answers[0]).unwrap();
         assert_eq!(opened.header.kind, LongKind::Retry);
@@ -72,11 +72,11 @@ impl Stranger {
     }
 }
 
-fn daemon(seed: u64, sealed: bool) -> Net {
-    let mut net = Net::new(seed, sealed);
-    let setup = net.peer();
-    net.add(setup);
-    net
+fn daemon(seed: u64, sealed: bool) -> LinkSim {
+    let mut sim = LinkSim::new(seed, sealed);
+    let setup = sim.peer();
+    sim.add(setup);
+    sim
 }
 
 fn address(number: u32) -> SocketAddr {
@@ -86,274 +86,274 @@ fn address(number: u32) -> SocketAddr {
 #[test]
 fn an_unvalidated_source_gets_a_cookie_and_is_not_remembered() {
     for sealed in [false, true] {
-        let mut net = daemon(1, sealed);
+        let mut sim = daemon(1, sealed);
         for number in 0..1000 {
-            let mut stranger = Stranger::new(&mut net, address(number));
-            stranger.cookie(&mut net);
+            let mut stranger = Stranger::new(&mut sim, address(number));
+            stranger.cookie(&mut sim);
         }
-        assert_eq!((net.stats(0).half_open, net.stats(0).links), (0, 0));
+        assert_eq!((sim.stats(0).half_open, sim.stats(0).links), (0, 0));
         // A cookie is worth something only at the address, for the process and in the time it was made for.
-        let mut stranger = Stranger::new(&mut net, address(1));
-        let cookie = stranger.cookie(&mut net);
+        let mut stranger = Stranger::new(&mut sim, address(1));
+        let cookie = stranger.cookie(&mut sim);
         stranger.addr = address(2);
-        stranger.call(&mut net, Some(&cookie));
-        let mut other = Stranger::new(&mut net, address(1));
-        other.call(&mut net, Some(&cookie));
-        assert_eq!(net.stats(0).half_open, 0);
+        stranger.call(&mut sim, Some(&cookie));
+        let mut other = Stranger::new(&mut sim, address(1));
+        other.call(&mut sim, Some(&cookie));
+        assert_eq!(sim.stats(0).half_open, 0);
         stranger.addr = address(1);
-        net.run(11 * SECOND);
-        stranger.call(&mut net, Some(&cookie));
-        assert_eq!((net.stats(0).half_open, net.stats(0).welcome_out), (0, 0));
+        sim.run(11 * SECOND);
+        stranger.call(&mut sim, Some(&cookie));
+        assert_eq!((sim.stats(0).half_open, sim.stats(0).welcome_out), (0, 0));
     }
 }
 
 #[test]
 fn half_open_handshakes_are_bounded_and_make_room_in_time() {
     for sealed in [false, true] {
-        let mut net = Net::new(2, sealed);
-        let mut setup = net.peer();
+        let mut sim = LinkSim::new(2, sealed);
+        let mut setup = sim.peer();
         setup.limits.half_open = 10;
         let limit = 10 + PEERS_MORE as u64;
-        net.add(setup);
+        sim.add(setup);
         for number in 0..400 {
-            let mut stranger = Stranger::new(&mut net, address(number));
-            let cookie = stranger.cookie(&mut net);
-            let answers = stranger.call(&mut net, Some(&cookie));
+            let mut stranger = Stranger::new(&mut sim, address(number));
+            let cookie = stranger.cookie(&mut sim);
+            let answers = stranger.call(&mut sim, Some(&cookie));
             assert_eq!(answers.len(), usize::from(u64::from(number) < limit), "a WELCOME, or nothing");
             // The same again changes nothing.
-            stranger.call(&mut net, Some(&cookie));
-            assert!(net.stats(0).half_open <= limit);
+            stranger.call(&mut sim, Some(&cookie));
+            assert!(sim.stats(0).half_open <= limit);
         }
-        assert_eq!(net.stats(0).half_open, limit);
-        assert_eq!(net.stats(0).half_open_full, 2 * (400 - limit));
-        let setup = net.peer();
-        net.add(setup);
-        net.connect(1, 0);
-        net.run_until(15 * SECOND, "an honest one gets in", |net| net.is_established(0, 1));
-        net.run(11 * SECOND);
-        assert_eq!((net.stats(0).half_open, net.stats(0).links), (0, 1));
+        assert_eq!(sim.stats(0).half_open, limit);
+        assert_eq!(sim.stats(0).half_open_full, 2 * (400 - limit));
+        let setup = sim.peer();
+        sim.add(setup);
+        sim.connect(1, 0);
+        sim.run_until(15 * SECOND, "an honest one gets in", |sim| sim.is_established(0, 1));
+        sim.run(11 * SECOND);
+        assert_eq!((sim.stats(0).half_open, sim.stats(0).links), (0, 1));
     }
 }
 
 #[test]
 fn a_peer_gets_in_where_clients_have_no_room_left() {
-    let mut net = Net::new(2, true);
-    let mut setup = net.peer();
+    let mut sim = LinkSim::new(2, true);
+    let mut setup = sim.peer();
     setup.limits.half_open = 0;
-    net.add(setup);
-    let (client, peer) = (net.client(), net.peer());
-    let [client, peer] = [client, peer].map(|setup| net.add(setup));
+    sim.add(setup);
+    let (client, peer) = (sim.client(), sim.peer());
+    let [client, peer] = [client, peer].map(|setup| sim.add(setup));
     for host in [client, peer] {
-        net.connect(host, 0);
+        sim.connect(host, 0);
     }
-    net.run(2 * SECOND);
-    assert_eq!([client, peer].map(|host| net.is_established(0, host)), [false, true]);
+    sim.run(2 * SECOND);
+    assert_eq!([client, peer].map(|host| sim.is_established(0, host)), [false, true]);
 }
 
 #[test]
 fn a_flood_of_calls_that_are_all_answered_silences_no_link() {
-    let mut net = Net::pair(3, true);
-    let hello = Stranger::new(&mut net, address(1)).hello(None, VERSIONS);
-    let link = net.link(0, 1).unwrap();
-    let endpoint = &mut net.hosts[0].endpoint;
+    let mut sim = LinkSim::pair(3, true);
+    let hello = Stranger::new(&mut sim, address(1)).hello(None, VERSIONS);
+    let link = sim.link(0, 1).unwrap();
+    let endpoint = &mut sim.hosts[0].endpoint;
     for _ in 0..100 {
-        endpoint.handle_datagram(net.now, address(1), &mut hello.clone());
+        endpoint.handle_datagram(sim.now, address(1), &mut hello.clone());
     }
-    endpoint.send(net.now, link, Class::Broadcast, Bytes::from_static(b"a vote")).unwrap();
+    endpoint.send(sim.now, link, Class::Broadcast, Bytes::from_static(b"a vote")).unwrap();
     let mut buf = Vec::new();
-    let first = [(); 2].map(|()| endpoint.poll_transmit(net.now, &mut buf).unwrap().to);
-    assert_eq!(first, [address(1), net.hosts[1].addr]);
+    let first = [(); 2].map(|()| endpoint.poll_transmit(sim.now, &mut buf).unwrap().to);
+    assert_eq!(first, [address(1), sim.hosts[1].addr]);
 }
 
 #[test]
 fn handshakes_that_replace_each_other_leave_no_timers_behind() {
-    let mut net = daemon(3, true);
-    let mut stranger = Stranger::new(&mut net, address(1));
-    let cookie = stranger.cookie(&mut net);
+    let mut sim = daemon(3, true);
+    let mut stranger = Stranger::new(&mut sim, address(1));
+    let cookie = stranger.cookie(&mut sim);
     for _ in 0..100 {
-        stranger.random = net.rng.bytes();
-        stranger.call(&mut net, Some(&cookie));
-        net.now += MS;
+        stranger.random = sim.rng.bytes();
+        stranger.call(&mut sim, Some(&cookie));
+        sim.now += MS;
     }
-    assert_eq!((net.stats(0).half_open, net.hosts[0].endpoint.timers.len()), (1, 1));
-    net.run(11 * SECOND);
-    assert_eq!((net.stats(0).half_open, net.hosts[0].endpoint.poll_timeout()), (0, None));
+    assert_eq!((sim.stats(0).half_open, sim.hosts[0].endpoint.timers.len()), (1, 1));
+    sim.run(11 * SECOND);
+    assert_eq!((sim.stats(0).half_open, sim.hosts[0].endpoint.poll_timeout()), (0, None));
 }
 
 #[test]
 fn replayed_datagrams_of_all_kinds_do_nothing() {
     for sealed in [false, true] {
-        let mut net = Net::new(3, sealed);
-        let setup = net.peer();
-        net.add(setup.clone());
-        net.add(setup);
-        net.record = Some(Vec::new());
-        net.connect(0, 1);
-        net.run(SECOND);
+        let mut sim = LinkSim::new(3, sealed);
+        let setup = sim.peer();
+        sim.add(setup.clone());
+        sim.add(setup);
+        sim.record = Some(Vec::new());
+        sim.connect(0, 1);
+        sim.run(SECOND);
         for class in Class::ALL {
-            net.send(0, 1, class, 3000).unwrap();
-            net.send(1, 0, class, 3000).unwrap();
+            sim.send(0, 1, class, 3000).unwrap();
+            sim.send(1, 0, class, 3000).unwrap();
         }
-        net.run(SECOND);
-        let record = net.record.take().unwrap();
-        let heard = |net: &Net, host: usize| {
-            let link = net.hosts[host].links[0];
-            net.hosts[host].endpoint.remote(link).unwrap().last_heard
+        sim.run(SECOND);
+        let record = sim.record.take().unwrap();
+        let heard = |sim: &LinkSim, host: usize| {
+            let link = sim.hosts[host].links[0];
+            sim.hosts[host].endpoint.remote(link).unwrap().last_heard
         };
-        let before = (heard(&net, 0), heard(&net, 1), net.witness.deliveries);
+        let before = (heard(&sim, 0), heard(&sim, 1), sim.checker.deliveries);
         for _ in 0..3 {
             for wire in &record {
-                let host = usize::from(wire.to == net.hosts[1].addr);
-                net.inject(host, wire.from, &wire.message);
-                net.flush();
+                let host = usize::from(wire.to == sim.hosts[1].addr);
+                sim.inject(host, wire.from, &wire.message);
+                sim.flush();
             }
-            net.run(100 * MS);
+            sim.run(100 * MS);
         }
-        let after = (heard(&net, 0), heard(&net, 1), net.witness.deliveries);
+        let after = (heard(&sim, 0), heard(&sim, 1), sim.checker.deliveries);
         // What the replayed HELLOs made the two say to each other is fresh, but none of it is a handshake.
         assert_eq!(before.2, after.2);
         for host in [0, 1] {
-            assert_eq!(net.stats(host).handshakes, 1, "an established session is not torn down");
-            assert_eq!(net.hosts[host].events.len(), 1);
+            assert_eq!(sim.stats(host).handshakes, 1, "an established session is not torn down");
+            assert_eq!(sim.hosts[host].events.len(), 1);
         }
-        net.run(12 * SECOND);
-        assert_eq!(net.stats(1).half_open, 0);
-        net.send(0, 1, Class::Client, 100).unwrap();
-        net.run(SECOND);
-        assert_eq!(net.witness.deliveries, before.2 + 1);
+        sim.run(12 * SECOND);
+        assert_eq!(sim.stats(1).half_open, 0);
+        sim.send(0, 1, Class::Client, 100).unwrap();
+        sim.run(SECOND);
+        assert_eq!(sim.checker.deliveries, before.2 + 1);
     }
 }
 
 #[test]
 fn an_older_hello_that_is_replayed_takes_no_place_of_a_newer_one() {
-    let mut net = Net::pair(5, true);
-    let (caller, called) = (net.hosts[0].addr, net.hosts[1].addr);
+    let mut sim = LinkSim::pair(5, true);
+    let (caller, called) = (sim.hosts[0].addr, sim.hosts[1].addr);
     // Two calls of one process: what the first one said is said again while the second one lacks its third leg.
     let mut hellos: Vec<Vec<u8>> = Vec::new();
     for _ in 0..2 {
-        net.record = Some(Vec::new());
-        net.hosts[0].endpoint.unreachable(net.now, called);
-        net.run_until(SECOND, "a handshake that lacks its third leg", |net| net.stats(1).half_open == 1);
+        sim.record = Some(Vec::new());
+        sim.hosts[0].endpoint.unreachable(sim.now, called);
+        sim.run_until(SECOND, "a handshake that lacks its third leg", |sim| sim.stats(1).half_open == 1);
         for hello in &hellos {
-            net.inject(1, caller, hello);
+            sim.inject(1, caller, hello);
         }
-        net.run(SECOND);
+        sim.run(SECOND);
         let is_hello = |wire: &Wire| wire.from == caller && wire.message.len() == 1200;
-        hellos.extend(net.record.take().unwrap().into_iter().filter(is_hello).map(|wire| wire.message));
+        hellos.extend(sim.record.take().unwrap().into_iter().filter(is_hello).map(|wire| wire.message));
     }
-    assert_eq!((net.stats(1).handshakes, net.stats(1).drop_unknown_connection), (3, 0));
+    assert_eq!((sim.stats(1).handshakes, sim.stats(1).drop_unknown_connection), (3, 0));
 }
 
 #[test]
 fn old_packets_are_no_sign_of_life() {
-    let mut net = Net::pair(4, true);
-    net.record = Some(Vec::new());
+    let mut sim = LinkSim::pair(4, true);
+    sim.record = Some(Vec::new());
     for _ in 0..20 {
-        net.send(1, 0, Class::Client, 100).unwrap();
-        net.run(10 * MS);
+        sim.send(1, 0, Class::Client, 100).unwrap();
+        sim.run(10 * MS);
     }
-    let record = net.record.take().unwrap();
-    let link = net.link(0, 1).unwrap();
-    let before = net.hosts[0].endpoint.remote(link).unwrap().last_heard;
-    net.run(SECOND);
-    let from = net.hosts[1].addr;
+    let record = sim.record.take().unwrap();
+    let link = sim.link(0, 1).unwrap();
+    let before = sim.hosts[0].endpoint.remote(link).unwrap().last_heard;
+    sim.run(SECOND);
+    let from = sim.hosts[1].addr;
     for wire in record.iter().filter(|wire| wire.from == from) {
-        net.inject(0, from, &wire.message);
+        sim.inject(0, from, &wire.message);
     }
-    assert_eq!(net.hosts[0].endpoint.remote(link).unwrap().last_heard, before);
-    assert!(net.stats(0).drop_duplicate >= 20);
+    assert_eq!(sim.hosts[0].endpoint.remote(link).unwrap().last_heard, before);
+    assert!(sim.stats(0).drop_duplicate >= 20);
 }
 
 #[test]
 fn resets_are_smaller_than_their_cause_and_ten_a_second_to_one_address() {
     for sealed in [false, true] {
-        let mut net = daemon(5, sealed);
-        let stranger = Stranger::new(&mut net, address(1));
+        let mut sim = daemon(5, sealed);
+        let stranger = Stranger::new(&mut sim, address(1));
         let mut answers = 0;
         for _ in 0..1000 {
             let mut packet = vec![if sealed { 0x60 } else { 0x40 }, VERSION];
-            packet.extend(net.rng.bytes::<60>());
+            packet.extend(sim.rng.bytes::<60>());
             packet[10] = 0;
-            let len = 32 + net.rng.below(30) as usize;
-            let got = stranger.deliver(&mut net, &packet[..len]);
+            let len = 32 + sim.rng.below(30) as usize;
+            let got = stranger.deliver(&mut sim, &packet[..len]);
             assert!(got.iter().all(|reset| reset.len() < len));
             assert!(got.iter().all(|reset| matches!(peek(reset), Ok(Peeked::Reset(_)))));
             answers += got.len();
         }
         assert_eq!(answers, 10);
-        net.run(2 * SECOND);
+        sim.run(2 * SECOND);
         let mut smallest = [0; 19];
         smallest[0] = if sealed { 0x60 } else { 0x40 };
-        assert!(stranger.deliver(&mut net, &smallest).is_empty());
-        assert_eq!(net.stats(0).reset_out + net.stats(0).reset_suppressed, 1001);
+        assert!(stranger.deliver(&mut sim, &smallest).is_empty());
+        assert_eq!(sim.stats(0).reset_out + sim.stats(0).reset_suppressed, 1001);
         for number in 0..5000 {
-            let stranger = Stranger::new(&mut net, address(number));
-            stranger.deliver(&mut net, &[0x40; 60]);
+            let stranger = Stranger::new(&mut sim, address(number));
+            stranger.deliver(&mut sim, &[0x40; 60]);
         }
-        net.run(SECOND);
-        assert!(net.stats(0).reset_out <= 10 + 1024, "addresses that are counted are bounded");
+        sim.run(SECOND);
+        assert!(sim.stats(0).reset_out <= 10 + 1024, "addresses that are counted are bounded");
     }
 }
 
 #[test]
 fn a_forged_reset_provokes_nothing_and_a_true_one_a_hello() {
-    let mut net = Net::pair(6, true);
-    let link = net.link(0, 1).unwrap();
+    let mut sim = LinkSim::pair(6, true);
+    let link = sim.link(0, 1).unwrap();
     let (from, id) = {
-        let path = net.hosts[0].endpoint.link(link).unwrap().path.as_deref().unwrap();
+        let path = sim.hosts[0].endpoint.link(link).unwrap().path.as_deref().unwrap();
         (path.agreed.addr, path.agreed.remote_id)
     };
-    let hellos = net.stats(0).hello_out;
+    let hellos = sim.stats(0).hello_out;
     let mut forged = Vec::new();
     let other = crate::keys::KeyRing::from_file_text(&crate::keys::new_cluster_key([8; 32])).unwrap();
     let id = ConnectionId(id.0 & !1);
     assert!(crate::datagram::put_reset(&mut forged, 100, id, NETWORK, &other));
-    net.inject(0, from, &forged);
+    sim.inject(0, from, &forged);
     let mut stale = Vec::new();
-    crate::datagram::put_reset(&mut stale, 100, ConnectionId(4), NETWORK, &net.keys());
-    net.inject(0, from, &stale);
-    net.flush();
-    assert_eq!(net.stats(0).hello_out, hellos);
+    crate::datagram::put_reset(&mut stale, 100, ConnectionId(4), NETWORK, &sim.keys());
+    sim.inject(0, from, &stale);
+    sim.flush();
+    assert_eq!(sim.stats(0).hello_out, hellos);
     let mut real = Vec::new();
-    crate::datagram::put_reset(&mut real, 100, id, NETWORK, &net.keys());
+    crate::datagram::put_reset(&mut real, 100, id, NETWORK, &sim.keys());
     // Many of them are one hint.
-    (0..20).for_each(|_| net.inject(0, from, &real));
-    net.flush();
-    assert_eq!(net.stats(0).hello_out, hellos + 1);
-    net.send(0, 1, Class::Client, 10).unwrap();
-    net.run(SECOND);
-    assert_eq!((net.witness.deliveries, net.hosts[0].events.len()), (1, 1), "a hint, not a verdict");
+    (0..20).for_each(|_| sim.inject(0, from, &real));
+    sim.flush();
+    assert_eq!(sim.stats(0).hello_out, hellos + 1);
+    sim.send(0, 1, Class::Client, 10).unwrap();
+    sim.run(SECOND);
+    assert_eq!((sim.checker.deliveries, sim.hosts[0].events.len()), (1, 1), "a hint, not a verdict");
 }
 
 #[test]
 fn another_version_is_told_which_are_spoken() {
-    let mut net = daemon(7, true);
-    let mut stranger = Stranger::new(&mut net, address(1));
+    let mut sim = daemon(7, true);
+    let mut stranger = Stranger::new(&mut sim, address(1));
     let mut future = stranger.hello(None, VERSIONS);
     future[1] = 9;
-    let answers = stranger.deliver(&mut net, &future);
+    let answers = stranger.deliver(&mut sim, &future);
     let expected =
         Peeked::VersionNegotiation { dst_cid: stranger.id, src_cid: ConnectionId(0), versions: VERSIONS };
     assert_eq!(peek(&answers[0]), Ok(expected));
-    assert!(stranger.deliver(&mut net, &future[..1199]).is_empty(), "a HELLO is never shorter");
+    assert!(stranger.deliver(&mut sim, &future[..1199]).is_empty(), "a HELLO is never shorter");
     // In our version, with a range that only the future speaks.
     let far = stranger.hello(None, Versions { min: 7, max: 9 });
-    assert_eq!(peek(&stranger.deliver(&mut net, &far)[0]), Ok(expected));
+    assert_eq!(peek(&stranger.deliver(&mut sim, &far)[0]), Ok(expected));
     // A wider range than ours agrees on what both speak.
     let wide = stranger.hello(None, Versions { min: 1, max: 9 });
-    let answers = stranger.deliver(&mut net, &wide);
+    let answers = stranger.deliver(&mut sim, &wide);
     assert!(matches!(peek(&answers[0]), Ok(Peeked::Long { version: VERSION, .. })));
 }
 
 #[test]
 fn who_speaks_no_common_version_is_called_on_and_never_believed() {
-    let mut net = daemon(8, false);
+    let mut sim = daemon(8, false);
     let to = address(3);
-    let now = net.now;
-    net.record = Some(Vec::new());
-    net.hosts[0].endpoint.connect(now, to);
-    net.flush();
-    let hello = net.record.take().unwrap().remove(0).message;
+    let now = sim.now;
+    sim.record = Some(Vec::new());
+    sim.hosts[0].endpoint.connect(now, to);
+    sim.flush();
+    let hello = sim.record.take().unwrap().remove(0).message;
     let Ok(Peeked::Long { src_cid, .. }) = peek(&hello) else { panic!("no HELLO") };
     let mut answer = Vec::new();
     crate::datagram::put_version_negotiation(
@@ -362,57 +362,57 @@ fn who_speaks_no_common_version_is_called_on_and_never_believed() {
         ConnectionId(0),
         Versions { min: 5, max: 6 },
     );
-    let before = net.stats(0).hello_out;
-    (0..10).for_each(|_| net.inject(0, to, &answer));
-    assert_eq!((net.stats(0).version_mismatch, net.stats(0).hello_out), (10, before));
-    net.run(5 * SECOND);
-    assert!(net.stats(0).hello_out > before + 3);
+    let before = sim.stats(0).hello_out;
+    (0..10).for_each(|_| sim.inject(0, to, &answer));
+    assert_eq!((sim.stats(0).version_mismatch, sim.stats(0).hello_out), (10, before));
+    sim.run(5 * SECOND);
+    assert!(sim.stats(0).hello_out > before + 3);
 }
 
 /// Sends frames of our making from host 0 to host 1.
-fn say(net: &mut Net, frames: impl FnOnce(&mut Vec<u8>)) {
-    net.say(0, 1, frames);
+fn say(sim: &mut LinkSim, frames: impl FnOnce(&mut Vec<u8>)) {
+    sim.say(0, 1, frames);
 }
 
 #[test]
 fn frames_of_later_versions_are_skipped_if_even_and_end_the_link_if_odd() {
-    let mut net = Net::pair(9, true);
-    let before = net.stats(1).unknown_frames;
+    let mut sim = LinkSim::pair(9, true);
+    let before = sim.stats(1).unknown_frames;
     for kind in (0x40..=0xfe).step_by(2) {
-        say(&mut net, |out| {
+        say(&mut sim, |out| {
             Frame::Unknown { kind, body: b"grease" }.encode(out);
             Frame::Ping.encode(out);
             Frame::Unknown { kind, body: b"" }.encode(out);
         });
     }
-    assert_eq!(net.stats(1).unknown_frames - before, 2 * 96);
-    net.run(SECOND);
-    assert_eq!(net.stats(1).links, 1);
-    say(&mut net, |out| Frame::Unknown { kind: 0x41, body: b"" }.encode(out));
-    assert_eq!(net.hosts[1].downs(DownReason::Violation), 1);
-    net.run(SECOND);
-    assert_eq!(net.hosts[0].downs(DownReason::Closed), 1, "the other end was told");
+    assert_eq!(sim.stats(1).unknown_frames - before, 2 * 96);
+    sim.run(SECOND);
+    assert_eq!(sim.stats(1).links, 1);
+    say(&mut sim, |out| Frame::Unknown { kind: 0x41, body: b"" }.encode(out));
+    assert_eq!(sim.hosts[1].downs(DownReason::Violation), 1);
+    sim.run(SECOND);
+    assert_eq!(sim.hosts[0].downs(DownReason::Closed), 1, "the other end was told");
 }
 
 #[test]
 fn pieces_of_a_byte_count_what_it_takes_to_keep_them() {
-    let mut net = Net::pair(10, true);
+    let mut sim = LinkSim::pair(10, true);
     for sequence in 0..100 {
-        say(&mut net, |out| {
+        say(&mut sim, |out| {
             for at in 0..100 {
                 let part = Part::Piece { offset: 1 + 2 * at };
                 put_message(out, Class::Client, sequence, part, b"x", Extent::Delimited);
             }
         });
     }
-    let kept = net.kept(1);
+    let kept = sim.kept(1);
     assert!(kept >= 100 * 100 * 64, "{kept} bytes for 10,000 pieces");
     let whole = |out: &mut Vec<u8>, sequence| {
         put_message(out, Class::Client, sequence, Part::Whole, &[b'x'; 300], Extent::Rest);
     };
-    net.hosts[1].fetching = false;
-    (0..100).for_each(|sequence| say(&mut net, |out| whole(out, sequence)));
-    assert_eq!(net.kept(1), 0);
+    sim.hosts[1].fetching = false;
+    (0..100).for_each(|sequence| say(&mut sim, |out| whole(out, sequence)));
+    assert_eq!(sim.kept(1), 0);
 }
 
 #[test]
@@ -452,30 +452,30 @@ fn what_no_honest_sender_sends_ends_the_link_and_nothing_else() {
         },
     ];
     for (at, crime) in crimes.into_iter().enumerate() {
-        let mut net = Net::pair(10 + at as u64, true);
-        say(&mut net, crime);
-        assert_eq!(net.hosts[1].downs(DownReason::Violation), 1, "crime {at}");
-        net.run(2 * SECOND);
-        assert!(net.is_established(1, 0), "crime {at}: a new session follows");
-        assert_eq!(net.kept(1), 0);
+        let mut sim = LinkSim::pair(10 + at as u64, true);
+        say(&mut sim, crime);
+        assert_eq!(sim.hosts[1].downs(DownReason::Violation), 1, "crime {at}");
+        sim.run(2 * SECOND);
+        assert!(sim.is_established(1, 0), "crime {at}: a new session follows");
+        assert_eq!(sim.kept(1), 0);
     }
 }
 
 #[test]
 fn any_bytes_from_anywhere_are_survived() {
     for sealed in [false, true] {
-        let mut net = Net::new(20, sealed);
-        let setup = net.peer();
-        net.add(setup.clone());
-        net.add(setup);
-        net.record = Some(Vec::new());
-        net.connect(0, 1);
+        let mut sim = LinkSim::new(20, sealed);
+        let setup = sim.peer();
+        sim.add(setup.clone());
+        sim.add(setup);
+        sim.record = Some(Vec::new());
+        sim.connect(0, 1);
         for class in Class::ALL {
-            net.run(SECOND);
-            net.send(0, 1, class, 2000).unwrap();
+            sim.run(SECOND);
+            sim.send(0, 1, class, 2000).unwrap();
         }
-        net.run(SECOND);
-        let record = net.record.take().unwrap();
+        sim.run(SECOND);
+        let record = sim.record.take().unwrap();
         let mut rng = Rng::from_u64(77);
         for _ in 0..30_000 {
             let mut bytes = match rng.below(3) {
@@ -491,36 +491,36 @@ fn any_bytes_from_anywhere_are_survived() {
             if rng.chance(0.2) {
                 bytes.truncate(rng.below(bytes.len() as u64 + 1) as usize);
             }
-            let from = net.hosts[0].addr;
-            net.inject(1, if rng.chance(0.5) { from } else { address(rng.below(100) as u32) }, &bytes);
+            let from = sim.hosts[0].addr;
+            sim.inject(1, if rng.chance(0.5) { from } else { address(rng.below(100) as u32) }, &bytes);
             if rng.chance(0.01) {
-                net.run(MS);
+                sim.run(MS);
             }
         }
-        net.run(30 * SECOND);
-        net.send(0, 1, Class::Client, 100).unwrap();
-        net.run(3 * SECOND);
-        assert_eq!(net.witness.deliveries, 5);
-        assert_eq!(net.hosts[1].links.len(), 1);
-        assert!(net.stats(1).dropped[DropReason::Authentic.index()] > 1000);
+        sim.run(30 * SECOND);
+        sim.send(0, 1, Class::Client, 100).unwrap();
+        sim.run(3 * SECOND);
+        assert_eq!(sim.checker.deliveries, 5);
+        assert_eq!(sim.hosts[1].links.len(), 1);
+        assert!(sim.stats(1).dropped[DropReason::Authentic.index()] > 1000);
     }
 }
 
 #[test]
 fn one_process_cannot_pass_for_another_in_the_third_leg() {
-    let mut net = daemon(21, true);
-    let mut stranger = Stranger::new(&mut net, address(1));
-    let cookie = stranger.cookie(&mut net);
-    let mut answers = stranger.call(&mut net, Some(&cookie));
+    let mut sim = daemon(21, true);
+    let mut stranger = Stranger::new(&mut sim, address(1));
+    let cookie = stranger.cookie(&mut sim);
+    let mut answers = stranger.call(&mut sim, Some(&cookie));
     let opened = stranger.sealer.open(&mut answers[0]).unwrap();
     assert_eq!(opened.header.kind, LongKind::Welcome);
-    assert_eq!(opened.header.sender(), net.hosts[0].end);
+    assert_eq!(opened.header.sender(), sim.hosts[0].end);
     let id = opened.header.src_cid;
     let mut forged = vec![0x60, VERSION];
     forged.extend(id.0.to_be_bytes());
     forged.extend([0; 40]);
-    assert!(stranger.deliver(&mut net, &forged).is_empty());
+    assert!(stranger.deliver(&mut sim, &forged).is_empty());
     stranger.addr = address(2);
-    assert!(stranger.deliver(&mut net, &forged).is_empty());
-    assert_eq!((net.stats(0).links, net.stats(0).half_open), (0, 1), "still waiting for {:?}", stranger.end);
+    assert!(stranger.deliver(&mut sim, &forged).is_empty());
+    assert_eq!((sim.stats(0).links, sim.stats(0).half_open), (0, 1), "still waiting for {:?}", stranger.end);
 }

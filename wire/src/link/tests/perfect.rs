@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use haystack_kit::Faults;
 
 use super::super::{DownReason, LinkEvent};
-use super::net::*;
+use super::harness::*;
 use crate::frame::Class;
 use crate::rng::Rng;
 use crate::time::Duration;
@@ -27,31 +27,31 @@ fn random_faults(rng: &mut Rng) -> Faults {
     Faults { loss, duplication, corruption, truncation: 0.3 * corruption, delay, jitter, replay, ..ETHERNET }
 }
 
-fn all_arrived(net: &Net) -> bool {
-    let ends: Vec<_> = net.hosts.iter().map(|host| host.end).collect();
-    ends.iter().all(|a| ends.iter().all(|b| net.witness.missing(*a, *b) == 0))
+fn all_arrived(sim: &LinkSim) -> bool {
+    let ends: Vec<_> = sim.hosts.iter().map(|host| host.end).collect();
+    ends.iter().all(|a| ends.iter().all(|b| sim.checker.missing(*a, *b) == 0))
 }
 
 /// Cuts, heals and new handshakes of processes that know each other already.
-fn disturb(net: &mut Net, a: usize, b: usize) {
-    if net.rng.chance(0.2) {
-        net.network.cut(net.hosts[a].addr, net.hosts[b].addr);
+fn disturb(sim: &mut LinkSim, a: usize, b: usize) {
+    if sim.rng.chance(0.2) {
+        sim.network.cut(sim.hosts[a].addr, sim.hosts[b].addr);
     }
-    if net.rng.chance(0.2) {
-        net.network.heal();
+    if sim.rng.chance(0.2) {
+        sim.network.heal();
     }
-    if net.rng.chance(0.2) {
-        let (now, addr) = (net.now, net.hosts[b].addr);
-        net.hosts[a].endpoint.unreachable(now, addr);
+    if sim.rng.chance(0.2) {
+        let (now, addr) = (sim.now, sim.hosts[b].addr);
+        sim.hosts[a].endpoint.unreachable(now, addr);
     }
 }
 
-fn send_some(net: &mut Net, a: usize, b: usize) {
-    let classes = net.classes(a, b);
-    for _ in 0..net.rng.below(40) {
-        let class = classes[net.rng.below(classes.len() as u64) as usize];
-        let len = random_len(&mut net.rng);
-        if net.send(a, b, class, len).is_err() {
+fn send_some(sim: &mut LinkSim, a: usize, b: usize) {
+    let classes = sim.classes(a, b);
+    for _ in 0..sim.rng.below(40) {
+        let class = classes[sim.rng.below(classes.len() as u64) as usize];
+        let len = random_len(&mut sim.rng);
+        if sim.send(a, b, class, len).is_err() {
             break;
         }
     }
@@ -59,35 +59,35 @@ fn send_some(net: &mut Net, a: usize, b: usize) {
 
 /// Random traffic in all classes between three processes over a bad network with cuts; then it heals.
 fn storm(seed: u64, sealed: bool) -> u64 {
-    storm_in(Net::new(seed, sealed), seed)
+    storm_in(LinkSim::new(seed, sealed), seed)
 }
 
-fn storm_in(mut net: Net, seed: u64) -> u64 {
-    let setup = net.peer();
+fn storm_in(mut sim: LinkSim, seed: u64) -> u64 {
+    let setup = sim.peer();
     for _ in 0..3 {
-        net.add(setup.clone());
+        sim.add(setup.clone());
     }
-    net.network.faults = random_faults(&mut net.rng);
+    sim.network.faults = random_faults(&mut sim.rng);
     for (a, b) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
-        net.connect(a, b);
+        sim.connect(a, b);
     }
     for _ in 0..60 {
-        let pause = Duration::from_micros(net.rng.below(100_000));
-        net.run(pause);
-        let (a, b) = (net.rng.below(3) as usize, net.rng.below(3) as usize);
-        disturb(&mut net, a, b);
-        send_some(&mut net, a, b);
+        let pause = Duration::from_micros(sim.rng.below(100_000));
+        sim.run(pause);
+        let (a, b) = (sim.rng.below(3) as usize, sim.rng.below(3) as usize);
+        disturb(&mut sim, a, b);
+        send_some(&mut sim, a, b);
     }
-    net.network.heal();
-    net.network.faults.loss = net.network.faults.loss.min(0.2);
-    net.run_until(120 * SECOND, "everything arrives", all_arrived);
-    net.run_until(30 * SECOND, "all links up", |net| net.hosts.iter().all(|host| host.links.len() >= 2));
-    net.run(2 * SECOND);
-    for host in &net.hosts {
+    sim.network.heal();
+    sim.network.faults.loss = sim.network.faults.loss.min(0.2);
+    sim.run_until(120 * SECOND, "everything arrives", all_arrived);
+    sim.run_until(30 * SECOND, "all links up", |sim| sim.hosts.iter().all(|host| host.links.len() >= 2));
+    sim.run(2 * SECOND);
+    for host in &sim.hosts {
         assert_eq!(host.links.len(), 2, "seed {seed}: one Up per pair of processes");
         assert!(!host.events.iter().any(|event| matches!(event, LinkEvent::Down { .. })), "seed {seed}");
     }
-    net.trace
+    sim.trace
 }
 
 #[test]
@@ -114,74 +114,75 @@ fn one_seed_is_one_run() {
 #[test]
 fn timeouts_handled_in_vain_change_nothing() {
     for seed in 5..15 {
-        let mut net = Net::new(seed, false);
-        net.spurious = true;
-        assert_eq!(storm_in(net, seed), storm(seed, false), "seed {seed}");
+        let mut sim = LinkSim::new(seed, false);
+        sim.spurious = true;
+        assert_eq!(storm_in(sim, seed), storm(seed, false), "seed {seed}");
     }
 }
 
 /// Processes that end at any moment, with new ones at their addresses, and clients that close.
 fn churn(seed: u64, sealed: bool) {
-    let mut net = Net::new(seed, sealed);
-    let (peer, client) = (net.peer(), net.client());
+    let mut sim = LinkSim::new(seed, sealed);
+    let (peer, client) = (sim.peer(), sim.client());
     let setups = [peer.clone(), peer.clone(), peer, client];
     for setup in &setups {
-        net.add(setup.clone());
+        sim.add(setup.clone());
     }
-    net.network.faults = random_faults(&mut net.rng);
+    sim.network.faults = random_faults(&mut sim.rng);
     let calls = [(0, 1), (1, 0), (0, 2), (2, 1), (3, 0), (3, 1), (3, 2)];
     for (a, b) in calls {
-        net.connect(a, b);
+        sim.connect(a, b);
     }
     for _ in 0..80 {
-        let pause = Duration::from_micros(net.rng.below(200_000));
-        net.run(pause);
-        let (a, b) = (net.rng.below(4) as usize, net.rng.below(4) as usize);
-        disturb(&mut net, a, b);
-        send_some(&mut net, a, b);
-        if net.rng.chance(0.1) {
-            let dead = (net.hosts[a].end, net.hosts[a].role);
-            net.restart(a, setups[a].clone());
+        let pause = Duration::from_micros(sim.rng.below(200_000));
+        sim.run(pause);
+        let (a, b) = (sim.rng.below(4) as usize, sim.rng.below(4) as usize);
+        disturb(&mut sim, a, b);
+        send_some(&mut sim, a, b);
+        if sim.rng.chance(0.1) {
+            let dead = (sim.hosts[a].end, sim.hosts[a].role);
+            sim.restart(a, setups[a].clone());
             for (from, to) in calls {
                 if from == a {
-                    net.connect(from, to);
+                    sim.connect(from, to);
                 }
             }
             // Somebody may learn for sure that the old process is gone.
-            if let Some(link) = net.hosts[b].endpoint.table.by_end.get(&dead).copied()
-                && net.rng.chance(0.5)
+            if let Some(link) = sim.hosts[b].endpoint.table.by_end.get(&dead).copied()
+                && sim.rng.chance(0.5)
             {
-                net.hosts[b].endpoint.gone(link);
+                sim.hosts[b].endpoint.gone(link);
             }
         }
-        if net.rng.chance(0.05)
-            && let Some(link) = net.link(3, b)
+        if sim.rng.chance(0.05)
+            && let Some(link) = sim.link(3, b)
         {
-            let now = net.now;
-            net.hosts[3].endpoint.close(now, link);
+            let now = sim.now;
+            sim.hosts[3].endpoint.close(now, link);
         }
     }
-    net.network.heal();
-    net.network.faults = Faults { delay: net.network.faults.delay, ..ETHERNET };
-    let up = |net: &Net| calls.iter().all(|(a, b)| net.is_established(*a, *b) && net.is_established(*b, *a));
+    sim.network.heal();
+    sim.network.faults = Faults { delay: sim.network.faults.delay, ..ETHERNET };
+    let up =
+        |sim: &LinkSim| calls.iter().all(|(a, b)| sim.is_established(*a, *b) && sim.is_established(*b, *a));
     // Who has nothing to say to a process does not notice its end: there are heartbeats.
     for _ in 0..200 {
-        net.heartbeats();
-        net.run(50 * MS);
+        sim.heartbeats();
+        sim.run(50 * MS);
     }
-    assert!(up(&net), "seed {seed}: everyone reaches everyone");
+    assert!(up(&sim), "seed {seed}: everyone reaches everyone");
     // A new session has taken the place of whatever the closed ones lost: all of a new batch arrives.
-    net.witness.forget_missing();
+    sim.checker.forget_missing();
     for (a, b) in calls {
-        for class in net.classes(a, b).iter().copied() {
+        for class in sim.classes(a, b).iter().copied() {
             (0..5).for_each(|_| {
-                let _ = net.send(a, b, class, 700);
-                let _ = net.send(b, a, class, 700);
+                let _ = sim.send(a, b, class, 700);
+                let _ = sim.send(b, a, class, 700);
             });
         }
     }
-    net.run_until(60 * SECOND, "a new batch arrives", all_arrived);
-    assert!(net.hosts.iter().all(|host| host.downs(DownReason::Violation) == 0), "seed {seed}");
+    sim.run_until(60 * SECOND, "a new batch arrives", all_arrived);
+    assert!(sim.hosts.iter().all(|host| host.downs(DownReason::Violation) == 0), "seed {seed}");
 }
 
 #[test]
@@ -198,26 +199,26 @@ fn sessions_never_mix_when_processes_come_and_go_sealed() {
 #[test]
 fn crossed_handshakes_do_not_mix_sessions() {
     for seed in 4000..4060 {
-        let mut net = Net::new(seed, seed % 2 == 0);
-        let setup = net.peer();
-        net.add(setup.clone());
-        net.add(setup);
-        let now = net.now;
+        let mut sim = LinkSim::new(seed, seed % 2 == 0);
+        let setup = sim.peer();
+        sim.add(setup.clone());
+        sim.add(setup);
+        let now = sim.now;
         for (host, alias) in [(0, "10.1.0.1:7400"), (1, "10.1.0.2:7400")] {
             let alias = alias.parse().unwrap();
-            net.aliases.push((alias, host));
-            net.hosts[1 - host].endpoint.connect(now, alias);
+            sim.aliases.push((alias, host));
+            sim.hosts[1 - host].endpoint.connect(now, alias);
         }
-        net.network.faults.jitter = net.rng.below(3) as u32 * MS;
-        net.network.faults.loss = net.rng.below(3) as f64 * 0.1;
+        sim.network.faults.jitter = sim.rng.below(3) as u32 * MS;
+        sim.network.faults.loss = sim.rng.below(3) as f64 * 0.1;
         for _ in 0..40 {
-            net.run(MS);
-            send_some(&mut net, 0, 1);
-            send_some(&mut net, 1, 0);
+            sim.run(MS);
+            send_some(&mut sim, 0, 1);
+            send_some(&mut sim, 1, 0);
         }
-        net.run_until(30 * SECOND, "up", |net| net.hosts.iter().all(|host| !host.links.is_empty()));
-        net.run_until(120 * SECOND, "everything arrives", all_arrived);
-        for host in &net.hosts {
+        sim.run_until(30 * SECOND, "up", |sim| sim.hosts.iter().all(|host| !host.links.is_empty()));
+        sim.run_until(120 * SECOND, "everything arrives", all_arrived);
+        for host in &sim.hosts {
             let down = host.events.iter().any(|event| matches!(event, LinkEvent::Down { .. }));
             assert!(host.links.len() == 1 && !down, "seed {seed}: {:?}", host.events);
         }
@@ -226,70 +227,70 @@ fn crossed_handshakes_do_not_mix_sessions() {
 
 #[test]
 fn a_message_of_16_mib_arrives_over_a_bad_path() {
-    let mut net = Net::pair(5, false);
-    net.network.faults = Faults { loss: 0.02, duplication: 0.02, delay: MS, jitter: MS, ..ETHERNET };
-    net.send(0, 1, Class::Bulk, 16 << 20).unwrap();
-    net.send(0, 1, Class::Broadcast, 100).unwrap();
-    net.run_until(60 * SECOND, "16 MiB", all_arrived);
+    let mut sim = LinkSim::pair(5, false);
+    sim.network.faults = Faults { loss: 0.02, duplication: 0.02, delay: MS, jitter: MS, ..ETHERNET };
+    sim.send(0, 1, Class::Bulk, 16 << 20).unwrap();
+    sim.send(0, 1, Class::Broadcast, 100).unwrap();
+    sim.run_until(60 * SECOND, "16 MiB", all_arrived);
 }
 
 #[test]
 fn a_link_between_peers_outlives_any_silence() {
-    let mut net = Net::pair(6, true);
-    net.cut(0, 1);
-    net.send(0, 1, Class::Broadcast, 100).unwrap();
-    net.run(24 * 3600 * SECOND);
-    net.network.heal();
-    net.run_until(2 * SECOND, "the message of yesterday", all_arrived);
-    assert!(net.hosts.iter().all(|host| host.links.len() == 1 && host.events.len() == 1));
+    let mut sim = LinkSim::pair(6, true);
+    sim.cut(0, 1);
+    sim.send(0, 1, Class::Broadcast, 100).unwrap();
+    sim.run(24 * 3600 * SECOND);
+    sim.network.heal();
+    sim.run_until(2 * SECOND, "the message of yesterday", all_arrived);
+    assert!(sim.hosts.iter().all(|host| host.links.len() == 1 && host.events.len() == 1));
 }
 
 /// Two hosts of two addresses each, with a way between the first ones and a way between the second ones.
-fn two_ways(seed: u64) -> (Net, [SocketAddr; 2], [SocketAddr; 2]) {
-    let mut net = Net::new(seed, true);
-    let setup = net.peer();
-    net.add(setup.clone());
-    net.add(setup);
-    let (here, there) = (net.hosts[0].addr, net.hosts[1].addr);
+fn two_ways(seed: u64) -> (LinkSim, [SocketAddr; 2], [SocketAddr; 2]) {
+    let mut sim = LinkSim::new(seed, true);
+    let setup = sim.peer();
+    sim.add(setup.clone());
+    sim.add(setup);
+    let (here, there) = (sim.hosts[0].addr, sim.hosts[1].addr);
     let (other_here, other_there) = ("10.1.0.1:7400".parse().unwrap(), "10.1.0.2:7400".parse().unwrap());
-    net.aliases.extend([(other_here, 0), (other_there, 1)]);
-    net.routes.push((other_there, other_here));
-    (net, [here, there], [other_here, other_there])
+    sim.aliases.extend([(other_here, 0), (other_there, 1)]);
+    sim.routes.push((other_there, other_here));
+    (sim, [here, there], [other_here, other_there])
 }
 
 /// One host calls the other over both ways, and the answer over the second way comes late, when the first way has
 /// carried messages and nothing back: the session that it names is not the one that is held by then.
 fn late_answer_over_another_way(seed: u64, confirmed: bool) {
-    let (mut net, [here, there], [other_here, other_there]) = two_ways(seed);
-    let now = net.now;
-    net.hosts[0].endpoint.connect(now, other_there);
-    net.record = Some(Vec::new());
-    net.run_until(SECOND, "half open", |net| net.stats(1).half_open == 1);
-    net.network.drop_in_flight();
-    let answer = net.record.take().unwrap().pop().unwrap();
+    let (mut sim, [here, there], [other_here, other_there]) = two_ways(seed);
+    let now = sim.now;
+    sim.hosts[0].endpoint.connect(now, other_there);
+    sim.record = Some(Vec::new());
+    sim.run_until(SECOND, "half open", |sim| sim.stats(1).half_open == 1);
+    sim.network.drop_in_flight();
+    let answer = sim.record.take().unwrap().pop().unwrap();
     assert_eq!((answer.from, answer.to), (other_there, other_here));
-    net.network.cut(other_there, other_here);
-    net.connect(0, 1);
-    net.run_until(SECOND, "up here", |net| net.is_established(0, 1));
+    sim.network.cut(other_there, other_here);
+    sim.connect(0, 1);
+    sim.run_until(SECOND, "up here", |sim| sim.is_established(0, 1));
     if confirmed {
-        net.run(10 * MS);
+        sim.run(10 * MS);
     }
-    net.network.cut(there, here);
+    sim.network.cut(there, here);
     for class in Class::ALL {
-        net.send(0, 1, class, 100).unwrap();
+        sim.send(0, 1, class, 100).unwrap();
     }
-    net.run(4 * SECOND);
-    assert_eq!(net.witness.deliveries, 4);
-    net.inject(0, answer.from, &answer.message);
-    net.run(SECOND);
-    net.network.heal();
-    net.run(5 * SECOND);
+    sim.run(4 * SECOND);
+    assert_eq!(sim.checker.deliveries, 4);
+    sim.inject(0, answer.from, &answer.message);
+    sim.run(SECOND);
+    sim.network.heal();
+    sim.run(5 * SECOND);
     for (from, to) in [(0, 1), (1, 0)] {
-        net.send(from, to, Class::Client, 100).unwrap();
+        sim.send(from, to, Class::Client, 100).unwrap();
     }
-    net.run(5 * SECOND);
-    assert_eq!(net.witness.deliveries, 6);
-    assert!(net.hosts.iter().all(|host| host.events.len() == 1), "one session from beginning to end");
+    sim.run(5 * SECOND);
+    assert_eq!(sim.checker.deliveries, 6);
+    assert!(sim.hosts.iter().all(|host| host.events.len() == 1), "one session from beginning to end");
 }
 
 #[test]
@@ -303,25 +304,25 @@ fn an_answer_that_comes_late_over_another_way_neither_ends_nor_doubles_a_session
 #[test]
 fn a_third_leg_that_comes_late_over_another_way_doubles_nothing() {
     for seed in 0..4 {
-        let (mut net, [here, there], [_, other_there]) = two_ways(seed);
-        net.connect(0, 1);
-        net.run_until(SECOND, "up here", |net| net.is_established(0, 1));
-        net.network.drop_in_flight();
-        net.cut(0, 1);
-        net.record = Some(Vec::new());
-        net.send(0, 1, Class::Broadcast, 100).unwrap();
-        net.flush();
-        let late = net.record.take().unwrap().pop().unwrap();
+        let (mut sim, [here, there], [_, other_there]) = two_ways(seed);
+        sim.connect(0, 1);
+        sim.run_until(SECOND, "up here", |sim| sim.is_established(0, 1));
+        sim.network.drop_in_flight();
+        sim.cut(0, 1);
+        sim.record = Some(Vec::new());
+        sim.send(0, 1, Class::Broadcast, 100).unwrap();
+        sim.flush();
+        let late = sim.record.take().unwrap().pop().unwrap();
         assert_eq!((late.from, late.to), (here, there));
-        net.run(3 * SECOND);
-        let (now, before) = (net.now, net.stats(1).welcome_out);
-        net.hosts[0].endpoint.connect(now, other_there);
-        net.run_until(SECOND, "an answer over the other way", |net| net.stats(1).welcome_out > before);
-        net.inject(1, late.from, &late.message);
-        net.run(5 * SECOND);
-        net.network.heal();
-        net.run(5 * SECOND);
-        assert_eq!(net.witness.deliveries, 1);
-        assert!(net.hosts.iter().all(|host| host.events.len() == 1), "one session from beginning to end");
+        sim.run(3 * SECOND);
+        let (now, before) = (sim.now, sim.stats(1).welcome_out);
+        sim.hosts[0].endpoint.connect(now, other_there);
+        sim.run_until(SECOND, "an answer over the other way", |sim| sim.stats(1).welcome_out > before);
+        sim.inject(1, late.from, &late.message);
+        sim.run(5 * SECOND);
+        sim.network.heal();
+        sim.run(5 * SECOND);
+        assert_eq!(sim.checker.deliveries, 1);
+        assert!(sim.hosts.iter().all(|host| host.events.len() == 1), "one session from beginning to end");
     }
 }

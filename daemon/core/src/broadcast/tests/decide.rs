@@ -7,7 +7,7 @@ use haystack_wire::ids::Ballot;
 use haystack_wire::message::broadcast::{BroadcastMessage as Message, Entry, EntryKind};
 
 use super::super::{Limits, ProposeError, Role};
-use super::net::{Net, ballot, entry, id, tiny};
+use super::harness::{BroadcastSim, ballot, entry, id, tiny};
 use super::solo::{Said, Solo, accept, accepted, at, prepare, promise, sync};
 use crate::mutation::Mutations;
 
@@ -43,50 +43,50 @@ fn rule_6_a_heartbeat_never_acknowledges() {
 
 /// Five replicas. 0 leads, and 1's acknowledgement of three entries is late. 2 leads, and the entries are replaced on
 /// 1. 0 leads again, with as many entries. The old acknowledgement arrives.
-fn an_old_acknowledgement_arrives(mutations: Mutations) -> Net {
-    let mut net = Net::new(1, 5, tiny(), mutations);
+fn an_old_acknowledgement_arrives(mutations: Mutations) -> BroadcastSim {
+    let mut sim = BroadcastSim::new(1, 5, tiny(), mutations);
     let settle = Duration::from_millis(500);
-    net.lead(0);
-    net.run_for(settle);
-    net.network.connect(5, |from, to| from.max(to) <= 1);
-    net.hold = Some(|message| matches!(message, Message::Accepted { len, .. } if len.0 == 3));
-    (1..=3).for_each(|value| assert!(net.propose(0, value)));
-    net.run_for(settle);
-    let old = net.held.pop().expect("an acknowledgement of three entries");
+    sim.lead(0);
+    sim.run_for(settle);
+    sim.network.connect(5, |from, to| from.max(to) <= 1);
+    sim.hold = Some(|message| matches!(message, Message::Accepted { len, .. } if len.0 == 3));
+    (1..=3).for_each(|value| assert!(sim.propose(0, value)));
+    sim.run_for(settle);
+    let old = sim.held.pop().expect("an acknowledgement of three entries");
     assert_eq!((old.0, old.1), (1, 0));
     // 2, 3 and 4 decide something else, and tell 0 and 1.
-    net.network.connect(5, |from, to| from.min(to) >= 2);
-    net.lead(2);
-    net.run_for(settle);
-    assert!(net.propose(2, 4));
-    net.run_for(settle);
-    net.network.heal();
-    net.run_for(Duration::from_secs(2));
-    assert_eq!(net.core(1).len(), at(1));
+    sim.network.connect(5, |from, to| from.min(to) >= 2);
+    sim.lead(2);
+    sim.run_for(settle);
+    assert!(sim.propose(2, 4));
+    sim.run_for(settle);
+    sim.network.heal();
+    sim.run_for(Duration::from_secs(2));
+    assert_eq!(sim.core(1).len(), at(1));
     // 0 leads again with a majority, but only 3 takes its new entries.
-    net.held.clear();
-    net.hold = None;
-    net.lead(0);
-    net.run_for(settle);
-    net.network.connect(5, |from, to| [0, 3].contains(&from) && [0, 3].contains(&to));
-    (5..=6).for_each(|value| assert!(net.propose(0, value)));
-    net.run_for(settle);
-    net.deliver(old.0, old.1, old.2);
-    net.run_for(settle);
+    sim.held.clear();
+    sim.hold = None;
+    sim.lead(0);
+    sim.run_for(settle);
+    sim.network.connect(5, |from, to| [0, 3].contains(&from) && [0, 3].contains(&to));
+    (5..=6).for_each(|value| assert!(sim.propose(0, value)));
+    sim.run_for(settle);
+    sim.deliver(old.0, old.1, old.2);
+    sim.run_for(settle);
     // Those who never saw the new entries go on without them.
-    net.network.connect(5, |from, to| ![0, 3].contains(&from) && ![0, 3].contains(&to));
-    net.lead(1);
-    net.run_for(settle);
-    assert!(net.propose(1, 7));
-    net.run_for(settle);
-    net
+    sim.network.connect(5, |from, to| ![0, 3].contains(&from) && ![0, 3].contains(&to));
+    sim.lead(1);
+    sim.run_for(settle);
+    assert!(sim.propose(1, 7));
+    sim.run_for(settle);
+    sim
 }
 
 #[test]
 fn rule_6_an_acknowledgement_counts_in_its_own_ballot_only() {
-    let net = an_old_acknowledgement_arrives(Mutations::none());
-    assert_eq!(net.canonical, [4, 7]);
-    assert_eq!(net.core(0).counters().drop_not_leading, 1);
+    let sim = an_old_acknowledgement_arrives(Mutations::none());
+    assert_eq!(sim.canonical, [4, 7]);
+    assert_eq!(sim.core(0).counters().drop_not_leading, 1);
 }
 
 #[cfg(feature = "mutations")]

@@ -8,7 +8,7 @@ use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::{BroadcastMessage as Message, Entry, EntryKind};
 
 use super::super::{ENTRY_OVERHEAD, Limits, Output, ProposeError, Role};
-use super::net::{ballot, entry, id, tiny};
+use super::harness::{ballot, entry, id, tiny};
 use super::solo::{MINE, Solo, accept, accepted, at, big, carried, prepare, promise, sent_to, sync};
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use haystack_wire::message::broadcast::BroadcastMessage as Message;
 
 use super::super::Role;
-use super::net::{ballot, id};
+use super::harness::{ballot, id};
 use super::solo::{Solo, prepare, promise};
 
 const LENGTH: Duration = Duration::from_millis(300);

@@ -2,10 +2,10 @@
 
 mod decide;
 mod flow;
+mod harness;
 mod lent;
 #[cfg(feature = "mutations")]
 mod mutations;
-mod net;
 mod random;
 mod rules;
 mod slow;

@@ -6,7 +6,7 @@ use haystack_kit::Faults;
 use haystack_wire::rng::Rng;
 
 use super::super::Role;
-use super::net::{Counted, HEALTHY, Net, STOP, tiny};
+use super::harness::{BroadcastSim, Counted, HEALTHY, STOP, tiny};
 use crate::mutation::Mutations;
 
 /// What a run does beside breaking links; the fields are chances per action.
@@ -67,42 +67,42 @@ pub(super) fn run(seed: u64, mutations: Mutations, adjust: impl FnOnce(&mut Chao
     let mut rng = Rng::from_u64(seed);
     let mut chaos = Chaos::draw(&mut rng);
     adjust(&mut chaos);
-    let mut net = Net::new(seed ^ 0x5eed, chaos.count, tiny(), mutations);
-    (net.network.faults, net.lazy_flush, net.fetch_loss) = (chaos.faults, chaos.lazy_flush, chaos.fetch_loss);
+    let mut sim = BroadcastSim::new(seed ^ 0x5eed, chaos.count, tiny(), mutations);
+    (sim.network.faults, sim.lazy_flush, sim.fetch_loss) = (chaos.faults, chaos.lazy_flush, chaos.fetch_loss);
     let mut value = 0;
     for action in 0..chaos.actions {
-        act(&mut net, &mut rng, &chaos, &mut value);
+        act(&mut sim, &mut rng, &chaos, &mut value);
         if action > chaos.actions * 4 / 5
             && rng.chance(chaos.stop)
-            && let Some(leader) = net.leader()
+            && let Some(leader) = sim.leader()
         {
             value += 1;
-            net.propose(leader, STOP + value);
+            sim.propose(leader, STOP + value);
         }
         let pause = rng.below(chaos.faults.jitter.as_micros() as u64 * 2);
-        net.run_for(Duration::from_micros(pause));
+        sim.run_for(Duration::from_micros(pause));
     }
     // Half of the seeds must get by on timers alone.
-    heal(&mut net, &mut rng, &mut value, seed.is_multiple_of(2));
-    Shown { trace: net.trace, decided: net.canonical.len(), counted: net.counted() }
+    heal(&mut sim, &mut rng, &mut value, seed.is_multiple_of(2));
+    Shown { trace: sim.trace, decided: sim.canonical.len(), counted: sim.counted() }
 }
 
-fn act(net: &mut Net, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
-    let live = net.live();
+fn act(sim: &mut BroadcastSim, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
+    let live = sim.live();
     let node = live[rng.below(live.len() as u64) as usize];
     if rng.chance(chaos.lead) {
-        net.lead(node);
+        sim.lead(node);
         if chaos.reuse && rng.chance(0.5) {
-            let ballot = super::net::ballot(1 + rng.below(3), node);
-            net.with(node, |core, now| core.lead(now, ballot));
+            let ballot = super::harness::ballot(1 + rng.below(3), node);
+            sim.with(node, |core, now| core.lead(now, ballot));
         }
     }
     if rng.chance(0.01) {
-        net.with(node, |core, now| core.step_down(now));
+        sim.with(node, |core, now| core.step_down(now));
     }
     if rng.chance(0.02) {
         let length = Duration::from_millis(rng.below(500));
-        net.with(node, |core, _| {
+        sim.with(node, |core, _| {
             if let Role::Follower { leader } = core.role()
                 && leader.n > 0
             {
@@ -111,77 +111,77 @@ fn act(net: &mut Net, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
         });
     }
     if rng.chance(0.02) {
-        let to = net.ids[rng.below(chaos.count as u64) as usize];
-        net.with(node, |core, now| core.dropped(now, to));
+        let to = sim.ids[rng.below(chaos.count as u64) as usize];
+        sim.with(node, |core, now| core.dropped(now, to));
     }
     if rng.chance(chaos.cut) {
         let (a, b) = (rng.below(chaos.count as u64) as usize, rng.below(chaos.count as u64) as usize);
-        let cut = !net.network.is_cut(a, b);
-        net.network.set_cut(a, b, cut);
+        let cut = !sim.network.is_cut(a, b);
+        sim.network.set_cut(a, b, cut);
         if rng.chance(0.5) {
-            net.network.set_cut(b, a, cut);
+            sim.network.set_cut(b, a, cut);
         }
     }
     if rng.chance(chaos.cut / 4.0) {
-        net.network.heal();
+        sim.network.heal();
     }
     if rng.chance(chaos.crash) && live.len() * 2 > chaos.count + 1 {
-        net.crash(node);
+        sim.crash(node);
     }
     if chaos.amnesia && rng.chance(0.03) {
-        net.restart_without_memory(node);
+        sim.restart_without_memory(node);
     }
-    for leader in net.live() {
+    for leader in sim.live() {
         for _ in 0..rng.below(4) {
             *value += 1;
-            net.propose(leader, *value);
+            sim.propose(leader, *value);
         }
     }
-    for from in net.live() {
+    for from in sim.live() {
         let to = rng.below(chaos.count as u64) as usize;
         if to != from && rng.chance(0.5) {
-            net.heartbeat(from, to);
+            sim.heartbeat(from, to);
         }
     }
 }
 
 /// All cuts heal; the crashed stay gone. Every live replica must get everything, old and new.
-fn heal(net: &mut Net, rng: &mut Rng, value: &mut u64, heartbeats: bool) {
-    (net.network.faults, net.lazy_flush, net.fetch_loss) = (HEALTHY, 0.0, 0.0);
-    net.network.heal();
-    let live = net.live();
+fn heal(sim: &mut BroadcastSim, rng: &mut Rng, value: &mut u64, heartbeats: bool) {
+    (sim.network.faults, sim.lazy_flush, sim.fetch_loss) = (HEALTHY, 0.0, 0.0);
+    sim.network.heal();
+    let live = sim.live();
     let mut wanted: Vec<u64> = Vec::new();
     for round in 0..300 {
-        if round % 20 == 0 && net.leader().is_none() {
-            net.lead(live[rng.below(live.len() as u64) as usize]);
+        if round % 20 == 0 && sim.leader().is_none() {
+            sim.lead(live[rng.below(live.len() as u64) as usize]);
         }
-        net.run_for(Duration::from_millis(100));
+        sim.run_for(Duration::from_millis(100));
         for (from, to) in live.iter().flat_map(|from| live.iter().map(move |to| (*from, *to))) {
             if from != to && heartbeats {
-                net.heartbeat(from, to);
+                sim.heartbeat(from, to);
             }
         }
-        if let Some(leader) = net.leader()
+        if let Some(leader) = sim.leader()
             && wanted.len() < 5
         {
             *value += 1;
-            if net.propose(leader, *value) {
+            if sim.propose(leader, *value) {
                 wanted.push(*value);
             }
         }
         // Behind a decided stop-sign there are no more entries, and who needs a snapshot gets it with the next view.
-        if net.canonical.last().is_some_and(|last| *last >= STOP)
-            && let Some(leader) = net.leader()
-            && net.core(leader).applied() == net.core(leader).len()
+        if sim.canonical.last().is_some_and(|last| *last >= STOP)
+            && let Some(leader) = sim.leader()
+            && sim.core(leader).applied() == sim.core(leader).len()
         {
             return;
         }
-        let equal = live.iter().all(|node| net.nodes[*node].as_ref().unwrap().state == net.canonical);
-        if equal && wanted.len() == 5 && wanted.iter().all(|value| net.canonical.contains(value)) {
+        let equal = live.iter().all(|node| sim.nodes[*node].as_ref().unwrap().state == sim.canonical);
+        if equal && wanted.len() == 5 && wanted.iter().all(|value| sim.canonical.contains(value)) {
             return;
         }
     }
-    let state: Vec<_> = live.iter().map(|node| format!("{:#?}", net.core(*node))).collect();
+    let state: Vec<_> = live.iter().map(|node| format!("{:#?}", sim.core(*node))).collect();
     panic!("no progress after the heal: {}", state.join("\n"));
 }
 

@@ -4,7 +4,7 @@ use haystack_wire::ids::Ballot;
 use haystack_wire::message::broadcast::BroadcastMessage as Message;
 
 use super::super::{Limits, Output, Role};
-use super::net::{ballot, entry, id, tiny};
+use super::harness::{ballot, entry, id, tiny};
 use super::solo::{
     Said, Solo, accept, accepted, at, carried, chain_of, prepare, promise, sync, sync_on_snapshot,
 };

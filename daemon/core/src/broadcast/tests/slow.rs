@@ -7,7 +7,7 @@ use haystack_wire::ids::Ballot;
 use haystack_wire::message::broadcast::BroadcastMessage as Message;
 
 use super::super::{Limits, Role};
-use super::net::{ballot, entry, id};
+use super::harness::{ballot, entry, id};
 use super::solo::{MINE, Solo, accepted, at, big, prepare, promise, sent_to};
 
 #[test]

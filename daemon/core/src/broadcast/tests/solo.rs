@@ -9,7 +9,7 @@ use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 
 use super::super::{Broadcast, Config, Limits, Observed, Output, Role};
-use super::net::{ballot, entry, id};
+use super::harness::{ballot, entry, id};
 use crate::digest;
 
 /// Replica 0 of a view.

@@ -12,7 +12,7 @@ use super::super::placement::founding_map;
 use super::*;
 
 /// A cluster whose groups do what the directory plans.
-struct World {
+struct Model {
     directory: DirectoryMachine,
     health: BTreeMap<NodeId, Health>,
     stuck: BTreeSet<PlanId>,
@@ -29,9 +29,9 @@ fn id(number: u8) -> NodeId {
     NodeId([number.wrapping_mul(167); 16])
 }
 
-impl World {
+impl Model {
     fn new(nodes: u8, zones: u8, partitions: u32, degree: u32) -> Self {
-        let mut world = Self {
+        let mut model = Self {
             directory: DirectoryMachine::default(),
             health: BTreeMap::new(),
             stuck: BTreeSet::new(),
@@ -41,11 +41,11 @@ impl World {
             zones,
             opened: 0,
         };
-        let founders: Vec<NodeInfo> = (0..nodes).map(|_| world.make()).collect();
+        let founders: Vec<NodeInfo> = (0..nodes).map(|_| model.make()).collect();
         let proposer = founders.iter().map(|info| info.node).min().unwrap();
         let list = FoundingList { proposer, cluster: ClusterId([7; 16]), partitions, degree, founders };
-        world.run(DirectoryCommand::Found(founding_map(&list)));
-        world
+        model.run(DirectoryCommand::Found(founding_map(&list)));
+        model
     }
 
     fn make(&mut self) -> NodeInfo {
@@ -215,8 +215,8 @@ fn a_founded_cluster_stays_as_it_is() {
         (12, 5, 100, 5),
         (8, 0, 64, 2),
     ] {
-        let mut world = World::new(nodes, zones, partitions, degree);
-        assert!(!world.judge(), "{nodes} nodes in {zones}: {:?}", world.directory.plans());
+        let mut model = Model::new(nodes, zones, partitions, degree);
+        assert!(!model.judge(), "{nodes} nodes in {zones}: {:?}", model.directory.plans());
     }
 }
 
@@ -228,73 +228,73 @@ fn any_cluster_comes_to_rest_with_everything_in_place() {
         let zones = [0, 0, 2, 3][rng.below(4) as usize];
         let partitions = 1 + rng.below(24) as u32;
         let degree = 1 + rng.below(5) as u32;
-        let mut world = World::new(nodes, zones, partitions, degree);
+        let mut model = Model::new(nodes, zones, partitions, degree);
         for _ in 0..60 {
-            disturb(&mut world, &mut rng);
-            world.calm = [Calm::None, Calm::Short, Calm::Long][rng.below(3) as usize];
-            world.judge();
-            let groups: Vec<GroupId> = world.directory.plans().keys().copied().collect();
+            disturb(&mut model, &mut rng);
+            model.calm = [Calm::None, Calm::Short, Calm::Long][rng.below(3) as usize];
+            model.judge();
+            let groups: Vec<GroupId> = model.directory.plans().keys().copied().collect();
             for group in groups {
                 if rng.chance(0.4) {
-                    world.carry_out(group);
+                    model.carry_out(group);
                 }
             }
         }
         // Whoever never comes back is given up in the end.
-        let silent: Vec<NodeId> = world.health.keys().copied().filter(|node| !world.alive(*node)).collect();
-        silent.into_iter().for_each(|node| world.kill(node, true));
+        let silent: Vec<NodeId> = model.health.keys().copied().filter(|node| !model.alive(*node)).collect();
+        silent.into_iter().for_each(|node| model.kill(node, true));
         // A drain without a spare node waits for one, or for an administrator who thinks again.
-        let drained = |world: &World| {
-            let map = world.map();
+        let drained = |model: &Model| {
+            let map = model.map();
             map.nodes.iter().find(|row| row.state == NodeState::Draining).map(|row| row.info.node)
         };
-        while let Some(node) = drained(&world).filter(|_| world.loads().len() < world.map().degree as usize) {
-            assert!(world.run(DirectoryCommand::Keep { node }));
+        while let Some(node) = drained(&model).filter(|_| model.loads().len() < model.map().degree as usize) {
+            assert!(model.run(DirectoryCommand::Keep { node }));
         }
-        world.calm = Calm::Long;
-        let rounds = world.settle();
+        model.calm = Calm::Long;
+        let rounds = model.settle();
         let most = 10 * (partitions as usize + 2);
         assert!(rounds <= most, "seed {seed}: {rounds} rounds for {partitions} partitions");
-        world.check_settled();
+        model.check_settled();
     }
 }
 
 /// Something happens to a node, but no group loses its majority, in this view or the next.
-fn disturb(world: &mut World, rng: &mut Rng) {
-    let nodes: Vec<NodeId> = world.map().nodes.iter().map(|row| row.info.node).collect();
+fn disturb(model: &mut Model, rng: &mut Rng) {
+    let nodes: Vec<NodeId> = model.map().nodes.iter().map(|row| row.info.node).collect();
     let node = nodes[rng.below(nodes.len() as u64) as usize];
     match rng.below(12) {
-        0 if world.made < 60 => {
-            world.join();
+        0 if model.made < 60 => {
+            model.join();
         }
-        1 | 2 if world.alive(node) => {
-            let planned = world.directory.plans().values().map(|plan| plan.replicas.clone());
+        1 | 2 if model.alive(node) => {
+            let planned = model.directory.plans().values().map(|plan| plan.replicas.clone());
             let views: Vec<Vec<NodeId>> =
-                world.groups().into_iter().map(|(_, group)| group).chain(planned).collect();
-            let before = world.health.insert(node, Health::Silent);
-            let safe = views.iter().all(|view| world.has_majority(view));
-            world.health.insert(node, before.unwrap());
+                model.groups().into_iter().map(|(_, group)| group).chain(planned).collect();
+            let before = model.health.insert(node, Health::Silent);
+            let safe = views.iter().all(|view| model.has_majority(view));
+            model.health.insert(node, before.unwrap());
             if safe {
-                world.kill(node, rng.chance(0.7));
+                model.kill(node, rng.chance(0.7));
             }
         }
         3 => {
-            world.run(DirectoryCommand::Drain { node, heir: None });
+            model.run(DirectoryCommand::Drain { node, heir: None });
         }
         4 => {
             let heir = Some(nodes[rng.below(nodes.len() as u64) as usize]);
-            world.run(DirectoryCommand::Drain { node, heir });
+            model.run(DirectoryCommand::Drain { node, heir });
         }
         5 => {
-            world.run(DirectoryCommand::Keep { node });
+            model.run(DirectoryCommand::Keep { node });
         }
         6 => {
             let degree = 1 + rng.below(REPLICAS_LIMIT as u64) as u32;
-            world.run(DirectoryCommand::Degree { degree });
+            model.run(DirectoryCommand::Degree { degree });
         }
-        7 if world.health[&node] == Health::Silent => {
-            world.health.insert(node, Health::Alive);
-            world.decide(node, NodeState::Up);
+        7 if model.health[&node] == Health::Silent => {
+            model.health.insert(node, Health::Alive);
+            model.decide(node, NodeState::Up);
         }
         _ => {}
     }
@@ -302,116 +302,116 @@ fn disturb(world: &mut World, rng: &mut Rng) {
 
 #[test]
 fn a_node_that_joins_gets_its_part_and_nothing_else_moves() {
-    let mut world = World::new(3, 0, 64, 3);
-    let node = world.join();
-    world.settle();
-    assert_eq!(world.opened, 48, "a quarter of 192 replicas");
-    let held = world.map().partitions.iter().filter(|part| part.replicas.contains(&node)).count();
+    let mut model = Model::new(3, 0, 64, 3);
+    let node = model.join();
+    model.settle();
+    assert_eq!(model.opened, 48, "a quarter of 192 replicas");
+    let held = model.map().partitions.iter().filter(|part| part.replicas.contains(&node)).count();
     assert_eq!(held, 48);
 }
 
 #[test]
 fn a_daemon_that_is_started_again_takes_the_place_of_its_predecessor() {
-    let mut world = World::new(3, 0, 64, 3);
-    world.calm = Calm::None;
-    world.kill(id(2), true);
-    assert!(!world.judge(), "it is expected back");
-    let node = world.join();
-    world.settle();
-    assert_eq!(world.opened, 65, "every partition and the directory, once");
-    assert!(world.groups().iter().all(|(_, replicas)| replicas.contains(&node)));
-    let leads: Vec<usize> = world.loads().iter().map(|(_, leads)| *leads).collect();
+    let mut model = Model::new(3, 0, 64, 3);
+    model.calm = Calm::None;
+    model.kill(id(2), true);
+    assert!(!model.judge(), "it is expected back");
+    let node = model.join();
+    model.settle();
+    assert_eq!(model.opened, 65, "every partition and the directory, once");
+    assert!(model.groups().iter().all(|(_, replicas)| replicas.contains(&node)));
+    let leads: Vec<usize> = model.loads().iter().map(|(_, leads)| *leads).collect();
     assert!(leads.iter().all(|leads| (21..=22).contains(leads)), "{leads:?}");
 }
 
 #[test]
 fn repairs_push_balance_aside_and_the_directory_never_waits() {
-    let mut world = World::new(5, 0, 32, 3);
-    world.join();
-    world.join();
-    assert!(world.judge());
-    assert!(world.directory.plans().values().all(|plan| plan.purpose == Purpose::Balance));
-    let planned = world.directory.plans().len();
+    let mut model = Model::new(5, 0, 32, 3);
+    model.join();
+    model.join();
+    assert!(model.judge());
+    assert!(model.directory.plans().values().all(|plan| plan.purpose == Purpose::Balance));
+    let planned = model.directory.plans().len();
     assert_eq!(planned, 8);
-    world.kill(id(2), true);
-    world.judge();
-    let plans = world.directory.plans();
+    model.kill(id(2), true);
+    model.judge();
+    let plans = model.directory.plans();
     assert!(plans.values().all(|plan| plan.purpose == Purpose::Repair), "{plans:?}");
     assert_eq!(plans.len(), 9, "as many as may be, and the directory");
 }
 
 #[test]
 fn silence_of_half_the_nodes_and_paused_repairs_move_nothing_and_say_so() {
-    let mut world = World::new(4, 0, 8, 3);
-    world.join();
-    world.settle();
-    world.opened = 0;
-    let settings = world.map().settings;
+    let mut model = Model::new(4, 0, 8, 3);
+    model.join();
+    model.settle();
+    model.opened = 0;
+    let settings = model.map().settings;
     let pause = |pause_repairs| DirectoryCommand::Set(Settings { pause_repairs, ..settings });
-    assert!(world.run(pause(true)));
-    world.kill(id(1), false);
-    assert!(!world.judge());
+    assert!(model.run(pause(true)));
+    model.kill(id(1), false);
+    assert!(!model.judge());
     assert!(
-        world.intent().held_up.contains("paused, and these nodes do not answer: n1"),
+        model.intent().held_up.contains("paused, and these nodes do not answer: n1"),
         "{:?}",
-        world.intent()
+        model.intent()
     );
-    assert!(world.run(pause(false)));
-    assert!(world.judge());
-    world.opened = 0;
+    assert!(model.run(pause(false)));
+    assert!(model.judge());
+    model.opened = 0;
     for number in [2, 3] {
-        world.kill(id(number), false);
+        model.kill(id(number), false);
     }
-    assert!(!world.judge());
-    let told = world.intent().held_up;
+    assert!(!model.judge());
+    let told = model.intent().held_up;
     assert!(told.contains("3 of 5 nodes do not answer") && told.contains("remove"), "{told}");
 }
 
 #[test]
 fn spares_and_drained_nodes_that_answer_show_that_the_network_is_fine() {
-    let mut world = World::new(3, 0, 1, 3);
+    let mut model = Model::new(3, 0, 1, 3);
     for _ in 0..3 {
-        world.join();
+        model.join();
     }
     let (silent, drained) = (id(1), id(2));
-    assert!(world.run(DirectoryCommand::Drain { node: drained, heir: None }));
-    world.kill(silent, false);
-    world.settle();
-    let held = |node| world.groups().iter().any(|(_, replicas)| replicas.contains(&node));
-    assert!(!held(silent) && !held(drained), "{}", world.intent().held_up);
+    assert!(model.run(DirectoryCommand::Drain { node: drained, heir: None }));
+    model.kill(silent, false);
+    model.settle();
+    let held = |node| model.groups().iter().any(|(_, replicas)| replicas.contains(&node));
+    assert!(!held(silent) && !held(drained), "{}", model.intent().held_up);
 }
 
 #[test]
 fn an_heir_takes_what_a_drained_node_has() {
-    let mut world = World::new(6, 0, 24, 3);
-    let heir = world.join();
-    let held = |world: &World, node: NodeId| -> Vec<GroupId> {
-        let groups = world.groups().into_iter();
+    let mut model = Model::new(6, 0, 24, 3);
+    let heir = model.join();
+    let held = |model: &Model, node: NodeId| -> Vec<GroupId> {
+        let groups = model.groups().into_iter();
         groups.filter(|(_, replicas)| replicas.contains(&node)).map(|(group, _)| group).collect()
     };
-    let old = held(&world, id(1));
-    assert!(world.run(DirectoryCommand::Drain { node: id(1), heir: Some(heir) }));
-    world.settle();
-    assert_eq!(held(&world, heir), old);
-    assert_eq!(held(&world, id(1)), []);
-    assert!(world.directory.heirs().is_empty(), "the old one has nothing left");
+    let old = held(&model, id(1));
+    assert!(model.run(DirectoryCommand::Drain { node: id(1), heir: Some(heir) }));
+    model.settle();
+    assert_eq!(held(&model, heir), old);
+    assert_eq!(held(&model, id(1)), []);
+    assert!(model.directory.heirs().is_empty(), "the old one has nothing left");
 }
 
 #[test]
 fn a_drained_node_leaves_the_directory_though_others_are_spared() {
-    let mut world = World::new(5, 0, 1, 1);
-    world.join();
-    world.join();
-    world.settle();
-    let directory = world.map().directory.replicas.clone();
+    let mut model = Model::new(5, 0, 1, 1);
+    model.join();
+    model.join();
+    model.settle();
+    let directory = model.map().directory.replicas.clone();
     assert_eq!(directory.len(), 5);
-    let settings = world.map().settings;
-    assert!(world.run(DirectoryCommand::Set(Settings { pause_repairs: true, ..settings })));
+    let settings = model.map().settings;
+    assert!(model.run(DirectoryCommand::Set(Settings { pause_repairs: true, ..settings })));
     for number in (1..=7).filter(|number| !directory.contains(&id(*number))) {
-        world.kill(id(number), false);
+        model.kill(id(number), false);
     }
     // Nobody is left to take its place there.
-    assert!(world.run(DirectoryCommand::Drain { node: directory[0], heir: None }));
-    world.settle();
-    assert!(!world.map().directory.replicas.contains(&directory[0]), "{}", world.intent().held_up);
+    assert!(model.run(DirectoryCommand::Drain { node: directory[0], heir: None }));
+    model.settle();
+    assert!(!model.map().directory.replicas.contains(&directory[0]), "{}", model.intent().held_up);
 }

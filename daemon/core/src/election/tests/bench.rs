@@ -6,7 +6,7 @@ use haystack_wire::message::election::{Heartbeat, HeartbeatAck, HeartbeatBody};
 use haystack_wire::rng::Rng;
 use haystack_wire::time::Duration;
 
-use super::world::{ROUND, ms, node};
+use super::harness::{ROUND, ms, node};
 use crate::election::{Config, Election, Output, State};
 use crate::mutation::Mutations;
 

@@ -3,21 +3,20 @@
 
 use haystack_wire::time::Duration;
 
-use super::world::{Harness, World, ms};
+use super::harness::{ElectionSim, Harness, ms};
 
 /// From now on: a working leader within four election timeouts, and the last takeover within five.
-fn assert_recovers(world: &mut World, name: &str) -> Duration {
-    let timeout = world.timeout();
-    let took = world.run_until(4 * timeout, |world| world.worker().is_some());
-    let took =
-        took.unwrap_or_else(|| panic!("{name}: no leader in time, takeovers {:?}", world.shared.leads));
-    world.run(5 * timeout);
-    let leader = world.worker();
+fn assert_recovers(sim: &mut ElectionSim, name: &str) -> Duration {
+    let timeout = sim.timeout();
+    let took = sim.run_until(4 * timeout, |sim| sim.active_leader().is_some());
+    let took = took.unwrap_or_else(|| panic!("{name}: no leader in time, takeovers {:?}", sim.shared.leads));
+    sim.run(5 * timeout);
+    let leader = sim.active_leader();
     assert!(leader.is_some(), "{name}: the leader was lost again");
-    let count = world.shared.leads.len();
-    world.run(ms(10_000));
-    assert_eq!(world.shared.leads.len(), count, "{name}: churn, {:?}", world.shared.leads);
-    assert_eq!(world.worker(), leader, "{name}");
+    let count = sim.shared.leads.len();
+    sim.run(ms(10_000));
+    assert_eq!(sim.shared.leads.len(), count, "{name}: churn, {:?}", sim.shared.leads);
+    assert_eq!(sim.active_leader(), leader, "{name}");
     took
 }
 
@@ -31,15 +30,15 @@ fn a_dead_leader_is_replaced() {
     let mut worst = Duration::ZERO;
     for count in [2, 3, 5] {
         for seed in 0..60 {
-            let mut world = World::start(seed, count);
-            let leader = world.settle();
-            world.kill(leader);
+            let mut sim = ElectionSim::start(seed, count);
+            let leader = sim.settle();
+            sim.kill(leader);
             if count == 2 {
-                world.run(ms(10_000));
-                assert_eq!(world.shared.leads.len(), 1, "one of two leads nothing");
+                sim.run(ms(10_000));
+                assert_eq!(sim.shared.leads.len(), 1, "one of two leads nothing");
                 continue;
             }
-            let took = assert_recovers(&mut world, &format!("{count} replicas, seed {seed}"));
+            let took = assert_recovers(&mut sim, &format!("{count} replicas, seed {seed}"));
             worst = worst.max(took);
         }
     }
@@ -49,14 +48,14 @@ fn a_dead_leader_is_replaced() {
 #[test]
 fn leaders_that_die_one_after_the_other_are_replaced_down_to_the_majority() {
     for seed in 0..60 {
-        let mut world = World::start(seed, 5);
+        let mut sim = ElectionSim::start(seed, 5);
         for _ in 0..2 {
-            let leader = world.settle();
-            world.kill(leader);
-            let pause = ms(world.shared.rng.below(400));
-            world.run(pause);
+            let leader = sim.settle();
+            sim.kill(leader);
+            let pause = ms(sim.shared.rng.below(400));
+            sim.run(pause);
         }
-        assert_recovers(&mut world, &format!("seed {seed}"));
+        assert_recovers(&mut sim, &format!("seed {seed}"));
     }
 }
 
@@ -64,16 +63,16 @@ fn leaders_that_die_one_after_the_other_are_replaced_down_to_the_majority() {
 fn quorum_loss_is_survived_by_the_only_hub() {
     for count in [3, 5] {
         for seed in 0..60 {
-            let mut world = World::start(seed, count);
-            let leader = world.settle();
+            let mut sim = ElectionSim::start(seed, count);
+            let leader = sim.settle();
             let hub = (leader + 1) % count;
-            world.connect(star(hub));
+            sim.connect(star(hub));
             // Of three, the old leader keeps a majority through the hub and stays; of five, it cannot.
-            assert_recovers(&mut world, &format!("{count} replicas, seed {seed}"));
+            assert_recovers(&mut sim, &format!("{count} replicas, seed {seed}"));
             if count == 5 {
-                assert_eq!(world.worker(), Some(hub), "seed {seed}");
+                assert_eq!(sim.active_leader(), Some(hub), "seed {seed}");
             } else {
-                assert_eq!(world.shared.leads.len(), 1);
+                assert_eq!(sim.shared.leads.len(), 1);
             }
         }
     }
@@ -82,13 +81,13 @@ fn quorum_loss_is_survived_by_the_only_hub() {
 #[test]
 fn constrained_election_is_won_by_the_only_hub_although_its_log_is_behind() {
     for seed in 0..60 {
-        let mut world = World::start(seed, 5);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 5);
+        let leader = sim.settle();
         let hub = (leader + 1) % 5;
         // The hub is cut off for a while and misses entries, then it is all that is connected, but to the leader.
-        world.connect(|a, b| a != hub && b != hub);
-        world.run(ms(2000));
-        for (index, replica) in world.nodes.iter_mut().enumerate() {
+        sim.connect(|a, b| a != hub && b != hub);
+        sim.run(ms(2000));
+        for (index, replica) in sim.nodes.iter_mut().enumerate() {
             if index != hub {
                 replica.state.len += 1000;
                 replica.state.decided += 1000;
@@ -96,9 +95,9 @@ fn constrained_election_is_won_by_the_only_hub_although_its_log_is_behind() {
                 replica.adoption = ms(50);
             }
         }
-        world.connect(move |a, b| star(hub)(a, b) && a != leader && b != leader);
-        assert_recovers(&mut world, &format!("seed {seed}"));
-        assert_eq!(world.worker(), Some(hub), "seed {seed}");
+        sim.connect(move |a, b| star(hub)(a, b) && a != leader && b != leader);
+        assert_recovers(&mut sim, &format!("seed {seed}"));
+        assert_eq!(sim.active_leader(), Some(hub), "seed {seed}");
     }
 }
 
@@ -106,13 +105,13 @@ fn constrained_election_is_won_by_the_only_hub_although_its_log_is_behind() {
 fn the_chained_cut_disturbs_no_working_leader() {
     for seed in 0..60 {
         // A - B - C with an end as the leader: B follows it happily, the other end must keep still.
-        let mut world = World::start(seed, 3);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 3);
+        let leader = sim.settle();
         let middle = (leader + 1) % 3;
-        world.connect(star(middle));
-        world.run(ms(60_000));
-        assert_eq!(world.shared.leads.len(), 1, "seed {seed}");
-        assert_eq!(world.worker(), Some(leader), "seed {seed}");
+        sim.connect(star(middle));
+        sim.run(ms(60_000));
+        assert_eq!(sim.shared.leads.len(), 1, "seed {seed}");
+        assert_eq!(sim.active_leader(), Some(leader), "seed {seed}");
     }
 }
 
@@ -120,9 +119,9 @@ fn the_chained_cut_disturbs_no_working_leader() {
 fn the_chained_cut_at_founding_finds_one_leader() {
     for middle in 0..3 {
         for seed in 0..60 {
-            let mut world = World::start(seed, 3);
-            world.connect(star(middle));
-            assert_recovers(&mut world, &format!("middle {middle}, seed {seed}"));
+            let mut sim = ElectionSim::start(seed, 3);
+            sim.connect(star(middle));
+            assert_recovers(&mut sim, &format!("middle {middle}, seed {seed}"));
         }
     }
 }
@@ -130,12 +129,12 @@ fn the_chained_cut_at_founding_finds_one_leader() {
 #[test]
 fn the_chained_cut_with_a_dead_end_finds_one_leader() {
     for seed in 0..60 {
-        let mut world = World::start(seed, 5);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 5);
+        let leader = sim.settle();
         // A chain 0 - 1 - 2 - 3 - 4 of which each knows two neighbours: those with two are quorum-connected.
-        world.connect(|a, b| a.abs_diff(b) == 1);
-        let took = assert_recovers(&mut world, &format!("seed {seed}, leader {leader}"));
-        assert!(took <= 4 * world.timeout());
+        sim.connect(|a, b| a.abs_diff(b) == 1);
+        let took = assert_recovers(&mut sim, &format!("seed {seed}, leader {leader}"));
+        assert!(took <= 4 * sim.timeout());
     }
 }
 
@@ -143,21 +142,21 @@ fn the_chained_cut_with_a_dead_end_finds_one_leader() {
 fn a_bridge_of_three_groups_leads() {
     for seed in 0..40 {
         // Three pairs and one bridge: only the bridge has a majority of seven.
-        let mut world = World::start(seed, 7);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 7);
+        let leader = sim.settle();
         let bridge = (leader + 3) % 7;
         let side = |index: usize| ((index + 7 - bridge) % 7).div_ceil(2);
-        world.connect(move |a, b| a == bridge || b == bridge || side(a) == side(b));
-        assert_recovers(&mut world, &format!("seven, seed {seed}"));
-        assert_eq!(world.worker(), Some(bridge), "seed {seed}");
+        sim.connect(move |a, b| a == bridge || b == bridge || side(a) == side(b));
+        assert_recovers(&mut sim, &format!("seven, seed {seed}"));
+        assert_eq!(sim.active_leader(), Some(bridge), "seed {seed}");
         // Two pairs and a bridge of five: every replica has three, and the leader stays.
-        let mut world = World::start(seed, 5);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 5);
+        let leader = sim.settle();
         let bridge = (leader + 1 + seed as usize % 4) % 5;
         let side = move |index: usize| ((index + 5 - bridge) % 5).div_ceil(2);
-        world.connect(move |a, b| a == bridge || b == bridge || side(a) == side(b));
-        world.run(ms(30_000));
-        assert_eq!(world.shared.leads.len(), 1, "five, seed {seed}");
+        sim.connect(move |a, b| a == bridge || b == bridge || side(a) == side(b));
+        sim.run(ms(30_000));
+        assert_eq!(sim.shared.leads.len(), 1, "five, seed {seed}");
     }
 }
 
@@ -166,12 +165,12 @@ fn one_way_cuts_around_the_leader_move_the_leadership() {
     for outgoing in [true, false] {
         for count in [3, 5] {
             for seed in 0..60 {
-                let mut world = World::start(seed, count);
-                let leader = world.settle();
-                world.connect(|from, to| if outgoing { from != leader } else { to != leader });
+                let mut sim = ElectionSim::start(seed, count);
+                let leader = sim.settle();
+                sim.connect(|from, to| if outgoing { from != leader } else { to != leader });
                 let name = format!("{count} replicas, seed {seed}, outgoing {outgoing}");
-                assert_recovers(&mut world, &name);
-                assert_ne!(world.worker(), Some(leader), "{name}");
+                assert_recovers(&mut sim, &name);
+                assert_ne!(sim.active_leader(), Some(leader), "{name}");
             }
         }
     }
@@ -181,14 +180,14 @@ fn one_way_cuts_around_the_leader_move_the_leadership() {
 fn a_one_way_cut_of_a_follower_changes_nothing() {
     for outgoing in [true, false] {
         for seed in 0..40 {
-            let mut world = World::start(seed, 3);
-            let leader = world.settle();
+            let mut sim = ElectionSim::start(seed, 3);
+            let leader = sim.settle();
             let follower = (leader + 1) % 3;
-            world.connect(|from, to| if outgoing { from != follower } else { to != follower });
-            world.run(ms(20_000));
-            world.connect(|_, _| true);
-            world.run(ms(20_000));
-            assert_eq!(world.shared.leads.len(), 1, "seed {seed}, outgoing {outgoing}");
+            sim.connect(|from, to| if outgoing { from != follower } else { to != follower });
+            sim.run(ms(20_000));
+            sim.connect(|_, _| true);
+            sim.run(ms(20_000));
+            assert_eq!(sim.shared.leads.len(), 1, "seed {seed}, outgoing {outgoing}");
         }
     }
 }
@@ -196,68 +195,68 @@ fn a_one_way_cut_of_a_follower_changes_nothing() {
 #[test]
 fn an_isolated_replica_returns_without_deposing_the_leader() {
     for seed in 0..40 {
-        let mut world = World::start(seed, 3);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 3);
+        let leader = sim.settle();
         for turn in 0..5 {
             let away = (leader + 1 + turn % 2) % 3;
-            world.connect(|a, b| a != away && b != away);
-            let gone = ms(50 + world.shared.rng.below(3000));
-            world.run(gone);
-            world.connect(|_, _| true);
-            world.run(ms(2000));
+            sim.connect(|a, b| a != away && b != away);
+            let gone = ms(50 + sim.shared.rng.below(3000));
+            sim.run(gone);
+            sim.connect(|_, _| true);
+            sim.run(ms(2000));
         }
-        assert_eq!(world.shared.leads.len(), 1, "seed {seed}");
+        assert_eq!(sim.shared.leads.len(), 1, "seed {seed}");
     }
 }
 
 #[test]
 fn a_stranded_replica_is_won_back_by_the_leader_itself() {
     for seed in 0..40 {
-        let mut world = World::start(seed, 3);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 3);
+        let leader = sim.settle();
         let stranded = (leader + 1) % 3;
         // It had promised a ballot whose maker then gave up: it can never follow the present leader.
-        let mut ballot = world.nodes[leader].state.promised;
+        let mut ballot = sim.nodes[leader].state.promised;
         ballot.n += 5;
-        ballot.node = super::world::node((leader + 2) % 3);
-        world.nodes[stranded].state.promised = ballot;
-        world.flush(stranded);
-        world.run(ms(1000));
-        assert_eq!(world.worker(), Some(leader), "seed {seed}");
-        let (_, who, now) = *world.shared.leads.last().unwrap();
-        assert_eq!((world.shared.leads.len(), who), (2, leader), "seed {seed}");
-        assert!(world.nodes.iter().all(|replica| replica.state.accepted_round == now), "seed {seed}");
-        assert_eq!(world.nodes[leader].election.stats().reballots, 1);
+        ballot.node = super::harness::node((leader + 2) % 3);
+        sim.nodes[stranded].state.promised = ballot;
+        sim.flush(stranded);
+        sim.run(ms(1000));
+        assert_eq!(sim.active_leader(), Some(leader), "seed {seed}");
+        let (_, who, now) = *sim.shared.leads.last().unwrap();
+        assert_eq!((sim.shared.leads.len(), who), (2, leader), "seed {seed}");
+        assert!(sim.nodes.iter().all(|replica| replica.state.accepted_round == now), "seed {seed}");
+        assert_eq!(sim.nodes[leader].election.stats().reballots, 1);
     }
 }
 
 #[test]
 fn a_stuck_leader_is_replaced_and_stays_a_follower() {
     for seed in 0..40 {
-        let mut world = World::start(seed, 3);
-        let leader = world.settle();
-        world.nodes[leader].state.progressing = false;
-        world.flush(leader);
-        let took = world.run_until(4 * world.timeout(), |world| world.shared.leads.len() == 2);
+        let mut sim = ElectionSim::start(seed, 3);
+        let leader = sim.settle();
+        sim.nodes[leader].state.progressing = false;
+        sim.flush(leader);
+        let took = sim.run_until(4 * sim.timeout(), |sim| sim.shared.leads.len() == 2);
         assert!(took.is_some(), "seed {seed}");
-        world.run(ms(10_000));
-        assert_eq!(world.shared.leads.len(), 2, "seed {seed}: {:?}", world.shared.leads);
-        assert!(world.worker().is_some_and(|worker| worker != leader), "seed {seed}");
+        sim.run(ms(10_000));
+        assert_eq!(sim.shared.leads.len(), 2, "seed {seed}: {:?}", sim.shared.leads);
+        assert!(sim.active_leader().is_some_and(|active| active != leader), "seed {seed}");
     }
 }
 
 #[test]
 fn a_leader_paused_for_long_returns_as_a_follower() {
     for seed in 0..40 {
-        let mut world = World::start(seed, 3);
-        let leader = world.settle();
-        let pause = ms(2000 + world.shared.rng.below(5000));
-        world.stall(leader, pause);
-        assert_recovers(&mut world, &format!("seed {seed}"));
-        world.run(pause);
-        assert!(world.worker().is_some_and(|worker| worker != leader), "seed {seed}");
-        assert!(world.shared.leads[1..].iter().all(|(_, who, _)| *who != leader), "seed {seed}");
-        assert_eq!(world.nodes[leader].state.leading, None);
+        let mut sim = ElectionSim::start(seed, 3);
+        let leader = sim.settle();
+        let pause = ms(2000 + sim.shared.rng.below(5000));
+        sim.stall(leader, pause);
+        assert_recovers(&mut sim, &format!("seed {seed}"));
+        sim.run(pause);
+        assert!(sim.active_leader().is_some_and(|active| active != leader), "seed {seed}");
+        assert!(sim.shared.leads[1..].iter().all(|(_, who, _)| *who != leader), "seed {seed}");
+        assert_eq!(sim.nodes[leader].state.leading, None);
     }
 }
 
@@ -265,15 +264,15 @@ fn a_leader_paused_for_long_returns_as_a_follower() {
 fn a_leader_without_a_quorum_steps_down_and_nobody_leads_until_the_heal() {
     for count in [2, 3, 5] {
         for seed in 0..20 {
-            let mut world = World::start(seed, count);
-            let leader = world.settle();
-            world.connect(|_, _| false);
-            world.run(ms(5000));
-            assert_eq!(world.nodes[leader].state.leading, None);
-            assert!(world.nodes.iter().all(|replica| replica.election.leader().is_none()));
-            assert_eq!(world.shared.leads.len(), 1, "nobody leads without a quorum");
-            world.connect(|_, _| true);
-            assert_recovers(&mut world, &format!("{count} replicas, seed {seed}"));
+            let mut sim = ElectionSim::start(seed, count);
+            let leader = sim.settle();
+            sim.connect(|_, _| false);
+            sim.run(ms(5000));
+            assert_eq!(sim.nodes[leader].state.leading, None);
+            assert!(sim.nodes.iter().all(|replica| replica.election.leader().is_none()));
+            assert_eq!(sim.shared.leads.len(), 1, "nobody leads without a quorum");
+            sim.connect(|_, _| true);
+            assert_recovers(&mut sim, &format!("{count} replicas, seed {seed}"));
         }
     }
 }
@@ -282,18 +281,18 @@ fn a_leader_without_a_quorum_steps_down_and_nobody_leads_until_the_heal() {
 fn a_hand_over_results_in_the_new_leader_within_two_round_trips() {
     for count in [2, 3, 5] {
         for seed in 0..40 {
-            let mut world = World::start(seed, count);
-            let leader = world.settle();
+            let mut sim = ElectionSim::start(seed, count);
+            let leader = sim.settle();
             let to = (leader + 1) % count;
-            world.nodes[leader].state.may_lead = false;
-            let (now, replica) = (world.now, &mut world.nodes[leader]);
-            replica.election.hand_over(now, &replica.state, super::world::node(to));
-            world.flush(leader);
-            let took = world.run_until(ms(100), |world| world.worker() == Some(to)).expect("no hand-over");
+            sim.nodes[leader].state.may_lead = false;
+            let (now, replica) = (sim.now, &mut sim.nodes[leader]);
+            replica.election.hand_over(now, &replica.state, super::harness::node(to));
+            sim.flush(leader);
+            let took = sim.run_until(ms(100), |sim| sim.active_leader() == Some(to)).expect("no hand-over");
             // The word, Prepare, Promise, Sync: two round trips of at most 1 ms.
             assert!(took <= ms(2), "{count} replicas, seed {seed}: {took:?}");
-            world.run(ms(10_000));
-            assert_eq!(world.shared.leads.len(), 2, "{count} replicas, seed {seed}");
+            sim.run(ms(10_000));
+            assert_eq!(sim.shared.leads.len(), 2, "{count} replicas, seed {seed}");
         }
     }
 }
@@ -302,37 +301,37 @@ fn a_hand_over_results_in_the_new_leader_within_two_round_trips() {
 fn long_links_are_survived_too() {
     for seed in 0..60 {
         let count = [3, 5][seed as usize % 2];
-        let mut world = World::start(seed, count);
-        world.network.faults.set_delay(ms(30), ms(40));
-        world.network.faults.loss = 0.02;
-        world.nodes.iter_mut().for_each(|replica| replica.election.set_rtt(ms(80)));
-        world.run(ms(5000));
-        let cuts: Vec<bool> = (0..count * count).map(|_| world.shared.rng.chance(0.25)).collect();
-        world.connect(|a, b| !cuts[a * count + b]);
-        if (0..count).any(|index| world.quorum_connected(index)) {
-            assert_recovers(&mut world, &format!("seed {seed}"));
+        let mut sim = ElectionSim::start(seed, count);
+        sim.network.faults.set_delay(ms(30), ms(40));
+        sim.network.faults.loss = 0.02;
+        sim.nodes.iter_mut().for_each(|replica| replica.election.set_rtt(ms(80)));
+        sim.run(ms(5000));
+        let cuts: Vec<bool> = (0..count * count).map(|_| sim.shared.rng.chance(0.25)).collect();
+        sim.connect(|a, b| !cuts[a * count + b]);
+        if (0..count).any(|index| sim.quorum_connected(index)) {
+            assert_recovers(&mut sim, &format!("seed {seed}"));
         }
     }
 }
 
 /// Any pattern of directed cuts from a good state: whoever is quorum-connected, one works soon and stays.
 fn random_cuts(count: usize, seed: u64, density: f64) {
-    let mut world = World::start(seed, count);
-    world.settle();
+    let mut sim = ElectionSim::start(seed, count);
+    sim.settle();
     let mut up = vec![vec![true; count]; count];
     loop {
         for row in &mut up {
-            row.iter_mut().for_each(|up| *up = !world.shared.rng.chance(density));
+            row.iter_mut().for_each(|up| *up = !sim.shared.rng.chance(density));
         }
         let matrix = up.clone();
-        world.connect(move |a, b| matrix[a][b]);
-        if (0..count).any(|index| world.quorum_connected(index)) {
+        sim.connect(move |a, b| matrix[a][b]);
+        if (0..count).any(|index| sim.quorum_connected(index)) {
             break;
         }
     }
-    assert_recovers(&mut world, &format!("{count} replicas, seed {seed}, density {density}, {up:?}"));
-    world.connect(|_, _| true);
-    assert_recovers(&mut world, &format!("{count} replicas, seed {seed}, density {density}, healed"));
+    assert_recovers(&mut sim, &format!("{count} replicas, seed {seed}, density {density}, {up:?}"));
+    sim.connect(|_, _| true);
+    assert_recovers(&mut sim, &format!("{count} replicas, seed {seed}, density {density}, healed"));
 }
 
 #[test]
@@ -350,42 +349,41 @@ fn any_directed_cut_that_leaves_a_quorum_connected_replica_is_survived() {
 fn changing_cuts_stalls_and_deaths_are_survived_once_they_end() {
     for seed in 0..80 {
         let count = [3, 5][seed as usize % 2];
-        let mut world = World::start(seed, count);
-        world.network.faults.loss = 0.05;
-        world.network.faults.duplication = 0.05;
+        let mut sim = ElectionSim::start(seed, count);
+        sim.network.faults.loss = 0.05;
+        sim.network.faults.duplication = 0.05;
         for _ in 0..30 {
-            let cuts: Vec<bool> = (0..count * count).map(|_| world.shared.rng.chance(0.3)).collect();
-            world.connect(|a, b| !cuts[a * count + b]);
-            let (who, long) =
-                (world.shared.rng.below(count as u64) as usize, ms(world.shared.rng.below(400)));
-            world.stall(who, long);
-            let pause = ms(world.shared.rng.below(1500));
-            world.run(pause);
+            let cuts: Vec<bool> = (0..count * count).map(|_| sim.shared.rng.chance(0.3)).collect();
+            sim.connect(|a, b| !cuts[a * count + b]);
+            let (who, long) = (sim.shared.rng.below(count as u64) as usize, ms(sim.shared.rng.below(400)));
+            sim.stall(who, long);
+            let pause = ms(sim.shared.rng.below(1500));
+            sim.run(pause);
         }
         if seed % 3 == 0 {
-            let victim = world.shared.rng.below(count as u64) as usize;
-            world.kill(victim);
+            let victim = sim.shared.rng.below(count as u64) as usize;
+            sim.kill(victim);
         }
-        world.connect(|_, _| true);
-        world.network.faults.loss = 0.0;
-        assert_recovers(&mut world, &format!("seed {seed}"));
+        sim.connect(|_, _| true);
+        sim.network.faults.loss = 0.0;
+        assert_recovers(&mut sim, &format!("seed {seed}"));
     }
 }
 
 #[test]
 fn slow_times_are_forgotten_within_seconds() {
     for seed in 0..20 {
-        let mut world = World::start(seed, 3);
-        world.settle();
-        let quick = world.network.faults;
+        let mut sim = ElectionSim::start(seed, 3);
+        sim.settle();
+        let quick = sim.network.faults;
         // As between hosts whose processors have far too much to do.
-        world.network.faults.set_delay(ms(500), ms(2_000));
-        world.run(ms(60_000));
-        world.network.faults = quick;
-        world.run(ms(30_000));
-        let leader = world.settle();
-        world.kill(leader);
-        let took = world.run_until(ms(60_000), |world| world.worker().is_some());
+        sim.network.faults.set_delay(ms(500), ms(2_000));
+        sim.run(ms(60_000));
+        sim.network.faults = quick;
+        sim.run(ms(30_000));
+        let leader = sim.settle();
+        sim.kill(leader);
+        let took = sim.run_until(ms(60_000), |sim| sim.active_leader().is_some());
         assert!(took.is_some_and(|took| took < ms(2_000)), "seed {seed}: a new leader after {took:?}");
     }
 }

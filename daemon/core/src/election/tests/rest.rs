@@ -4,7 +4,7 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::election::{Heartbeat, HeartbeatAck, HeartbeatBody};
 
 use super::bench::{Bench, ballot};
-use super::world::{ms, node};
+use super::harness::{ms, node};
 use crate::election::Output;
 
 /// One of three that follows number 1, or leads, and has seen three rounds in which all was well.

@@ -6,7 +6,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::time::Duration;
 
 use super::bench::{Bench, ack, ballot};
-use super::world::{ROUND, ms, node};
+use super::harness::{ROUND, ms, node};
 use crate::election::{N_LIMIT, Output};
 use crate::stats::Counter;
 

@@ -4,7 +4,7 @@ use haystack_wire::message::election::HeartbeatBody;
 use haystack_wire::time::Duration;
 
 use super::bench::{Bench, ack, ballot};
-use super::world::{Harness, World, ms, node};
+use super::harness::{ElectionSim, Harness, ms, node};
 use crate::election::Output;
 
 fn minutes(count: u64) -> Duration {
@@ -12,18 +12,18 @@ fn minutes(count: u64) -> Duration {
 }
 
 /// Ten minutes of one configuration, after founding: no second takeover and nobody steps down.
-fn assert_no_churn(mut world: World, name: &str) {
-    let leader = world.settle();
-    world.run(minutes(10));
-    assert_eq!(world.shared.leads.len(), 1, "{name}: {:?}", world.shared.leads);
-    assert!(world.shared.step_downs.is_empty(), "{name}: {:?}", world.shared.step_downs);
-    assert_eq!(world.worker(), Some(leader), "{name}");
+fn assert_no_churn(mut sim: ElectionSim, name: &str) {
+    let leader = sim.settle();
+    sim.run(minutes(10));
+    assert_eq!(sim.shared.leads.len(), 1, "{name}: {:?}", sim.shared.leads);
+    assert!(sim.shared.step_downs.is_empty(), "{name}: {:?}", sim.shared.step_downs);
+    assert_eq!(sim.active_leader(), Some(leader), "{name}");
 }
 
 #[test]
 fn one_leader_stays_for_ten_minutes_of_good_links() {
     for count in [1, 2, 3, 5] {
-        assert_no_churn(World::start(count as u64, count), &format!("{count} replicas"));
+        assert_no_churn(ElectionSim::start(count as u64, count), &format!("{count} replicas"));
     }
 }
 
@@ -31,9 +31,9 @@ fn one_leader_stays_for_ten_minutes_of_good_links() {
 fn one_leader_stays_for_ten_minutes_of_five_percent_loss() {
     for count in [2, 3, 5] {
         for seed in 0..3 {
-            let mut world = World::start(seed, count);
-            world.network.faults.loss = 0.05;
-            assert_no_churn(world, &format!("{count} replicas, seed {seed}"));
+            let mut sim = ElectionSim::start(seed, count);
+            sim.network.faults.loss = 0.05;
+            assert_no_churn(sim, &format!("{count} replicas, seed {seed}"));
         }
     }
 }
@@ -41,33 +41,29 @@ fn one_leader_stays_for_ten_minutes_of_five_percent_loss() {
 #[test]
 fn duplicated_and_reordered_heartbeats_change_nothing() {
     for count in [2, 3, 5] {
-        let mut world = World::start(count as u64, count);
-        world.network.faults.duplication = 0.3;
-        world.network.faults.loss = 0.02;
-        world.network.faults.set_delay(Duration::from_micros(50), ms(20));
-        assert_no_churn(world, &format!("{count} replicas"));
+        let mut sim = ElectionSim::start(count as u64, count);
+        sim.network.faults.duplication = 0.3;
+        sim.network.faults.loss = 0.02;
+        sim.network.faults.set_delay(Duration::from_micros(50), ms(20));
+        assert_no_churn(sim, &format!("{count} replicas"));
     }
 }
 
 #[test]
 fn rounds_stretch_with_the_round_trip() {
     for (count, half) in [(3, 40), (5, 120)] {
-        let mut world = World::start(half, count);
-        world.network.faults.set_delay(ms(half), ms(half + half / 8));
-        world.network.faults.loss = 0.02;
-        for replica in &mut world.nodes {
+        let mut sim = ElectionSim::start(half, count);
+        sim.network.faults.set_delay(ms(half), ms(half + half / 8));
+        sim.network.faults.loss = 0.02;
+        for replica in &mut sim.nodes {
             replica.election.set_rtt(ms(2 * half + half / 4));
         }
-        world.run(ms(10_000));
-        let leader = world.worker().expect("a leader over long links");
-        let (leads, step_downs) = (world.shared.leads.len(), world.shared.step_downs.len());
-        world.run(minutes(10));
-        assert_eq!(
-            (world.shared.leads.len(), world.shared.step_downs.len()),
-            (leads, step_downs),
-            "{half} ms"
-        );
-        assert_eq!(world.worker(), Some(leader));
+        sim.run(ms(10_000));
+        let leader = sim.active_leader().expect("a leader over long links");
+        let (leads, step_downs) = (sim.shared.leads.len(), sim.shared.step_downs.len());
+        sim.run(minutes(10));
+        assert_eq!((sim.shared.leads.len(), sim.shared.step_downs.len()), (leads, step_downs), "{half} ms");
+        assert_eq!(sim.active_leader(), Some(leader));
     }
 }
 
@@ -118,21 +114,21 @@ fn answers_that_are_late_even_for_the_longest_round_keep_nobody_leading() {
 #[test]
 fn rounds_lengthen_by_themselves_when_all_answers_come_late() {
     for count in [2, 3, 5] {
-        let mut world = World::start(count as u64, count);
-        world.settle();
-        let short = world.timeout();
+        let mut sim = ElectionSim::start(count as u64, count);
+        sim.settle();
+        let short = sim.timeout();
         // Nobody tells the round trip, which is suddenly 300 ms in rounds of 100 ms.
-        world.network.faults.set_delay(ms(150), ms(160));
-        world.run(ms(6000));
-        let leader = world.worker().expect("a leader in spite of late answers");
-        let leads = world.shared.leads.len();
-        world.run(minutes(10));
-        assert_eq!((world.worker(), world.shared.leads.len()), (Some(leader), leads), "{count} replicas");
+        sim.network.faults.set_delay(ms(150), ms(160));
+        sim.run(ms(6000));
+        let leader = sim.active_leader().expect("a leader in spite of late answers");
+        let leads = sim.shared.leads.len();
+        sim.run(minutes(10));
+        assert_eq!((sim.active_leader(), sim.shared.leads.len()), (Some(leader), leads), "{count} replicas");
         // And they shorten again.
-        world.network.faults.set_delay(ms(1), ms(2));
-        world.run(minutes(5));
-        assert_eq!(world.timeout(), short);
-        assert_eq!((world.worker(), world.shared.leads.len()), (Some(leader), leads), "{count} replicas");
+        sim.network.faults.set_delay(ms(1), ms(2));
+        sim.run(minutes(5));
+        assert_eq!(sim.timeout(), short);
+        assert_eq!((sim.active_leader(), sim.shared.leads.len()), (Some(leader), leads), "{count} replicas");
     }
 }
 
@@ -140,12 +136,12 @@ fn rounds_lengthen_by_themselves_when_all_answers_come_late() {
 fn the_preferred_replica_leads_first() {
     for count in [1, 2, 3, 5] {
         for seed in 0..50 {
-            let mut world = World::start(seed, count);
-            world.network.faults.loss = 0.05 * (seed % 3) as f64;
-            let took = world.run_until(ms(1000), |world| world.worker().is_some());
+            let mut sim = ElectionSim::start(seed, count);
+            sim.network.faults.loss = 0.05 * (seed % 3) as f64;
+            let took = sim.run_until(ms(1000), |sim| sim.active_leader().is_some());
             assert!(took.is_some(), "{count} replicas, seed {seed}");
-            assert_eq!(world.shared.leads.len(), 1, "{count} replicas, seed {seed}");
-            assert_eq!(world.worker(), Some(count - 1), "{count} replicas, seed {seed}");
+            assert_eq!(sim.shared.leads.len(), 1, "{count} replicas, seed {seed}");
+            assert_eq!(sim.active_leader(), Some(count - 1), "{count} replicas, seed {seed}");
         }
     }
 }
@@ -153,8 +149,8 @@ fn the_preferred_replica_leads_first() {
 #[test]
 fn founding_takes_a_few_round_trips_where_all_answer() {
     for seed in 0..50 {
-        let mut world = World::start(seed, 3);
-        let took = world.run_until(ms(1000), |world| world.worker().is_some()).unwrap();
+        let mut sim = ElectionSim::start(seed, 3);
+        let took = sim.run_until(ms(1000), |sim| sim.active_leader().is_some()).unwrap();
         assert!(took <= ms(40), "seed {seed}: {took:?}");
     }
 }
@@ -162,41 +158,41 @@ fn founding_takes_a_few_round_trips_where_all_answer() {
 #[test]
 fn another_leads_when_the_preferred_replica_is_not_there() {
     for seed in 0..50 {
-        let mut world = World::start(seed, 3);
-        world.kill(2);
-        let took = world.run_until(4 * world.timeout(), |world| world.worker().is_some());
+        let mut sim = ElectionSim::start(seed, 3);
+        sim.kill(2);
+        let took = sim.run_until(4 * sim.timeout(), |sim| sim.active_leader().is_some());
         assert!(took.is_some(), "seed {seed}");
-        assert_eq!(world.worker(), Some(1), "seed {seed}: the next by priority");
+        assert_eq!(sim.active_leader(), Some(1), "seed {seed}: the next by priority");
     }
 }
 
 #[test]
 fn staggered_starts_found_once_a_majority_is_there_and_late_comers_follow() {
     for seed in 0..50 {
-        let mut world = World::with_starts(seed, &[ms(0), ms(700 + seed), ms(3000), ms(3900), ms(9000)]);
-        world.run(ms(2900));
-        assert!(world.shared.leads.is_empty(), "two of five lead nothing");
-        let took = world.run_until(ms(100) + 4 * world.timeout(), |world| world.worker().is_some());
+        let mut sim = ElectionSim::with_starts(seed, &[ms(0), ms(700 + seed), ms(3000), ms(3900), ms(9000)]);
+        sim.run(ms(2900));
+        assert!(sim.shared.leads.is_empty(), "two of five lead nothing");
+        let took = sim.run_until(ms(100) + 4 * sim.timeout(), |sim| sim.active_leader().is_some());
         assert!(took.is_some(), "seed {seed}");
-        world.run(ms(1000));
-        let leader = world.worker().unwrap();
-        world.run(ms(20_000));
-        assert_eq!(world.worker(), Some(leader), "seed {seed}");
-        let ballot = world.nodes[leader].state.promised;
+        sim.run(ms(1000));
+        let leader = sim.active_leader().unwrap();
+        sim.run(ms(20_000));
+        assert_eq!(sim.active_leader(), Some(leader), "seed {seed}");
+        let ballot = sim.nodes[leader].state.promised;
         let follows =
-            |world: &World| world.nodes.iter().all(|replica| replica.state.accepted_round == ballot);
-        assert!(follows(&world), "seed {seed}: late comers follow");
+            |sim: &ElectionSim| sim.nodes.iter().all(|replica| replica.state.accepted_round == ballot);
+        assert!(follows(&sim), "seed {seed}: late comers follow");
     }
 }
 
 #[test]
 fn everybody_trusts_the_leader_and_counts_the_living() {
-    let mut world = World::start(7, 5);
-    let leader = world.settle();
-    let ballot = world.nodes[leader].state.promised;
-    world.kill((leader + 1) % 5);
-    world.run(ms(500));
-    for replica in world.alive().map(|index| &world.nodes[index]) {
+    let mut sim = ElectionSim::start(7, 5);
+    let leader = sim.settle();
+    let ballot = sim.nodes[leader].state.promised;
+    sim.kill((leader + 1) % 5);
+    sim.run(ms(500));
+    for replica in sim.alive().map(|index| &sim.nodes[index]) {
         assert_eq!(replica.election.leader(), Some(ballot));
         assert_eq!(replica.election.live(), 4);
         assert!(!replica.election.answers(node((leader + 1) % 5)));
@@ -207,82 +203,82 @@ fn everybody_trusts_the_leader_and_counts_the_living() {
 #[test]
 fn stalls_of_observers_condemn_nobody() {
     for seed in 0..20 {
-        let mut world = World::start(seed, 3);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 3);
+        let leader = sim.settle();
         for turn in 0..60 {
             let observer = (leader + 1 + turn % 2) % 3;
-            let length = ms(20 + world.shared.rng.below(1500));
-            world.stall(observer, length);
-            world.run(ms(2000));
+            let length = ms(20 + sim.shared.rng.below(1500));
+            sim.stall(observer, length);
+            sim.run(ms(2000));
         }
-        assert_eq!(world.shared.leads.len(), 1, "seed {seed}");
+        assert_eq!(sim.shared.leads.len(), 1, "seed {seed}");
     }
 }
 
 #[test]
 fn short_stalls_of_the_leader_do_not_depose_it() {
     for seed in 0..20 {
-        let mut world = World::start(seed, 3);
-        let leader = world.settle();
+        let mut sim = ElectionSim::start(seed, 3);
+        let leader = sim.settle();
         for _ in 0..60 {
-            let length = ms(20 + world.shared.rng.below(120));
-            world.stall(leader, length);
-            world.run(ms(1000));
+            let length = ms(20 + sim.shared.rng.below(120));
+            sim.stall(leader, length);
+            sim.run(ms(1000));
         }
-        assert_eq!(world.shared.leads.len(), 1, "seed {seed}");
-        assert!(world.shared.step_downs.is_empty());
+        assert_eq!(sim.shared.leads.len(), 1, "seed {seed}");
+        assert!(sim.shared.step_downs.is_empty());
     }
 }
 
 #[test]
 fn idle_replicas_cost_two_messages_a_second_per_pair_and_direction_and_no_memory() {
-    let mut world = World::start(1, 3);
-    world.settle();
-    let capacities = |world: &World| -> Vec<usize> {
-        world.nodes.iter().map(|replica| replica.election.outputs.capacity()).collect()
+    let mut sim = ElectionSim::start(1, 3);
+    sim.settle();
+    let capacities = |sim: &ElectionSim| -> Vec<usize> {
+        sim.nodes.iter().map(|replica| replica.election.outputs.capacity()).collect()
     };
-    let (before, memory) = (world.shared.messages, capacities(&world));
-    world.run(ms(100_000));
-    let rate = (world.shared.messages - before) as f64 / 100.0;
+    let (before, memory) = (sim.shared.messages, capacities(&sim));
+    sim.run(ms(100_000));
+    let rate = (sim.shared.messages - before) as f64 / 100.0;
     assert!((11.9..=12.1).contains(&rate), "{rate} messages a second");
-    assert_eq!(capacities(&world), memory);
-    assert!(world.nodes.iter().all(|replica| replica.election.stats().asks_repeated < 20));
+    assert_eq!(capacities(&sim), memory);
+    assert!(sim.nodes.iter().all(|replica| replica.election.stats().asks_repeated < 20));
 }
 
 #[test]
 fn the_dead_and_lasting_trouble_are_asked_about_once_per_round() {
     // One of three is dead; or three of five are, and the others can do nothing about it.
     for (count, dead) in [(3, 1), (5, 3)] {
-        let mut world = World::start(1, count);
-        let leader = world.settle();
-        (1..=dead).for_each(|away| world.kill((leader + away) % count));
-        world.run(ms(3000));
-        let repeated = |world: &World| -> u64 {
-            let alive = world.alive().map(|index| &world.nodes[index]);
+        let mut sim = ElectionSim::start(1, count);
+        let leader = sim.settle();
+        (1..=dead).for_each(|away| sim.kill((leader + away) % count));
+        sim.run(ms(3000));
+        let repeated = |sim: &ElectionSim| -> u64 {
+            let alive = sim.alive().map(|index| &sim.nodes[index]);
             alive.map(|replica| replica.election.stats().asks_repeated).sum()
         };
-        let before = repeated(&world);
+        let before = repeated(&sim);
         assert!(before > 0, "at first they may have been lost");
-        world.run(ms(10_000));
-        assert_eq!(repeated(&world), before, "{count} replicas");
+        sim.run(ms(10_000));
+        assert_eq!(repeated(&sim), before, "{count} replicas");
     }
 }
 
 #[test]
 fn the_rounds_of_all_groups_of_a_node_end_together() {
-    let mut world = World::start(3, 3);
-    world.run(ms(1000));
-    for replica in &world.nodes {
+    let mut sim = ElectionSim::start(3, 3);
+    sim.run(ms(1000));
+    for replica in &sim.nodes {
         assert_eq!(replica.election.closes.as_nanos() % 100_000_000, 0);
     }
 }
 
 #[test]
 fn spurious_timeouts_are_no_ops() {
-    let mut world = World::start(9, 3);
-    world.settle();
-    let now = world.now;
-    for replica in &mut world.nodes {
+    let mut sim = ElectionSim::start(9, 3);
+    sim.settle();
+    let now = sim.now;
+    for replica in &mut sim.nodes {
         let before = (*replica.election.stats(), replica.election.poll_timeout());
         assert!(replica.election.poll_timeout() > Some(now));
         replica.election.handle_timeout(now, &replica.state);
@@ -294,16 +290,16 @@ fn spurious_timeouts_are_no_ops() {
 #[test]
 fn a_leader_that_dies_after_a_jam_is_not_missed_for_longer_than_others() {
     for seed in 0..10 {
-        let mut world = World::start(seed, 3);
-        world.settle();
-        let quick = world.network.faults;
-        world.network.faults.set_delay(ms(2000), ms(2010));
-        world.run(ms(20_000));
-        world.network.faults = quick;
-        world.run(ms(6000));
-        let leader = world.worker().expect("somebody leads after the jam");
-        world.kill(leader);
-        let took = world.run_until(ms(1000), |world| world.worker().is_some());
-        assert!(took.is_some(), "seed {seed}: {:?}", world.timeout());
+        let mut sim = ElectionSim::start(seed, 3);
+        sim.settle();
+        let quick = sim.network.faults;
+        sim.network.faults.set_delay(ms(2000), ms(2010));
+        sim.run(ms(20_000));
+        sim.network.faults = quick;
+        sim.run(ms(6000));
+        let leader = sim.active_leader().expect("somebody leads after the jam");
+        sim.kill(leader);
+        let took = sim.run_until(ms(1000), |sim| sim.active_leader().is_some());
+        assert!(took.is_some(), "seed {seed}: {:?}", sim.timeout());
     }
 }

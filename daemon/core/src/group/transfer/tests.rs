@@ -61,7 +61,7 @@ struct Replica {
     given: usize,
 }
 
-struct World {
+struct TransferSim {
     now: Instant,
     machine: Machine,
     snapshot: SnapshotId,
@@ -70,7 +70,7 @@ struct World {
     sink: Sink,
 }
 
-impl World {
+impl TransferSim {
     /// Replicas that make so many pieces in a millisecond and die at these milliseconds. The first one offers.
     fn new(replicas: &[(usize, u64)]) -> Self {
         let mut machine = machine(20_000);
@@ -148,62 +148,62 @@ impl World {
 
 #[test]
 fn all_replicas_give_a_share_each_as_fast_as_it_can() {
-    let mut world = World::new(&[(1, u64::MAX), (1, u64::MAX), (2, u64::MAX)]);
-    let took = world.run();
-    let given: Vec<usize> = world.replicas.iter().map(|replica| replica.given).collect();
+    let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX), (2, u64::MAX)]);
+    let took = sim.run();
+    let given: Vec<usize> = sim.replicas.iter().map(|replica| replica.given).collect();
     let all: usize = given.iter().sum();
     assert!(given.iter().all(|given| given * 20 > all), "{given:?}");
     assert!(given[0] < given[1], "who leads has other things to do: {given:?}");
     assert!(all >= 100 && took < 80, "{given:?} in {took} ms");
-    world.check();
+    sim.check();
 }
 
 #[test]
 fn one_replica_suffices_and_what_the_dead_owe_is_asked_of_the_living() {
     for dies in [0, 1, 5, 20] {
-        let mut world = World::new(&[(1, u64::MAX), (1, dies), (3, dies)]);
-        let took = world.run();
+        let mut sim = TransferSim::new(&[(1, u64::MAX), (1, dies), (3, dies)]);
+        let took = sim.run();
         assert!(took < 500, "{took} ms");
-        world.check();
+        sim.check();
     }
 }
 
 #[test]
 fn whoever_has_not_got_it_or_drops_it_is_left_out() {
-    let mut world = World::new(&[(1, u64::MAX), (1, u64::MAX), (1, u64::MAX)]);
-    world.replicas[1].giving.forget();
+    let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX), (1, u64::MAX)]);
+    sim.replicas[1].giving.forget();
     for at in 0..10 {
-        assert!(world.step(at));
-        world.fetch.take_in();
+        assert!(sim.step(at));
+        sim.fetch.take_in();
     }
-    world.replicas[2].giving.forget();
-    world.run();
-    assert_eq!(world.replicas[1].given, 0);
-    world.check();
+    sim.replicas[2].giving.forget();
+    sim.run();
+    assert_eq!(sim.replicas[1].given, 0);
+    sim.check();
 }
 
 #[test]
 fn the_source_is_asked_again_although_others_say_that_they_have_nothing() {
-    let mut world = World::new(&[(1, u64::MAX), (1, u64::MAX)]);
-    world.replicas[1].giving.forget();
+    let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX)]);
+    sim.replicas[1].giving.forget();
     // It forgot the first question.
-    world.sink.clear();
-    let took = world.run();
+    sim.sink.clear();
+    let took = sim.run();
     assert!((3_000..4_000).contains(&took), "{took} ms");
-    world.check();
+    sim.check();
 }
 
 #[test]
 fn without_the_one_who_offered_it_the_snapshot_is_given_up() {
-    let mut world = World::new(&[(1, u64::MAX), (1, u64::MAX)]);
-    world.replicas[0].giving.forget();
-    assert!(!world.step(0));
-    let mut world = World::new(&[(1, 0)]);
+    let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX)]);
+    sim.replicas[0].giving.forget();
+    assert!(!sim.step(0));
+    let mut sim = TransferSim::new(&[(1, 0)]);
     for at in 0..10_000 {
-        assert!(!world.fetch.is_hopeless(world.now), "{at}");
-        world.step(at);
+        assert!(!sim.fetch.is_hopeless(sim.now), "{at}");
+        sim.step(at);
     }
-    assert!(world.fetch.is_hopeless(world.now));
+    assert!(sim.fetch.is_hopeless(sim.now));
 }
 
 #[test]

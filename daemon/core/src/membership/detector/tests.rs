@@ -2,5 +2,5 @@
 
 mod accuracy;
 mod completeness;
+mod harness;
 mod rules;
-mod world;

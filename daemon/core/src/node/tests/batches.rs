@@ -22,22 +22,22 @@ fn reads(count: u64, more: &[u8]) -> Bytes {
 
 /// Sends a node such a batch. Gives the reads that are answered, and the node's counters.
 fn answered(count: u64, more: &[u8]) -> (Vec<u64>, Stats) {
-    let mut world = World::founders(1, 1, 1);
-    world.call(0);
-    world.pass(Duration::from_secs(3));
-    let desk = world.desk.as_mut().unwrap();
-    let Some(LinkEvent::Up { link, .. }) = desk.poll_event() else { panic!("no link") };
-    desk.send(world.now, link, Class::Client, reads(count, more)).unwrap();
-    world.pass(Duration::from_secs(3));
+    let mut sim = NodeSim::founders(1, 1, 1);
+    sim.call(0);
+    sim.pass(Duration::from_secs(3));
+    let admin = sim.admin.as_mut().unwrap();
+    let Some(LinkEvent::Up { link, .. }) = admin.poll_event() else { panic!("no link") };
+    admin.send(sim.now, link, Class::Client, reads(count, more)).unwrap();
+    sim.pass(Duration::from_secs(3));
     let mut ids = Vec::new();
-    while let Some(LinkEvent::Deliver { message, .. }) = world.desk.as_mut().unwrap().poll_event() {
+    while let Some(LinkEvent::Deliver { message, .. }) = sim.admin.as_mut().unwrap().poll_event() {
         ids.extend(batch::messages(&message).map(|message| match message {
             Ok(ServerMessage::Reply(reply)) => reply.id,
             other => panic!("{other:?}"),
         }));
     }
     ids.sort_unstable();
-    (ids, world.node(0).stats())
+    (ids, sim.node(0).stats())
 }
 
 #[test]
@@ -64,16 +64,16 @@ fn nothing_is_taken_of_a_batch_that_is_too_long() {
 
 /// The counters after two turns, in each of which 500 datagrams of so many bytes make a link deliver `message`.
 fn flooded(datagram: usize, message: &Bytes) -> Stats {
-    let mut world = World::founders(1, 1, 1);
+    let mut sim = NodeSim::founders(1, 1, 1);
     for _ in 0..2 {
-        world.pass(Duration::from_secs(1));
-        let node = world.nodes[0].as_mut().unwrap();
+        sim.pass(Duration::from_secs(1));
+        let node = sim.nodes[0].as_mut().unwrap();
         for _ in 0..500 {
-            node.handle_datagram(world.now, addr(DESK), &mut vec![0; datagram]);
-            node.on_client_bytes(world.now, LinkId(u64::MAX), Rights::ALL, message);
+            node.handle_datagram(sim.now, addr(ADMIN), &mut vec![0; datagram]);
+            node.on_client_bytes(sim.now, LinkId(u64::MAX), Rights::ALL, message);
         }
     }
-    world.node(0).stats()
+    sim.node(0).stats()
 }
 
 #[test]
@@ -86,9 +86,9 @@ fn a_turn_reads_little_more_of_batches_than_has_arrived_in_it() {
 
 #[test]
 fn a_flood_of_questions_is_cut_short_and_keeps_out_no_order_and_no_other_datagram() {
-    let mut world = World::founders(1, 1, 1);
-    world.pass(Duration::from_secs(1));
-    let (now, node) = (world.now, world.nodes[0].as_mut().unwrap());
+    let mut sim = NodeSim::founders(1, 1, 1);
+    sim.pass(Duration::from_secs(1));
+    let (now, node) = (sim.now, sim.nodes[0].as_mut().unwrap());
     let is_taken = |node: &mut Node, request| {
         let (before, message) = (node.stats().drop_excess, ClientMessage::Admin { id: 7, request });
         node.on_client_bytes(now, LinkId(u64::MAX), Rights::ALL, &encode_whole(&message));
@@ -96,6 +96,6 @@ fn a_flood_of_questions_is_cut_short_and_keeps_out_no_order_and_no_other_datagra
     };
     assert_eq!((0..1000).filter(|_| is_taken(node, AdminRequest::Status)).count(), QUERIES);
     assert!(is_taken(node, AdminRequest::AbandonOldData));
-    node.handle_datagram(now, addr(DESK), &mut [0; 30]);
+    node.handle_datagram(now, addr(ADMIN), &mut [0; 30]);
     assert_eq!([(); 2].map(|()| is_taken(node, AdminRequest::Status)), [true, false]);
 }

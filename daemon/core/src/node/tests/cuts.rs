@@ -8,7 +8,7 @@ use crate::group::Machine;
 
 const GROUP: GroupId = GroupId(1);
 
-impl World {
+impl NodeSim {
     fn place_of(&self, node: NodeId) -> usize {
         (0..self.nodes.len()).find(|at| self.node(*at).id() == node).unwrap()
     }
@@ -42,22 +42,22 @@ impl World {
 #[test]
 fn who_was_told_of_a_map_finds_the_one_that_has_it_though_the_directory_has_ended() {
     for holder in 0..4 {
-        let mut world = World::founders(9, 9, 1);
-        world.pass(Duration::from_secs(2));
+        let mut sim = NodeSim::founders(9, 9, 1);
+        sim.pass(Duration::from_secs(2));
         let (directory, told): (Vec<usize>, Vec<usize>) =
-            (0..9).partition(|at| world.node(*at).hosts(GroupId::DIRECTORY));
+            (0..9).partition(|at| sim.node(*at).hosts(GroupId::DIRECTORY));
         // A link that began anew comes last.
-        let (now, other) = (world.now, world.node(told[2]).id());
-        let node = world.nodes[told[1]].as_mut().unwrap();
+        let (now, other) = (sim.now, sim.node(told[2]).id());
+        let node = sim.nodes[told[1]].as_mut().unwrap();
         let link = node.transport.endpoint_mut().link_to(other).unwrap();
         node.transport.endpoint_mut().close(now, link);
-        world.pass(Duration::from_secs(2));
-        let mut map = world.node(0).map().cloned().unwrap();
+        sim.pass(Duration::from_secs(2));
+        let mut map = sim.node(0).map().cloned().unwrap();
         map.epoch.0 += 1;
-        directory.into_iter().for_each(|at| world.nodes[at] = None);
-        let now = world.now;
+        directory.into_iter().for_each(|at| sim.nodes[at] = None);
+        let now = sim.now;
         for at in &told {
-            let node = world.nodes[*at].as_mut().unwrap();
+            let node = sim.nodes[*at].as_mut().unwrap();
             if *at == told[holder] {
                 node.adopt_map(now, map.clone());
             } else {
@@ -68,56 +68,56 @@ fn who_was_told_of_a_map_finds_the_one_that_has_it_though_the_directory_has_ende
                 });
             }
         }
-        world.pass(Duration::from_secs(20));
-        assert!(told.iter().all(|at| world.node(*at).map().unwrap().epoch == map.epoch), "{holder}");
+        sim.pass(Duration::from_secs(20));
+        assert!(told.iter().all(|at| sim.node(*at).map().unwrap().epoch == map.epoch), "{holder}");
     }
 }
 
 #[test]
 fn a_split_is_known_though_the_first_to_pass_it_on_does_not_reach_the_coordinator() {
-    let mut world = World::founders(7, 7, 1);
-    world.pass(Duration::from_secs(3));
-    let office = world.place_of(world.node(0).coordinator().unwrap().node);
-    if world.leader() == office {
-        let node = world.node(world.followers()[0]).id();
-        world.order(Order::Lead { group: GROUP, node });
-        world.pass(Duration::from_secs(2));
+    let mut sim = NodeSim::founders(7, 7, 1);
+    sim.pass(Duration::from_secs(3));
+    let office = sim.place_of(sim.node(0).coordinator().unwrap().node);
+    if sim.leader() == office {
+        let node = sim.node(sim.followers()[0]).id();
+        sim.order(Order::Lead { group: GROUP, node });
+        sim.pass(Duration::from_secs(2));
     }
-    let (leader, new) = (world.leader(), GroupId(2));
-    world.order(Order::Split { group: GROUP });
-    while !world.live().any(|node| node.hosts(new)) {
-        world.pass(TURN);
+    let (leader, new) = (sim.leader(), GroupId(2));
+    sim.order(Order::Split { group: GROUP });
+    while !sim.live().any(|node| node.hosts(new)) {
+        sim.pass(TURN);
     }
-    let directory = world.node(0).map().unwrap().directory.replicas.clone();
+    let directory = sim.node(0).map().unwrap().directory.replicas.clone();
     let first =
-        directory.into_iter().map(|node| world.place_of(node)).find(|at| ![leader, office].contains(at));
-    world.network.cut_both(leader, office);
-    world.network.cut_both(first.unwrap(), office);
-    world.pass(Duration::from_secs(60));
-    assert!(world.live().any(|node| node.map().unwrap().partition(new).is_some()));
+        directory.into_iter().map(|node| sim.place_of(node)).find(|at| ![leader, office].contains(at));
+    sim.network.cut_both(leader, office);
+    sim.network.cut_both(first.unwrap(), office);
+    sim.pass(Duration::from_secs(60));
+    assert!(sim.live().any(|node| node.map().unwrap().partition(new).is_some()));
 }
 
 #[test]
 fn a_request_is_passed_on_though_the_first_replica_does_not_reach_the_leader() {
-    let mut world = World::founders(5, 5, 1);
-    world.pass(Duration::from_secs(3));
-    let asked = (0..5).find(|at| !world.node(*at).hosts(GROUP)).unwrap();
-    let (leader, first) = (world.leader(), world.followers()[0]);
-    world.network.cut_both(asked, leader);
-    world.network.cut_both(first, leader);
-    world.pass(Duration::from_secs(5));
-    assert!(world.serves(asked));
+    let mut sim = NodeSim::founders(5, 5, 1);
+    sim.pass(Duration::from_secs(3));
+    let asked = (0..5).find(|at| !sim.node(*at).hosts(GROUP)).unwrap();
+    let (leader, first) = (sim.leader(), sim.followers()[0]);
+    sim.network.cut_both(asked, leader);
+    sim.network.cut_both(first, leader);
+    sim.pass(Duration::from_secs(5));
+    assert!(sim.serves(asked));
 }
 
 #[test]
 fn a_request_is_passed_on_though_the_old_leader_answers_and_is_cut_off_from_the_new_one() {
-    let mut world = World::founders(5, 5, 1);
-    world.pass(Duration::from_secs(3));
-    let asked = (0..5).find(|at| !world.node(*at).hosts(GROUP)).unwrap();
-    let old = world.leader();
-    let id = world.node(old).id();
-    world.nodes[asked].as_mut().unwrap().router.set_route(GROUP, id);
-    world.followers().into_iter().for_each(|other| world.network.cut_both(old, other));
-    world.pass(Duration::from_secs(5));
-    assert!(world.serves(asked));
+    let mut sim = NodeSim::founders(5, 5, 1);
+    sim.pass(Duration::from_secs(3));
+    let asked = (0..5).find(|at| !sim.node(*at).hosts(GROUP)).unwrap();
+    let old = sim.leader();
+    let id = sim.node(old).id();
+    sim.nodes[asked].as_mut().unwrap().router.set_route(GROUP, id);
+    sim.followers().into_iter().for_each(|other| sim.network.cut_both(old, other));
+    sim.pass(Duration::from_secs(5));
+    assert!(sim.serves(asked));
 }

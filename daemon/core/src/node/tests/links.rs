@@ -5,9 +5,9 @@ use super::*;
 /// Gossip may take seconds to tell of a founder.
 #[test]
 fn a_node_that_is_heard_on_its_link_is_not_suspected_before_gossip_tells_of_it() {
-    let mut world = World::new(3);
-    world.links_only = Some(2);
-    world.pass(Duration::from_secs(6));
-    assert_eq!(world.node(0).members().count(), 2);
-    assert_eq!(world.states(0), [NodeState::Up; 3]);
+    let mut sim = NodeSim::new(3);
+    sim.links_only = Some(2);
+    sim.pass(Duration::from_secs(6));
+    assert_eq!(sim.node(0).members().count(), 2);
+    assert_eq!(sim.states(0), [NodeState::Up; 3]);
 }

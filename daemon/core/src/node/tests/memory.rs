@@ -13,7 +13,7 @@ const VALUE: usize = 1000;
 
 /// A cluster, and a client that submits writes directly to the leaders.
 struct Fixture {
-    world: World,
+    sim: NodeSim,
     /// The session of each partition, and its last sequence number.
     sessions: BTreeMap<GroupId, (SessionId, u64)>,
     next_key: usize,
@@ -21,27 +21,27 @@ struct Fixture {
 
 impl Fixture {
     fn new(limits: &[u64], partitions: u32) -> Self {
-        let mut world = World::new(0);
+        let mut sim = NodeSim::new(0);
         for (at, limit) in limits.iter().enumerate() {
             let config = Config::new(&format!("n{at}"), addr(at), (0..limits.len()).map(addr).collect());
-            world.add(Config { partitions, memory_limit: *limit, ..config }, &[]);
+            sim.add(Config { partitions, memory_limit: *limit, ..config }, &[]);
         }
-        world.pass(Duration::from_secs(5));
-        world.until_whole(3);
-        Self { world, sessions: BTreeMap::new(), next_key: 0 }
+        sim.pass(Duration::from_secs(5));
+        sim.until_whole(3);
+        Self { sim, sessions: BTreeMap::new(), next_key: 0 }
     }
 
     fn join(&mut self, name: &str, memory_limit: u64, predecessors: &[NodeId]) -> usize {
-        let config = Config::new(name, addr(self.world.nodes.len()), Vec::new());
-        self.world.add(Config { seeds: vec![addr(0)], memory_limit, ..config }, predecessors)
+        let config = Config::new(name, addr(self.sim.nodes.len()), Vec::new());
+        self.sim.add(Config { seeds: vec![addr(0)], memory_limit, ..config }, predecessors)
     }
 
     /// Whether the leader appends the write.
     fn write(&mut self, key: &str, value: Option<usize>) -> bool {
-        let group = self.world.node(0).map().unwrap().group_of(slot_of(key.as_bytes())).unwrap();
-        let now = self.world.now;
+        let group = self.sim.node(0).map().unwrap().group_of(slot_of(key.as_bytes())).unwrap();
+        let now = self.sim.now;
         let leads = |node: &&mut Node| node.worker.group(group).is_some_and(Group::leads);
-        let Some(leader) = self.world.nodes.iter_mut().flatten().find(leads) else { return false };
+        let Some(leader) = self.sim.nodes.iter_mut().flatten().find(leads) else { return false };
         let mut submit = |command| {
             let index = leader.worker.group(group).unwrap().broadcast().len();
             let body = RequestBody::Command(RequestBody::command(&command));
@@ -72,14 +72,14 @@ impl Fixture {
             let keys = (self.next_key..).take(400).map(|number| format!("{prefix}{number}"));
             self.next_key += 400;
             accepted.extend(keys.filter(|key| self.write(key, Some(VALUE))));
-            self.world.pass(TURN);
+            self.sim.pass(TURN);
         }
-        self.world.pass(Duration::from_secs(1));
+        self.sim.pass(Duration::from_secs(1));
         accepted
     }
 
     fn usage(&self, at: usize) -> MemoryUsage {
-        self.world.node(at).metrics(self.world.now).memory
+        self.sim.node(at).metrics(self.sim.now).memory
     }
 
     #[track_caller]
@@ -98,7 +98,7 @@ fn one_partition_may_use_the_whole_limit_and_deletes_free_it_for_others() {
     assert!(cluster.flood("other").is_empty());
     assert!(cluster.write(&keys[0], Some(VALUE)) && cluster.write(&keys[1], Some(1)));
     assert!(keys.iter().all(|key| cluster.write(key, None)));
-    cluster.world.pass(Duration::from_secs(1));
+    cluster.sim.pass(Duration::from_secs(1));
     assert_eq!(cluster.usage(0).pressure(), Pressure::Normal);
     cluster.flood("other");
     (0..3).for_each(|at| cluster.assert_filled(at));
@@ -119,19 +119,19 @@ fn writes_in_flight_do_not_make_a_node_full() {
     let mut cluster = Fixture::new(&[MIB; 3], 1);
     let accepted = (0..2000).filter(|_| cluster.write("same", Some(VALUE))).count();
     assert!((1..1000).contains(&accepted), "{accepted}");
-    assert!(cluster.world.live().all(|node| node.stats().writes_refused_full == 0));
+    assert!(cluster.sim.live().all(|node| node.stats().writes_refused_full == 0));
 }
 
 #[test]
 fn a_full_cluster_splits_and_repairs() {
     let mut cluster = Fixture::new(&[MIB; 3], 4);
     cluster.flood("k");
-    cluster.world.order(Order::Split { group: GroupId(1) });
-    cluster.world.pass(Duration::from_secs(3));
-    assert_eq!(cluster.world.node(0).map().unwrap().partitions.len(), 5);
-    let old = cluster.world.nodes[2].take().unwrap().id();
+    cluster.sim.order(Order::Split { group: GroupId(1) });
+    cluster.sim.pass(Duration::from_secs(3));
+    assert_eq!(cluster.sim.node(0).map().unwrap().partitions.len(), 5);
+    let old = cluster.sim.nodes[2].take().unwrap().id();
     let restarted = cluster.join("n2", MIB, &[old]);
-    cluster.world.until_whole(3);
+    cluster.sim.until_whole(3);
     cluster.flood("k");
     [0, 1, restarted].into_iter().for_each(|at| cluster.assert_filled(at));
 }
@@ -140,12 +140,12 @@ fn a_full_cluster_splits_and_repairs() {
 fn repair_passes_over_a_node_that_is_too_small() {
     let mut cluster = Fixture::new(&[2 * MIB; 3], 1);
     cluster.flood("k");
-    let old = cluster.world.nodes[2].take().unwrap().id();
+    let old = cluster.sim.nodes[2].take().unwrap().id();
     let small = cluster.join("n2", MIB, &[old]);
-    cluster.world.pass(Duration::from_secs(20));
+    cluster.sim.pass(Duration::from_secs(20));
     assert_eq!(cluster.usage(small).used, 0);
     let large = cluster.join("n3", 2 * MIB, &[]);
-    cluster.world.until_whole(3);
+    cluster.sim.until_whole(3);
     cluster.assert_filled(large);
 }
 
@@ -154,7 +154,7 @@ fn a_full_node_that_is_down_blocks_no_writes() {
     let mut cluster = Fixture::new(&[4 * MIB, 4 * MIB, MIB], 2);
     cluster.flood("k");
     assert!(!cluster.write("more", Some(2 * VALUE)));
-    cluster.world.nodes[2] = None;
-    cluster.world.pass(Duration::from_secs(45));
+    cluster.sim.nodes[2] = None;
+    cluster.sim.pass(Duration::from_secs(45));
     assert!(cluster.write("more", Some(2 * VALUE)));
 }

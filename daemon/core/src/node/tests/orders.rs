@@ -6,7 +6,7 @@ use haystack_wire::message::{ClientMessage, ServerMessage};
 
 use super::*;
 
-impl World {
+impl NodeSim {
     /// What an administrator at a node is told in the end.
     pub(super) fn ask(&mut self, at: usize, request: AdminRequest) -> AdminReply {
         self.ask_all(at, vec![request]).remove(0)
@@ -23,9 +23,9 @@ impl World {
             accepts: false,
             limits: link::Limits::default(),
         };
-        let mut desk = Endpoint::new(config, self.now, Rng::from_u64(self.now.as_nanos()));
-        desk.connect(self.now, addr(at));
-        self.desk = Some(desk);
+        let mut admin = Endpoint::new(config, self.now, Rng::from_u64(self.now.as_nanos()));
+        admin.connect(self.now, addr(at));
+        self.admin = Some(admin);
     }
 
     /// The answers to several requests at once, in their order.
@@ -37,8 +37,8 @@ impl World {
         for _ in 0..1000 {
             self.pass(TURN);
             let now = self.now;
-            let desk = self.desk.as_mut().unwrap();
-            while let Some(event) = desk.poll_event() {
+            let admin = self.admin.as_mut().unwrap();
+            while let Some(event) = admin.poll_event() {
                 match event {
                     LinkEvent::Up { link, .. } => {
                         let requests = requests.take().unwrap();
@@ -46,7 +46,7 @@ impl World {
                         for (id, request) in (0..).zip(requests) {
                             let message = ClientMessage::Admin { id, request };
                             let bytes = haystack_wire::codec::encode_whole(&message);
-                            desk.send(now, link, Class::Client, bytes).unwrap();
+                            admin.send(now, link, Class::Client, bytes).unwrap();
                         }
                     }
                     LinkEvent::Deliver { message, .. } => {
@@ -61,7 +61,7 @@ impl World {
                 }
             }
             if answers.len() == count {
-                self.desk = None;
+                self.admin = None;
                 return answers.into_values().collect();
             }
         }
@@ -91,43 +91,43 @@ fn order(order: Order) -> AdminRequest {
 
 #[test]
 fn any_node_takes_orders_and_answers_when_they_are_decided() {
-    let mut world = World::founders(4, 4, 4);
-    world.pass(Duration::from_secs(3));
-    let coordinator = world.coordinator_at();
+    let mut sim = NodeSim::founders(4, 4, 4);
+    sim.pass(Duration::from_secs(3));
+    let coordinator = sim.coordinator_at();
     for at in [coordinator, (coordinator + 1) % 4] {
         let settings = Settings { max_concurrent_repairs: 2 + at as u32, ..Settings::default() };
-        let told = world.ask(at, order(Order::Set(settings)));
+        let told = sim.ask(at, order(Order::Set(settings)));
         assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
-        assert_eq!(world.node(coordinator).map().unwrap().settings, settings, "decided before it is told");
-        let told = world.ask(at, order(Order::Set(settings)));
+        assert_eq!(sim.node(coordinator).map().unwrap().settings, settings, "decided before it is told");
+        let told = sim.ask(at, order(Order::Set(settings)));
         assert!(matches!(told, AdminReply::Refused(_)), "{told:?}");
-        world.pass(Duration::from_secs(2));
-        assert_eq!(world.ask(3, AdminRequest::Settings), AdminReply::Settings(settings));
+        sim.pass(Duration::from_secs(2));
+        assert_eq!(sim.ask(3, AdminRequest::Settings), AdminReply::Settings(settings));
     }
 }
 
 #[test]
 fn settings_are_told_by_the_coordinator_and_not_from_an_old_map() {
-    let mut world = World::founders(4, 4, 4);
-    world.pass(Duration::from_secs(3));
-    let coordinator = world.coordinator_at();
-    let settings = world.node(coordinator).map().unwrap().settings;
+    let mut sim = NodeSim::founders(4, 4, 4);
+    sim.pass(Duration::from_secs(3));
+    let coordinator = sim.coordinator_at();
+    let settings = sim.node(coordinator).map().unwrap().settings;
     let other = (coordinator + 1) % 4;
     let old = Settings { pause_repairs: !settings.pause_repairs, ..settings };
-    let map = world.node(other).map().unwrap().clone();
+    let map = sim.node(other).map().unwrap().clone();
     let stale = PartitionMap { settings: old, epoch: Epoch(map.epoch.0 + 1), ..map };
-    world.nodes[other].as_mut().unwrap().adopt_map(world.now, stale);
+    sim.nodes[other].as_mut().unwrap().adopt_map(sim.now, stale);
     for at in [coordinator, other] {
-        assert_eq!(world.ask(at, AdminRequest::Settings), AdminReply::Settings(settings));
+        assert_eq!(sim.ask(at, AdminRequest::Settings), AdminReply::Settings(settings));
     }
 }
 
 #[test]
 fn of_two_who_order_the_same_at_once_one_is_told_that_it_is_so_already() {
-    let mut world = World::founders(4, 4, 4);
-    world.pass(Duration::from_secs(3));
+    let mut sim = NodeSim::founders(4, 4, 4);
+    sim.pass(Duration::from_secs(3));
     let drain = |number| order(Order::Drain { node: NodeId([number; 16]) });
-    let told = world.ask_all(world.coordinator_at(), vec![drain(1), drain(2), drain(1)]);
+    let told = sim.ask_all(sim.coordinator_at(), vec![drain(1), drain(2), drain(1)]);
     let done = told.iter().filter(|reply| matches!(reply, AdminReply::Done(_))).count();
     assert_eq!(done, 1, "three must stay for three replicas: {told:?}");
     assert!(matches!(&told[1], AdminReply::Refused(why) if why.contains("add a node")), "{told:?}");
@@ -136,30 +136,30 @@ fn of_two_who_order_the_same_at_once_one_is_told_that_it_is_so_already() {
 
 #[test]
 fn without_a_coordinator_a_refusal_names_who_is_missing() {
-    let mut world = World::new(3);
-    let told = world.ask(0, AdminRequest::Plans);
+    let mut sim = NodeSim::new(3);
+    let told = sim.ask(0, AdminRequest::Plans);
     assert!(matches!(&told, AdminReply::Refused(why) if why.contains("no partition map")), "{told:?}");
-    world.pass(Duration::from_secs(3));
-    world.nodes[1] = None;
-    world.nodes[2] = None;
-    world.pass(Duration::from_secs(4));
-    let told = world.ask(0, order(Order::Rebalance));
+    sim.pass(Duration::from_secs(3));
+    sim.nodes[1] = None;
+    sim.nodes[2] = None;
+    sim.pass(Duration::from_secs(4));
+    let told = sim.ask(0, order(Order::Rebalance));
     let AdminReply::Refused(why) = told else { panic!("{told:?}") };
     assert!(why.contains("2 of the directory's 3") && why.contains("n1, n2"), "{why}");
 }
 
 #[test]
 fn a_coordinator_that_has_lost_its_majority_refuses_what_others_send_on_to_it() {
-    let mut world = World::founders(5, 5, 2);
-    world.pass(Duration::from_secs(3));
-    let coordinator = world.coordinator_at();
+    let mut sim = NodeSim::founders(5, 5, 2);
+    sim.pass(Duration::from_secs(3));
+    let coordinator = sim.coordinator_at();
     let other = (coordinator + 1) % 5;
     for lost in (0..5).filter(|at| ![coordinator, other].contains(at)) {
-        world.nodes[lost] = None;
+        sim.nodes[lost] = None;
     }
-    world.pass(Duration::from_secs(4));
+    sim.pass(Duration::from_secs(4));
     for at in [coordinator, other] {
-        let told = world.ask(at, order(Order::Rebalance));
+        let told = sim.ask(at, order(Order::Rebalance));
         let AdminReply::Refused(why) = told else { panic!("{told:?}") };
         assert!(why.contains("3 of the directory's 5"), "{why}");
     }
@@ -167,42 +167,42 @@ fn a_coordinator_that_has_lost_its_majority_refuses_what_others_send_on_to_it() 
 
 #[test]
 fn a_dry_order_tells_the_plans_and_changes_nothing() {
-    let mut world = World::founders(4, 4, 4);
-    world.pass(Duration::from_secs(8));
+    let mut sim = NodeSim::founders(4, 4, 4);
+    sim.pass(Duration::from_secs(8));
     let drain = Order::Drain { node: NodeId([1; 16]) };
-    let epoch = world.node(0).map().unwrap().epoch;
-    let AdminReply::Plans(plans) = world.ask(2, AdminRequest::Order { order: drain, dry: true }) else {
+    let epoch = sim.node(0).map().unwrap().epoch;
+    let AdminReply::Plans(plans) = sim.ask(2, AdminRequest::Order { order: drain, dry: true }) else {
         panic!()
     };
     let moved = |status: &&haystack_wire::message::plan::PlanStatus| {
         status.before.contains(&NodeId([1; 16])) && status.plan.purpose == Purpose::Drain
     };
     assert!(plans.plans.iter().filter(moved).count() >= 3, "{plans:?}");
-    assert_eq!(world.plans(1), Plans::default());
-    assert_eq!(world.node(0).map().unwrap().epoch, epoch);
+    assert_eq!(sim.plans(1), Plans::default());
+    assert_eq!(sim.node(0).map().unwrap().epoch, epoch);
 }
 
 #[test]
 fn a_drain_is_planned_followed_and_recorded_when_groups_report() {
-    let mut world = World::founders(4, 4, 4);
-    world.pass(Duration::from_secs(3));
+    let mut sim = NodeSim::founders(4, 4, 4);
+    sim.pass(Duration::from_secs(3));
     let node = NodeId([1; 16]);
-    let told = world.ask(1, order(Order::Drain { node }));
+    let told = sim.ask(1, order(Order::Drain { node }));
     assert!(matches!(&told, AdminReply::Done(what) if what.contains("n0")), "{told:?}");
-    let (mut seen, start) = (0, world.now);
-    let names = |world: &World| {
-        world.node(2).map().unwrap().partitions.iter().any(|part| part.replicas.contains(&node))
+    let (mut seen, start) = (0, sim.now);
+    let names = |sim: &NodeSim| {
+        sim.node(2).map().unwrap().partitions.iter().any(|part| part.replicas.contains(&node))
     };
-    while names(&world) {
-        world.pass(TURN);
-        seen = seen.max(world.plans(2).plans.len());
-        assert!(world.now - start < Duration::from_secs(30));
+    while names(&sim) {
+        sim.pass(TURN);
+        seen = seen.max(sim.plans(2).plans.len());
+        assert!(sim.now - start < Duration::from_secs(30));
     }
     assert!(seen > 0, "plans are shown while they are carried out");
-    let map = world.node(2).map().unwrap();
+    let map = sim.node(2).map().unwrap();
     assert!(map.partitions.iter().all(|partition| !partition.replicas.contains(&node)), "{map:?}");
-    let at = world.coordinator_at();
-    let told: Vec<_> = world.events[at]
+    let at = sim.coordinator_at();
+    let told: Vec<_> = sim.events[at]
         .iter()
         .filter_map(|event| match event {
             Event::Cluster(event) => Some(event.name()),
@@ -214,18 +214,18 @@ fn a_drain_is_planned_followed_and_recorded_when_groups_report() {
 
 #[test]
 fn clients_of_a_daemon_that_stops_need_not_find_out() {
-    let mut world = World::founders(3, 3, 2);
-    world.pass(Duration::from_secs(3));
-    world.call(2);
-    world.pass(Duration::from_millis(100));
-    let now = world.now;
-    world.nodes[2].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
-    while !world.events[2].iter().any(|event| matches!(event, Event::Stopped { .. })) {
-        world.pass(TURN);
+    let mut sim = NodeSim::founders(3, 3, 2);
+    sim.pass(Duration::from_secs(3));
+    sim.call(2);
+    sim.pass(Duration::from_millis(100));
+    let now = sim.now;
+    sim.nodes[2].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
+    while !sim.events[2].iter().any(|event| matches!(event, Event::Stopped { .. })) {
+        sim.pass(TURN);
     }
     // What it has to send then is the last that it sends.
-    world.pass(TURN);
-    let events: Vec<LinkEvent> = core::iter::from_fn(|| world.desk.as_mut().unwrap().poll_event()).collect();
+    sim.pass(TURN);
+    let events: Vec<LinkEvent> = core::iter::from_fn(|| sim.admin.as_mut().unwrap().poll_event()).collect();
     let closed =
         |event: &LinkEvent| matches!(event, LinkEvent::Down { reason: link::DownReason::Closed, .. });
     assert!(events.iter().any(closed), "{events:?}");

@@ -7,9 +7,9 @@ use haystack_wire::message::view::{Change, ViewMessage};
 use super::*;
 
 /// An administrator lets a node go on alone with every group that it knows of.
-fn recover_all(world: &mut World, at: usize) -> Vec<AdminReply> {
-    let now = world.now;
-    let node = world.nodes[at].as_mut().unwrap();
+fn recover_all(sim: &mut NodeSim, at: usize) -> Vec<AdminReply> {
+    let now = sim.now;
+    let node = sim.nodes[at].as_mut().unwrap();
     let map = node.map().unwrap();
     let mut groups = vec![(GroupId::DIRECTORY, map.history)];
     groups.extend(map.partitions.iter().map(|partition| (partition.group, partition.history)));
@@ -19,29 +19,29 @@ fn recover_all(world: &mut World, at: usize) -> Vec<AdminReply> {
 
 #[test]
 fn a_survivor_goes_on_alone_and_who_comes_back_does_no_harm() {
-    let mut world = World::founders(3, 3, 2);
-    world.pass(Duration::from_secs(3));
-    let refused = recover_all(&mut world, 0);
+    let mut sim = NodeSim::founders(3, 3, 2);
+    sim.pass(Duration::from_secs(3));
+    let refused = recover_all(&mut sim, 0);
     assert!(refused.iter().all(|told| matches!(told, AdminReply::Refused(_))), "{refused:?}");
-    let paused = (world.nodes[1].take(), world.nodes[2].take());
-    world.pass(Duration::from_secs(5));
-    let told = recover_all(&mut world, 0);
+    let paused = (sim.nodes[1].take(), sim.nodes[2].take());
+    sim.pass(Duration::from_secs(5));
+    let told = recover_all(&mut sim, 0);
     assert!(told.iter().all(|told| matches!(told, AdminReply::Done(_))), "{told:?}");
-    world.pass(Duration::from_secs(3));
-    assert!(world.node(0).groups().all(Group::leads));
-    let histories: Vec<_> = world.node(0).groups().map(Group::history).collect();
+    sim.pass(Duration::from_secs(3));
+    assert!(sim.node(0).groups().all(Group::leads));
+    let histories: Vec<_> = sim.node(0).groups().map(Group::history).collect();
     assert!(histories.iter().all(|history| history.0 > 0));
     // The two others are a majority of the old views, and were only asleep.
-    (world.nodes[1], world.nodes[2]) = paused;
-    world.pass(Duration::from_secs(60));
-    world.until_whole(3);
-    for node in world.live() {
+    (sim.nodes[1], sim.nodes[2]) = paused;
+    sim.pass(Duration::from_secs(60));
+    sim.until_whole(3);
+    for node in sim.live() {
         let now: Vec<_> = node.groups().map(Group::history).collect();
         assert_eq!(now, histories, "one history, whoever has a replica");
     }
 }
 
-impl World {
+impl NodeSim {
     fn at(&self, node: NodeId) -> usize {
         (0..self.nodes.len()).find(|at| self.nodes[*at].as_ref().is_some_and(|own| own.id() == node)).unwrap()
     }
@@ -69,99 +69,99 @@ fn told(reply: &AdminReply) -> &str {
 
 #[test]
 fn a_partition_that_lost_everything_begins_empty_and_says_so() {
-    let mut world = World::founders(7, 7, 2);
-    world.pass(Duration::from_secs(3));
-    let lost = world.node(0).map().unwrap().partition(GroupId(1)).unwrap().replicas.clone();
-    let places: Vec<usize> = lost.iter().map(|node| world.at(*node)).collect();
-    places.iter().for_each(|at| world.nodes[*at] = None);
-    world.pass(Duration::from_secs(3));
-    let at = (0..7).find(|at| world.nodes[*at].is_some()).unwrap();
+    let mut sim = NodeSim::founders(7, 7, 2);
+    sim.pass(Duration::from_secs(3));
+    let lost = sim.node(0).map().unwrap().partition(GroupId(1)).unwrap().replicas.clone();
+    let places: Vec<usize> = lost.iter().map(|node| sim.at(*node)).collect();
+    places.iter().for_each(|at| sim.nodes[*at] = None);
+    sim.pass(Duration::from_secs(3));
+    let at = (0..7).find(|at| sim.nodes[*at].is_some()).unwrap();
     // The directory may have lost its majority with them.
-    world.recover(at, 0);
-    let reply = world.recover(at, 1);
+    sim.recover(at, 0);
+    let reply = sim.recover(at, 1);
     assert!(matches!(&reply, AdminReply::Done(told) if told.contains("EMPTY")), "{reply:?}");
-    let again = world.recover(at, 1);
+    let again = sim.recover(at, 1);
     assert!(matches!(&again, AdminReply::Refused(told) if told.contains("nothing is lost")), "{again:?}");
-    world.pass(Duration::from_secs(3));
-    let group = world.node(at).worker.group(GroupId(1)).unwrap();
+    sim.pass(Duration::from_secs(3));
+    let group = sim.node(at).worker.group(GroupId(1)).unwrap();
     assert!(group.leads() && group.history() > HistoryId(0));
-    let part = world.node(at).map().unwrap().partition(GroupId(1)).unwrap().clone();
+    let part = sim.node(at).map().unwrap().partition(GroupId(1)).unwrap().clone();
     assert_eq!(part.history, group.history(), "the map says so too");
-    world.pass(Duration::from_secs(40));
-    assert_eq!(world.node(at).map().unwrap().partition(GroupId(1)).unwrap().replicas.len(), 3);
+    sim.pass(Duration::from_secs(40));
+    assert_eq!(sim.node(at).map().unwrap().partition(GroupId(1)).unwrap().replicas.len(), 3);
 }
 
 #[test]
 fn who_has_nothing_leaves_it_to_who_has_something() {
-    let mut world = World::founders(7, 7, 1);
-    world.pass(Duration::from_secs(3));
-    let replicas = world.node(0).map().unwrap().partitions[0].replicas.clone();
-    let stranger = (0..7).find(|at| !replicas.contains(&world.node(*at).id())).unwrap();
-    assert!(told(&world.recover(stranger, 1)).contains("nothing is lost"));
-    assert!(told(&world.recover(stranger, 9)).contains("there is no partition 9"));
-    let (first, second) = (world.at(replicas[0]), world.at(replicas[1]));
-    (world.nodes[first], world.nodes[second]) = (None, None);
-    world.pass(Duration::from_secs(3));
-    assert!(told(&world.recover(stranger, 1)).contains("recover it there"));
-    let left = world.at(replicas[2]);
-    assert!(told(&world.recover(left, 1)).contains("from its local replica"));
-    let (now, old) = (world.now, HistoryId(0));
+    let mut sim = NodeSim::founders(7, 7, 1);
+    sim.pass(Duration::from_secs(3));
+    let replicas = sim.node(0).map().unwrap().partitions[0].replicas.clone();
+    let stranger = (0..7).find(|at| !replicas.contains(&sim.node(*at).id())).unwrap();
+    assert!(told(&sim.recover(stranger, 1)).contains("nothing is lost"));
+    assert!(told(&sim.recover(stranger, 9)).contains("there is no partition 9"));
+    let (first, second) = (sim.at(replicas[0]), sim.at(replicas[1]));
+    (sim.nodes[first], sim.nodes[second]) = (None, None);
+    sim.pass(Duration::from_secs(3));
+    assert!(told(&sim.recover(stranger, 1)).contains("recover it there"));
+    let left = sim.at(replicas[2]);
+    assert!(told(&sim.recover(left, 1)).contains("from its local replica"));
+    let (now, old) = (sim.now, HistoryId(0));
     let late = AdminRequest::Recover { group: GroupId(1), history: old };
-    let reply = world.nodes[left].as_mut().unwrap().admin(now, &late).unwrap();
+    let reply = sim.nodes[left].as_mut().unwrap().admin(now, &late).unwrap();
     assert!(told(&reply).contains("already been recovered"), "{reply:?}");
 }
 
 #[test]
 fn of_two_administrators_at_once_one_prevails_everywhere() {
-    let mut world = World::founders(0, 0, 2);
+    let mut sim = NodeSim::founders(0, 0, 2);
     for at in 0..5 {
         let mut config = Config::new(&format!("n{at}"), addr(at), (0..5).map(addr).collect());
         (config.partitions, config.replicas) = (2, 5);
-        world.add(config, &[]);
+        sim.add(config, &[]);
     }
-    world.pass(Duration::from_secs(3));
-    (0..3).for_each(|at| world.nodes[at] = None);
-    world.pass(Duration::from_secs(3));
+    sim.pass(Duration::from_secs(3));
+    (0..3).for_each(|at| sim.nodes[at] = None);
+    sim.pass(Duration::from_secs(3));
     for group in 0..=2 {
-        let both = [3, 4].map(|at| world.recover(at, group));
+        let both = [3, 4].map(|at| sim.recover(at, group));
         assert!(both.iter().any(|reply| matches!(reply, AdminReply::Done(_))), "{both:?}");
     }
-    world.pass(Duration::from_secs(30));
+    sim.pass(Duration::from_secs(30));
     for group in (0..=2).map(GroupId) {
-        assert_eq!(world.histories(group).len(), 1, "{group}");
-        let map = world.node(3).map().unwrap();
-        assert_eq!(world.node(4).map(), Some(map));
-        assert!(world.live().any(|node| node.worker.group(group).is_some_and(Group::leads)), "{group}");
+        assert_eq!(sim.histories(group).len(), 1, "{group}");
+        let map = sim.node(3).map().unwrap();
+        assert_eq!(sim.node(4).map(), Some(map));
+        assert!(sim.live().any(|node| node.worker.group(group).is_some_and(Group::leads)), "{group}");
     }
 }
 
 #[test]
 fn a_replica_that_missed_a_division_goes_on_with_both_halves() {
-    let mut world = World::founders(5, 5, 1);
-    world.pass(Duration::from_secs(3));
-    let replicas = world.node(0).map().unwrap().partitions[0].replicas.clone();
-    let coordinator = world.node(0).coordinator().unwrap().node;
+    let mut sim = NodeSim::founders(5, 5, 1);
+    sim.pass(Duration::from_secs(3));
+    let replicas = sim.node(0).map().unwrap().partitions[0].replicas.clone();
+    let coordinator = sim.node(0).coordinator().unwrap().node;
     let late = *replicas.iter().rev().find(|node| **node != coordinator).unwrap();
-    let at = world.at(late);
-    world.cut_off(at, true);
-    world.pass(Duration::from_secs(2));
-    let (now, place) = (world.now, world.at(coordinator));
+    let at = sim.at(late);
+    sim.cut_off(at, true);
+    sim.pass(Duration::from_secs(2));
+    let (now, place) = (sim.now, sim.at(coordinator));
     let order = AdminRequest::Order { order: Order::Split { group: GroupId(1) }, dry: false };
-    world.nodes[place].as_mut().unwrap().admin(now, &order);
-    world.pass(Duration::from_secs(3));
-    assert_eq!(world.node(place).map().unwrap().partitions.len(), 2);
+    sim.nodes[place].as_mut().unwrap().admin(now, &order);
+    sim.pass(Duration::from_secs(3));
+    assert_eq!(sim.node(place).map().unwrap().partitions.len(), 2);
     for node in replicas.iter().filter(|node| **node != late) {
-        let at = world.at(*node);
-        world.nodes[at] = None;
+        let at = sim.at(*node);
+        sim.nodes[at] = None;
     }
-    world.cut_off(at, false);
-    world.pass(Duration::from_secs(4));
-    assert_eq!(world.node(at).map().unwrap().partitions.len(), 2, "it knows the map, and not how that came");
-    assert!(matches!(world.recover(at, 1), AdminReply::Done(_)));
-    world.pass(Duration::from_secs(3));
-    let map = world.node(at).map().unwrap();
+    sim.cut_off(at, false);
+    sim.pass(Duration::from_secs(4));
+    assert_eq!(sim.node(at).map().unwrap().partitions.len(), 2, "it knows the map, and not how that came");
+    assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
+    sim.pass(Duration::from_secs(3));
+    let map = sim.node(at).map().unwrap();
     for part in &map.partitions {
-        let group = world.node(at).worker.group(part.group).unwrap();
+        let group = sim.node(at).worker.group(part.group).unwrap();
         assert!(group.leads() && part.history > HistoryId(0) && group.history() == part.history);
         assert_eq!(group.began().slots, Some(part.slots()));
     }
@@ -169,47 +169,47 @@ fn a_replica_that_missed_a_division_goes_on_with_both_halves() {
 
 #[test]
 fn who_was_admitted_while_the_recovered_directory_slept_lives_on_with_its_data() {
-    let mut world = views::grown(1, 4);
+    let mut sim = views::grown(1, 4);
     let settings = Settings { pause_repairs: true, ..Settings::default() };
-    world.order(Order::Set(settings));
-    world.pass(Duration::from_secs(1));
-    let old = world.node(3).id();
-    world.nodes[3] = None;
-    let at = world.join("m0", &[old]);
-    world.cut_off(2, true);
-    world.pass(Duration::from_secs(30));
-    let node = world.node(at).id();
-    let held: Vec<GroupId> = world.node(at).groups().map(Group::id).collect();
+    sim.order(Order::Set(settings));
+    sim.pass(Duration::from_secs(1));
+    let old = sim.node(3).id();
+    sim.nodes[3] = None;
+    let at = sim.join("m0", &[old]);
+    sim.cut_off(2, true);
+    sim.pass(Duration::from_secs(30));
+    let node = sim.node(at).id();
+    let held: Vec<GroupId> = sim.node(at).groups().map(Group::id).collect();
     assert!(!held.is_empty());
-    (world.nodes[0], world.nodes[1]) = (None, None);
-    world.cut_off(2, false);
-    world.pass(Duration::from_secs(4));
-    assert_eq!(world.node(2).map().unwrap().record(node), None, "its directory is older");
-    assert!(told(&world.recover(2, 0)).contains("from its local replica"));
+    (sim.nodes[0], sim.nodes[1]) = (None, None);
+    sim.cut_off(2, false);
+    sim.pass(Duration::from_secs(4));
+    assert_eq!(sim.node(2).map().unwrap().record(node), None, "its directory is older");
+    assert!(told(&sim.recover(2, 0)).contains("from its local replica"));
     for group in &held {
-        assert!(told(&world.recover(at, group.0)).contains("from its local replica"), "{group}");
+        assert!(told(&sim.recover(at, group.0)).contains("from its local replica"), "{group}");
     }
-    world.pass(Duration::from_secs(30));
-    assert_eq!(world.node(at).waits_for(), "");
-    let map = world.node(2).map().unwrap();
+    sim.pass(Duration::from_secs(30));
+    assert_eq!(sim.node(at).waits_for(), "");
+    let map = sim.node(2).map().unwrap();
     let record = map.record(node).unwrap();
     assert_eq!((record.state, &*record.info.name, record.info.addr), (NodeState::Up, "m0", addr(at)));
     for group in held {
         assert!(map.partition(group).unwrap().replicas.contains(&node));
-        assert!(world.live().any(|node| node.worker.group(group).is_some_and(Group::leads)));
+        assert!(sim.live().any(|node| node.worker.group(group).is_some_and(Group::leads)));
     }
 }
 
 #[test]
 fn a_map_of_another_history_ends_nobody_whom_it_does_not_know() {
-    let mut world = World::founders(3, 3, 1);
-    world.pass(Duration::from_secs(3));
-    let before = world.node(0).map().unwrap().clone();
-    let at = world.join("n9", &[]);
-    let node = world.node(at).id();
-    world.pass(Duration::from_secs(3));
-    let now = world.now;
-    let third = world.nodes[0].as_mut().unwrap();
+    let mut sim = NodeSim::founders(3, 3, 1);
+    sim.pass(Duration::from_secs(3));
+    let before = sim.node(0).map().unwrap().clone();
+    let at = sim.join("n9", &[]);
+    let node = sim.node(at).id();
+    sim.pass(Duration::from_secs(3));
+    let now = sim.now;
+    let third = sim.nodes[0].as_mut().unwrap();
     assert!(third.map().unwrap().record(node).is_some());
     let mut recovered = before;
     (recovered.history, recovered.epoch) = (HistoryId(1 << 21), Epoch(1 << 49));
@@ -224,33 +224,33 @@ fn a_map_of_another_history_ends_nobody_whom_it_does_not_know() {
 
 #[test]
 fn who_has_all_of_a_partition_in_a_view_that_the_map_does_not_know_is_found() {
-    let mut world = World::founders(5, 5, 1);
-    world.pass(Duration::from_secs(3));
+    let mut sim = NodeSim::founders(5, 5, 1);
+    sim.pass(Duration::from_secs(3));
     let group = GroupId(1);
-    let before = world.node(0).map().unwrap().clone();
+    let before = sim.node(0).map().unwrap().clone();
     let replicas = &before.partition(group).unwrap().replicas;
-    let has = |at: &usize| replicas.contains(&world.node(*at).id());
+    let has = |at: &usize| replicas.contains(&sim.node(*at).id());
     let (old, others): (Vec<usize>, Vec<usize>) = (0..5).partition(has);
-    let leader = *old.iter().find(|at| world.node(**at).worker.group(group).unwrap().leads()).unwrap();
+    let leader = *old.iter().find(|at| sim.node(**at).worker.group(group).unwrap().leads()).unwrap();
     let stays = *old.iter().find(|at| **at != leader).unwrap();
     let (comes, stranger) = (others[0], others[1]);
-    let next = [leader, stays, comes].map(|at| world.node(at).id()).to_vec();
+    let next = [leader, stays, comes].map(|at| sim.node(at).id()).to_vec();
     let change = Change { plan: PlanId(77), group, view: ViewId(0), replicas: next, division: None };
-    while !world.node(comes).worker.group(group).is_some_and(Group::votes) {
+    while !sim.node(comes).worker.group(group).is_some_and(Group::votes) {
         let message = ViewMessage::Change { change: change.clone(), relayed: false };
-        let (now, from) = (world.now, world.node(stranger).id());
-        world.nodes[leader].as_mut().unwrap().on_view_message(now, from, message);
-        world.pass(TURN);
+        let (now, from) = (sim.now, sim.node(stranger).id());
+        sim.nodes[leader].as_mut().unwrap().on_view_message(now, from, message);
+        sim.pass(TURN);
     }
-    (world.nodes[leader], world.nodes[stays]) = (None, None);
-    world.pass(Duration::from_secs(5));
-    assert_eq!(world.node(stranger).map().unwrap().partition(group), before.partition(group));
-    let status = world.gathered(stranger);
+    (sim.nodes[leader], sim.nodes[stays]) = (None, None);
+    sim.pass(Duration::from_secs(5));
+    assert_eq!(sim.node(stranger).map().unwrap().partition(group), before.partition(group));
+    let status = sim.gathered(stranger);
     let told = status.groups.iter().find(|told| told.group == group).unwrap();
     let left: Vec<NodeId> =
         told.replicas.iter().filter(|replica| replica.report.is_some()).map(|replica| replica.node).collect();
-    assert_eq!(left, [world.node(comes).id()]);
+    assert_eq!(left, [sim.node(comes).id()]);
     assert!(
-        matches!(world.recover(comes, 1), AdminReply::Done(told) if told.contains("from its local replica"))
+        matches!(sim.recover(comes, 1), AdminReply::Done(told) if told.contains("from its local replica"))
     );
 }

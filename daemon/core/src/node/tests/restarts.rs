@@ -4,7 +4,7 @@ use haystack_wire::message::plan::Order;
 
 use super::*;
 
-impl World {
+impl NodeSim {
     fn until(&mut self, limit: Duration, condition: impl Fn(&Self) -> bool) {
         let end = self.now + limit;
         while !condition(self) {
@@ -48,128 +48,128 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-fn ready_cluster(nodes: usize) -> World {
-    let mut world = World::founders(nodes, nodes, 12);
-    world.until(seconds(20), |world| world.live().all(|node| node.readiness().is_ok()));
-    world.pass(seconds(3));
-    world
+fn ready_cluster(nodes: usize) -> NodeSim {
+    let mut sim = NodeSim::founders(nodes, nodes, 12);
+    sim.until(seconds(20), |sim| sim.live().all(|node| node.readiness().is_ok()));
+    sim.pass(seconds(3));
+    sim
 }
 
 #[test]
 fn a_restarted_node_is_ready_only_when_every_group_can_lose_a_replica() {
     for (nodes, clean) in [(3, true), (3, false), (4, true), (6, false)] {
-        let mut world = ready_cluster(nodes);
+        let mut sim = ready_cluster(nodes);
         for at in 0..nodes {
             if clean {
-                world.terminate(at);
-                world.until(seconds(1), |world| world.nodes[at].is_none());
+                sim.terminate(at);
+                sim.until(seconds(1), |sim| sim.nodes[at].is_none());
             }
-            let new = world.replace(at);
-            world.until(seconds(30), |world| world.node(new).readiness().is_ok());
-            assert!(world.redundancy() >= 3, "{nodes} nodes, restart {at}");
+            let new = sim.replace(at);
+            sim.until(seconds(30), |sim| sim.node(new).readiness().is_ok());
+            assert!(sim.redundancy() >= 3, "{nodes} nodes, restart {at}");
         }
     }
 }
 
 #[test]
 fn a_node_that_returns_after_its_groups_shrank_waits_for_them_to_grow() {
-    let mut world = ready_cluster(3);
-    world.terminate(0);
-    world.until(seconds(90), |world| world.node(1).groups().all(|group| group.replicas().len() == 2));
-    let new = world.replace(0);
-    world.until(seconds(30), |world| world.node(new).readiness().is_ok());
-    assert_eq!(world.redundancy(), 3);
+    let mut sim = ready_cluster(3);
+    sim.terminate(0);
+    sim.until(seconds(90), |sim| sim.node(1).groups().all(|group| group.replicas().len() == 2));
+    let new = sim.replace(0);
+    sim.until(seconds(30), |sim| sim.node(new).readiness().is_ok());
+    assert_eq!(sim.redundancy(), 3);
 }
 
 #[test]
 fn survivors_stay_ready_when_a_peer_dies() {
-    let mut world = ready_cluster(3);
-    world.events.iter_mut().for_each(Vec::clear);
-    world.nodes[0] = None;
-    world.pass(seconds(20));
-    assert!(!world.events.iter().flatten().any(|event| matches!(event, Event::NotReady(_))));
+    let mut sim = ready_cluster(3);
+    sim.events.iter_mut().for_each(Vec::clear);
+    sim.nodes[0] = None;
+    sim.pass(seconds(20));
+    assert!(!sim.events.iter().flatten().any(|event| matches!(event, Event::NotReady(_))));
 }
 
 #[test]
 fn an_isolated_node_without_replicas_is_not_ready() {
-    let mut world = ready_cluster(3);
-    let spare = world.join("spare", &[]);
-    world.until(seconds(5), |world| world.node(spare).readiness().is_ok());
-    world.cut_off(spare, true);
-    world.until(seconds(3), |world| world.node(spare).readiness() == Err(Unready::Isolated));
+    let mut sim = ready_cluster(3);
+    let spare = sim.join("spare", &[]);
+    sim.until(seconds(5), |sim| sim.node(spare).readiness().is_ok());
+    sim.cut_off(spare, true);
+    sim.until(seconds(3), |sim| sim.node(spare).readiness() == Err(Unready::Isolated));
 }
 
 #[test]
 fn a_shutdown_right_after_a_crash_and_restart_waits_for_the_repair() {
-    let mut world = ready_cluster(3);
-    world.replace(0);
-    world.terminate(1);
-    world.until(seconds(30), |world| world.nodes[1].is_none());
-    assert_eq!(world.redundancy(), 2);
+    let mut sim = ready_cluster(3);
+    sim.replace(0);
+    sim.terminate(1);
+    sim.until(seconds(30), |sim| sim.nodes[1].is_none());
+    assert_eq!(sim.redundancy(), 2);
 }
 
 #[test]
 fn two_of_five_nodes_that_stop_together_leave_every_majority_intact() {
-    let mut world = ready_cluster(5);
-    world.terminate(1);
-    world.terminate(2);
-    world.until(seconds(10), |world| world.live().count() == 3);
-    world.until(seconds(10), |world| world.redundancy() == 3);
+    let mut sim = ready_cluster(5);
+    sim.terminate(1);
+    sim.terminate(2);
+    sim.until(seconds(10), |sim| sim.live().count() == 3);
+    sim.until(seconds(10), |sim| sim.redundancy() == 3);
 }
 
 #[test]
 fn the_wait_for_a_repair_is_bounded_and_a_second_request_ends_it() {
     for insists in [false, true] {
-        let mut world = ready_cluster(4);
-        let mut settings = world.node(0).map().unwrap().settings;
+        let mut sim = ready_cluster(4);
+        let mut settings = sim.node(0).map().unwrap().settings;
         settings.repair_after_ms = Some(600_000);
-        world.ask(0, AdminRequest::Order { order: Order::Set(settings), dry: false });
-        world.nodes[0] = None;
-        world.terminate(1);
-        world.pass(seconds(10));
-        assert!(world.events[1].contains(&Event::AwaitingRepair));
-        assert!(!world.events[1].contains(&Event::HandingOver));
+        sim.ask(0, AdminRequest::Order { order: Order::Set(settings), dry: false });
+        sim.nodes[0] = None;
+        sim.terminate(1);
+        sim.pass(seconds(10));
+        assert!(sim.events[1].contains(&Event::AwaitingRepair));
+        assert!(!sim.events[1].contains(&Event::HandingOver));
         if insists {
-            world.terminate(1);
+            sim.terminate(1);
         }
-        world.until(if insists { seconds(3) } else { REPAIR_WAIT_MAX }, |world| world.nodes[1].is_none());
+        sim.until(if insists { seconds(3) } else { REPAIR_WAIT_MAX }, |sim| sim.nodes[1].is_none());
     }
 }
 
 #[test]
 fn a_whole_cluster_stops_quickly() {
     for (nodes, stagger_ms) in [(3, 0), (5, 0), (5, 50), (3, 500)] {
-        let mut world = ready_cluster(nodes);
+        let mut sim = ready_cluster(nodes);
         for at in 0..nodes {
-            world.terminate(at);
-            let next = world.now + Duration::from_millis(stagger_ms);
-            world.until(seconds(1), |world| world.now >= next);
+            sim.terminate(at);
+            let next = sim.now + Duration::from_millis(stagger_ms);
+            sim.until(seconds(1), |sim| sim.now >= next);
         }
-        world.until(seconds(3), |world| world.live().count() == 0);
+        sim.until(seconds(3), |sim| sim.live().count() == 0);
     }
 }
 
 #[test]
 fn leaders_rebalance_after_a_restart_and_after_a_network_cut() {
-    let mut world = ready_cluster(3);
-    world.replace(0);
-    world.until(seconds(20), |world| world.leader_counts() == [4, 4, 4]);
-    world.pass(seconds(120));
-    world.cut_off(1, true);
-    world.pass(seconds(2));
-    world.cut_off(1, false);
-    world.pass(seconds(1));
-    assert_eq!(world.leader_counts()[0], 0);
-    world.until(seconds(20), |world| world.leader_counts() == [4, 4, 4]);
+    let mut sim = ready_cluster(3);
+    sim.replace(0);
+    sim.until(seconds(20), |sim| sim.leader_counts() == [4, 4, 4]);
+    sim.pass(seconds(120));
+    sim.cut_off(1, true);
+    sim.pass(seconds(2));
+    sim.cut_off(1, false);
+    sim.pass(seconds(1));
+    assert_eq!(sim.leader_counts()[0], 0);
+    sim.until(seconds(20), |sim| sim.leader_counts() == [4, 4, 4]);
 }
 
 #[test]
 fn a_manual_leader_transfer_lasts() {
-    let mut world = ready_cluster(3);
-    let node = world.node(0).id();
+    let mut sim = ready_cluster(3);
+    let node = sim.node(0).id();
     let follows = |group: &&Group| !group.leads() && group.id() != GroupId::DIRECTORY;
-    let group = world.node(0).groups().find(follows).unwrap().id();
-    world.ask(0, AdminRequest::Order { order: Order::Lead { group, node }, dry: false });
-    world.pass(seconds(30));
-    assert_eq!(world.leader_counts()[0], 5);
+    let group = sim.node(0).groups().find(follows).unwrap().id();
+    sim.ask(0, AdminRequest::Order { order: Order::Lead { group, node }, dry: false });
+    sim.pass(seconds(30));
+    assert_eq!(sim.leader_counts()[0], 5);
 }

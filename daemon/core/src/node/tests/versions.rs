@@ -7,20 +7,20 @@ use super::*;
 
 #[test]
 fn a_node_of_a_later_release_takes_its_part_and_what_only_it_knows_is_dropped_and_counted() {
-    let mut world = World::founders(3, 3, 4);
-    world.pass(Duration::from_secs(3));
+    let mut sim = NodeSim::founders(3, 3, 4);
+    sim.pass(Duration::from_secs(3));
     let mut config = Config::new("later", addr(3), Vec::new());
     config.seeds = vec![addr(0), addr(1)];
     config.links.versions = Versions { min: VERSIONS.max, max: VERSIONS.max + 1 };
-    let later = world.add(config, &[]);
-    world.pass(Duration::from_secs(15));
-    assert_eq!(world.state_of(world.node(later).id()), Some(NodeState::Up));
-    assert!(world.node(later).groups().count() >= 2, "it has replicas");
+    let later = sim.add(config, &[]);
+    sim.pass(Duration::from_secs(15));
+    assert_eq!(sim.state_of(sim.node(later).id()), Some(NodeState::Up));
+    assert!(sim.node(later).groups().count() >= 2, "it has replicas");
 
     // Messages of kinds that only a later release has, in every class.
-    let before: Vec<u64> = (0..3).map(|at| world.node(at).stats().drop_malformed).collect();
-    let (now, ids) = (world.now, [0, 1, 2].map(|at| world.node(at).id()));
-    let node = world.nodes[later].as_mut().unwrap();
+    let before: Vec<u64> = (0..3).map(|at| sim.node(at).stats().drop_malformed).collect();
+    let (now, ids) = (sim.now, [0, 1, 2].map(|at| sim.node(at).id()));
+    let node = sim.nodes[later].as_mut().unwrap();
     for id in ids {
         let link = node.transport.endpoint_mut().link_to(id).unwrap();
         for class in Class::ALL {
@@ -30,12 +30,11 @@ fn a_node_of_a_later_release_takes_its_part_and_what_only_it_knows_is_dropped_an
                 .unwrap();
         }
     }
-    world.pass(Duration::from_secs(5));
-    let after: Vec<u64> = (0..3).map(|at| world.node(at).stats().drop_malformed).collect();
+    sim.pass(Duration::from_secs(5));
+    let after: Vec<u64> = (0..3).map(|at| sim.node(at).stats().drop_malformed).collect();
     assert_eq!(after, before.iter().map(|count| count + 4).collect::<Vec<_>>());
     assert!(
-        world
-            .live()
+        sim.live()
             .all(|node| node.readiness().is_ok() && node.groups().all(|group| group.leader().is_some()))
     );
 }

@@ -11,7 +11,7 @@ use haystack_wire::message::view::{Change, ViewMessage};
 use super::*;
 use crate::group::ReplyTo;
 
-impl World {
+impl NodeSim {
     /// An administrator orders something of the coordinator.
     pub(super) fn order(&mut self, order: Order) {
         let coordinator = self.live().find(|node| !node.cuts_off()).and_then(Node::coordinator).unwrap().node;
@@ -56,51 +56,51 @@ impl Node {
 }
 
 /// Three founders and more that joined, with everything level.
-pub(super) fn grown(more: usize, partitions: u32) -> World {
-    let mut world = World::founders(3, 3, partitions);
-    world.pass(Duration::from_secs(3));
+pub(super) fn grown(more: usize, partitions: u32) -> NodeSim {
+    let mut sim = NodeSim::founders(3, 3, partitions);
+    sim.pass(Duration::from_secs(3));
     for number in 0..more {
-        world.join(&format!("m{number}"), &[]);
+        sim.join(&format!("m{number}"), &[]);
     }
-    world.pass(Duration::from_secs(20));
-    world.until_whole(3);
-    world
+    sim.pass(Duration::from_secs(20));
+    sim.until_whole(3);
+    sim
 }
 
 #[test]
 fn daemons_that_join_are_given_their_part() {
-    let world = grown(3, 8);
+    let sim = grown(3, 8);
     for at in 0..6 {
-        let data = world.node(at).groups().filter(|group| group.id() != GroupId::DIRECTORY).count();
+        let data = sim.node(at).groups().filter(|group| group.id() != GroupId::DIRECTORY).count();
         assert_eq!(data, 4, "of 8 partitions times 3 replicas on 6 nodes: node {at}");
     }
 }
 
 #[test]
 fn a_drained_node_holds_nothing_and_everything_is_whole() {
-    let mut world = grown(2, 4);
-    let node = world.node(1).id();
-    world.order(Order::Drain { node });
-    world.pass(Duration::from_secs(15));
-    world.until_whole(3);
-    assert_eq!(world.held(1), 0);
-    assert_eq!(world.state_of(node), Some(NodeState::Draining));
+    let mut sim = grown(2, 4);
+    let node = sim.node(1).id();
+    sim.order(Order::Drain { node });
+    sim.pass(Duration::from_secs(15));
+    sim.until_whole(3);
+    assert_eq!(sim.held(1), 0);
+    assert_eq!(sim.state_of(node), Some(NodeState::Draining));
 }
 
 #[test]
 fn what_a_dead_node_held_is_replaced_whoever_it_was() {
-    let mut world = grown(2, 4);
+    let mut sim = grown(2, 4);
     for _ in 0..2 {
         // The coordinator each time.
-        let coordinator = world.live().next().unwrap().coordinator().unwrap().node;
+        let coordinator = sim.live().next().unwrap().coordinator().unwrap().node;
         let at =
-            (0..5).find(|at| world.nodes[*at].as_ref().is_some_and(|node| node.id() == coordinator)).unwrap();
-        world.nodes[at] = None;
+            (0..5).find(|at| sim.nodes[*at].as_ref().is_some_and(|node| node.id() == coordinator)).unwrap();
+        sim.nodes[at] = None;
         // A minute after that nobody is expected back, and the directory gets smaller.
-        world.pass(Duration::from_secs(100));
-        world.until_whole(3);
-        let replicas = &world.live().next().unwrap().map().unwrap().directory.replicas;
-        let live = replicas.iter().filter(|node| world.live().any(|other| other.id() == **node)).count();
+        sim.pass(Duration::from_secs(100));
+        sim.until_whole(3);
+        let replicas = &sim.live().next().unwrap().map().unwrap().directory.replicas;
+        let live = replicas.iter().filter(|node| sim.live().any(|other| other.id() == **node)).count();
         assert!(
             (live - 1) * 2 > replicas.len(),
             "the directory can lose one more: {live} of {}",
@@ -111,72 +111,72 @@ fn what_a_dead_node_held_is_replaced_whoever_it_was() {
 
 #[test]
 fn a_partition_becomes_two_on_the_same_nodes() {
-    let mut world = World::founders(3, 3, 2);
-    world.pass(Duration::from_secs(3));
-    world.order(Order::Split { group: GroupId(1) });
-    world.pass(Duration::from_secs(3));
-    world.until_whole(3);
-    let map = world.node(0).map().unwrap();
+    let mut sim = NodeSim::founders(3, 3, 2);
+    sim.pass(Duration::from_secs(3));
+    sim.order(Order::Split { group: GroupId(1) });
+    sim.pass(Duration::from_secs(3));
+    sim.until_whole(3);
+    let map = sim.node(0).map().unwrap();
     let numbers: Vec<u32> = map.partitions.iter().map(|partition| partition.group.0).collect();
     assert_eq!(numbers, [1, 3, 2]);
-    assert!((0..3).all(|at| world.held(at) == 4));
+    assert!((0..3).all(|at| sim.held(at) == 4));
 }
 
 #[test]
 fn whoever_refuses_clients_of_slots_that_were_given_away_knows_the_new_map_at_once() {
-    let mut world = World::founders(7, 7, 4);
-    world.pass(Duration::from_secs(3));
-    world.order(Order::Split { group: GroupId(1) });
-    let holds = |world: &World| world.live().any(|node| node.hosts(GroupId(5)));
+    let mut sim = NodeSim::founders(7, 7, 4);
+    sim.pass(Duration::from_secs(3));
+    sim.order(Order::Split { group: GroupId(1) });
+    let holds = |sim: &NodeSim| sim.live().any(|node| node.hosts(GroupId(5)));
     let knows = |node: &Node| node.map().unwrap().partition(GroupId(5)).is_some();
-    while !holds(&world) {
-        world.pass(TURN);
+    while !holds(&sim) {
+        sim.pass(TURN);
     }
     // A leader, its followers' word that they have the state, a report, a decision and the map take nine ways.
-    world.pass(10 * TURN);
-    assert!(world.live().filter(|node| node.hosts(GroupId(1))).all(knows));
+    sim.pass(10 * TURN);
+    assert!(sim.live().filter(|node| node.hosts(GroupId(1))).all(knows));
 }
 
 /// Two daemons go on after all whom a third was told of are gone, and that one starts anew.
-fn restarted(drained: bool) -> World {
-    let mut world = grown(3, 2);
+fn restarted(drained: bool) -> NodeSim {
+    let mut sim = grown(3, 2);
     for at in 0..3 {
-        let node = world.node(at).id();
-        world.order(Order::Drain { node });
-        world.pass(Duration::from_secs(10));
+        let node = sim.node(at).id();
+        sim.order(Order::Drain { node });
+        sim.pass(Duration::from_secs(10));
     }
-    world.pass(Duration::from_secs(20));
-    let old = world.node(5).id();
+    sim.pass(Duration::from_secs(20));
+    let old = sim.node(5).id();
     if drained {
-        world.order(Order::Drain { node: old });
-        world.pass(Duration::from_secs(20));
+        sim.order(Order::Drain { node: old });
+        sim.pass(Duration::from_secs(20));
     }
-    let members = world.nodes[5].as_ref().unwrap().control.cluster().bootstrap().members().to_vec();
-    (0..3).chain([5]).for_each(|at| world.nodes[at] = None);
+    let members = sim.nodes[5].as_ref().unwrap().control.cluster().bootstrap().members().to_vec();
+    (0..3).chain([5]).for_each(|at| sim.nodes[at] = None);
     let mut config = Config::new("m2", addr(5), Vec::new());
     config.seeds = vec![addr(0), addr(1)];
-    let grant = crate::directory::life::Grant::Joined { cluster: world.node(3).cluster().unwrap() };
+    let grant = crate::directory::life::Grant::Joined { cluster: sim.node(3).cluster().unwrap() };
     let mut life = Life { grant, members, ..Life::fresh(&config.name) };
     life.begin(old);
     let node = NodeId([66; 16]);
     life.begin(node);
     let identity = Identity { node, boot: Boot::default(), life };
     let log = Logger::root(slog::Discard, o!());
-    world.nodes[5] = Some(Node::new(config, identity, world.now, Rng::from_u64(66), log));
-    world
+    sim.nodes[5] = Some(Node::new(config, identity, sim.now, Rng::from_u64(66), log));
+    sim
 }
 
 #[test]
 fn a_restarted_daemon_is_admitted_though_all_whom_it_was_told_of_are_gone() {
     for drained in [true, false] {
-        let mut world = restarted(drained);
+        let mut sim = restarted(drained);
         // Of those that could testify to the end of its predecessor, most ended with it.
-        world.pass(Duration::from_secs(30));
-        assert_eq!(world.node(5).standing(), Standing::Member, "{drained}: {}", world.node(5).waits_for());
+        sim.pass(Duration::from_secs(30));
+        assert_eq!(sim.node(5).standing(), Standing::Member, "{drained}: {}", sim.node(5).waits_for());
     }
 }
 
-impl World {
+impl NodeSim {
     /// Has a group's leader carry out a command.
     fn propose(&mut self, group: GroupId, command: &Command) {
         let now = self.now;
@@ -194,22 +194,22 @@ impl World {
 
 #[test]
 fn who_comes_to_a_divided_partition_and_goes_through_its_log_has_the_same_state() {
-    let mut world = grown(1, 1);
+    let mut sim = grown(1, 1);
     let group = GroupId(1);
-    world.propose(group, &Command::OpenSession);
+    sim.propose(group, &Command::OpenSession);
     let session = SessionId { group, index: LogIndex(0) };
     for (seq, key) in (1..).zip(["a", "b", "c", "d"]) {
         let write = Write::Put { key: key.into(), value: "v".into() };
-        world.propose(group, &Command::Write { session, seq, ack_below: seq, write });
+        sim.propose(group, &Command::Write { session, seq, ack_below: seq, write });
     }
-    world.order(Order::Split { group });
-    world.pass(Duration::from_secs(3));
-    let map = world.node(0).map().unwrap();
+    sim.order(Order::Split { group });
+    sim.pass(Duration::from_secs(3));
+    let map = sim.node(0).map().unwrap();
     let leaves = map.partition(group).unwrap().replicas[2];
-    world.order(Order::Drain { node: leaves });
-    world.pass(Duration::from_secs(10));
-    world.until_whole(3);
-    let states: BTreeSet<u128> = world
+    sim.order(Order::Drain { node: leaves });
+    sim.pass(Duration::from_secs(10));
+    sim.until_whole(3);
+    let states: BTreeSet<u128> = sim
         .live()
         .filter_map(|node| node.worker.group(group))
         .map(|group| group.machine().digest())
@@ -219,42 +219,42 @@ fn who_comes_to_a_divided_partition_and_goes_through_its_log_has_the_same_state(
 
 #[test]
 fn plans_follow_each_other_at_once() {
-    let mut world = grown(2, 64);
-    let node = world.node(4).id();
-    assert!(world.held(4) > 4 * Settings::default().max_concurrent_repairs as usize);
-    world.order(Order::Drain { node });
-    let start = world.now;
-    while world.held(4) > 0 {
-        world.pass(TURN);
+    let mut sim = grown(2, 64);
+    let node = sim.node(4).id();
+    assert!(sim.held(4) > 4 * Settings::default().max_concurrent_repairs as usize);
+    sim.order(Order::Drain { node });
+    let start = sim.now;
+    while sim.held(4) > 0 {
+        sim.pass(TURN);
     }
     // Five rounds of some ways each, without waiting for anybody's period.
-    assert!(world.now - start < Duration::from_millis(1_500), "{:?}", world.now - start);
+    assert!(sim.now - start < Duration::from_millis(1_500), "{:?}", sim.now - start);
 }
 
 #[test]
 fn two_that_left_a_group_do_not_send_its_clients_to_each_other() {
-    let mut world = World::founders(5, 5, 1);
-    world.pass(Duration::from_secs(3));
+    let mut sim = NodeSim::founders(5, 5, 1);
+    sim.pass(Duration::from_secs(3));
     let group = GroupId(1);
-    let without: Vec<usize> = (0..5).filter(|at| !world.node(*at).hosts(group)).collect();
+    let without: Vec<usize> = (0..5).filter(|at| !sim.node(*at).hosts(group)).collect();
     let [one, other] = without[..] else { panic!("three of five have a replica") };
     for (at, named) in [(one, other), (other, one)] {
-        let named = world.node(named).id();
-        world.nodes[at].as_mut().unwrap().router.set_route(group, named);
-        let Node { router, transport, worker, control, .. } = world.nodes[at].as_mut().unwrap();
+        let named = sim.node(named).id();
+        sim.nodes[at].as_mut().unwrap().router.set_route(group, named);
+        let Node { router, transport, worker, control, .. } = sim.nodes[at].as_mut().unwrap();
         let asked = router
-            .guess_leader(&Context { now: world.now, transport, worker }, control.cluster(), group)
+            .guess_leader(&Context { now: sim.now, transport, worker }, control.cluster(), group)
             .unwrap();
-        assert!(world.node(at).worker.voters_of(group).contains(&asked));
+        assert!(sim.node(at).worker.voters_of(group).contains(&asked));
     }
 }
 
 #[test]
 fn a_replica_that_the_map_ended_never_votes_in_its_view_again() {
-    let mut world = World::founders(3, 3, 1);
-    world.pass(Duration::from_secs(3));
-    let now = world.now;
-    let node = world.nodes[2].as_mut().unwrap();
+    let mut sim = NodeSim::founders(3, 3, 1);
+    sim.pass(Duration::from_secs(3));
+    let now = sim.now;
+    let node = sim.nodes[2].as_mut().unwrap();
     let start = node.worker.group(GroupId(1)).unwrap().began();
     let old = node.map().unwrap().clone();
     let mut map = old.clone();
@@ -276,61 +276,60 @@ fn a_replica_that_the_map_ended_never_votes_in_its_view_again() {
 
 #[test]
 fn what_a_split_left_is_found_by_who_recovers() {
-    let mut world = World::founders(3, 3, 1);
-    world.pass(Duration::from_secs(3));
-    world.order(Order::Split { group: GroupId(1) });
+    let mut sim = NodeSim::founders(3, 3, 1);
+    sim.pass(Duration::from_secs(3));
+    sim.order(Order::Split { group: GroupId(1) });
     let new = GroupId(2);
-    while !world.live().any(|node| node.hosts(new)) {
-        world.pass(TURN);
+    while !sim.live().any(|node| node.hosts(new)) {
+        sim.pass(TURN);
     }
-    let keeps = (0..3).find(|at| world.node(*at).hosts(new)).unwrap();
-    assert!(world.node(keeps).map().unwrap().partition(new).is_none());
-    (0..3).filter(|other| *other != keeps).for_each(|other| world.nodes[other] = None);
-    world.pass(Duration::from_secs(15));
+    let keeps = (0..3).find(|at| sim.node(*at).hosts(new)).unwrap();
+    assert!(sim.node(keeps).map().unwrap().partition(new).is_none());
+    (0..3).filter(|other| *other != keeps).for_each(|other| sim.nodes[other] = None);
+    sim.pass(Duration::from_secs(15));
     // What `haystackctl recover` does: all groups of the map, the newest first.
     let groups: Vec<GroupId> =
-        world.node(keeps).map().unwrap().partitions.iter().map(|part| part.group).collect();
-    let now = world.now;
-    let node = world.nodes[keeps].as_mut().unwrap();
+        sim.node(keeps).map().unwrap().partitions.iter().map(|part| part.group).collect();
+    let now = sim.now;
+    let node = sim.nodes[keeps].as_mut().unwrap();
     for group in core::iter::once(GroupId::DIRECTORY).chain(groups) {
         let history = HistoryId(0);
         node.admin(now, &AdminRequest::Recover { group, history }).unwrap();
     }
-    world.pass(Duration::from_secs(60));
-    let node = world.node(keeps);
+    sim.pass(Duration::from_secs(60));
+    let node = sim.node(keeps);
     let map = node.map().unwrap();
     assert!(map.partitions.iter().all(|part| part.history > HistoryId(0)), "the map says who serves");
 }
 
 #[test]
 fn a_view_whose_next_one_lost_its_majority_can_be_recovered() {
-    let mut world = World::founders(7, 7, 1);
-    world.pass(Duration::from_secs(3));
+    let mut sim = NodeSim::founders(7, 7, 1);
+    sim.pass(Duration::from_secs(3));
     let group = GroupId(1);
-    let leads =
-        |world: &World| (0..7).find(|at| world.node(*at).worker.group(group).is_some_and(Group::leads));
-    let at = leads(&world).unwrap();
-    let (leader, view) = (world.node(at).id(), world.node(at).worker.group(group).unwrap().view());
+    let leads = |sim: &NodeSim| (0..7).find(|at| sim.node(*at).worker.group(group).is_some_and(Group::leads));
+    let at = leads(&sim).unwrap();
+    let (leader, view) = (sim.node(at).id(), sim.node(at).worker.group(group).unwrap().view());
     let stays =
-        *world.node(at).worker.group(group).unwrap().replicas().iter().find(|node| **node != leader).unwrap();
+        *sim.node(at).worker.group(group).unwrap().replicas().iter().find(|node| **node != leader).unwrap();
     let replicas = vec![leader, stays];
     // From three to two, as when the degree is lowered.
     let change = Change { plan: PlanId(77), group, view, replicas, division: None };
-    while !world.node(at).worker.group(group).unwrap().broadcast().stopped() {
-        let now = world.now;
-        world.nodes[at].as_mut().unwrap().on_view_message(
+    while !sim.node(at).worker.group(group).unwrap().broadcast().stopped() {
+        let now = sim.now;
+        sim.nodes[at].as_mut().unwrap().on_view_message(
             now,
             leader,
             ViewMessage::Change { change: change.clone(), relayed: false },
         );
-        world.pass(TURN);
+        sim.pass(TURN);
     }
     // One of three replicas dies.
-    let dies = (0..7).find(|at| world.node(*at).id() == stays).unwrap();
-    world.nodes[dies] = None;
-    world.pass(Duration::from_secs(120));
-    let now = world.now;
-    let node = world.nodes[at].as_mut().unwrap();
+    let dies = (0..7).find(|at| sim.node(*at).id() == stays).unwrap();
+    sim.nodes[dies] = None;
+    sim.pass(Duration::from_secs(120));
+    let now = sim.now;
+    let node = sim.nodes[at].as_mut().unwrap();
     let own = node.worker.group(group).unwrap();
     let serves = own.leads() && !own.broadcast().stopped();
     let reply = node.admin(now, &AdminRequest::Recover { group, history: HistoryId(0) }).unwrap();
@@ -339,27 +338,26 @@ fn a_view_whose_next_one_lost_its_majority_can_be_recovered() {
 
 #[test]
 fn a_newcomer_that_dies_at_the_stop_sign_leaves_a_cure() {
-    let mut world = World::founders(1, 1, 1);
-    world.pass(Duration::from_secs(3));
-    world.join("m0", &[]);
-    let ends = |world: &World| {
-        world
-            .node(0)
+    let mut sim = NodeSim::founders(1, 1, 1);
+    sim.pass(Duration::from_secs(3));
+    sim.join("m0", &[]);
+    let ends = |sim: &NodeSim| {
+        sim.node(0)
             .groups()
             .find(|group| group.id() != GroupId::DIRECTORY && group.broadcast().stopped())
             .map(Group::id)
     };
     let mut turns = 0;
-    while ends(&world).is_none() {
-        world.pass(TURN);
+    while ends(&sim).is_none() {
+        sim.pass(TURN);
         turns += 1;
         assert!(turns < 6000, "never grows");
     }
-    let group = ends(&world).unwrap();
-    world.nodes[1] = None;
-    world.pass(Duration::from_secs(300));
-    let now = world.now;
-    let node = world.nodes[0].as_mut().unwrap();
+    let group = ends(&sim).unwrap();
+    sim.nodes[1] = None;
+    sim.pass(Duration::from_secs(300));
+    let now = sim.now;
+    let node = sim.nodes[0].as_mut().unwrap();
     let own = node.worker.group(group).unwrap();
     let serves = own.leads() && !own.broadcast().stopped();
     let reply = node.admin(now, &AdminRequest::Recover { group, history: HistoryId(0) }).unwrap();
@@ -368,54 +366,54 @@ fn a_newcomer_that_dies_at_the_stop_sign_leaves_a_cure() {
 
 #[test]
 fn a_split_is_known_though_its_leader_does_not_reach_the_coordinator() {
-    let mut world = World::founders(7, 7, 1);
-    world.pass(Duration::from_secs(3));
+    let mut sim = NodeSim::founders(7, 7, 1);
+    sim.pass(Duration::from_secs(3));
     let (group, new) = (GroupId(1), GroupId(2));
-    let coordinator = world.node(0).coordinator().unwrap().node;
-    let place = |world: &World, id: NodeId| (0..7).find(|at| world.node(*at).id() == id).unwrap();
-    let replicas = world.node(0).map().unwrap().partition(group).unwrap().replicas.clone();
-    if world.node(place(&world, coordinator)).worker.group(group).is_some_and(Group::leads) {
+    let coordinator = sim.node(0).coordinator().unwrap().node;
+    let place = |sim: &NodeSim, id: NodeId| (0..7).find(|at| sim.node(*at).id() == id).unwrap();
+    let replicas = sim.node(0).map().unwrap().partition(group).unwrap().replicas.clone();
+    if sim.node(place(&sim, coordinator)).worker.group(group).is_some_and(Group::leads) {
         let node = *replicas.iter().find(|id| **id != coordinator).unwrap();
-        world.order(Order::Lead { group, node });
-        world.pass(Duration::from_secs(2));
+        sim.order(Order::Lead { group, node });
+        sim.pass(Duration::from_secs(2));
     }
-    let leader = (0..7).find(|at| world.node(*at).worker.group(group).is_some_and(Group::leads)).unwrap();
-    let office = place(&world, coordinator);
+    let leader = (0..7).find(|at| sim.node(*at).worker.group(group).is_some_and(Group::leads)).unwrap();
+    let office = place(&sim, coordinator);
     assert_ne!(leader, office);
-    world.order(Order::Split { group });
-    while !world.live().any(|node| node.hosts(new)) {
-        world.pass(TURN);
+    sim.order(Order::Split { group });
+    while !sim.live().any(|node| node.hosts(new)) {
+        sim.pass(TURN);
     }
-    world.network.cut_both(leader, office);
-    world.pass(Duration::from_secs(120));
+    sim.network.cut_both(leader, office);
+    sim.pass(Duration::from_secs(120));
     assert!(
-        world.live().any(|node| node.map().unwrap().partition(new).is_some()),
+        sim.live().any(|node| node.map().unwrap().partition(new).is_some()),
         "nobody finds half of the keys"
     );
 }
 
 #[test]
 fn who_slept_while_all_whom_its_directory_knows_were_replaced_finds_the_cluster() {
-    let mut world = grown(1, 4);
-    let asleep = world.nodes[2].take();
+    let mut sim = grown(1, 4);
+    let asleep = sim.nodes[2].take();
     // The spare node gets what it had.
-    world.pass(Duration::from_secs(30));
+    sim.pass(Duration::from_secs(30));
     for at in [0, 1] {
-        let old = world.nodes[at].take().unwrap().id();
-        let mut config = Config::new(&format!("n{at}"), addr(world.nodes.len()), Vec::new());
+        let old = sim.nodes[at].take().unwrap().id();
+        let mut config = Config::new(&format!("n{at}"), addr(sim.nodes.len()), Vec::new());
         config.seeds = vec![addr(3)];
-        world.add(config, &[old]);
-        world.pass(Duration::from_secs(30));
+        sim.add(config, &[old]);
+        sim.pass(Duration::from_secs(30));
     }
-    let directory = world.node(3).map().unwrap().directory.replicas.clone();
-    assert!([3, 4, 5].iter().all(|at| directory.contains(&world.node(*at).id())), "{directory:?}");
-    world.nodes[2] = asleep;
-    world.events[2].clear();
-    world.pass(Duration::from_secs(30));
-    assert_eq!(world.node(2).map(), world.node(3).map());
-    assert!(world.node(2).readiness().is_ok());
-    world.until_whole(3);
-    for group in world.node(2).groups() {
+    let directory = sim.node(3).map().unwrap().directory.replicas.clone();
+    assert!([3, 4, 5].iter().all(|at| directory.contains(&sim.node(*at).id())), "{directory:?}");
+    sim.nodes[2] = asleep;
+    sim.events[2].clear();
+    sim.pass(Duration::from_secs(30));
+    assert_eq!(sim.node(2).map(), sim.node(3).map());
+    assert!(sim.node(2).readiness().is_ok());
+    sim.until_whole(3);
+    for group in sim.node(2).groups() {
         assert!(group.leader().is_some(), "{} is of a view that nobody knows any more", group.id());
     }
 }

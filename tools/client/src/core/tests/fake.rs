@@ -34,7 +34,7 @@ pub(super) enum Act {
     ServeSilently,
     /// Loses the request.
     Ignore,
-    /// Keeps the request until [`World::release`].
+    /// Keeps the request until [`ClientSim::release`].
     Keep,
     /// Refuses it.
     Refuse(Refusal),
@@ -70,7 +70,7 @@ impl Daemon {
 }
 
 /// Fake daemons, one client, and the network between them.
-pub(super) struct World {
+pub(super) struct ClientSim {
     pub(super) now: Instant,
     pub(super) client: Client,
     pub(super) daemons: Vec<Daemon>,
@@ -109,7 +109,7 @@ fn endpoint(node: NodeId, now: Instant, rng: &mut Rng) -> Endpoint {
     Endpoint::new(config, now, rng.fork())
 }
 
-impl World {
+impl ClientSim {
     /// A cluster of `daemons` daemons and `partitions` partitions, and a client that knows all their addresses.
     pub(super) fn new(seed: u64, daemons: usize, partitions: u32) -> Self {
         Self::with(seed, daemons, partitions, |_| {})

@@ -5,7 +5,7 @@ use haystack_wire::message::membership::Beat;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::Duration;
 
-use super::world::{at, detectors, id, ms};
+use super::harness::{at, detectors, id, ms};
 use crate::membership::detector::{Detector, DetectorTiming, FLOORS_LIMIT, Output, PEERS_LIMIT};
 
 fn detector(peers: usize) -> Detector {
@@ -117,9 +117,9 @@ fn at_most_twenty_heartbeats_a_second_whenever_it_is_woken() {
 
 #[test]
 fn heartbeats_are_regular_and_say_when_the_peer_was_heard() {
-    let mut world = detectors(1, 3);
-    world.run(ms(60_000));
-    assert!(world.shared.sent.values().all(|sent| (599..=600).contains(sent)), "{:?}", world.shared.sent);
+    let mut sim = detectors(1, 3);
+    sim.run(ms(60_000));
+    assert!(sim.shared.sent.values().all(|sent| (599..=600).contains(sent)), "{:?}", sim.shared.sent);
     let mut detector = detector(1);
     let echo = |told: &[(Instant, Output)]| match told.last() {
         Some((_, Output::Send { beat, .. })) => beat.heard_ms,

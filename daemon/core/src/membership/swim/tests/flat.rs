@@ -1,24 +1,24 @@
 //! The cost does not grow with the cluster.
 
-use super::world::{Harness, World, seconds};
+use super::harness::{Harness, SwimSim, seconds};
 
 const MINUTES: u64 = 5;
 
 /// Messages and bytes of one node in a second with nothing happening.
 fn idle(nodes: usize) -> (f64, f64) {
-    let mut world = World::empty(nodes as u64);
-    world.shared.check_codec = nodes <= 32;
+    let mut sim = SwimSim::empty(nodes as u64);
+    sim.shared.check_codec = nodes <= 32;
     for _ in 0..nodes {
-        world.join();
+        sim.join();
     }
-    let took = world.until(seconds(120), World::complete).expect("they do not find each other");
-    world.run(seconds(60));
-    world.reset();
-    world.run(seconds(MINUTES * 60));
-    assert!(world.complete());
-    assert_eq!(world.deaths(), []);
-    let sent: u64 = world.nodes.iter().map(|node| node.sent).sum();
-    let bytes: u64 = world.nodes.iter().map(|node| node.bytes).sum();
+    let took = sim.until(seconds(120), SwimSim::complete).expect("they do not find each other");
+    sim.run(seconds(60));
+    sim.reset();
+    sim.run(seconds(MINUTES * 60));
+    assert!(sim.complete());
+    assert_eq!(sim.deaths(), []);
+    let sent: u64 = sim.nodes.iter().map(|node| node.sent).sum();
+    let bytes: u64 = sim.nodes.iter().map(|node| node.bytes).sum();
     let each = nodes as f64 * (MINUTES * 60) as f64;
     let rates = (sent as f64 / each, bytes as f64 / each);
     println!("{nodes} nodes: found in {took:?}, {:.3} messages/s, {:.1} B/s each", rates.0, rates.1);
@@ -40,10 +40,10 @@ fn with_nothing_happening_the_traffic_is_the_probes_and_flat() {
 fn with_nothing_happening_the_traffic_is_flat_to_512_nodes() {
     let (messages, bytes) = idle(512);
     assert!((2.0..2.1).contains(&messages) && bytes <= 160.0, "{messages} messages, {bytes} bytes");
-    let mut world = World::formed(2, 512);
-    world.shared.check_codec = false;
-    world.crash(100);
-    let took = world.until(seconds(120), |world| world.buried(100)).expect("nobody sees the crash");
+    let mut sim = SwimSim::formed(2, 512);
+    sim.shared.check_codec = false;
+    sim.crash(100);
+    let took = sim.until(seconds(120), |sim| sim.declared_dead(100)).expect("nobody sees the crash");
     println!("512 nodes: a crash is known everywhere after {took:?}");
     assert!(took <= seconds(40), "{took:?}");
 }

@@ -1,8 +1,8 @@
-//! The properties of membership, in a world of virtual time and a fair-loss network.
+//! The properties of membership, in a simulation of virtual time and a fair-loss network.
 
 mod crash;
 mod flat;
+mod harness;
 mod hostile;
 mod identity;
 mod parts;
-mod world;

@@ -81,7 +81,7 @@ pub(super) enum Event {
 }
 
 /// A run.
-pub(super) struct World {
+pub(super) struct ViewSim {
     pub(super) plan: Plan,
     pub(super) config: Config,
     pub(super) queue: Queue<Event>,
@@ -118,7 +118,7 @@ pub(super) fn index(node: NodeId) -> usize {
     usize::from(node.0[0]) - 1
 }
 
-impl World {
+impl ViewSim {
     pub(super) fn new(seed: u64, plan: Plan, mutations: Mutations, verbose: bool) -> Self {
         let addr = std::net::SocketAddr::from(([10, 0, 0, 1], 7600));
         let mut config = Config::new("n", addr, vec![addr]);
@@ -149,7 +149,7 @@ impl World {
         };
         let clients = (0..plan.clients).map(|number| Client::new(seed, number, plan.value)).collect();
         let coordinators = (0..plan.coordinators).map(|_| Coordinator::default()).collect();
-        let mut world = Self {
+        let mut sim = Self {
             config,
             queue: Queue::default(),
             net: Network::new(seed, plan.network()),
@@ -172,14 +172,14 @@ impl World {
             seed,
             plan,
         };
-        (0..world.plan.hosts).for_each(|_| world.add_host());
+        (0..sim.plan.hosts).for_each(|_| sim.add_host());
         let mut sink = Sink::new();
         for node in &first.replicas {
-            world.hosts[index(*node)].start(&world.config, Instant::ZERO, first.clone(), &mut sink);
+            sim.hosts[index(*node)].start(&sim.config, Instant::ZERO, first.clone(), &mut sink);
         }
         // The first view is known, and nobody has anything to say yet.
-        let _ = world.tally.began("the founding", &first);
-        world
+        let _ = sim.tally.began("the founding", &first);
+        sim
     }
 
     pub(super) fn add_host(&mut self) {

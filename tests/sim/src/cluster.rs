@@ -1,4 +1,4 @@
-//! The simulated world: hosts, the network between them, and time.
+//! The simulated cluster: hosts, the network between them, and time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -78,9 +78,9 @@ impl Trace {
     }
 }
 
-/// The world.
+/// The state of one run.
 #[derive(Debug)]
-pub(crate) struct World {
+pub(crate) struct Cluster {
     pub(crate) scenario: Scenario,
     pub(crate) queue: Queue<Event>,
     pub(crate) net: Network,
@@ -121,8 +121,8 @@ pub(crate) struct World {
     pub(crate) amplified: u64,
 }
 
-impl World {
-    /// A world at time 0, in which the daemons are about to start.
+impl Cluster {
+    /// A simulation at time 0, in which the daemons are about to start.
     pub(crate) fn new(setting: Setting) -> Self {
         let Setting { seed, scenario, mutations, log } = setting;
         let mut dice = Dice::new(seed, "world");
@@ -149,9 +149,9 @@ impl World {
             orders: BTreeMap::new(),
             seen: Seen::default(),
         };
-        let mut net = Network::new(seed, scenario.weather.healthy());
+        let mut net = Network::new(seed, scenario.network.healthy());
         net.connect(hosts.len(), |_, _| true);
-        let mut world = Self {
+        let mut sim = Self {
             queue: Queue::default(),
             net,
             disks: vec![Disk::default(); scenario.shape.daemons()],
@@ -181,11 +181,11 @@ impl World {
             dice,
             scenario,
         };
-        for host in world.founders().chain(world.clients()) {
-            let at = world.dice.below(300 * MILLIS);
-            world.queue.push(at, Event::Start { host: host as u16, life: 1 });
+        for host in sim.founders().chain(sim.clients()) {
+            let at = sim.dice.below(300 * MILLIS);
+            sim.queue.push(at, Event::Start { host: host as u16, life: 1 });
         }
-        world
+        sim
     }
 
     /// The host that no process lives on: addresses that do not exist.

@@ -46,7 +46,7 @@ impl Host {
     }
 }
 
-pub(super) struct Net {
+pub(super) struct LinkSim {
     pub(super) now: Instant,
     pub(super) rng: Rng,
     pub(super) hosts: Vec<Host>,
@@ -57,7 +57,7 @@ pub(super) struct Net {
     pub(super) routes: Vec<(SocketAddr, SocketAddr)>,
     /// Everything that was sent, if recorded.
     pub(super) record: Option<Vec<Wire>>,
-    pub(super) witness: Witness,
+    pub(super) checker: Checker,
     /// Timeouts are handled at every occasion, whether due or not.
     pub(super) spurious: bool,
     /// Hash of all that was put on the wire, and when.
@@ -65,9 +65,9 @@ pub(super) struct Net {
     pub(super) keys: String,
 }
 
-/// Who sent what to whom, and what of it was delivered.
+/// Compares delivered messages with sent ones.
 #[derive(Default)]
-pub(super) struct Witness {
+pub(super) struct Checker {
     sent: BTreeMap<(LinkEnd, LinkEnd, Class), Vec<u32>>,
     delivered: BTreeMap<(LinkEnd, LinkEnd, Class), Vec<bool>>,
     /// Numbers from which on delivery is waited for.
@@ -86,7 +86,7 @@ pub(super) fn message(number: u64, len: usize) -> Bytes {
     bytes.freeze()
 }
 
-impl Witness {
+impl Checker {
     pub(super) fn sent(&self, from: LinkEnd, to: LinkEnd, class: Class) -> u64 {
         self.sent.get(&(from, to, class)).map_or(0, |sent| sent.len() as u64)
     }
@@ -153,7 +153,7 @@ pub(super) struct Setup {
     pub(super) keys: KeyRing,
 }
 
-impl Net {
+impl LinkSim {
     /// `sealed` networks have a cluster key.
     pub(super) fn new(seed: u64, sealed: bool) -> Self {
         let mut rng = Rng::from_u64(seed);
@@ -166,7 +166,7 @@ impl Net {
             aliases: Vec::new(),
             routes: Vec::new(),
             record: None,
-            witness: Witness::default(),
+            checker: Checker::default(),
             spurious: false,
             trace: 0,
             keys,
@@ -286,9 +286,9 @@ impl Net {
     pub(super) fn send(&mut self, from: usize, to: usize, class: Class, len: usize) -> Result<(), SendError> {
         let link = self.link(from, to).ok_or(SendError::Gone)?;
         let (me, peer) = (self.hosts[from].end, self.hosts[to].end);
-        let message = message(self.witness.sent(me, peer, class), len);
+        let message = message(self.checker.sent(me, peer, class), len);
         self.hosts[from].endpoint.send(self.now, link, class, message.clone())?;
-        self.witness.on_sent(me, peer, class, &message);
+        self.checker.on_sent(me, peer, class, &message);
         Ok(())
     }
 
@@ -348,7 +348,7 @@ impl Net {
             match event {
                 LinkEvent::Deliver { link, class, message } => {
                     let from = host.endpoint.remote(link).expect("delivered on a link that is up").end;
-                    self.witness.on_delivered(from, host.end, class, &message);
+                    self.checker.on_delivered(from, host.end, class, &message);
                 }
                 LinkEvent::Datagram { message, .. } => host.datagrams.push(message),
                 LinkEvent::Up { link, .. } => {
@@ -449,15 +449,15 @@ impl Net {
 
     /// The same at this distance.
     pub(super) fn pair_at(seed: u64, sealed: bool, delay: Duration) -> Self {
-        let mut net = Self::new(seed, sealed);
-        net.network.faults.delay = delay;
-        let setup = net.peer();
-        net.add(setup.clone());
-        net.add(setup);
-        net.connect(0, 1);
-        net.run_until(SECOND, "up", |net| net.link(0, 1).is_some() && net.link(1, 0).is_some());
-        net.run(SECOND);
-        net
+        let mut sim = Self::new(seed, sealed);
+        sim.network.faults.delay = delay;
+        let setup = sim.peer();
+        sim.add(setup.clone());
+        sim.add(setup);
+        sim.connect(0, 1);
+        sim.run_until(SECOND, "up", |sim| sim.link(0, 1).is_some() && sim.link(1, 0).is_some());
+        sim.run(SECOND);
+        sim
     }
 
     /// Cuts both directions.

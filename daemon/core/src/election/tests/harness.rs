@@ -54,7 +54,7 @@ pub(super) struct Shared {
     held: Vec<(usize, usize, Message)>,
 }
 
-pub(super) type World = Sim<Replica>;
+pub(super) type ElectionSim = Sim<Replica>;
 
 impl Process for Replica {
     type Instant = Instant;
@@ -73,7 +73,7 @@ impl Process for Replica {
         self.election.poll_timeout()
     }
 
-    fn drain(sim: &mut World, index: usize) {
+    fn drain(sim: &mut ElectionSim, index: usize) {
         if let Some((from, message)) = sim.nodes[index].received.take() {
             receive(sim, from, index, message);
         }
@@ -127,14 +127,14 @@ pub(super) trait Harness {
     /// Pauses a replica, which the failure detectors then notice.
     fn stall(&mut self, index: usize, duration: Duration);
     /// The replica that could get a write decided now.
-    fn worker(&self) -> Option<usize>;
+    fn active_leader(&self) -> Option<usize>;
     /// Lets a leader come up and things settle. Returns the leader.
     fn settle(&mut self) -> usize;
     /// The longest election timeout of all replicas.
     fn timeout(&self) -> Duration;
 }
 
-impl Harness for World {
+impl Harness for ElectionSim {
     fn start(seed: u64, count: usize) -> Self {
         Self::with_starts(seed, &vec![Duration::ZERO; count])
     }
@@ -211,7 +211,7 @@ impl Harness for World {
         detect_soon(self);
     }
 
-    fn worker(&self) -> Option<usize> {
+    fn active_leader(&self) -> Option<usize> {
         (0..self.nodes.len()).find(|index| {
             let replica = &self.nodes[*index];
             let Some(ballot) = replica.state.leading else { return false };
@@ -225,10 +225,10 @@ impl Harness for World {
     }
 
     fn settle(&mut self) -> usize {
-        self.run_until(ms(2000), |world| world.worker().is_some()).expect("no leader at founding");
+        self.run_until(ms(2000), |sim| sim.active_leader().is_some()).expect("no leader at founding");
         let more = ms(1000 + self.shared.rng.below(200));
         self.run(more);
-        self.worker().expect("the first leader was lost")
+        self.active_leader().expect("the first leader was lost")
     }
 
     fn timeout(&self) -> Duration {
@@ -237,14 +237,14 @@ impl Harness for World {
 }
 
 /// Models the failure detectors: each checks every 100 ms, at its own phase, and doubts after 125 ms of silence.
-fn detect_soon(sim: &mut World) {
+fn detect_soon(sim: &mut ElectionSim) {
     for index in 0..sim.nodes.len() {
         let after = ms(25 + sim.shared.rng.below(200));
         sim.schedule(after, move |sim| detect(sim, index));
     }
 }
 
-fn detect(sim: &mut World, index: usize) {
+fn detect(sim: &mut ElectionSim, index: usize) {
     if !sim.is_running(index) {
         return;
     }
@@ -261,7 +261,7 @@ fn detect(sim: &mut World, index: usize) {
 }
 
 /// Only routine heartbeats can be lost. Other messages are retransmitted every 50 ms.
-fn send(sim: &mut World, from: usize, to: usize, message: Message) {
+fn send(sim: &mut ElectionSim, from: usize, to: usize, message: Message) {
     sim.shared.messages += 1;
     if matches!(message, Message::Heartbeat { urgent: false, .. }) {
         sim.send(from, to, message);
@@ -276,7 +276,7 @@ fn send(sim: &mut World, from: usize, to: usize, message: Message) {
     }
 }
 
-fn receive(sim: &mut World, from: usize, to: usize, message: Message) {
+fn receive(sim: &mut ElectionSim, from: usize, to: usize, message: Message) {
     let now = sim.now;
     let majority = sim.majority();
     let replica = &mut sim.nodes[to];
@@ -312,7 +312,7 @@ fn receive(sim: &mut World, from: usize, to: usize, message: Message) {
     }
 }
 
-fn adopted(sim: &mut World, index: usize, ballot: Ballot) {
+fn adopted(sim: &mut ElectionSim, index: usize, ballot: Ballot) {
     let (alive, replica) = (sim.is_alive(index), &mut sim.nodes[index]);
     if !alive || replica.state.leading != Some(ballot) {
         return;
@@ -326,7 +326,7 @@ fn adopted(sim: &mut World, index: usize, ballot: Ballot) {
     }
 }
 
-fn take_lead(sim: &mut World, index: usize, ballot: Ballot) {
+fn take_lead(sim: &mut ElectionSim, index: usize, ballot: Ballot) {
     assert_eq!(ballot.node, node(index));
     assert!(sim.shared.leads.iter().all(|(_, _, before)| *before != ballot), "a ballot was used again");
     let majority = sim.majority();
@@ -348,7 +348,7 @@ fn take_lead(sim: &mut World, index: usize, ballot: Ballot) {
     }
 }
 
-fn establish(sim: &mut World) {
+fn establish(sim: &mut ElectionSim) {
     let promised = || sim.nodes.iter().map(|replica| replica.state.promised);
     let has_majority = |ballot: &Ballot| promised().filter(|other| other == ballot).count() >= sim.majority();
     sim.shared.established = promised().filter(has_majority).fold(sim.shared.established, Ballot::max);

@@ -24,15 +24,15 @@ pub(super) fn id(node: usize) -> NodeId {
 
 /// An output of a detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct Report {
     pub(super) at: Instant,
     pub(super) by: usize,
     pub(super) about: usize,
-    pub(super) what: What,
+    pub(super) kind: Kind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum Kind {
     Suspect,
     Restore,
     Deaf(bool),
@@ -40,16 +40,16 @@ pub(super) enum What {
 
 #[derive(Default)]
 pub(super) struct History {
-    pub(super) told: Vec<Told>,
+    pub(super) reports: Vec<Report>,
     /// Heartbeats sent, by sender and receiver.
     pub(super) sent: BTreeMap<(usize, usize), u64>,
 }
 
 pub(super) struct Node(pub(super) Detector);
 
-pub(super) type World = Sim<Node>;
+pub(super) type DetectorSim = Sim<Node>;
 
-pub(super) fn detectors(seed: u64, count: usize) -> World {
+pub(super) fn detectors(seed: u64, count: usize) -> DetectorSim {
     let network = Network::new(seed, Faults { delay: ms(1), ..Faults::NONE });
     let mut sim = Sim::new(Instant::ZERO, network, History::default());
     for node in 0..count {
@@ -60,7 +60,7 @@ pub(super) fn detectors(seed: u64, count: usize) -> World {
     sim
 }
 
-pub(super) fn suspects(sim: &World, by: usize, about: usize) -> bool {
+pub(super) fn suspects(sim: &DetectorSim, by: usize, about: usize) -> bool {
     sim.nodes[by].0.suspects(id(about))
 }
 
@@ -81,20 +81,20 @@ impl Process for Node {
         self.0.poll_timeout()
     }
 
-    fn drain(sim: &mut World, by: usize) {
+    fn drain(sim: &mut DetectorSim, by: usize) {
         while let Some(output) = sim.nodes[by].0.poll_output() {
-            let (about, what) = match output {
+            let (about, kind) = match output {
                 Output::Send { to, beat } => {
                     let to = usize::from(to.0[0]);
                     *sim.shared.sent.entry((by, to)).or_default() += 1;
                     sim.send(by, to, beat);
                     continue;
                 }
-                Output::Suspect(node) => (node, What::Suspect),
-                Output::Restore(node) => (node, What::Restore),
-                Output::OneWay { node, deaf } => (node, What::Deaf(deaf)),
+                Output::Suspect(node) => (node, Kind::Suspect),
+                Output::Restore(node) => (node, Kind::Restore),
+                Output::OneWay { node, deaf } => (node, Kind::Deaf(deaf)),
             };
-            sim.shared.told.push(Told { at: sim.now, by, about: usize::from(about.0[0]), what });
+            sim.shared.reports.push(Report { at: sim.now, by, about: usize::from(about.0[0]), kind });
         }
     }
 }

@@ -57,7 +57,7 @@ pub(super) enum Event {
 }
 
 /// All replicas, what is on its way between them, and the one history that all must agree on.
-pub(super) struct Net {
+pub(super) struct BroadcastSim {
     pub(super) rng: Rng,
     pub(super) now: Instant,
     pub(super) ids: Vec<NodeId>,
@@ -111,11 +111,11 @@ pub(super) fn value(entry: Entry<&[u8]>) -> u64 {
     u64::from_be_bytes(entry.body[..8].try_into().expect("entries of this test begin with their value"))
 }
 
-impl Net {
+impl BroadcastSim {
     pub(super) fn new(seed: u64, count: usize, limits: Limits, mutations: Mutations) -> Self {
         let ids: Vec<NodeId> = (0..count).map(id).collect();
         let config = Config { limits, mutations, ..Config::new(ids[0], ids.clone()) };
-        let mut net = Self {
+        let mut sim = Self {
             rng: Rng::from_u64(seed),
             now: Instant::from_nanos(1_000_000_000),
             nodes: Vec::new(),
@@ -133,8 +133,8 @@ impl Net {
             dead: Counted::new(),
             ids,
         };
-        net.nodes = (0..count).map(|node| Some(net.replica(node))).collect();
-        net
+        sim.nodes = (0..count).map(|node| Some(sim.replica(node))).collect();
+        sim
     }
 
     fn replica(&self, node: usize) -> Replica {

@@ -27,7 +27,7 @@ pub(super) fn addr(host: usize) -> SocketAddr {
 pub(super) struct Node {
     pub(super) swim: Swim,
     pub(super) addr: SocketAddr,
-    pub(super) said: Vec<(Instant, Output)>,
+    pub(super) outputs: Vec<(Instant, Output)>,
     pub(super) sent: u64,
     pub(super) bytes: u64,
 }
@@ -48,7 +48,7 @@ impl Shared {
     }
 }
 
-pub(super) type World = Sim<Node>;
+pub(super) type SwimSim = Sim<Node>;
 
 impl Process for Node {
     type Instant = Instant;
@@ -70,11 +70,11 @@ impl Process for Node {
         self.swim.poll_timeout()
     }
 
-    fn drain(sim: &mut World, index: usize) {
+    fn drain(sim: &mut SwimSim, index: usize) {
         while let Some(output) = sim.nodes[index].swim.poll_output() {
             let node = &mut sim.nodes[index];
             let Output::Send { to, gossip, .. } = output else {
-                node.said.push((sim.now, output));
+                node.outputs.push((sim.now, output));
                 continue;
             };
             let (from, len) = (node.addr, gossip.encoded_len());
@@ -110,14 +110,14 @@ pub(super) trait Harness {
     /// Every running node has every other alive, at its right address.
     fn complete(&self) -> bool;
     /// Every running node has `gone` as dead, or not at all.
-    fn buried(&self, gone: usize) -> bool;
+    fn declared_dead(&self, gone: usize) -> bool;
     /// Every declared death: the reporting node and the dead member.
     fn deaths(&self) -> Vec<(usize, NodeId)>;
     fn conflicts(&self, index: usize) -> Vec<Conflict>;
     fn counter(&self, index: usize, name: &str) -> u64;
 }
 
-impl Harness for World {
+impl Harness for SwimSim {
     fn empty(seed: u64) -> Self {
         let mut network = Network::new(seed, Faults::NONE);
         network.faults.set_delay(Duration::from_micros(200), Duration::from_millis(2));
@@ -126,15 +126,15 @@ impl Harness for World {
     }
 
     fn formed(seed: u64, count: usize) -> Self {
-        let mut world = Self::empty(seed);
+        let mut sim = Self::empty(seed);
         for _ in 0..count {
-            world.join();
+            sim.join();
         }
-        let took = world.until(seconds(120), Self::complete);
+        let took = sim.until(seconds(120), Self::complete);
         assert!(took.is_some(), "{count} nodes do not find each other");
-        world.run(seconds(20));
-        world.reset();
-        world
+        sim.run(seconds(20));
+        sim.reset();
+        sim
     }
 
     fn config(&mut self, host: usize) -> Config {
@@ -162,7 +162,7 @@ impl Harness for World {
         let (addr, index) = (config.addr, self.nodes.len());
         let swim = Swim::new(config, self.now, self.shared.rng.fork());
         self.shared.bound.insert(addr, index);
-        self.add(Node { swim, addr, said: Vec::new(), sent: 0, bytes: 0 });
+        self.add(Node { swim, addr, outputs: Vec::new(), sent: 0, bytes: 0 });
         self.flush(index);
         index
     }
@@ -184,7 +184,7 @@ impl Harness for World {
 
     fn reset(&mut self) {
         for node in &mut self.nodes {
-            node.said.clear();
+            node.outputs.clear();
             (node.sent, node.bytes) = (0, 0);
         }
     }
@@ -223,14 +223,14 @@ impl Harness for World {
         })
     }
 
-    fn buried(&self, gone: usize) -> bool {
+    fn declared_dead(&self, gone: usize) -> bool {
         self.alive().all(|one| self.sees(one, gone).is_none_or(|state| state >= MemberState::Dead))
     }
 
     fn deaths(&self) -> Vec<(usize, NodeId)> {
         let mut deaths = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
-            for (_, output) in &node.said {
+            for (_, output) in &node.outputs {
                 if let Output::Dead(dead) = output {
                     deaths.push((index, *dead));
                 }
@@ -240,7 +240,7 @@ impl Harness for World {
     }
 
     fn conflicts(&self, index: usize) -> Vec<Conflict> {
-        let said = self.nodes[index].said.iter();
+        let said = self.nodes[index].outputs.iter();
         said.filter_map(|(_, output)| match output {
             Output::Conflict(conflict) => Some(conflict.clone()),
             _ => None,
