@@ -23,7 +23,7 @@ struct Host {
 /// The sending process, the receiving process and the payload.
 type Message = (NodeId, NodeId, DirectoryMessage);
 
-struct World {
+struct BootstrapSim {
     now: Instant,
     rng: Rng,
     hosts: Vec<Host>,
@@ -34,7 +34,7 @@ struct World {
     lived: BTreeMap<NodeId, usize>,
 }
 
-impl World {
+impl BootstrapSim {
     fn new(seed: u64, count: usize) -> Self {
         let hosts = (0..count)
             .map(|at| Host {
@@ -192,37 +192,37 @@ impl World {
 
 #[test]
 fn three_that_start_together_found_one_cluster_and_all_are_members() {
-    let mut world = World::new(1, 3);
-    (0..3).for_each(|at| world.start(at));
-    (0..300).for_each(|_| world.turn());
-    assert_eq!(world.members.len(), 3, "{:?}", world.standings());
-    assert_eq!(world.founded.len(), 1);
+    let mut sim = BootstrapSim::new(1, 3);
+    (0..3).for_each(|at| sim.start(at));
+    (0..300).for_each(|_| sim.turn());
+    assert_eq!(sim.members.len(), 3, "{:?}", sim.standings());
+    assert_eq!(sim.founded.len(), 1);
 }
 
 #[test]
 fn a_single_founder_founds_alone() {
-    let mut world = World::new(1, 1);
-    world.start(0);
-    (0..10).for_each(|_| world.turn());
-    assert_eq!(world.members.len(), 1);
+    let mut sim = BootstrapSim::new(1, 1);
+    sim.start(0);
+    (0..10).for_each(|_| sim.turn());
+    assert_eq!(sim.members.len(), 1);
 }
 
 #[test]
 fn the_late_word_of_a_predecessor_does_not_hide_its_successor() {
-    let mut world = World::new(5, 2);
-    world.start(0);
-    let addr = world.hosts[0].addr;
-    let introduction = |world: &World| {
-        let process = world.hosts[0].process.as_ref().unwrap();
+    let mut sim = BootstrapSim::new(5, 2);
+    sim.start(0);
+    let addr = sim.hosts[0].addr;
+    let introduction = |sim: &BootstrapSim| {
+        let process = sim.hosts[0].process.as_ref().unwrap();
         (process.me.node, process.introduction())
     };
-    let (before, late) = introduction(&world);
-    world.crash(0);
-    world.start(0);
-    let (after, word) = introduction(&world);
-    world.start(1);
-    let now = world.now;
-    let process = world.hosts[1].process.as_mut().unwrap();
+    let (before, late) = introduction(&sim);
+    sim.crash(0);
+    sim.start(0);
+    let (after, word) = introduction(&sim);
+    sim.start(1);
+    let now = sim.now;
+    let process = sim.hosts[1].process.as_mut().unwrap();
     process.on_introduce(now, after, addr, &word);
     process.on_introduce(now, before, addr, &late);
     assert_eq!(process.process_at(addr).map(|(info, _)| info.node), Some(after));
@@ -230,19 +230,19 @@ fn the_late_word_of_a_predecessor_does_not_hide_its_successor() {
 
 #[test]
 fn a_copy_of_a_founders_state_directory_does_not_hide_the_founder() {
-    let mut world = World::new(7, 2);
-    (0..2).for_each(|at| world.start(at));
-    let addr = world.hosts[0].addr;
-    let founder = world.hosts[0].process.as_ref().unwrap();
+    let mut sim = BootstrapSim::new(7, 2);
+    (0..2).for_each(|at| sim.start(at));
+    let addr = sim.hosts[0].addr;
+    let founder = sim.hosts[0].process.as_ref().unwrap();
     let (node, word) = (founder.me.node, founder.introduction());
     let mut life = founder.life.clone();
     let elsewhere = SocketAddr::from(([10, 0, 9, 9], 7400));
     let config = Config { seeds: vec![addr], ..Config::new("copy", elsewhere, Vec::new()) };
     let copy = NodeId([9; 16]);
     life.begin(copy);
-    let copied = Bootstrap::new(&config, copy, life, world.now, Rng::from_u64(9)).introduction();
-    let now = world.now;
-    let process = world.hosts[1].process.as_mut().unwrap();
+    let copied = Bootstrap::new(&config, copy, life, sim.now, Rng::from_u64(9)).introduction();
+    let now = sim.now;
+    let process = sim.hosts[1].process.as_mut().unwrap();
     process.on_introduce(now, copy, elsewhere, &copied);
     process.on_introduce(now, node, addr, &word);
     assert_eq!(process.process_at(addr).map(|(info, _)| info.node), Some(node));
@@ -250,12 +250,12 @@ fn a_copy_of_a_founders_state_directory_does_not_hide_the_founder() {
 
 #[test]
 fn a_founder_that_falls_silent_is_missing_until_it_is_heard_again() {
-    let mut world = World::new(6, 3);
-    (0..2).for_each(|at| world.start(at));
-    (0..100).for_each(|_| world.turn());
-    let now = world.now;
-    let silent = world.hosts[1].process.as_ref().unwrap().me.node;
-    let process = world.hosts[0].process.as_mut().unwrap();
+    let mut sim = BootstrapSim::new(6, 3);
+    (0..2).for_each(|at| sim.start(at));
+    (0..100).for_each(|_| sim.turn());
+    let now = sim.now;
+    let silent = sim.hosts[1].process.as_ref().unwrap().me.node;
+    let process = sim.hosts[0].process.as_mut().unwrap();
     process.on_heard(now, silent, false);
     assert!(process.waits_for().contains("10.0.0.2:7400 (missing)"), "{}", process.waits_for());
     process.on_heard(now, silent, true);
@@ -264,67 +264,67 @@ fn a_founder_that_falls_silent_is_missing_until_it_is_heard_again() {
 
 #[test]
 fn nobody_founds_while_one_is_missing_and_everyone_says_who() {
-    let mut world = World::new(2, 3);
-    (0..2).for_each(|at| world.start(at));
-    (0..500).for_each(|_| world.turn());
-    assert!(world.founded.is_empty());
-    let waits = world.standings();
+    let mut sim = BootstrapSim::new(2, 3);
+    (0..2).for_each(|at| sim.start(at));
+    (0..500).for_each(|_| sim.turn());
+    assert!(sim.founded.is_empty());
+    let waits = sim.standings();
     assert!(waits.iter().all(|waits| waits.contains("10.0.0.3:7400 (missing)")), "{waits:?}");
 }
 
 #[test]
 fn all_restarted_at_once_is_never_a_silently_empty_cluster() {
-    let mut world = World::new(3, 3);
-    (0..3).for_each(|at| world.start(at));
-    (0..300).for_each(|_| world.turn());
-    (0..3).for_each(|at| world.crash(at));
-    (0..3).for_each(|at| world.start(at));
-    (0..300).for_each(|_| world.turn());
+    let mut sim = BootstrapSim::new(3, 3);
+    (0..3).for_each(|at| sim.start(at));
+    (0..300).for_each(|_| sim.turn());
+    (0..3).for_each(|at| sim.crash(at));
+    (0..3).for_each(|at| sim.start(at));
+    (0..300).for_each(|_| sim.turn());
     let looking = |text: &String| text.contains("looking") && !text.contains("--abandon-old-data");
-    assert!(world.standings().iter().all(looking), "nobody is advised before there was time to look");
-    (0..300).for_each(|_| world.turn());
-    assert_eq!(world.members.len(), 3, "no new members");
-    let standings = world.standings();
+    assert!(sim.standings().iter().all(looking), "nobody is advised before there was time to look");
+    (0..300).for_each(|_| sim.turn());
+    assert_eq!(sim.members.len(), 3, "no new members");
+    let standings = sim.standings();
     assert!(standings.iter().all(|text| text.contains("--abandon-old-data")), "{standings:?}");
     // The cure: every founder gives the old data up, and only then a new cluster is founded.
-    world.founded.clear();
+    sim.founded.clear();
     for at in 0..3 {
-        assert_eq!(world.members.len(), 3);
-        let now = world.now;
-        world.hosts[at].process.as_mut().unwrap().abandon(now).unwrap();
-        (0..100).for_each(|_| world.turn());
+        assert_eq!(sim.members.len(), 3);
+        let now = sim.now;
+        sim.hosts[at].process.as_mut().unwrap().abandon(now).unwrap();
+        (0..100).for_each(|_| sim.turn());
     }
-    assert_eq!(world.members.len(), 6, "{:?}", world.standings());
+    assert_eq!(sim.members.len(), 6, "{:?}", sim.standings());
 }
 
 #[test]
 fn a_member_or_a_host_that_sees_members_refuses_to_abandon() {
-    let mut world = World::new(4, 3);
-    (0..3).for_each(|at| world.start(at));
-    (0..300).for_each(|_| world.turn());
-    world.crash(0);
-    world.start(0);
-    (0..300).for_each(|_| world.turn());
-    let now = world.now;
-    for host in &mut world.hosts {
+    let mut sim = BootstrapSim::new(4, 3);
+    (0..3).for_each(|at| sim.start(at));
+    (0..300).for_each(|_| sim.turn());
+    sim.crash(0);
+    sim.start(0);
+    (0..300).for_each(|_| sim.turn());
+    let now = sim.now;
+    for host in &mut sim.hosts {
         assert!(host.process.as_mut().unwrap().abandon(now).is_err());
     }
-    assert!(world.standings()[0].contains("joining"), "{:?}", world.standings());
+    assert!(sim.standings()[0].contains("joining"), "{:?}", sim.standings());
     // Those that were there a moment ago are looked for before anybody is advised to give them up.
-    let members: Vec<NodeId> = (1..3).map(|at| world.hosts[at].process.as_ref().unwrap().me.node).collect();
-    (1..3).for_each(|at| world.crash(at));
-    members.iter().for_each(|node| world.hosts[0].process.as_mut().unwrap().on_down(*node));
-    assert!(world.standings()[0].contains("looking"), "{:?}", world.standings());
-    (0..600).for_each(|_| world.turn());
-    assert!(world.standings()[0].contains("--abandon-old-data"), "{:?}", world.standings());
+    let members: Vec<NodeId> = (1..3).map(|at| sim.hosts[at].process.as_ref().unwrap().me.node).collect();
+    (1..3).for_each(|at| sim.crash(at));
+    members.iter().for_each(|node| sim.hosts[0].process.as_mut().unwrap().on_down(*node));
+    assert!(sim.standings()[0].contains("looking"), "{:?}", sim.standings());
+    (0..600).for_each(|_| sim.turn());
+    assert!(sim.standings()[0].contains("--abandon-old-data"), "{:?}", sim.standings());
 }
 
 #[test]
 fn nobody_waits_until_it_is_written_where_the_members_are() {
-    let mut world = World::new(5, 3);
-    (0..3).for_each(|at| world.start(at));
-    (0..300).for_each(|_| world.turn());
-    let process = world.hosts[0].process.as_mut().unwrap();
+    let mut sim = BootstrapSim::new(5, 3);
+    (0..3).for_each(|at| sim.start(at));
+    (0..300).for_each(|_| sim.turn());
+    let process = sim.hosts[0].process.as_mut().unwrap();
     let Grant::Founded { list } = &process.life.grant else { panic!("{:?}", process.life.grant) };
     process.on_map(&founding_map(list));
     let (lsn, bytes) = process.poll_persist().unwrap();
@@ -335,26 +335,25 @@ fn nobody_waits_until_it_is_written_where_the_members_are() {
 #[test]
 fn one_list_never_makes_two_clusters_and_always_one_after_healing() {
     for seed in 0..2_000 {
-        let mut world = World::new(seed, if seed % 2 == 0 { 3 } else { 5 });
-        let count = world.hosts.len();
-        world.network.faults.loss = [0.0, 0.1, 0.4][(seed % 3) as usize];
-        for _ in 0..world.rng.below(400) {
-            let (at, other) =
-                (world.rng.below(count as u64) as usize, world.rng.below(count as u64) as usize);
-            match world.rng.below(40) {
-                0..4 if world.hosts[at].process.is_none() => world.start(at),
-                4 => world.crash(at),
-                5 => world.network.cut(at, other),
+        let mut sim = BootstrapSim::new(seed, if seed % 2 == 0 { 3 } else { 5 });
+        let count = sim.hosts.len();
+        sim.network.faults.loss = [0.0, 0.1, 0.4][(seed % 3) as usize];
+        for _ in 0..sim.rng.below(400) {
+            let (at, other) = (sim.rng.below(count as u64) as usize, sim.rng.below(count as u64) as usize);
+            match sim.rng.below(40) {
+                0..4 if sim.hosts[at].process.is_none() => sim.start(at),
+                4 => sim.crash(at),
+                5 => sim.network.cut(at, other),
                 6 => {
-                    world.network.heal();
-                    (0..count).for_each(|to| world.introduce(at, to));
+                    sim.network.heal();
+                    (0..count).for_each(|to| sim.introduce(at, to));
                 }
                 _ => {}
             }
-            world.turn();
+            sim.turn();
         }
-        world.heal();
-        assert_eq!(world.founded.len(), 1, "seed {seed}: {:#?}", world.standings());
+        sim.heal();
+        assert_eq!(sim.founded.len(), 1, "seed {seed}: {:#?}", sim.standings());
     }
 }
 
