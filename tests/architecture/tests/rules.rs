@@ -1,4 +1,4 @@
-//! The rules of the house. A breach is reported with its place and what to do instead.
+//! Workspace rules. Each violation is reported with its location and remedy.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -47,8 +47,9 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
+/// The Rust files in a directory, and the module file beside it.
 fn sources(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(Some(dir.with_extension("rs")).filter(|file| file.exists()));
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() && path.file_name().is_none_or(|name| name != "target") {
@@ -58,6 +59,7 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
         }
     }
     found.sort();
+    found.dedup();
     found
 }
 
