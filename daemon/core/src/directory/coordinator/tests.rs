@@ -167,7 +167,7 @@ fn a_down_node_is_removed_once_it_has_a_successor_and_no_replicas() {
     assert_eq!(office.state(4), Some(NodeState::Down));
     for (old, new) in [(1, 5), (4, 6)] {
         let successor = NodeInfo { node: info(new).node, ..info(old) };
-        office.sightings.insert(successor.node, sighting(successor, Health::Alive));
+        office.members.insert(successor.node, member(successor, Health::Alive));
     }
     office.pass(HOLD_DOWN);
     assert_eq!((office.state(1), office.state(4)), (Some(NodeState::Down), None));
