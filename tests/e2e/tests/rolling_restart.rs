@@ -75,13 +75,16 @@ fn kills_gated_by_wait_ready_lose_nothing() {
 #[test]
 fn a_premature_stop_waits_for_the_repair() {
     survives(10_000, |cluster| {
-        cluster.order(&["config", "set", "snapshot_rate", "1MiB"]);
-        cluster.stop("n1");
+        // The repair onto n4 is pending until the restart of n1 proves that its old process has ended.
+        cluster.order(&["config", "set", "repair_after", "10min"]);
+        cluster.kill("n1");
+        cluster.join("n4");
+        cluster.ask_until(&["status"], |_| cluster.log("n4").contains("member of the cluster"));
+        cluster.signal("n2", "TERM");
+        cluster.ask_until(&["status"], |_| cluster.log("n2").contains("waiting for the repair"));
         cluster.start("n1");
-        cluster.ask_until(&["status"], |status| status["plans"]["open"].as_u64() > Some(0));
-        cluster.stop("n2");
-        assert!(cluster.log("n2").contains("waiting for the repair"), "{}", cluster.log("n2"));
-        cluster.order(&["config", "set", "snapshot_rate", "unlimited"]);
+        cluster.ask_until(&["status"], |_| cluster.log("n2").contains(" stopped"));
+        cluster.kill("n2");
         cluster.start("n2");
         cluster.ask_until(&["status"], is_whole);
     });

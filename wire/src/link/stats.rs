@@ -173,7 +173,10 @@ mod tests {
         assert_eq!(names, DROP_NAMES);
         let stats = LinkStats { links: 3, ..LinkStats::default() };
         assert!(
-            stats.iter().any(|counter| counter == Counter { name: "links", about: "Links now.", count: 3 })
+            stats
+                .iter()
+                .any(|counter| counter
+                    == Counter { name: "links", about: "Current number of links.", count: 3 })
         );
     }
 }

@@ -510,5 +510,5 @@ fn anything_at_all_is_survived_within_bounds() {
 fn counters_have_names() {
     let bench = Bench::new(3);
     let rounds = bench.election.stats().iter().find(|counter| counter.name == "rounds");
-    assert_eq!(rounds, Some(Counter { name: "rounds", about: "Rounds begun.", count: 1 }));
+    assert_eq!(rounds, Some(Counter { name: "rounds", about: "Election rounds started.", count: 1 }));
 }
