@@ -106,7 +106,6 @@ fn every_other_command_of_the_readme_exists_with_its_flags() {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (program, rest) = match &words[..] {
             ["cargo", "run", "--release", "-p", package, "--", rest @ ..]
-            | ["cargo", "run", "-p", package, "--", rest @ ..]
             | ["cargo", "run", "--profile", _, "-p", package, "--", rest @ ..] => {
                 (binary(package), rest.to_vec())
             }
