@@ -86,7 +86,7 @@ mod tests {
         assert!(lost.contains("haystackctl recover`") && !lost.contains("ONE MORE STOP"), "{lost}");
         let both = said(&[Outlook::Lost, Outlook::LastMajority, Outlook::Fine]);
         assert!(
-            both.contains("for the directory, so") && both.contains("remains for partition 1."),
+            both.contains("of the directory, so") && both.contains("remains for partition 1."),
             "{both}"
         );
         let many = said(&[[Outlook::Lost; 9].as_slice(), &[Outlook::Fine]].concat());
