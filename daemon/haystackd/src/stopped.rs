@@ -85,10 +85,7 @@ mod tests {
         );
         assert!(lost.contains("haystackctl recover`") && !lost.contains("ONE MORE STOP"), "{lost}");
         let both = said(&[Outlook::Lost, Outlook::LastMajority, Outlook::Fine]);
-        assert!(
-            both.contains("of the directory, so") && both.contains("remains for partition 1."),
-            "{both}"
-        );
+        assert!(both.contains("of the directory, so") && both.contains("remains for partition 1."), "{both}");
         let many = said(&[[Outlook::Lost; 9].as_slice(), &[Outlook::Fine]].concat());
         assert!(many.contains("no remaining majority for 9 of 10 partitions"), "{many}");
     }

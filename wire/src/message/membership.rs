@@ -136,6 +136,17 @@ pub struct Gossip {
     pub updates: Vec<Update>,
 }
 
+impl Gossip {
+    /// The address in the sender's own member record, if the message has it. Unlike the source address of the datagram, it
+    /// is authenticated, so a replay cannot direct traffic at a third party.
+    pub fn advertised(&self) -> Option<SocketAddr> {
+        self.updates.iter().find_map(|update| match update {
+            Update::Member(member) if member.node == self.from => Some(member.addr),
+            _ => None,
+        })
+    }
+}
+
 /// What a gossip is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GossipBody {

@@ -45,6 +45,7 @@ pub(super) struct Discovery {
 struct Contact {
     node: NodeId,
     cluster: ClusterId,
+    advertised: Option<SocketAddr>,
     expires: Instant,
 }
 
@@ -60,23 +61,25 @@ pub(super) enum Blocker {
 }
 
 impl Bootstrap {
-    /// Handles gossip that arrives before this process belongs to a cluster. The sender is dialled, because only its
-    /// introduction tells whether it is a member.
+    /// Handles gossip that arrives before this process belongs to a cluster. The sender is dialled at its advertised
+    /// address, because only its introduction tells whether it is a member.
     pub fn on_gossip(&mut self, now: Instant, from: SocketAddr, gossip: &Gossip) {
         let Some(cluster) = gossip.cluster.filter(|_| self.phase == Phase::Seeking) else { return };
         let contacts = &mut self.discovery.contacts;
         if contacts.len() >= CONTACTS_MAX && !contacts.contains_key(&from) {
             return;
         }
-        if contacts.insert(from, Contact { node: gossip.from, cluster, expires: now + CONTACT_TTL }).is_none()
-        {
+        let known = contacts.get(&from).and_then(|contact| contact.advertised);
+        let advertised = gossip.advertised().or(known);
+        contacts.insert(from, Contact { node: gossip.from, cluster, advertised, expires: now + CONTACT_TTL });
+        if advertised != known {
             self.push(Output::ContactsChanged);
         }
     }
 
     /// Addresses to dial in addition to the seeds.
     pub fn contacts(&self) -> impl Iterator<Item = SocketAddr> {
-        self.discovery.contacts.keys().copied()
+        self.discovery.contacts.values().filter_map(|contact| contact.advertised)
     }
 
     /// Replaces the seed addresses. A new one gets at least the bootstrap delay to answer.

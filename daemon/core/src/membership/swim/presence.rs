@@ -1,7 +1,7 @@
 //! Makes the cluster known at addresses where a second one could start, and detects one that has started.
 //!
-//! A founder that lost its state directory may know no other member. So every seed address without a live member gets an
-//! empty gossip message, which carries the cluster id, several times within the founder's bootstrap delay.
+//! A founder that lost its state directory may know no other member. So every seed address without a live member gets a
+//! gossip message with the cluster id and the sender's record several times within the founder's bootstrap delay.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, Epoch};
-use haystack_wire::message::membership::{Gossip, GossipBody};
+use haystack_wire::message::membership::{Gossip, GossipBody, Update};
 
 use super::timers::Timer;
 use super::{Conflict, Output, Swim};
@@ -67,7 +67,8 @@ impl Swim {
         let vacant: Vec<_> = self.sync.seeds.iter().copied().filter(is_vacant).collect();
         for _ in 0..vacant.len().min(ANNOUNCE_FANOUT) {
             self.presence.cursor = (self.presence.cursor + 1) % vacant.len();
-            self.send(vacant[self.presence.cursor], None, self.compose(ANNOUNCEMENT, Vec::new()), false);
+            let announcement = self.compose(ANNOUNCEMENT, vec![Update::Member(self.me.clone())]);
+            self.send(vacant[self.presence.cursor], None, announcement, false);
         }
     }
 
@@ -85,8 +86,11 @@ impl Swim {
         });
         foreign.expires = now + FOREIGN_TTL;
         // A reply is never answered, or the exchange would not end.
-        let is_reply = gossip.body == REPLY;
-        if !is_reply && foreign.reply_to.len() < ANNOUNCE_FANOUT && !foreign.reply_to.contains(&addr) {
+        if gossip.body != REPLY
+            && let Some(addr) = gossip.advertised()
+            && foreign.reply_to.len() < ANNOUNCE_FANOUT
+            && !foreign.reply_to.contains(&addr)
+        {
             foreign.reply_to.push(addr);
         }
     }

@@ -63,7 +63,7 @@ fn gossip_blocks_the_bootstrap_until_it_expires() {
     let (from, beacon) = (NodeId([2; 16]), Beacon::default());
     let gossip = Gossip { cluster: Some(OLD), from, beacon, body: GossipBody::Delta, updates: Vec::new() };
     founder.on_gossip(START, addr(2), &gossip);
-    assert!(founder.contacts().eq([addr(2)]));
+    assert_eq!(founder.contacts().next(), None, "the source address of a datagram may be spoofed");
     assert_eq!(bootstraps_after(&mut founder), Some(CONTACT_TTL));
 }
 
