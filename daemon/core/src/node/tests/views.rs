@@ -14,7 +14,7 @@ use crate::group::ReplyTo;
 impl NodeSim {
     /// An administrator orders something of the coordinator.
     pub(super) fn order(&mut self, order: Order) {
-        let coordinator = self.live().find(|node| !node.cuts_off()).and_then(Node::coordinator).unwrap().node;
+        let coordinator = self.live().find_map(Node::coordinator).unwrap().node;
         let now = self.now;
         let node = self.nodes.iter_mut().flatten().find(|node| node.id() == coordinator).unwrap();
         node.admin(now, &AdminRequest::Order { order, dry: false });
@@ -46,12 +46,6 @@ impl NodeSim {
     /// How many groups a node has replicas of.
     fn held(&self, at: usize) -> usize {
         self.node(at).groups().count()
-    }
-}
-
-impl Node {
-    fn cuts_off(&self) -> bool {
-        self.coordinator().is_none()
     }
 }
 
