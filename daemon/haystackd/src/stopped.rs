@@ -87,6 +87,6 @@ mod tests {
         let both = said(&[Outlook::Lost, Outlook::LastMajority, Outlook::Fine]);
         assert!(both.contains("of the directory, so") && both.contains("remains for partition 1."), "{both}");
         let many = said(&[[Outlook::Lost; 9].as_slice(), &[Outlook::Fine]].concat());
-        assert!(many.contains("no remaining majority for 9 of 10 partitions"), "{many}");
+        assert!(many.contains("the majority of 9 of 10 partitions"), "{many}");
     }
 }
