@@ -44,6 +44,28 @@ id16! {
     NetworkId
 }
 
+/// The last bytes of a durable node's id.
+const DURABLE_SUFFIX: [u8; 4] = *b"disk";
+
+impl NodeId {
+    /// An id from random bytes. Changing the storage mode always makes a new node, so the id can carry the mode: whoever has
+    /// the partition map knows which voters are durable, even while they are down.
+    pub fn new(random: [u8; 16], durable: bool) -> Self {
+        let mut id = Self(random);
+        if durable {
+            id.0[12..].copy_from_slice(&DURABLE_SUFFIX);
+        } else if id.is_durable() {
+            id.0[15] ^= 1;
+        }
+        id
+    }
+
+    /// Whether the node keeps its replicas, and this id, across restarts.
+    pub fn is_durable(&self) -> bool {
+        self.0.ends_with(&DURABLE_SUFFIX)
+    }
+}
+
 /// The cluster name of daemons and clients that are not told another.
 pub const DEFAULT_CLUSTER_NAME: &str = "haystack";
 

@@ -16,6 +16,7 @@ pub mod queue;
 pub mod rng;
 pub mod seal;
 pub mod slot;
+pub mod storage;
 pub mod time;
 
 pub use time::Instant;

@@ -5,7 +5,8 @@ pub mod broadcast;
 pub mod client;
 pub mod directory;
 pub mod election;
-mod format;
+pub(crate) mod format;
+pub mod maintenance;
 pub mod membership;
 pub mod memory;
 pub mod plan;
@@ -16,7 +17,7 @@ use bytes::{BufMut, Bytes};
 
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::frame::MESSAGE_MAX_BYTES;
-use crate::ids::{Epoch, GroupId, LogIndex, ViewId};
+use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
 use admin::{AdminReply, AdminRequest, ReplicaReport};
 use broadcast::BroadcastMessage;
 use client::{Reply, Request};
@@ -24,6 +25,7 @@ use directory::{DirectoryMessage, PartitionMap};
 use election::GroupHeartbeat;
 pub use format::COUNTER_LIMIT;
 use format::{Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
+use maintenance::{Maintenance, Profile};
 use membership::{Beat, Gossip};
 use memory::MemoryReport;
 use snapshot::Part;
@@ -148,6 +150,35 @@ pub enum PeerMessage {
     },
     /// The sender's memory limit and usage. Class 1: each report replaces the previous one.
     Memory(MemoryReport),
+    /// What the sender supports, and the state of its disk. Class 1: the first message on a link, repeated on changes.
+    Profile(Box<Profile>),
+    /// Compares the state of replicas. Class 1: a request precedes the entries beyond its index.
+    Audit {
+        /// The group.
+        group: GroupId,
+        /// The sender's view.
+        view: ViewId,
+        /// The state to compare has exactly the entries below this applied.
+        index: LogIndex,
+        /// The sender's digest of that state. `None` is the leader's request for it.
+        digest: Option<u128>,
+    },
+    /// The sender is a voter of this view but has lost its replica, and needs a new view to vote again. Class 1.
+    Vacant {
+        /// The group.
+        group: GroupId,
+        /// The view.
+        view: ViewId,
+    },
+    /// A maintenance request, forwarded to the coordinator and answered by [`Self::Ordered`]. Class 2.
+    Maintain {
+        /// The forwarder's mark, returned.
+        mark: u64,
+        /// The client that sent the request.
+        client: NodeId,
+        /// The request.
+        request: Maintenance,
+    },
 }
 
 /// Where the answer to a forwarded request goes. Opaque to everyone but its maker, which so keeps no table.
@@ -183,6 +214,13 @@ pub enum ClientMessage {
         id: u64,
         /// The request.
         request: AdminRequest,
+    },
+    /// A maintenance request, answered by [`ServerMessage::Admin`].
+    Maintain {
+        /// The client's mark, returned.
+        id: u64,
+        /// The request.
+        request: Maintenance,
     },
 }
 
@@ -232,12 +270,17 @@ tagged!(PeerMessage {
     16 => SnapshotGone { group: Plain, snapshot: Plain },
     17 => Memory(report: Plain),
     18 => Stopping { exiting: Flag },
+    19 => Profile(profile: Boxed),
+    20 => Audit { group: Plain, view: Plain, index: Plain, digest: Maybe(Fixed) },
+    21 => Vacant { group: Plain, view: Plain },
+    22 => Maintain { mark: Mark, client: Plain, request: Plain },
 });
 
 tagged!(ClientMessage {
     1 => Request(request: Plain),
     2 => MapRequest { id: Mark, held: Plain },
     3 => Admin { id: Mark, request: Plain },
+    4 => Maintain { id: Mark, request: Plain },
 });
 
 tagged!(ServerMessage {

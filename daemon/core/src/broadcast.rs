@@ -34,14 +34,15 @@
 //! output in order. `poll_timeout` says when `handle_timeout` (and `flush`) are due. Time never goes back; spurious
 //! calls are no-ops.
 //!
-//! In memory mode a message may leave as soon as it is polled. A durable mode must hold back Prepare, Promise and
-//! Accepted until what they promise is on disk, and count the own log only then (`leader::own_acked`).
+//! A message may leave as soon as it is polled. A durable replica produces Prepare, Promise and Accepted, and counts its
+//! own log, only after [`Broadcast::handle_synced`] has reported that the disk backs them.
 //!
 //! A peer is trusted to follow the protocol (its key proves that it is one of us): a message that contradicts what
 //! the rules make certain is a bug, and ends the process by an assertion instead of spreading.
 
 mod adopt;
 mod counters;
+mod durable;
 mod enter;
 mod follower;
 mod leader;
@@ -51,6 +52,7 @@ mod pages;
 mod retry;
 mod snapshot;
 mod staged;
+mod stored;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -65,6 +67,7 @@ use haystack_wire::time::{Duration, earliest};
 
 use crate::mutation::{Mutations, mutated};
 use adopt::Candidate;
+use durable::Durability;
 use follower::Follower;
 use leader::Leader;
 use lent::Lent;
@@ -73,6 +76,8 @@ use snapshot::Snapshots;
 use staged::Staged;
 
 pub use counters::Counters;
+pub use durable::Vote;
+pub use stored::StoredLog;
 pub use types::{Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Role};
 
 /// The longest that a leader is excused by what waits on its links (judgement: 4 MiB at 4 Mbit/s).
@@ -96,6 +101,10 @@ pub struct Broadcast {
     promised: Ballot,
     accepted_round: Ballot,
     lent: Lent,
+    /// Nothing is promised before this time, for the sake of leases that this replica does not know of.
+    still_until: Instant,
+    /// `None` in memory mode.
+    durability: Option<Durability>,
     log: Log,
     decided: LogIndex,
     applied: LogIndex,
@@ -145,6 +154,8 @@ impl Broadcast {
             promised: Ballot::default(),
             accepted_round: Ballot::default(),
             lent: Lent::default(),
+            still_until: Instant::ZERO,
+            durability: me.is_durable().then(Durability::default),
             log: Log::new(start),
             decided: LogIndex::ZERO,
             applied: LogIndex::ZERO,
@@ -229,7 +240,7 @@ impl Broadcast {
     /// election timeout, or nothing that was sent waits to be decided, or a follower with a vote still copies the state.
     /// Always false for a follower.
     pub fn progressing(&self, now: Instant) -> bool {
-        let waited = now.saturating_since(self.progress_at);
+        let waited = now.saturating_since(self.progress_at).saturating_sub(self.disk_delay());
         match &self.part {
             Part::Follower(_) => false,
             // The source of an adoption may get more time, and yet others may take over: it has nothing to adopt itself.
@@ -477,6 +488,7 @@ impl Broadcast {
         assert!(index >= self.decided, "what is decided is never cut off");
         if index < self.len() {
             self.log.truncate(index);
+            self.note_truncated(index);
         }
     }
 

@@ -8,10 +8,12 @@ use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::directory::{FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT};
 use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::maintenance::LEVEL_MAX;
 use thiserror::Error;
 
 use crate::broadcast::Limits;
 use crate::mutation::Mutations;
+use crate::store;
 
 /// Shortest lease in milliseconds: it is renewed ten times a second.
 pub const LEASE_LEAST: u16 = 200;
@@ -19,6 +21,39 @@ pub const LEASE_LEAST: u16 = 200;
 /// Default of [`Config::bootstrap_delay`]: five rounds of SWIM's announcements, or two handshake attempts at their longest
 /// interval.
 pub const BOOTSTRAP_DELAY: Duration = Duration::from_millis(2_500);
+
+/// Sizes and periods of durable storage. Tests use small ones, so that rare paths are common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StorageLimits {
+    /// Bytes per log segment: a multiple of 4 KiB. An existing data directory keeps its own.
+    pub segment: u64,
+    /// Most bytes per synced write: a multiple of 4 KiB.
+    pub batch: u64,
+    /// Bytes of log below which no checkpoint is needed: at least four segments.
+    pub log_min: u64,
+    /// Bytes waiting for the disk at which writes are refused.
+    pub queue: u64,
+    /// Bytes of a checkpoint that are encoded in one loop iteration.
+    pub piece: usize,
+    /// Bytes of applied entries that all leaders together keep for durable voters that are down.
+    pub retention: u64,
+    /// How often all files are rewritten from memory, which replaces any that have rotted.
+    pub refresh: Duration,
+}
+
+impl Default for StorageLimits {
+    fn default() -> Self {
+        Self {
+            segment: 16 << 20,
+            batch: 4 << 20,
+            log_min: 256 << 20,
+            queue: 64 << 20,
+            piece: 64 << 10,
+            retention: 256 << 20,
+            refresh: Duration::from_secs(24 * 3600),
+        }
+    }
+}
 
 /// A node's configuration.
 #[derive(Clone, Debug)]
@@ -56,6 +91,12 @@ pub struct Config {
     pub replicas: u32,
     /// How long a node may be silent before the coordinator takes it for down.
     pub repair_after: Duration,
+    /// The same for a durable node, which returns with its data.
+    pub repair_after_durable: Duration,
+    /// The highest feature level that the node supports. Tests lower it to stand in for an older release.
+    pub feature_level: u32,
+    /// Sizes and periods of durable storage.
+    pub storage: StorageLimits,
     /// Bytes that all replicas on this node may store together before growing writes are refused.
     pub memory_limit: u64,
     /// Largest value in bytes, up to 1.5 MiB.
@@ -132,6 +173,9 @@ impl Config {
             partitions: 64,
             replicas: 3,
             repair_after: Duration::from_secs(10),
+            repair_after_durable: Duration::from_secs(300),
+            feature_level: LEVEL_MAX,
+            storage: StorageLimits::default(),
             memory_limit: 4 << 30,
             value_limit: 1 << 20,
             round: Duration::from_millis(100),
@@ -142,6 +186,16 @@ impl Config {
             observe: false,
             mutations: Mutations::none(),
         }
+    }
+
+    /// The limits of a new replica. Memory is limited per node, not here.
+    pub fn store_limits(&self) -> store::Limits {
+        store::Limits { value: self.value_limit, mutations: self.mutations, ..store::Limits::default() }
+    }
+
+    /// Each of `groups` replicas' share of [`StorageLimits::retention`], and of an eighth of the memory limit.
+    pub(crate) fn retention(&self, groups: usize) -> u64 {
+        self.storage.retention.min(self.memory_limit / 8) / groups.max(1) as u64
     }
 
     /// The node as others are to know it.

@@ -9,6 +9,7 @@ pub mod health;
 pub mod history;
 pub mod life;
 pub mod machine;
+pub mod mode;
 pub mod orders;
 pub mod placement;
 pub mod planner;

@@ -3,7 +3,10 @@
 //! The parts do not know each other: their outputs are routed here. Nothing is sent from here; what is to be
 //! sent, answered or told goes into a [`Sink`], in order.
 
+mod audit;
 mod changes;
+mod durable;
+mod image;
 mod machine;
 mod memory;
 mod outputs;
@@ -23,6 +26,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::SlotRange;
@@ -30,6 +34,7 @@ use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::RouteHint;
 use haystack_wire::message::directory::{FoundingList, PartitionMap};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
@@ -38,20 +43,22 @@ use crate::broadcast::{self, Broadcast, Role};
 use crate::config::Config;
 use crate::digest;
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
-use crate::directory::placement::{directory_replicas, founding_map};
+use crate::directory::placement::directory_replicas;
 use crate::election::{self, Election};
 use crate::mutation::Mutations;
 use crate::store::{Limits, Remains, Store};
 
+use audit::Audit;
+pub use image::Image;
 pub use machine::Machine;
-use machine::Shape;
+pub(crate) use machine::{Collected, Shape};
 pub use memory::Headroom;
 use proposals::Proposals;
 use reads::Reads;
 use reconfiguration::Reconfiguration;
 pub(crate) use requests::is_permitted;
 use transfer::Transfer;
-pub use types::{Handled, Heard, Out, ReplyTo, Sink};
+pub use types::{Handled, Heard, Out, ReplyTo, Sink, Trouble};
 
 /// Bytes of decided log that the target of a leader transfer may lack. The group serves nothing while it fetches them.
 const TRANSFER_LAG_MAX: u64 = 8 << 20;
@@ -83,8 +90,11 @@ pub struct Group {
     last_size: u64,
     reads: Reads,
     transfer: Transfer,
+    audit: Audit,
+    /// Set by a decided command that this release does not know. The replica then takes no further part.
+    halted: bool,
     /// For group 0 until the map is decided: what to found.
-    initial_map: Option<PartitionMap>,
+    initial_map: Option<Box<(PartitionMap, ClusterMode)>>,
     initial_map_proposed: bool,
     leader: Option<Ballot>,
     /// Who was named to lead a view that nobody leads yet, and since when this replica is in it.
@@ -103,24 +113,26 @@ impl Group {
     /// Group 0 of a cluster that `list` founds: of those founders that [`directory_replicas`] picks.
     pub fn directory(config: &Config, me: NodeId, list: &FoundingList, now: Instant, rng: Rng) -> Self {
         let start = first_view(GroupId::DIRECTORY, directory_replicas(list), None);
-        let mut group = Self::new(config, me, start, Limits::default(), now, rng);
-        group.initial_map = Some(founding_map(list));
-        group
+        Self::new(config, me, start, Limits::default(), now, rng)
     }
 
-    /// Group 0 of a cluster whose directory was lost: this process alone, with the map that it holds.
+    /// What this replica of the directory proposes if it leads and no map is decided. The first call counts.
+    pub fn set_initial_map(&mut self, map: PartitionMap, mode: ClusterMode) {
+        self.initial_map.get_or_insert_with(|| Box::new((map, mode)));
+    }
+
+    /// Group 0 of a cluster whose directory was lost: this process alone.
     pub fn recovered_directory(
         config: &Config,
         me: NodeId,
         start: ViewStart,
-        map: PartitionMap,
         now: Instant,
         rng: Rng,
     ) -> Self {
         let (at, chain) = (start.start, start.chain);
         let mut group = Self::new(config, me, start, Limits::default(), now, rng);
         group.broadcast.begin_at(at, chain);
-        group.initial_map = Some(map);
+
         group
     }
 
@@ -173,6 +185,8 @@ impl Group {
             last_size: 0,
             reads: Reads::default(),
             transfer: Transfer::default(),
+            audit: Audit::default(),
+            halted: false,
             initial_map: None,
             initial_map_proposed: false,
             leader: None,
@@ -215,6 +229,11 @@ impl Group {
     /// The trusted leader's ballot, if it answers.
     pub const fn leader(&self) -> Option<Ballot> {
         self.leader
+    }
+
+    /// Whether the replica has met a command that this release does not know.
+    pub const fn is_halted(&self) -> bool {
+        self.halted
     }
 
     /// Its broadcast, to look at.
@@ -262,7 +281,10 @@ impl Group {
     /// Proposes a command of the directory, and says where in the log. One that is refused for lack of room is proposed
     /// again by whoever judged it needed.
     pub fn propose_directory(&mut self, command: &DirectoryCommand) -> Option<LogIndex> {
-        self.broadcast.propose(Entry { kind: EntryKind::Command, body: command.to_bytes() }).ok()
+        let body = command.to_bytes();
+        // A command that cannot be decoded would halt every replica.
+        decode_whole::<DirectoryCommand>(&body, "directory command").ok()?;
+        self.broadcast.propose(Entry { kind: EntryKind::Command, body }).ok()
     }
 
     /// Whether this replica leads and may propose.
@@ -318,7 +340,7 @@ impl Group {
         sink: &mut Sink,
     ) -> Heard {
         let heard = self.judge(from, view);
-        if heard == Heard::Taken {
+        if heard == Heard::Taken && !self.halted {
             self.heard = now;
             self.broadcast.handle_message(now, from, message);
             self.pump(now, sink);
@@ -349,7 +371,7 @@ impl Group {
         match (heard, heartbeat.body) {
             (Heard::Taken, body) => {
                 let state = self.state(now);
-                if let Some(election) = &mut self.election {
+                if let Some(election) = self.election.as_mut().filter(|_| !self.halted) {
                     self.heard = now;
                     election.handle(now, from, body, &state);
                     self.pump(now, sink);
@@ -384,7 +406,7 @@ impl Group {
     /// groups sent there takes before anything of this one: a leader is not blamed for that.
     pub fn set_ways(&mut self, rtt: Duration, backlog: Duration) {
         if let Some(election) = &mut self.election {
-            election.set_rtt(rtt);
+            election.set_rtt(rtt + self.broadcast.disk_delay() / 2);
         }
         self.broadcast.set_backlog(backlog);
     }
@@ -491,6 +513,11 @@ impl Group {
     pub fn take_piece(&mut self, now: Instant, sink: &mut Sink) {
         self.transfer.take_in(now, &mut self.broadcast, sink);
         self.pump(now, sink);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn append_unchecked(&mut self, body: &[u8]) {
+        self.broadcast.propose(Entry { kind: EntryKind::Command, body }).unwrap();
     }
 
     /// What is left of a replica that is let go of, to be freed little by little.

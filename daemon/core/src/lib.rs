@@ -13,4 +13,5 @@ pub mod membership;
 pub mod mutation;
 pub mod node;
 pub mod stats;
+pub mod storage;
 pub mod store;

@@ -69,6 +69,60 @@ pub enum Mutation {
     LeaseGivenBackKept,
     /// Leases: a read is served by what the clock showed before the request came.
     LeaseCheckedEarly,
+    /// Durability: a node speaks before its boot is in the manifest.
+    BootUnsynced,
+    /// Durability: a candidate sends Prepare and counts itself before its own promise is on disk.
+    PrepareUnsynced,
+    /// Durability: Promise is sent before it is on disk.
+    PromiseUnsynced,
+    /// Durability: a voter acknowledges entries that are not on disk.
+    AcceptUnsynced,
+    /// Durability: a learner does so.
+    LearnerUnsynced,
+    /// Durability: a leader counts its unsynced entries towards a decision.
+    OwnVoteUnsynced,
+    /// Durability: a leader counts them when it closes or reports a view.
+    OwnCopyUnsynced,
+    /// Durability: an installed snapshot is acknowledged before its checkpoint is committed.
+    SnapshotUnsynced,
+    /// Durability: a checkpoint is committed without syncing its file.
+    CheckpointUnsynced,
+    /// Durability: the ballots of a Sync reach the disk one transaction before its entries.
+    SyncNotAtomic,
+    /// Durability: entering a view is not logged.
+    ViewUnlogged,
+    /// Durability: a split is logged without the child's replica.
+    SplitUnlogged,
+    /// Durability: tombstones are not logged.
+    TombstoneUnlogged,
+    /// Durability: a forced recovery is announced before it is on disk.
+    RecoveryUnsynced,
+    /// Durability: a completed sync counts for the current view and round, whichever it was for.
+    StaleCompletion,
+    /// Durability: a restarted node promises at once, although it may have granted a lease.
+    NoLeaseWait,
+    /// Durability: the map creates empty replicas before the stored ones are in place.
+    LoadingSeatedEmpty,
+    /// Durability: a split's child does not keep its parent's checkpoint and log.
+    ParentUnpinned,
+    /// Durability: segments are released when a checkpoint begins.
+    SegmentFreedEarly,
+    /// Durability: a checkpoint claims one entry more than it holds.
+    CheckpointOffByOne,
+    /// Durability: new and renamed files are used without syncing the directory.
+    NoDirectorySync,
+    /// Durability: damage in the last extent is treated as a torn write.
+    DamageCutAsTorn,
+    /// Durability: only a transaction's last batch is synced.
+    TwoBatchesUnsynced,
+    /// Durability: a start trusts the last batch, which may exist only in the page cache.
+    LastBatchNotCopied,
+    /// Durability: a failed sync is retried.
+    SyncRetried,
+    /// Durability: a node carries on although a peer has seen it sync more.
+    WitnessIgnored,
+    /// Durability: the feature level is raised although a node does not support it.
+    LevelRaisedEarly,
 }
 
 impl Mutation {
@@ -119,9 +173,45 @@ impl Mutation {
         Self::LeaseCheckedEarly,
     ];
 
+    /// Mutations of durable mode and feature levels.
+    pub const DURABILITY: [Self; 27] = [
+        Self::BootUnsynced,
+        Self::PrepareUnsynced,
+        Self::PromiseUnsynced,
+        Self::AcceptUnsynced,
+        Self::LearnerUnsynced,
+        Self::OwnVoteUnsynced,
+        Self::OwnCopyUnsynced,
+        Self::SnapshotUnsynced,
+        Self::CheckpointUnsynced,
+        Self::SyncNotAtomic,
+        Self::ViewUnlogged,
+        Self::SplitUnlogged,
+        Self::TombstoneUnlogged,
+        Self::RecoveryUnsynced,
+        Self::StaleCompletion,
+        Self::NoLeaseWait,
+        Self::LoadingSeatedEmpty,
+        Self::ParentUnpinned,
+        Self::SegmentFreedEarly,
+        Self::CheckpointOffByOne,
+        Self::NoDirectorySync,
+        Self::DamageCutAsTorn,
+        Self::TwoBatchesUnsynced,
+        Self::LastBatchNotCopied,
+        Self::SyncRetried,
+        Self::WitnessIgnored,
+        Self::LevelRaisedEarly,
+    ];
+
     /// All of them.
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::BROADCAST.into_iter().chain(Self::GROUP).chain(Self::VIEWS).chain(Self::LEASES)
+        Self::BROADCAST
+            .into_iter()
+            .chain(Self::GROUP)
+            .chain(Self::VIEWS)
+            .chain(Self::LEASES)
+            .chain(Self::DURABILITY)
     }
 }
 

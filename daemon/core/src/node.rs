@@ -3,7 +3,7 @@
 //! | component | owns | calls |
 //! |---|---|---|
 //! | `transport` | the links, and messages waiting for the end of the loop iteration | nothing |
-//! | `worker` | the replicas, their timers, snapshot transfers, the memory limit | nothing |
+//! | `worker` | the replicas, their timers, snapshot transfers, the memory limit, the journal | nothing |
 //! | `control` | bootstrap, membership, the partition map, the coordinator, admin requests, shutdown | transport, worker |
 //! | `router` | access checks, cached routes, forwarded requests | transport, worker; reads control |
 
@@ -24,8 +24,9 @@ use haystack_wire::ids::{Ballot, ClusterId, LinkEnd, NodeId};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{Endpoint, LinkId, Transmit};
 use haystack_wire::message::admin::Status;
-use haystack_wire::message::client::Request;
+use haystack_wire::message::client::{Refusal, Request};
 use haystack_wire::message::directory::{PartitionMap, Standing};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
@@ -40,6 +41,7 @@ use crate::config::Config;
 use crate::faults::{FaultCounters, FaultRates};
 use crate::group::{Group, Handled, Out};
 use crate::stats::Stats;
+use crate::storage::{Completion, Job, Journal, Opened, Stored};
 pub use control::REPAIR_WAIT_MAX;
 use control::{Context, Control};
 pub use metrics::{Metrics, PartCounter, PeerMetrics, ReplicaMetrics};
@@ -57,7 +59,8 @@ use worker::Worker;
 /// 1. [`handle_datagram`](Self::handle_datagram) for each datagram that is ready, up to a bound.
 /// 2. [`handle_timeout`](Self::handle_timeout), if it is due.
 /// 3. [`poll_persist`](Self::poll_persist) until `None`. Report each awaited record to
-///    [`handle_persisted`](Self::handle_persisted) once it is on disk.
+///    [`handle_persisted`](Self::handle_persisted) once it is on disk. For a durable node, report finished jobs to
+///    [`handle_disk`](Self::handle_disk), then [`poll_disk`](Self::poll_disk) until `None`.
 /// 4. [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event) until `None`.
 /// 5. Sleep until [`poll_wakeup`](Self::poll_wakeup) or the next input.
 ///
@@ -71,23 +74,47 @@ pub struct Node {
     control: Control,
     /// Bytes in the driver's buffers, for the metrics.
     driver_bytes: u64,
+    /// Whether to emit [`Event::Sent`].
+    reports_sends: bool,
 }
 
 impl Node {
-    /// Starts a node.
+    /// Starts a node in memory mode.
     ///
     /// # Panics
     /// If `identity.life` does not record `identity.node` as the current process.
-    pub fn new(config: Config, identity: Identity, now: Instant, mut rng: Rng, log: Logger) -> Self {
+    pub fn new(config: Config, identity: Identity, now: Instant, rng: Rng, log: Logger) -> Self {
+        Self::start(config, identity, None, now, rng, log)
+    }
+
+    /// Starts a durable node from its [opened](crate::storage::open) state directory.
+    pub fn durable(config: Config, opened: Opened, now: Instant, rng: Rng, log: Logger) -> Self {
+        let Opened { node, boot, life, stored, .. } = opened;
+        Self::start(config, Identity { node, boot, life }, Some(stored), now, rng, log)
+    }
+
+    fn start(
+        config: Config,
+        identity: Identity,
+        stored: Option<Stored>,
+        now: Instant,
+        mut rng: Rng,
+        log: Logger,
+    ) -> Self {
+        assert_eq!(identity.node.is_durable(), stored.is_some(), "a node's id states its storage mode");
         let local = LinkEnd { node: identity.node, boot: identity.boot };
         let log = log.new(o!("node" => local.node.short()));
         let mut node = Self {
+            reports_sends: config.observe && stored.is_some(),
             transport: Transport::new(&config, local, now, rng.fork()),
             control: Control::new(config.clone(), identity, now, &mut rng, log.clone()),
             router: Router::new(rng.fork()),
             worker: Worker::new(Config { keys: KeyRing::empty(), ..config }, local.node, rng, log),
             driver_bytes: 0,
         };
+        if let Some(stored) = stored {
+            node.worker.resume(now, stored, local.boot);
+        }
         node.with_control(now, Control::start);
         node
     }
@@ -158,6 +185,28 @@ impl Node {
         self.control.poll_persist()
     }
 
+    /// The next disk job of a durable node. Everything that has changed since the previous write to the log shares the next.
+    pub fn poll_disk(&mut self, now: Instant) -> Option<Job> {
+        self.flush_groups(now);
+        self.worker.poll_disk(now)
+    }
+
+    /// A disk job has finished.
+    pub fn handle_disk(&mut self, now: Instant, completion: Completion) {
+        self.worker.handle_disk(now, completion);
+        self.drain_worker(now);
+    }
+
+    /// Whether nothing waits to be written to the log. Stopping is safe either way.
+    pub fn is_flushed(&self) -> bool {
+        self.worker.journal().is_none_or(Journal::is_flushed)
+    }
+
+    /// The feature level, and any restore in progress, as far as this node knows.
+    pub const fn mode(&self) -> &ClusterMode {
+        self.worker.mode()
+    }
+
     /// Replaces the contents of `buf` with the next datagram to send.
     pub fn poll_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         buf.clear();
@@ -177,7 +226,7 @@ impl Node {
 
     /// The next event for the driver.
     pub fn poll_event(&mut self) -> Option<Event> {
-        self.control.poll_event()
+        self.control.poll_event().or_else(|| self.worker.journal_mut()?.poll_exit().map(Event::Exit))
     }
 
     /// When [`handle_timeout`](Self::handle_timeout) is due, and why.
@@ -189,6 +238,7 @@ impl Node {
             }
         };
         consider(self.worker.poll_snapshot_timeout(), Wakeup::Snapshots);
+        consider(self.worker.journal().and_then(Journal::poll_timeout), Wakeup::Snapshots);
         consider(self.worker.poll_group_timeout(), Wakeup::Groups);
         consider(self.endpoint().poll_timeout(), Wakeup::Links);
         Some(next)
@@ -197,7 +247,9 @@ impl Node {
     /// Until when the driver may sleep. Short sleeps are expensive and most deadlines can slip a little: see [`nap`].
     pub fn poll_wakeup(&self, now: Instant) -> Option<(Instant, Wakeup)> {
         let (due, why) = self.poll_timeout()?;
-        let is_exact = self.endpoint().is_pacing(now) || self.worker.poll_snapshot_timeout().is_some();
+        let is_exact = why == Wakeup::Snapshots
+            || self.endpoint().is_pacing(now)
+            || self.worker.poll_snapshot_timeout().is_some();
         Some((if is_exact { due } else { nap(now, due) }, why))
     }
 
@@ -297,7 +349,7 @@ impl Node {
     }
 
     const fn metrics_source(&self) -> metrics::Source<'_> {
-        let Self { transport, router, worker, control, driver_bytes } = self;
+        let Self { transport, router, worker, control, driver_bytes, .. } = self;
         metrics::Source { transport, router, worker, control, driver_bytes: *driver_bytes }
     }
 
@@ -344,6 +396,16 @@ impl Node {
         }
         let decoded = batch::read(bytes, |message| {
             match message {
+                ClientMessage::Request(request)
+                    if self
+                        .worker
+                        .mode()
+                        .restore
+                        .is_some_and(|restore| self.transport.id_of(link) != Some(restore.client)) =>
+                {
+                    self.worker.refuse(Requester::Client(link).reply_to(now), request, Refusal::NotReady);
+                    self.drain_worker(now);
+                }
                 ClientMessage::Request(request) => {
                     self.router.count_request();
                     self.on_request(now, Requester::Client(link), rights, request);
@@ -352,6 +414,9 @@ impl Node {
                 _ if !self.router.admits_query(&mut self.transport, link, rights, message) => {}
                 ClientMessage::MapRequest { id, held } => {
                     self.control.handle_map_request(&mut self.transport, link, *id, *held);
+                }
+                ClientMessage::Maintain { id, request } => {
+                    self.with_control(now, |control, cx| control.handle_maintenance(cx, link, *id, *request));
                 }
                 ClientMessage::Admin { id, request } => {
                     let reply =
@@ -391,6 +456,10 @@ impl Node {
             | PeerMessage::SnapshotShare { group, .. } => {
                 self.worker.handle_snapshot(now, from, group, message)
             }
+            PeerMessage::Audit { group, view, index, digest } => {
+                self.worker.handle_audit(from, group, view, index, digest)
+            }
+            PeerMessage::Vacant { group, view } => self.worker.handle_vacant(now, from, group, view),
             PeerMessage::Memory(report) => self.worker.handle_memory_report(from, report),
             PeerMessage::View(message) => self.on_view_message(now, from, message),
             // The forwarding node has checked its client's rights.
@@ -421,12 +490,27 @@ impl Node {
         }
     }
 
+    #[cold]
+    fn report_send(&mut self, output: Option<&Out>) {
+        match output {
+            Some(Out::Broadcast { message, .. }) => self.control.emit(Event::Sent(message.clone())),
+            Some(Out::View { message, .. }) => {
+                self.control.emit(Event::Sent(PeerMessage::View(message.clone())))
+            }
+            _ => {}
+        }
+    }
+
     fn drain_worker(&mut self, now: Instant) {
         while self.worker.has_output() {
             self.worker.drain_replies(|to, reply| {
                 self.router.try_reply_in_place(now, &mut self.transport, to, reply)
             });
-            match self.worker.poll_output(now) {
+            let output = self.worker.poll_output(now);
+            if self.reports_sends {
+                self.report_send(output.as_ref());
+            }
+            match output {
                 None => {}
                 Some(Out::Broadcast { to, message }) => self.transport.send_consensus(now, &to, &message),
                 Some(Out::Heartbeat { to, heartbeat, urgent }) => {

@@ -91,6 +91,12 @@ counters! {
     forwarded,
     /// Writes refused because they would exceed the memory limit of a replica's node.
     writes_refused_full,
+    /// Writes refused, and replication messages dropped, because a disk is full or behind.
+    disk_backpressure,
+    /// Replicas that were discarded because their state differed from the majority's.
+    replicas_diverged,
+    /// Comparisons in which the replicas differed and no state had a majority.
+    digest_disagreements,
 }
 
 #[cfg(test)]

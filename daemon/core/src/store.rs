@@ -17,7 +17,7 @@
 //! | `seq` 0, or below the session's or its own `ack_below` | `Refused(OutOfWindow)` | `SessionExpired` |
 //! | `seq` at or beyond `ack_below + 64` | `Refused(OutOfWindow)` | `Refused(OutOfWindow)` |
 //! | slot of another group | `Refused(WrongGroup)` | `Refused(WrongGroup)`, unless a reply is remembered |
-//! | bytes without meaning | `Refused(Malformed)` | `Refused(Malformed)` |
+//! | bytes without meaning | `Refused(Malformed)` | `Refused(Malformed)`, on which the replica halts |
 //! | fence, reply remembered | the reply, nothing appended | the reply |
 //! | fence, nothing remembered | appended | `NeverApplies`, remembered as the reply of that `seq` |
 //! | close, all replies acknowledged by it | appended | `SessionExpired`: the session is gone |
@@ -64,6 +64,7 @@
 mod activity;
 mod admit;
 mod apply;
+mod checkpoint;
 mod digest;
 mod frozen;
 mod pending;
@@ -193,6 +194,8 @@ pub struct Store {
     /// Of everything but the sessions.
     digest: Digest,
     frozen: Option<Box<Frozen>>,
+    /// A second frozen state, which is being written to disk.
+    checkpoint: Option<Box<Frozen>>,
     stats: StoreStats,
 }
 
@@ -213,6 +216,7 @@ impl Store {
             sessions: Sessions::new(group),
             digest: Digest::new(group, first, last),
             frozen: None,
+            checkpoint: None,
             stats: StoreStats::default(),
         }
     }
@@ -270,9 +274,9 @@ impl Store {
             + self.sessions.pinned()
     }
 
-    /// Bytes kept aside for the frozen snapshot, if there is one, beside [`Self::bytes`].
+    /// Bytes kept aside for a snapshot and a checkpoint in progress, beside [`Self::bytes`].
     pub fn overlay_bytes(&self) -> u64 {
-        self.frozen.as_ref().map_or(0, |frozen| frozen.bytes())
+        self.frozen.iter().chain(&self.checkpoint).map(|frozen| frozen.bytes()).sum()
     }
 
     /// How many sessions are open.
@@ -333,6 +337,12 @@ impl Store {
             Pair { key, value, version: record.version }
         });
         (pairs.collect(), records.peek().is_some())
+    }
+
+    /// Makes this replica's digest differ from the others', as a bug in `apply` would.
+    #[cfg(test)]
+    pub(crate) fn diverge(&mut self) {
+        self.digest = self.digest.with(Digest::new(self.group, self.first, self.last));
     }
 
     /// What is left when nobody needs this store any more, to be freed little by little.

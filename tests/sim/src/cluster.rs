@@ -478,7 +478,7 @@ impl Cluster {
                 }
                 // Replicas are looked at after the turn, and a directory on the same node may record the view in it.
                 NodeEvent::View(start) => self.record.canons.began(who, &start)?,
-                NodeEvent::Peer { .. } | NodeEvent::Leaves(_) => {}
+                NodeEvent::Peer { .. } | NodeEvent::Leaves(_) | NodeEvent::Sent(_) | NodeEvent::Exit(_) => {}
             }
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::slot::SLOTS;
 pub const COUNTER_LIMIT: u64 = 1 << 60;
 
 /// How a field of type `T` looks on the wire.
-pub(super) trait Format<T> {
+pub(crate) trait Format<T> {
     /// Bytes that `value` takes.
     fn len(&self, value: &T) -> usize;
     /// Appends `value`.
@@ -29,7 +29,7 @@ pub(super) trait Format<T> {
 }
 
 /// As the type itself says.
-pub(super) struct Plain;
+pub(crate) struct Plain;
 
 impl<T: Encode + Decode> Format<T> for Plain {
     fn len(&self, value: &T) -> usize {
@@ -44,7 +44,7 @@ impl<T: Encode + Decode> Format<T> for Plain {
 }
 
 /// As the boxed type itself says.
-pub(super) struct Boxed;
+pub(crate) struct Boxed;
 
 impl<T: Encode + Decode> Format<Box<T>> for Boxed {
     fn len(&self, value: &Box<T>) -> usize {
@@ -59,7 +59,7 @@ impl<T: Encode + Decode> Format<Box<T>> for Boxed {
 }
 
 /// A varint that others count on from: at most [`COUNTER_LIMIT`].
-pub(super) struct Counter;
+pub(crate) struct Counter;
 
 impl Format<u64> for Counter {
     fn len(&self, value: &u64) -> usize {
@@ -75,7 +75,7 @@ impl Format<u64> for Counter {
 }
 
 /// A varint that is only ever given back: any value below 2^62.
-pub(super) struct Mark;
+pub(crate) struct Mark;
 
 impl Format<u64> for Mark {
     fn len(&self, value: &u64) -> usize {
@@ -90,7 +90,7 @@ impl Format<u64> for Mark {
 }
 
 /// A varint that measures something; what is over 2^62 - 1 is said as 2^62 - 1.
-pub(super) struct Amount;
+pub(crate) struct Amount;
 
 impl Format<u64> for Amount {
     fn len(&self, value: &u64) -> usize {
@@ -117,7 +117,7 @@ impl Format<u32> for Amount {
 }
 
 /// Big-endian in full: for random numbers and hashes, which no varint shortens.
-pub(super) struct Fixed;
+pub(crate) struct Fixed;
 
 impl Format<u64> for Fixed {
     fn len(&self, _: &u64) -> usize {
@@ -144,7 +144,7 @@ impl Format<u128> for Fixed {
 }
 
 /// A byte, 0 or 1.
-pub(super) struct Flag;
+pub(crate) struct Flag;
 
 impl Format<bool> for Flag {
     fn len(&self, _: &bool) -> usize {
@@ -159,7 +159,7 @@ impl Format<bool> for Flag {
 }
 
 /// Length-prefixed bytes of at most so many.
-pub(super) struct Blob(pub(super) usize);
+pub(crate) struct Blob(pub(crate) usize);
 
 impl Format<Bytes> for Blob {
     fn len(&self, value: &Bytes) -> usize {
@@ -175,7 +175,7 @@ impl Format<Bytes> for Blob {
 
 /// Length-prefixed UTF-8 of at most so many bytes. Longer text is cut when it is sent: a long sentence must not
 /// make the whole message unreadable.
-pub(super) struct Text(pub(super) usize);
+pub(crate) struct Text(pub(crate) usize);
 
 impl Text {
     fn cut<'a>(&self, text: &'a str) -> &'a str {
@@ -203,7 +203,7 @@ impl Format<String> for Text {
 }
 
 /// A byte, 0 or 1, and after 1 the value.
-pub(super) struct Maybe<F>(pub(super) F);
+pub(crate) struct Maybe<F>(pub(crate) F);
 
 impl<T, F: Format<T>> Format<Option<T>> for Maybe<F> {
     fn len(&self, value: &Option<T>) -> usize {
@@ -221,7 +221,7 @@ impl<T, F: Format<T>> Format<Option<T>> for Maybe<F> {
 }
 
 /// A varint count and so many values.
-pub(super) struct Many<F> {
+pub(crate) struct Many<F> {
     limit: usize,
     least: usize,
     each: F,
@@ -231,12 +231,12 @@ pub(super) struct Many<F> {
 impl<F> Many<F> {
     /// At most `limit` values (sending more is a bug), of at least `least` bytes each: a count that the rest of the
     /// input cannot hold is refused before memory is taken.
-    pub(super) const fn of(limit: usize, least: usize, each: F) -> Self {
+    pub(crate) const fn of(limit: usize, least: usize, each: F) -> Self {
         Self { limit, least, each, cut: false }
     }
 
     /// The same for what people read: what is over the limit stays behind.
-    pub(super) const fn cut(limit: usize, least: usize, each: F) -> Self {
+    pub(crate) const fn cut(limit: usize, least: usize, each: F) -> Self {
         Self { limit, least, each, cut: true }
     }
 
@@ -278,10 +278,10 @@ impl<T, F: Format<T>> Format<Vec<T>> for Many<F> {
 
 /// A socket address: 4 or 6, the address, the port. Flow label and scope mean nothing on another host and stay
 /// behind.
-pub(super) struct Addr;
+pub(crate) struct Addr;
 
 /// Fewest bytes of an [`Addr`].
-pub(super) const ADDR_LEAST: usize = 1 + 4 + 2;
+pub(crate) const ADDR_LEAST: usize = 1 + 4 + 2;
 
 impl Format<SocketAddr> for Addr {
     fn len(&self, value: &SocketAddr) -> usize {
@@ -334,7 +334,7 @@ macro_rules! record {
         }
     };
 }
-pub(super) use record;
+pub(crate) use record;
 
 /// Encoding, decoding and size of an enum: a tag byte, then the variant's fields in order, each with its format.
 macro_rules! tagged {
@@ -388,7 +388,7 @@ macro_rules! tagged {
         }
     };
 }
-pub(super) use tagged;
+pub(crate) use tagged;
 
 macro_rules! wrapped {
     ($($name:ident: $format:expr),+ $(,)?) => {

@@ -117,10 +117,22 @@ impl Broadcast {
             retry,
             prepared: now,
         });
-        self.progress_at = now;
-        self.send_prepare();
-        self.choose(now);
+        self.campaign(now);
         self.settle(now);
+    }
+
+    /// Asks for promises and counts the candidate's own, once that is on disk.
+    pub(super) fn campaign(&mut self, now: Instant) {
+        self.progress_at = now;
+        if self.may_campaign() {
+            self.send_prepare();
+            self.choose(now);
+        }
+    }
+
+    /// Rule 8 across restarts: a ballot that the disk lacks could be used again.
+    fn may_campaign(&self) -> bool {
+        self.is_promise_synced() || mutated!(self, PrepareUnsynced)
     }
 
     /// Sends Prepare to every peer whose promise does not count yet.
@@ -128,7 +140,7 @@ impl Broadcast {
         let Part::Candidate(candidate) = &self.part else { return };
         let to = self.peers.iter().zip(&candidate.promises).filter(|(_, promise)| promise.is_none());
         let to: Vec<_> = to.map(|(peer, _)| *peer).collect();
-        if !to.is_empty() {
+        if !to.is_empty() && self.may_campaign() {
             let message = self.prepare(candidate.ballot);
             self.outputs.push_back(super::Output::Send { to, message });
         }

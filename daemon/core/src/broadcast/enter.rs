@@ -38,6 +38,7 @@ impl Broadcast {
         assert!(end >= self.decided, "what a view has decided is in the next one");
         self.truncate(end);
         self.log.begin_view(start);
+        self.note_new_view();
         (self.votes, self.peers) = seats(self.me, replicas);
         self.voters = self.peers.len();
         self.promised = Ballot::default();
@@ -58,6 +59,7 @@ impl Broadcast {
     pub fn begin_at(&mut self, start: LogIndex, chain: u64) {
         assert!(self.is_empty(), "only a new replica begins anywhere");
         self.log.reset(start, chain);
+        self.note_replaced();
         self.decided = start;
         self.applied = start;
     }
@@ -76,6 +78,7 @@ impl Broadcast {
         );
         self.thaw();
         self.log.reset(start, chain);
+        self.note_replaced();
         self.decided = start;
         self.applied = start;
     }
@@ -129,7 +132,7 @@ impl Broadcast {
     pub fn accepted_by(&self, node: NodeId) -> Option<LogIndex> {
         let Part::Leader(leader) = &self.part else { return None };
         if node == self.me {
-            return Some(self.len());
+            return if mutated!(self, OwnCopyUnsynced) { Some(self.len()) } else { self.synced_len() };
         }
         leader.peers[self.peer(node)?].acked
     }

@@ -55,6 +55,8 @@ pub(super) struct Follower {
     /// A gap was noticed that `gap` does not show: the leader is to be told.
     gap_seen: bool,
     ack_due: bool,
+    /// More of the log has reached the disk.
+    synced_more: bool,
     pull_due: bool,
     promise_due: bool,
     /// The own length when the leader was last seen to be further: a tail that stays short was lost.
@@ -74,6 +76,11 @@ impl Follower {
         if to_leader {
             self.pulled = None;
         }
+    }
+
+    pub(super) const fn handle_synced(&mut self, promised: bool, accepted: bool) {
+        self.promise_due |= promised;
+        self.synced_more |= accepted;
     }
 
     fn buffer(&mut self, piece: AcceptPiece, most: u64) -> bool {
@@ -144,6 +151,9 @@ impl Broadcast {
     }
 
     fn send_promise(&mut self) {
+        if !self.is_promise_synced() && !mutated!(self, PromiseUnsynced) {
+            return;
+        }
         let message = BroadcastMessage::Promise {
             ballot: self.promised,
             accepted_round: self.accepted_round,
@@ -377,13 +387,18 @@ impl Broadcast {
 
     /// Answers a leader's messages of this turn: one cumulative Accepted (rule 6), or how much of a Sync is staged.
     pub(super) fn flush_follower(&mut self) {
-        let len = self.len();
+        let end = self.len();
+        let skips_disk =
+            self.votes && mutated!(self, AcceptUnsynced) || !self.votes && mutated!(self, LearnerUnsynced);
+        let on_disk = if skips_disk { Some(end) } else { self.synced_len() };
+        let (len, is_whole) = (on_disk.unwrap_or_default(), on_disk == Some(end));
         let (ballot, synced) = (self.promised, self.accepted_round == self.promised);
         let Part::Follower(follower) = &mut self.part else { return };
         let ack_due = std::mem::take(&mut follower.ack_due) && synced;
+        let synced_more = std::mem::take(&mut follower.synced_more) && synced && on_disk.is_some();
         let pull_due = std::mem::take(&mut follower.pull_due);
         let promise_due = std::mem::take(&mut follower.promise_due) && !synced;
-        let gap_seen = std::mem::take(&mut follower.gap_seen) || !follower.gap.is_empty();
+        let gap_seen = is_whole && (std::mem::take(&mut follower.gap_seen) || !follower.gap.is_empty());
         let staged = follower.staged.as_ref().map(|(staged, _)| staged.next());
         let credit = self.limits.gap.saturating_sub(follower.gap_weight);
         #[cfg(feature = "mutations")]
@@ -392,9 +407,13 @@ impl Broadcast {
         if ballot.node == self.me {
             return;
         }
-        if ack_due {
+        // While a sync is pending, its completion will send the acknowledgement.
+        if synced_more || ack_due && is_whole {
             let missing = gap_seen.then_some(len);
             self.send(ballot.node, BroadcastMessage::Accepted { ballot, len, missing, credit });
+        } else if ack_due && !self.is_backed() {
+            // Saving a snapshot may take long. To the leader this looks like a fetch in progress, so it keeps its log.
+            self.send(ballot.node, BroadcastMessage::Pull { ballot, from: end });
         }
         match staged {
             Some(from) if pull_due => self.send(ballot.node, BroadcastMessage::Pull { ballot, from }),

@@ -205,14 +205,10 @@ impl Broadcast {
         }
     }
 
-    /// How far the own log counts: all of it in memory mode, what is on disk in a durable one.
-    fn own_acked(&self) -> LogIndex {
-        self.len()
-    }
-
     /// Rule 7: what a majority has acknowledged in this ballot is decided.
     pub(super) fn advance_decided(&mut self, now: Instant) {
-        let own = self.own_acked();
+        let own =
+            if mutated!(self, OwnVoteUnsynced) { self.len() } else { self.synced_len().unwrap_or_default() };
         let Part::Leader(leader) = &self.part else { return };
         // In a view of a few replicas the dumb way is the fast one: for each length, count who has it.
         let voters =

@@ -14,7 +14,7 @@ use crate::mutation::mutated;
 /// To whom the own promise is lent.
 #[derive(Debug, Default)]
 pub(super) struct Lent {
-    /// A leader; none if this replica keeps still for the sake of leaders that it does not know of.
+    /// The leader.
     to: Option<NodeId>,
     /// Asked for in this turn, and counted from its end.
     asked: Duration,
@@ -44,16 +44,16 @@ impl Broadcast {
         }
     }
 
-    /// Promises nothing to anybody until then: leaders of another history may still count on replicas that are gone.
+    /// Promises nothing to anybody until then: a leader may still hold a lease from before a restart or a forced recovery.
     pub fn keep_still(&mut self, until: Instant) {
-        self.lent = Lent { until, ..Lent::default() };
+        self.still_until = self.still_until.max(until);
     }
 
     /// Until when no other ballot than one of `but`'s may be promised, if there is such a time.
     pub fn lent_until(&self, now: Instant, but: NodeId) -> Option<Instant> {
-        let until = self.lent.until.max(now + self.lent.asked);
-        let lent = until > now && self.lent.to != Some(but);
-        (lent && !mutated!(self, PromiseWhileLent)).then_some(until)
+        let lent = if self.lent.to == Some(but) { now } else { self.lent.until.max(now + self.lent.asked) };
+        let until = lent.max(self.still_until);
+        (until > now && !mutated!(self, PromiseWhileLent)).then_some(until)
     }
 
     /// A Prepare that has to wait, if it has to.
@@ -68,14 +68,16 @@ impl Broadcast {
 
     /// Promises what had to wait, if it need not any more.
     pub(super) fn promise_waiting(&mut self, now: Instant) {
-        if let Some((from, ballot)) = self.lent.waits.take_if(|_| self.lent.until <= now) {
+        if let Some((from, ballot)) =
+            self.lent.waits.take_if(|_| self.lent.until.max(self.still_until) <= now)
+        {
             self.on_prepare(now, from, ballot);
         }
     }
 
     /// When [`Self::promise_waiting`] has something to do.
     pub(super) fn waiting_until(&self) -> Option<Instant> {
-        self.lent.waits.map(|_| self.lent.until)
+        self.lent.waits.map(|_| self.lent.until.max(self.still_until))
     }
 
     /// The turn ends, and the answers leave.
@@ -88,8 +90,6 @@ impl Broadcast {
 
     /// A view ends, and with it what was lent to its leaders: whoever ended it leads no more, or counts on nothing.
     pub(super) fn forget_lent(&mut self) {
-        if self.lent.to.is_some() {
-            self.lent = Lent::default();
-        }
+        self.lent = Lent::default();
     }
 }

@@ -74,6 +74,10 @@ impl Log {
         self.stop = None;
     }
 
+    pub(super) const fn set_stop(&mut self, index: LogIndex) {
+        self.stop = Some(index);
+    }
+
     /// The first index whose entry is here.
     pub(super) const fn start(&self) -> LogIndex {
         self.start

@@ -116,11 +116,19 @@ impl Broadcast {
                 most = most.max(allowed);
             }
         }
+        if let (Part::Leader(leader), Some(durability)) = (&self.part, &self.durability) {
+            // A durable voter returns with its log, and needs no snapshot if the rest is still here.
+            let voters =
+                self.peers.iter().zip(&leader.peers).take(self.voters).filter(|(node, _)| node.is_durable());
+            hold = voters.map(|(_, voter)| voter.acked.unwrap_or_default()).chain(hold).min();
+            most = most.max(durability.retention);
+        }
         let hold = hold.unwrap_or(self.applied);
         let most = most.max(self.limits.tail_min);
         let end = self.log.weight_below(self.applied);
         // The stop-sign stays, so that whoever gets a snapshot below it learns that the view has ended.
-        let most_index = self.freezable();
+        let unlogged = self.durability.as_ref().map_or(self.applied, |durability| durability.unlogged);
+        let most_index = self.freezable().min(unlogged);
         let (start, least) = (self.log.start(), self.limits.tail_min);
         self.log.compact_while(|index, weights| {
             index < most_index && (index < hold && end - weights.end >= least || end - weights.start > most)
@@ -268,6 +276,7 @@ impl Broadcast {
         // What was to be applied or frozen of the replaced log is not there any more.
         self.outputs.retain(|output| !matches!(output, Output::Decided { .. } | Output::Freeze));
         self.log.reset(snapshot.index, snapshot.chain);
+        self.note_replaced();
         self.applied = snapshot.index;
         self.decided = snapshot.index;
         self.outputs.push_back(Output::Install { snapshot });

@@ -132,14 +132,20 @@ impl Bootstrap {
             out: VecDeque::new(),
         };
         founding.give_up_inherited();
+        if let Grant::Founded { list } = &founding.life.grant
+            && list.founders.iter().any(|founder| founder.node == node)
+        {
+            // A durable founder has restarted, perhaps before the first map was decided.
+            founding.become_member(list.clone());
+        }
         founding.reconsider(now);
         founding
     }
 
-    /// Rule (a): a successor of the proposer that finds the list without `founded` gives it up for good.
+    /// Rule (a): a restarted proposer, or its successor, that finds the list without `founded` gives it up for good.
     fn give_up_inherited(&mut self) {
         let Phase::Granted { list } = &self.phase else { return };
-        if list.proposer != self.me.node && self.life.knows(list.proposer) {
+        if self.life.knows(list.proposer) {
             let list = list_id(list);
             self.drop_grant(list);
         }

@@ -2,8 +2,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_varint};
-use haystack_wire::ids::{GroupId, NodeId, Slot, ViewId};
+use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot, ViewId};
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT};
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
 use haystack_wire::message::plan::{PlanId, Purpose, Settings};
 use haystack_wire::message::view::GroupReport;
 
@@ -68,6 +69,15 @@ pub enum DirectoryCommand {
     },
     /// What everybody is held to.
     Set(Settings),
+    /// [`Self::Found`] at a feature level above the first.
+    FoundAt(PartitionMap, ClusterMode),
+    /// Raises the feature level, or begins or ends a restore.
+    SetMode {
+        /// The epoch at which the coordinator checked the change. It is rejected at any other: a node may have been admitted.
+        epoch: Epoch,
+        /// The new mode.
+        mode: ClusterMode,
+    },
 }
 
 /// A plan that has no number yet.
@@ -94,6 +104,12 @@ fn put_maybe<T: Encode, B: BufMut>(value: Option<&T>, out: &mut B) {
 
 fn maybe<T: Decode>(reader: &mut Reader<'_>, field: &'static str) -> Result<Option<T>, DecodeError> {
     if reader.bool(field)? { T::decode(reader).map(Some) } else { Ok(None) }
+}
+
+/// A level above this release's is as unknown as a new command.
+pub(super) fn known_mode(reader: &mut Reader<'_>) -> Result<ClusterMode, DecodeError> {
+    let mode = ClusterMode::decode(reader)?;
+    if mode.level <= LEVEL_MAX { Ok(mode) } else { Err(DecodeError::Invalid("feature level")) }
 }
 
 impl Encode for Proposal {
@@ -181,6 +197,16 @@ impl Encode for DirectoryCommand {
                 out.put_u8(12);
                 settings.encode(out);
             }
+            Self::FoundAt(map, mode) => {
+                out.put_u8(14);
+                map.encode(out);
+                mode.encode(out);
+            }
+            Self::SetMode { epoch, mode } => {
+                out.put_u8(15);
+                epoch.encode(out);
+                mode.encode(out);
+            }
         }
     }
 }
@@ -197,12 +223,19 @@ impl Decode for DirectoryCommand {
                 };
                 (0..count).map(one).collect::<Result<_, _>>().map(Self::All)
             }
+            14 => Ok(Self::FoundAt(PartitionMap::decode(reader)?, known_mode(reader)?)),
+            15 => Ok(Self::SetMode { epoch: Epoch::decode(reader)?, mode: known_mode(reader)? }),
             tag => Self::decode_single(tag, reader),
         }
     }
 }
 
 impl DirectoryCommand {
+    /// The first command, in the oldest form that can express `mode`.
+    pub fn found(map: PartitionMap, mode: ClusterMode) -> Self {
+        if mode == ClusterMode::default() { Self::Found(map) } else { Self::FoundAt(map, mode) }
+    }
+
     /// One that may stand among others.
     fn decode_single(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(match tag {

@@ -27,6 +27,9 @@ const PROPOSED_AGAIN: Duration = Duration::from_secs(1);
 /// fill the log, and a new coordinator must hear of everybody first).
 const STEADY: Duration = Duration::from_secs(2);
 
+/// The longest hold-down of a durable node whose address another daemon of the same name has taken.
+const DISPLACED_HOLD_DOWN: Duration = Duration::from_secs(10);
+
 /// What was last proposed about something, so that it is not proposed at every turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
@@ -43,6 +46,7 @@ enum Subject {
 pub struct Coordinator {
     /// Unless the settings say otherwise.
     hold_down: Duration,
+    durable_hold_down: Duration,
     /// Since when a node has been as it is now: silent, or heard of.
     since: BTreeMap<NodeId, (bool, Instant)>,
     proposed: BTreeMap<Subject, (DirectoryCommand, Instant)>,
@@ -55,6 +59,7 @@ impl Coordinator {
     pub fn new(hold_down: Duration) -> Self {
         Self {
             hold_down,
+            durable_hold_down: hold_down,
             since: BTreeMap::new(),
             proposed: BTreeMap::new(),
             changes: Changes::default(),
@@ -62,9 +67,16 @@ impl Coordinator {
         }
     }
 
+    /// Waits this long instead for durable nodes, which return with their data.
+    #[must_use]
+    pub const fn with_durable_hold_down(mut self, hold_down: Duration) -> Self {
+        self.durable_hold_down = hold_down;
+        self
+    }
+
     /// Out of office: what it noted is for nobody.
     pub fn resign(&mut self) {
-        *self = Self::new(self.hold_down);
+        *self = Self::new(self.hold_down).with_durable_hold_down(self.durable_hold_down);
     }
 
     /// The leader transfers to request now, so that each node leads an equal share of the partitions.
@@ -139,7 +151,13 @@ impl Coordinator {
             let (health, silence) = members
                 .get(&node)
                 .map_or((Health::Silent, Duration::ZERO), |member| (member.health, member.silence));
-            let state = self.state(now, node, record.state, health, (silence, hold_down));
+            let patience = match map.settings.repair_after_ms {
+                _ if !node.is_durable() || health == Health::Alive => hold_down,
+                _ if is_displaced(&record.info, members) => hold_down.min(DISPLACED_HOLD_DOWN),
+                Some(_) => hold_down,
+                None => self.durable_hold_down,
+            };
+            let state = self.state(now, node, record.state, health, (silence, patience));
             // Nothing is left that could be missed when it comes back.
             let over = || retired.contains(&node) && self.is_silent(now, node, hold_down);
             if let Some(state) = state.or_else(|| over().then_some(NodeState::Gone)) {
@@ -237,6 +255,13 @@ impl Coordinator {
         self.proposed.insert(subject, (command.clone(), now));
         true
     }
+}
+
+/// Whether another node runs under this one's name and address, as after the loss of its disk.
+fn is_displaced(old: &NodeInfo, members: &BTreeMap<NodeId, MemberStatus>) -> bool {
+    members.values().any(|MemberStatus { info, health, .. }| {
+        *health == Health::Alive && info.node != old.node && info.name == old.name && info.addr == old.addr
+    })
 }
 
 /// The nodes without replicas that are drained, or are down while another node has their name and address. The latter

@@ -13,8 +13,12 @@ use haystack_wire::message::directory::{FoundingList, ListId, NAME_LIMIT, SUCCEE
 use thiserror::Error;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// First bytes of every life file.
+/// First bytes of a life file.
 const MAGIC: &[u8; 16] = b"haystack-life-1\n";
+/// The same for a durable node. The first release refuses it, where it would otherwise ignore the node's data.
+const MAGIC_DURABLE: &[u8; 16] = b"haystack-life-2\n";
+/// What all versions begin with. They also all end with the same checksum.
+const MAGIC_STEM: &[u8] = b"haystack-life-";
 /// Founding lists that a life remembers to have refused; the newest count (judgement: one founding has one).
 pub const REFUSED_LIMIT: usize = 64;
 
@@ -29,6 +33,9 @@ pub enum LifeError {
     /// It does not begin as one.
     #[error("not a haystackd identity file")]
     Foreign,
+    /// It is intact, but of an unknown version.
+    #[error("written by a newer release")]
+    Newer,
     /// Its checksum or a field is wrong.
     #[error("the identity file is corrupt ({0})")]
     Damaged(&'static str),
@@ -114,6 +121,11 @@ impl Life {
         self.nodes.iter().rev().skip(1).copied()
     }
 
+    /// The current node, if it is durable.
+    pub fn durable_node(&self) -> Option<NodeId> {
+        self.nodes.last().copied().filter(NodeId::is_durable)
+    }
+
     /// Whether `node` lives or lived here.
     pub fn knows(&self, node: NodeId) -> bool {
         self.nodes.contains(&node)
@@ -133,7 +145,7 @@ impl Life {
     /// The file's bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = BytesMut::new();
-        out.put_slice(MAGIC);
+        out.put_slice(if self.durable_node().is_some() { MAGIC_DURABLE } else { MAGIC });
         put_bytes(&mut out, self.name.as_bytes());
         put_varint(&mut out, self.nodes.len() as u64);
         self.nodes.iter().for_each(|node| out.put_slice(&node.0));
@@ -167,12 +179,15 @@ impl Life {
     /// # Errors
     /// If they are no life file, or a damaged one: nothing is guessed, since what it holds keeps data safe.
     pub fn decode(bytes: &[u8]) -> Result<Self, LifeError> {
-        if !bytes.starts_with(MAGIC) {
+        if !bytes.starts_with(MAGIC_STEM) {
             return Err(LifeError::Foreign);
         }
         let (body, sum) = bytes.split_last_chunk::<8>().ok_or(LifeError::Damaged("checksum"))?;
         if xxh3_64(body) != u64::from_be_bytes(*sum) {
             return Err(LifeError::Damaged("checksum"));
+        }
+        if !body.starts_with(MAGIC) && !body.starts_with(MAGIC_DURABLE) {
+            return Err(LifeError::Newer);
         }
         let body = Bytes::copy_from_slice(body.get(MAGIC.len()..).ok_or(LifeError::Damaged("checksum"))?);
         let mut reader = Reader::shared(&body);

@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
-use haystack_wire::ids::{GroupId, HistoryId, NodeId};
+use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeState, PartitionMap};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Plan, PlanId};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::command::known_mode;
 pub use super::command::{DirectoryCommand, Proposal};
 pub use super::rejection::Rejection;
 
@@ -60,6 +62,7 @@ pub struct DirectoryMachine {
     last_plan: u64,
     /// The greatest number that a group ever had.
     last_group: u32,
+    mode: ClusterMode,
 }
 
 /// What a command did: whether to the map, and the plan that it opened.
@@ -69,6 +72,11 @@ impl DirectoryMachine {
     /// The map in force, once founding is decided.
     pub const fn map(&self) -> Option<&PartitionMap> {
         self.map.as_ref()
+    }
+
+    /// The feature level, and any restore in progress.
+    pub const fn mode(&self) -> ClusterMode {
+        self.mode
     }
 
     /// The open plans, at most one for a group.
@@ -98,11 +106,8 @@ impl DirectoryMachine {
         let mut effect = Effect { map: false, verdict: Err(Rejection::Unreadable), news: Vec::new() };
         let Ok(command) = decode_whole::<DirectoryCommand>(body, "directory command") else { return effect };
         let commands = match command {
-            DirectoryCommand::Found(map) => {
-                effect.map = self.found(map);
-                effect.verdict = if effect.map { Ok(None) } else { Err(Rejection::Founding) };
-                return effect;
-            }
+            DirectoryCommand::Found(map) => return self.found(map, ClusterMode::default()),
+            DirectoryCommand::FoundAt(map, mode) => return self.found(map, mode),
             DirectoryCommand::All(commands) => commands,
             command => vec![command],
         };
@@ -129,22 +134,37 @@ impl DirectoryMachine {
         effect
     }
 
-    fn found(&mut self, map: PartitionMap) -> bool {
+    fn found(&mut self, map: PartitionMap, mode: ClusterMode) -> Effect {
         let first = self.map.is_none() && map.validate().is_ok();
         if first {
             self.last_group = map.partitions.iter().map(|partition| partition.group.0).max().unwrap_or(0);
             if map.history > HistoryId::default() {
                 self.pass_numbers();
             }
-            self.map = Some(map);
+            (self.map, self.mode) = (Some(map), mode);
         }
-        first
+        Effect {
+            map: first,
+            verdict: if first { Ok(None) } else { Err(Rejection::Founding) },
+            news: Vec::new(),
+        }
+    }
+
+    fn set_mode(&mut self, epoch: Epoch, mode: ClusterMode) -> Result<(), Rejection> {
+        if self.founded()?.epoch != epoch {
+            return Err(Rejection::EpochPassed);
+        }
+        self.mode = mode;
+        Ok(())
     }
 
     fn carry_out(&mut self, command: DirectoryCommand, news: &mut Vec<News>) -> Changed {
         let map = |done: Result<(), Rejection>| done.map(|()| (true, None));
         match command {
-            DirectoryCommand::Found(_) | DirectoryCommand::All(_) => Err(Rejection::Unreadable),
+            DirectoryCommand::Found(_) | DirectoryCommand::FoundAt(..) | DirectoryCommand::All(_) => {
+                Err(Rejection::Unreadable)
+            }
+            DirectoryCommand::SetMode { epoch, mode } => map(self.set_mode(epoch, mode)),
             DirectoryCommand::Admit(info) => map(self.admit(info)),
             DirectoryCommand::Decide { node, state } => map(self.decide(node, state)),
             DirectoryCommand::Describe(info) => map(self.describe(info)),
@@ -254,6 +274,10 @@ impl DirectoryMachine {
             self.heirs.iter().flat_map(|(old, new)| [old, new]).for_each(|node| node.encode(&mut out));
             put_varint(&mut out, self.last_plan);
             put_varint(&mut out, u64::from(self.last_group));
+            // At the first level, the first release must be able to read this.
+            if self.mode != ClusterMode::default() {
+                self.mode.encode(&mut out);
+            }
         }
         out.freeze()
     }
@@ -280,8 +304,9 @@ impl DirectoryMachine {
         let heirs = (0..count).map(heir).collect::<Result<_, DecodeError>>()?;
         let last_plan = reader.varint("last plan")?;
         let last_group = reader.size(u32::MAX as usize, "last group")? as u32;
+        let mode = if reader.remaining() > 0 { known_mode(&mut reader)? } else { ClusterMode::default() };
         reader.finish("directory")?;
-        Ok(Self { map: Some(map), gone, plans, loose, heirs, last_plan, last_group })
+        Ok(Self { map: Some(map), gone, plans, loose, heirs, last_plan, last_group, mode })
     }
 }
 

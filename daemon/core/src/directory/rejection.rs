@@ -13,6 +13,9 @@ pub enum Rejection {
     /// There is no map yet, or there is one already.
     #[error("the cluster is not bootstrapped yet, or was already bootstrapped: see `haystackctl status`")]
     Founding,
+    /// The map has changed since the coordinator checked the command.
+    #[error("the cluster changed while the request was checked: try again")]
+    EpochPassed,
     /// It is so already.
     #[error("the requested state is already in effect")]
     Unchanged,

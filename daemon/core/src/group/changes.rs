@@ -8,6 +8,7 @@ use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::Refusal;
+use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::view::{Change, GroupReport, ViewMessage, ViewStart};
 
 use super::reconfiguration::Placement;
@@ -35,6 +36,22 @@ impl Group {
             && !self.broadcast.stopped()
             && self.reconfiguration.propose(now, change, self.broadcast.decided())
         {
+            self.teach(now, sink);
+        }
+    }
+
+    /// A voter has lost its replica and may not vote in this view again, so the leader starts another with the same voters.
+    /// Any other change in progress has the same effect.
+    pub fn renew_view(&mut self, now: Instant, sink: &mut Sink) {
+        if self.leads() && !self.is_reconfiguring() {
+            let change = Change {
+                plan: PlanId(0),
+                group: self.id,
+                view: self.view(),
+                replicas: self.replicas().to_vec(),
+                division: None,
+            };
+            self.reconfiguration.propose(now, change, self.broadcast.decided());
             self.teach(now, sink);
         }
     }

@@ -29,17 +29,17 @@ pub enum Machine {
 
 /// What a fresh machine of the same group is made from, to collect a snapshot into.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shape {
-    pub(super) group: GroupId,
+pub(crate) struct Shape {
+    pub(crate) group: GroupId,
     /// None for the directory.
-    pub(super) slots: Option<SlotRange>,
+    pub(crate) slots: Option<SlotRange>,
     /// Of a partition's store.
-    pub(super) limits: Limits,
+    pub(crate) limits: Limits,
 }
 
 impl Shape {
     /// The machine at the start of the group.
-    pub(super) fn machine(&self) -> Machine {
+    pub(crate) fn machine(&self) -> Machine {
         match self.slots {
             None => Machine::directory(),
             Some(SlotRange { first, last }) => {
@@ -51,7 +51,7 @@ impl Shape {
 
 /// A snapshot that is being collected.
 #[derive(Debug)]
-pub(super) enum Collected {
+pub(crate) enum Collected {
     /// Of a directory.
     Directory { id: FrozenId, bytes: BytesMut },
     /// Of a partition.
@@ -60,10 +60,11 @@ pub(super) enum Collected {
 
 /// The snapshot cannot be used: damaged, too large, or not what was announced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Unusable;
+pub(crate) struct Unusable;
 
 impl Machine {
-    pub(super) const fn store(&self) -> Option<&Store> {
+    /// The store, unless this is the directory.
+    pub const fn store(&self) -> Option<&Store> {
         match self {
             Self::Directory { .. } => None,
             Self::Data(store) => Some(store),
@@ -118,6 +119,27 @@ impl Machine {
         }
     }
 
+    /// Freezes the state for a checkpoint. A directory needs no freezing: it is one piece, which must be read at once.
+    pub(crate) fn begin_checkpoint(&mut self, index: LogIndex) {
+        if let Self::Data(store) = self {
+            store.begin_checkpoint(index);
+        }
+    }
+
+    /// See [`Store::checkpoint_piece`].
+    pub(crate) fn checkpoint_piece(&self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
+        match self {
+            Self::Directory { machine, .. } => Some((machine.snapshot(), None)),
+            Self::Data(store) => store.checkpoint_piece(part, limit),
+        }
+    }
+
+    pub(crate) fn end_checkpoint(&mut self) {
+        if let Self::Data(store) = self {
+            store.end_checkpoint();
+        }
+    }
+
     /// Nothing at or after this position has touched the state.
     pub(super) const fn touched(&self) -> LogIndex {
         match self {
@@ -128,7 +150,7 @@ impl Machine {
     }
 
     /// What is to be freed little by little, if it is much.
-    pub(super) fn into_remains(self) -> Option<Remains> {
+    pub(crate) fn into_remains(self) -> Option<Remains> {
         match self {
             Self::Directory { .. } => None,
             Self::Data(store) => Some(store.into_remains()),
@@ -146,7 +168,7 @@ impl Machine {
 
 impl Collected {
     /// Begins to collect the snapshot `id`.
-    pub(super) fn new(shape: &Shape, id: FrozenId) -> Self {
+    pub(crate) fn new(shape: &Shape, id: FrozenId) -> Self {
         match shape.slots {
             None => Self::Directory { id, bytes: BytesMut::new() },
             Some(SlotRange { first, last }) => {
@@ -164,7 +186,7 @@ impl Collected {
     }
 
     /// Takes the beginning of a part, or all of it if nothing is left; returns what there is to ask for then.
-    pub(super) fn push(&mut self, part: &Part, piece: &[u8], left: bool) -> Result<Vec<Part>, Unusable> {
+    pub(crate) fn push(&mut self, part: &Part, piece: &[u8], left: bool) -> Result<Vec<Part>, Unusable> {
         match self {
             Self::Directory { bytes, .. } => {
                 if bytes.len() + piece.len() > DIRECTORY_MAX {
@@ -178,7 +200,7 @@ impl Collected {
     }
 
     /// What is to be freed little by little, if it is much.
-    pub(super) fn into_remains(self) -> Option<Remains> {
+    pub(crate) fn into_remains(self) -> Option<Remains> {
         match self {
             Self::Directory { .. } => None,
             Self::Data(restore) => Some(restore.into_remains()),
@@ -186,7 +208,7 @@ impl Collected {
     }
 
     /// The machine, if the snapshot is whole and what was announced.
-    pub(super) fn finish(self) -> Result<Machine, Unusable> {
+    pub(crate) fn finish(self) -> Result<Machine, Unusable> {
         match self {
             Self::Directory { id, bytes } => {
                 let bytes = bytes.freeze();

@@ -9,8 +9,8 @@ use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::{PeerMessage, SnapshotId};
 
 use super::machine::Machine;
-use super::{Group, Out, Sink};
-use crate::directory::machine::DirectoryCommand;
+use super::{Group, Out, Sink, Trouble};
+use crate::directory::machine::{DirectoryCommand, Rejection};
 use crate::mutation::mutated;
 use crate::store::FrozenId;
 use crate::{broadcast, election};
@@ -149,7 +149,8 @@ impl Group {
 
     pub(super) fn apply(&mut self, now: Instant, upto: LogIndex, sink: &mut Sink) {
         let mut index = self.broadcast.applied();
-        while index < upto {
+        while index < upto && !self.halted {
+            self.audit_at(index, sink);
             if self.transfer.giving().awaits(index) {
                 self.transfer.giving().come_by(now, index, &mut self.machine);
             }
@@ -159,12 +160,20 @@ impl Group {
             match (entry.kind, &mut self.machine) {
                 (EntryKind::Command, Machine::Data(store)) => {
                     let outcome = store.apply(index, entry.body);
+                    if matches!(outcome, Outcome::Refused(Refusal::Malformed)) {
+                        self.halt(now, index, sink);
+                        break;
+                    }
                     self.show_applied(index, sink);
                     self.answer(index, outcome, sink);
                 }
                 (EntryKind::Command, Machine::Directory { machine, .. }) => {
                     let body = entry.copied().body;
                     let effect = machine.execute(&body);
+                    if effect.verdict == Err(Rejection::Unreadable) {
+                        self.halt(now, index, sink);
+                        break;
+                    }
                     self.show_applied(index, sink);
                     sink.extend(effect.map.then_some(Out::Map));
                     sink.push_back(Out::Directory { index, body, effect });
@@ -181,9 +190,17 @@ impl Group {
             }
             index += 1;
         }
-        self.transfer.giving().come_by(now, upto, &mut self.machine);
+        self.audit_at(index, sink);
+        self.transfer.giving().come_by(now, index, &mut self.machine);
         self.broadcast.share(self.transfer.giving().helps().map(|snapshot| snapshot.index));
-        self.broadcast.applied_to(upto);
+        self.broadcast.applied_to(index);
+    }
+
+    /// Leaders append only commands that they can decode, so this one is from a newer release. Skipping it would diverge.
+    fn halt(&mut self, now: Instant, index: LogIndex, sink: &mut Sink) {
+        (self.halted, self.may_lead) = (true, false);
+        self.broadcast.step_down(now);
+        sink.push_back(Out::Trouble { group: self.id, index, trouble: Trouble::UnknownCommand });
     }
 
     /// Shows an observer the entry that was just applied, and what the state is now.
@@ -206,14 +223,14 @@ impl Group {
 
     /// The leader of a directory without a map proposes the first one, once it knows that none is on its way.
     pub(super) fn propose_initial_map(&mut self) {
-        let Some(map) = &self.initial_map else { return };
+        let Some((map, mode)) = self.initial_map.as_deref() else { return };
         if self.map().is_some() {
             self.initial_map = None;
             return;
         }
         let settled = self.broadcast.read_floor().is_some_and(|floor| self.broadcast.decided() >= floor);
         if self.leads() && settled && !self.initial_map_proposed {
-            let body = DirectoryCommand::Found(map.clone()).to_bytes();
+            let body = DirectoryCommand::found(map.clone(), *mode).to_bytes();
             self.initial_map_proposed =
                 self.broadcast.propose(Entry { kind: EntryKind::Command, body }).is_ok();
         }

@@ -58,6 +58,7 @@ impl Group {
         // A learner that has not got everything yet would call keys absent that are years old.
         if let RequestBody::Get { key, stale: true } = &request.body
             && self.broadcast.can_lead()
+            && !self.halted
         {
             if let Err(refusal) = store.owned_slot(key) {
                 return self.refuse(reply_to, id, self.with_epoch(refusal), sink);

@@ -89,6 +89,15 @@ pub enum Out {
         /// The view in force, of which it is no part, if one is known; and who is to lead it.
         by: Option<(ViewStart, Option<NodeId>)>,
     },
+    /// The replica cannot be trusted to serve.
+    Trouble {
+        /// The group.
+        group: GroupId,
+        /// The log position at which it showed.
+        index: LogIndex,
+        /// What is wrong.
+        trouble: Trouble,
+    },
     /// The directory has applied a command.
     Directory {
         /// The entry's position.
@@ -113,6 +122,17 @@ pub enum Out {
         /// The entry's body.
         body: Bytes,
     },
+}
+
+/// Why a replica cannot be trusted to serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trouble {
+    /// A decided command is unknown to this release. The replica has halted.
+    UnknownCommand,
+    /// A majority agrees on another state. The replica retires, and is rebuilt.
+    Diverged,
+    /// The replicas differ, and no state has a majority.
+    Disagreement,
 }
 
 /// Takes what groups want done, in order.

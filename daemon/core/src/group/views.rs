@@ -25,6 +25,7 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::view::{Division, StopSign, ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
+use super::audit::Audit;
 use super::reconfiguration::Placement;
 use super::{Group, Machine, Out, Sink};
 use crate::broadcast::Role;
@@ -180,6 +181,7 @@ impl Group {
         self.broadcast.enter(now, &start.replicas, start.start, start.chain);
         self.election = election(&self.elects, &start.replicas, now, &mut self.rng);
         self.reconfiguration.handle_new_view();
+        self.audit = Audit::default();
         self.heard = now;
         self.leader = None;
         self.began = start;
@@ -245,7 +247,7 @@ impl Group {
         self.pump(now, sink);
     }
 
-    fn retire(&mut self, by: Option<(ViewStart, Option<NodeId>)>, sink: &mut Sink) {
+    pub(super) fn retire(&mut self, by: Option<(ViewStart, Option<NodeId>)>, sink: &mut Sink) {
         self.refuse_reads(&Refusal::NotLeader, sink);
         sink.push_back(Out::Retired { group: self.id, by });
     }

@@ -53,6 +53,7 @@ pub struct Swim {
     timing: Timing,
     rng: Rng,
     table: Table,
+    later_boot: Option<Boot>,
     queue: Queue,
     timers: Timers,
     flights: BTreeMap<u64, Flight>,
@@ -99,6 +100,7 @@ impl Swim {
         let me = Member { node, boot, incarnation: 0, state, addr, versions, name, meta };
         let mut swim = Self {
             table: Table::new(Accused { node, boot, incarnation: 0 }),
+            later_boot: None,
             me,
             cluster: config.cluster,
             founders_hash: config.founders_hash,

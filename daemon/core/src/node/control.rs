@@ -18,6 +18,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, Status};
+use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::message::{PeerMessage, ServerMessage};
 use haystack_wire::rng::Rng;
@@ -27,10 +28,10 @@ use super::transport::{PeerEvent, Transport};
 use super::types::{Command, Event, Identity, Lsn, Record, Rejected, Unready};
 use super::worker::Worker;
 use crate::config::Config;
-use crate::group::{Group, Out};
+use crate::group::{Out, Trouble};
 use admin::{AdminRequests, Caller};
 pub(super) use cluster::Cluster;
-use coordinator::CoordinatorRole;
+use coordinator::{CoordinatorRole, Request};
 use leave::Leave;
 pub use quorum_guard::REPAIR_WAIT_MAX;
 use readiness::Readiness;
@@ -60,7 +61,7 @@ pub(super) struct Control {
 impl Control {
     pub(super) fn new(config: Config, identity: Identity, now: Instant, rng: &mut Rng, log: Logger) -> Self {
         Self {
-            coordinator: CoordinatorRole::new(config.repair_after),
+            coordinator: CoordinatorRole::new(&config),
             admin: AdminRequests::default(),
             status: StatusCollector::default(),
             readiness: Readiness::default(),
@@ -82,7 +83,13 @@ impl Control {
         self.admin.handle_timeout(cx);
         self.status.handle_timeout(cx, &self.cluster);
         if let Some(drain) = self.leave.handle_timeout(cx, &mut self.cluster) {
-            self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, Caller::Local, &drain);
+            self.admin.handle_request(
+                cx,
+                &self.cluster,
+                &mut self.coordinator,
+                Caller::Local,
+                Request::Admin(&drain),
+            );
         }
         if let Some(state) = self.readiness.handle_timeout(cx, &self.cluster) {
             self.cluster.events().emit(state.map_or_else(Event::NotReady, |()| Event::Ready));
@@ -103,9 +110,12 @@ impl Control {
 
     pub(super) fn handle_peer_event(&mut self, cx: &mut Context<'_>, event: PeerEvent) {
         match event {
-            PeerEvent::Up { link, node, addr } => self.cluster.handle_link_up(cx, link, node, addr),
+            PeerEvent::Up { link, node, addr } => {
+                self.cluster.handle_link_up(cx, link, node, addr);
+                self.shutdown.forget_peer(node);
+            }
             PeerEvent::Down { link, node, addr } => {
-                self.cluster.handle_link_down(link, node, addr);
+                self.cluster.handle_link_down(cx, link, node, addr);
                 self.shutdown.forget_peer(node);
             }
             PeerEvent::Gossip { from, gossip } => self.cluster.handle_gossip(cx.now, from, *gossip),
@@ -131,7 +141,16 @@ impl Control {
                     &self.cluster,
                     &mut self.coordinator,
                     Caller::Peer { link, mark },
-                    &request,
+                    Request::Admin(&request),
+                );
+            }
+            PeerMessage::Maintain { mark, client, request } => {
+                self.admin.handle_request(
+                    cx,
+                    &self.cluster,
+                    &mut self.coordinator,
+                    Caller::Peer { link, mark },
+                    Request::Maintain(client, request),
                 );
             }
             PeerMessage::Ordered { mark, reply } => self.admin.handle_reply(cx, mark, reply),
@@ -175,7 +194,7 @@ impl Control {
                     &self.cluster,
                     &mut self.coordinator,
                     Caller::Client { link, id },
-                    request,
+                    Request::Admin(request),
                 );
                 None
             }
@@ -190,6 +209,42 @@ impl Control {
         };
         self.settle(cx);
         reply
+    }
+
+    /// Handles a client's maintenance request, whose rights the router has checked.
+    pub(super) fn handle_maintenance(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: LinkId,
+        id: u64,
+        request: Maintenance,
+    ) {
+        let Some(client) = cx.transport.id_of(link) else { return };
+        if let Maintenance::NewHistory { group } = request {
+            let restore = cx.worker.mode().restore.filter(|restore| restore.client == client);
+            let reply = match restore.map(|restore| cx.worker.begin_history(cx.now, group, restore.history)) {
+                None => AdminReply::Again("this daemon knows of no restore by this client".to_owned()),
+                Some(Ok(false)) => {
+                    AdminReply::Again(format!("this daemon does not lead partition {group} now"))
+                }
+                Some(Ok(true)) => AdminReply::Done(format!("partition {group} is in a new history")),
+                Some(Err(reason)) => AdminReply::Refused(reason),
+            };
+            cx.transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
+        } else {
+            self.admin.handle_request(
+                cx,
+                &self.cluster,
+                &mut self.coordinator,
+                Caller::Client { link, id },
+                Request::Maintain(client, request),
+            );
+        }
+        self.settle(cx);
+    }
+
+    pub(super) fn emit(&mut self, event: Event) {
+        self.cluster.events().emit(event);
     }
 
     /// Handles a leader's report to the coordinator, and relays it once if this node is not the coordinator.
@@ -226,10 +281,24 @@ impl Control {
                 self.cluster.events().publish(now, event);
                 self.cluster.update_links(cx);
             }
-            Out::Map => {
-                if let Some(map) = cx.worker.group(GroupId::DIRECTORY).and_then(Group::map).cloned() {
-                    self.cluster.adopt_map(cx, map);
-                }
+            Out::Map => self.cluster.follow_directory(cx),
+            Out::Trouble { group, index, trouble } => {
+                let problem = match trouble {
+                    Trouble::UnknownCommand => {
+                        "has halted on a command that this release does not know. Upgrade this daemon"
+                    }
+                    Trouble::Diverged => {
+                        "differs from the majority and is being rebuilt. Check this host's memory, or report a bug"
+                    }
+                    Trouble::Disagreement => {
+                        "differs from the others, and no state has a majority. Take a backup, and report a bug"
+                    }
+                };
+                let text = format!(
+                    "at index {index}, the replica of group {group} on {} {problem}",
+                    self.cluster.config().name
+                );
+                self.cluster.events().publish(now, ClusterEvent::Conflict(text));
             }
             Out::Report(report) => self.cluster.send_to_coordinator(cx, report),
             Out::Directory { index, body, effect } => {

@@ -7,6 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::Status;
 use haystack_wire::message::directory::Standing;
+use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::memory::MemoryUsage;
 
 use super::control::Control;
@@ -14,7 +15,8 @@ use super::router::{Latencies, Router};
 use super::transport::Transport;
 use super::worker::Worker;
 use crate::group::Group;
-use crate::stats::{Counter, Stats};
+use crate::stats::{Counter, Durations, Stats};
+use crate::storage::Journal;
 use crate::store::Store;
 
 /// A node's metrics at one instant.
@@ -34,6 +36,10 @@ pub struct Metrics {
     pub memory: MemoryUsage,
     /// Request latencies.
     pub latencies: Latencies,
+    /// The feature level, the state of storage, and replicas in trouble.
+    pub gauges: Vec<PartCounter>,
+    /// The time to write and sync a batch of the log. `None` in memory mode.
+    pub syncs: Option<Durations>,
 }
 
 /// A counter and the subsystem that it belongs to.
@@ -112,6 +118,8 @@ impl Source<'_> {
             replicas: self.worker.groups().map(replica).collect(),
             memory: self.worker.memory_usage(),
             latencies: self.router.latencies(),
+            gauges: self.gauges(),
+            syncs: self.worker.journal().map(|journal| journal.metrics().syncs),
         }
     }
 
@@ -122,7 +130,7 @@ impl Source<'_> {
     /// Puts the node's counters first in a status.
     pub(super) fn add_counters(&self, status: &mut Status) {
         let named = |of: PartCounter| (format!("{}.{}", of.part, of.counter.name), of.counter.count);
-        status.counters.splice(..0, self.counters().into_iter().map(named));
+        status.counters.splice(..0, self.counters().into_iter().chain(self.gauges()).map(named));
     }
 
     /// All counters, sorted by name.
@@ -144,8 +152,84 @@ impl Source<'_> {
             }
         }
         self.control.cluster().membership().counters().for_each(|(part, counter)| add(part, counter));
+        self.worker
+            .journal()
+            .iter()
+            .flat_map(|journal| journal.metrics().stats.iter())
+            .for_each(|counter| add("storage", counter));
         self.memory().into_iter().for_each(|counter| add("memory", counter));
         sums.into_iter().map(|((part, _), counter)| PartCounter { part, counter }).collect()
+    }
+
+    fn gauges(&self) -> Vec<PartCounter> {
+        let gauge = |part, name, about, count| PartCounter { part, counter: Counter { name, about, count } };
+        let (mode, storage) = (self.worker.mode(), self.worker.journal().map(Journal::metrics));
+        let mut gauges = vec![
+            gauge("cluster", "feature_level", "The cluster's feature level.", mode.level.into()),
+            gauge("cluster", "restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
+            gauge(
+                "node",
+                "feature_level_max",
+                "The highest feature level of this release.",
+                self.control.cluster().config().feature_level.into(),
+            ),
+            gauge(
+                "node",
+                "replicas_halted",
+                "Replicas stopped by a command of a newer release.",
+                self.worker.groups().filter(|group| group.is_halted()).count() as u64,
+            ),
+            gauge(
+                "node",
+                "replicas_vacant",
+                "Damaged or diverged replicas that wait to be rebuilt.",
+                self.worker.vacancies().count() as u64,
+            ),
+            gauge(
+                "storage",
+                "durable",
+                "1 if this node keeps its replicas on disk.",
+                storage.is_some().into(),
+            ),
+        ];
+        let Some(storage) = storage else { return gauges };
+        let is = |state| u64::from(storage.state == state);
+        gauges.extend([
+            gauge("storage", "wal_bytes", "Write-ahead log that a restart would read.", storage.wal_bytes),
+            gauge(
+                "storage",
+                "queued_bytes",
+                "Records that wait to be written to the log.",
+                storage.queued_bytes,
+            ),
+            gauge(
+                "storage",
+                "checkpointing",
+                "1 while a checkpoint is being written.",
+                storage.checkpointing.into(),
+            ),
+            gauge("storage", "quarantined", "Files and directories in quarantine.", storage.quarantined),
+            gauge(
+                "storage",
+                "needed_bytes",
+                "Free space below which the disk counts as low.",
+                storage.needed_bytes,
+            ),
+            gauge("storage", "disk_low", "1 while there is no space for more data.", is(DiskState::Low)),
+            gauge("storage", "disk_full", "1 while there is no space for any write.", is(DiskState::Full)),
+            gauge(
+                "storage",
+                "disk_stalled",
+                "1 while a sync has taken more than 2 s.",
+                is(DiskState::Stalled),
+            ),
+        ]);
+        gauges.extend(
+            storage
+                .free_bytes
+                .map(|free| gauge("storage", "free_bytes", "Free space for the state directory.", free)),
+        );
+        gauges
     }
 
     /// Memory by use. The program itself and the allocator's free lists are not included.

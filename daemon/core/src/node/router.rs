@@ -123,7 +123,8 @@ impl Router {
                 id,
                 request:
                     AdminRequest::Order { .. } | AdminRequest::AbandonOldData | AdminRequest::Recover { .. },
-            } => Some(*id),
+            }
+            | ClientMessage::Maintain { id, .. } => Some(*id),
             _ => None,
         };
         // Clients do not retry changes to the cluster, so an administrator's are never dropped.

@@ -148,6 +148,16 @@ impl Transport {
                 None
             }
             LinkEvent::Up { link, remote, role: Role::Peer, addr } => {
+                // Only the latest boot of a durable node is heard.
+                if remote.node.is_durable() {
+                    if self.endpoint.link_to(remote.node) != Some(link) {
+                        self.endpoint.gone(link);
+                        return None;
+                    }
+                    for (earlier, _) in self.peers.iter().filter(|(_, (node, _))| *node == remote.node) {
+                        self.endpoint.gone(*earlier);
+                    }
+                }
                 self.peers.insert(link, (remote.node, addr));
                 Some(Incoming::Membership(PeerEvent::Up { link, node: remote.node, addr }))
             }
@@ -345,6 +355,11 @@ impl Transport {
 
     pub(super) fn link_to(&self, node: NodeId) -> Option<LinkId> {
         self.endpoint.link_to(node)
+    }
+
+    /// The id that the process at the other end of a link claims.
+    pub(super) fn id_of(&self, link: LinkId) -> Option<NodeId> {
+        self.endpoint.remote(link).map(|remote| remote.end.node)
     }
 
     /// Measurements of the link to a peer.

@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use haystack_wire::ids::{Ballot, Boot, GroupId, LogIndex, NodeId};
+use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::view::ViewStart;
 
 use crate::directory::life::Life;
+use crate::storage::Exit;
 
 /// The identity of this process.
 #[derive(Clone, Debug)]
@@ -113,6 +115,10 @@ pub enum Event {
         /// The entry's body.
         body: Bytes,
     },
+    /// A durable node has sent a message about a group; only with `Config::observe`.
+    Sent(PeerMessage),
+    /// A durable node cannot go on. It has stopped voting, and the driver should end it.
+    Exit(Exit),
     /// The outcome of [`Command::Leave`]: the node is drained, or the reason why it cannot be.
     Leaves(Result<(), String>),
     /// Leadership is handed over, or nobody took it in time: the process may end.
@@ -156,6 +162,8 @@ pub enum Unready {
     NoLeader,
     /// The node holds no replica and cannot reach a majority of the directory.
     Isolated,
+    /// The node has restarted, and lacks writes that it missed.
+    CatchingUp,
     /// Stopping another node could lose data.
     UnderReplicated,
 }
@@ -166,6 +174,7 @@ impl fmt::Display for Unready {
             Self::NotMember => "this node has not joined the cluster yet",
             Self::NoLeader => "some partitions have no reachable leader",
             Self::Isolated => "this node cannot reach a majority of the directory's replicas",
+            Self::CatchingUp => "this node is catching up on the writes that it missed",
             Self::UnderReplicated => {
                 "some partitions are under-replicated, so it is not safe to stop another node; see `haystackctl status`"
             }
@@ -180,7 +189,7 @@ pub enum Wakeup {
     Links,
     /// Elections and replication.
     Groups,
-    /// A step of a snapshot transfer.
+    /// A step of a snapshot transfer or a checkpoint.
     Snapshots,
     /// Bootstrap, membership, the coordinator, admin requests and shutdown.
     Control,

@@ -3,6 +3,8 @@
 //! The worker calls no other component. After every input the caller drains [`Worker::poll_output`], because replicas are
 //! split and retired as their outputs pass through it.
 
+mod durability;
+mod integrity;
 mod memory;
 mod reconfiguration;
 mod recovery;
@@ -22,6 +24,7 @@ use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::GroupHeartbeat;
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
@@ -33,6 +36,9 @@ use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
 use crate::faults::Injector;
 use crate::group::{Group, Handled, Heard, Out, ReplyTo, Sink};
 use crate::stats::Stats;
+use crate::storage::Journal;
+use durability::Durability;
+use integrity::Integrity;
 use memory::MemoryLimiter;
 use snapshots::SnapshotScheduler;
 use timers::GroupTimers;
@@ -56,6 +62,12 @@ pub(super) struct Worker {
     remote_views: BTreeMap<GroupId, ViewStart>,
     /// The last view in which each retired replica voted.
     tombstones: BTreeMap<GroupId, (HistoryId, ViewId)>,
+    /// Published by control.
+    mode: ClusterMode,
+    /// `None` in memory mode.
+    journal: Option<Box<Journal>>,
+    durability: Durability,
+    integrity: Integrity,
     snapshots: SnapshotScheduler,
     limiter: MemoryLimiter,
     stats: Stats,
@@ -79,6 +91,10 @@ impl Worker {
             may_host: false,
             remote_views: BTreeMap::new(),
             tombstones: BTreeMap::new(),
+            mode: ClusterMode::default(),
+            journal: None,
+            durability: Durability::default(),
+            integrity: Integrity::default(),
             snapshots: SnapshotScheduler::default(),
             stats: Stats::default(),
         }
@@ -95,9 +111,16 @@ impl Worker {
         self.snapshots.note_client_traffic(now);
         let is_command = matches!(request.body, RequestBody::Command(_));
         let headroom = if is_command { self.limiter.headroom(&self.groups, request.group) } else { None };
+        let mut disk_headroom = None;
+        if self.journal.is_some() {
+            match self.check_disk(request) {
+                Ok(limit) => disk_headroom = limit,
+                Err(refusal) => return self.refuse(to, request, refusal),
+            }
+        }
         let Some(group) = self.groups.get_mut(&request.group) else { return Handled::NotLeader(None) };
         self.dirty.insert(request.group);
-        group.set_headroom(headroom);
+        group.set_headroom(disk_headroom.or(headroom));
         let reserved = group.reserved_bytes();
         let handled =
             group.submit(now, to, rights, request, || self.faults.forgets_reply(), &mut self.outputs);
@@ -108,6 +131,14 @@ impl Worker {
             self.limiter.handle_refused(now, group, self.map.as_deref());
         }
         handled
+    }
+
+    pub(super) fn refuse(&mut self, reply_to: ReplyTo, request: &Request, refusal: Refusal) -> Handled {
+        self.outputs.push_back(Out::Reply {
+            reply_to,
+            reply: Reply { id: request.id, hint: None, outcome: Outcome::Refused(refusal) },
+        });
+        Handled::Taken
     }
 
     pub(super) fn handle_broadcast(
@@ -122,6 +153,10 @@ impl Worker {
             self.stats.drop_no_group += 1;
             return;
         };
+        if self.journal.as_ref().is_some_and(|journal| durability::must_drop(journal, group, &message)) {
+            self.stats.disk_backpressure += 1;
+            return;
+        }
         // A sender in another view is corrected when it sends a heartbeat.
         if group.on_broadcast(now, from, view, message, &mut self.outputs) == Heard::Taken {
             self.dirty.insert(id);
@@ -227,6 +262,9 @@ impl Worker {
         let Some(id) = self.dirty.pop_first() else { return false };
         if let Some(group) = self.groups.get_mut(&id) {
             group.flush(now, &mut self.outputs);
+            if let Some(journal) = &mut self.journal {
+                journal.record(group);
+            }
             self.limiter.handle_flushed(group.take_size_change());
             self.timers.set(id, group.poll_timeout());
             self.snapshots.watch(now, group);
@@ -249,14 +287,17 @@ impl Worker {
         }
     }
 
+    /// Returns `None` for an output that is withheld. [`Self::has_output`] says whether there are more.
     pub(super) fn poll_output(&mut self, now: Instant) -> Option<Out> {
         match self.outputs.front()? {
             Out::Split { group } => self.on_split(now, *group),
             Out::Retired { group, by } => self.on_retired(now, *group, by.clone().map(|(start, _)| start)),
             Out::Entered(_) => self.limiter.invalidate(),
+            Out::Trouble { trouble, .. } => self.count_trouble(*trouble),
             _ => {}
         }
-        self.outputs.pop_oldest()
+        let output = self.outputs.pop_oldest()?;
+        if self.journal.is_some() { self.unless_withheld(output) } else { Some(output) }
     }
 
     pub(super) fn poll_group_timeout(&self) -> Option<Instant> {
@@ -269,6 +310,27 @@ impl Worker {
 
     pub(super) fn handle_memory_report(&mut self, from: NodeId, report: MemoryReport) {
         self.limiter.handle_report(from, report);
+    }
+
+    /// Periodic work, a few times a second.
+    pub(super) fn handle_tick(&mut self, now: Instant) {
+        self.schedule_memory_review();
+        self.check_integrity(now);
+        self.check_storage(now);
+    }
+
+    pub(super) const fn set_mode(&mut self, mode: ClusterMode) {
+        self.mode = mode;
+    }
+
+    pub(super) const fn mode(&self) -> &ClusterMode {
+        &self.mode
+    }
+
+    #[cfg(test)]
+    pub(super) fn group_mut(&mut self, id: GroupId) -> &mut Group {
+        self.dirty.insert(id);
+        self.groups.get_mut(&id).unwrap()
     }
 
     pub(super) const fn schedule_memory_review(&mut self) {

@@ -39,6 +39,8 @@ impl Store {
         match decode_whole::<Command>(body, "command") {
             Err(_) | Ok(Command::Write { .. }) => {
                 self.stats.malformed += 1;
+                // A newer release may know the command, so a checkpoint must not cover it.
+                self.applied = index;
                 Outcome::Refused(Refusal::Malformed)
             }
             Ok(Command::OpenSession) => self.open(index),
@@ -76,8 +78,8 @@ impl Store {
     fn end(&mut self, id: SessionId) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.stats.sessions_ended += 1;
-        if let Some(frozen) = &mut self.frozen {
-            frozen.save_session(id, session);
+        for frozen in self.frozen.iter_mut().chain(&mut self.checkpoint) {
+            frozen.save_touched(id, &session);
         }
     }
 
@@ -107,7 +109,11 @@ impl Store {
             Err(refusal) => return self.refuse_slot(refusal),
         };
         let version = Version { group: self.group, index };
-        let mut change = Changing { key: KeyHash::new(key), version, frozen: self.frozen.as_deref_mut() };
+        let mut change = Changing {
+            key: KeyHash::new(key),
+            version,
+            frozen: [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
+        };
         let effect = self
             .records
             .update(key, &mut self.digest, |old, digest| change.decide(old, &write.change, digest));
@@ -116,7 +122,13 @@ impl Store {
             return outcome;
         }
         let reply = Remembered { seq, slot, answer: Answer::new(version, effect) };
-        remember(index, session, self.frozen.as_deref_mut(), ack_below, reply)
+        remember(
+            index,
+            session,
+            [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
+            ack_below,
+            reply,
+        )
     }
 
     fn fence(&mut self, index: LogIndex, id: SessionId, seq: u64, key: &Bytes) -> Outcome {
@@ -141,7 +153,13 @@ impl Store {
         // Whoever used this number has acknowledged all below its window.
         let ack_below = (seq + 1).saturating_sub(SESSION_WINDOW);
         let reply = Remembered { seq, slot, answer: Answer::NeverApplies };
-        remember(index, session, self.frozen.as_deref_mut(), ack_below, reply)
+        remember(
+            index,
+            session,
+            [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
+            ack_below,
+            reply,
+        )
     }
 
     /// Of a session that is not here, the group of the key may know more.
@@ -172,12 +190,12 @@ impl Store {
 fn remember(
     index: LogIndex,
     mut session: Open<'_>,
-    frozen: Option<&mut Frozen>,
+    mut frozen: [Option<&mut Frozen>; 2],
     ack_below: u64,
     reply: Remembered,
 ) -> Outcome {
     let outcome = reply.answer.outcome();
-    if let Some(frozen) = frozen {
+    for frozen in frozen.iter_mut().flatten() {
         frozen.save_touched(session.id, &session);
     }
     session.touch(index);
@@ -190,7 +208,7 @@ fn remember(
 struct Changing<'s> {
     key: KeyHash,
     version: Version,
-    frozen: Option<&'s mut Frozen>,
+    frozen: [Option<&'s mut Frozen>; 2],
 }
 
 impl Changing<'_> {
@@ -230,7 +248,7 @@ impl Changing<'_> {
     fn leave(&mut self, old: Option<Record<'_>>, digest: &mut Digest) {
         let Some(old) = old else { return };
         digest.remove_record(self.key, old.value, old.version);
-        if let Some(frozen) = &mut self.frozen {
+        for frozen in self.frozen.iter_mut().flatten() {
             frozen.save_record(&old);
         }
     }

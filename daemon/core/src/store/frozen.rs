@@ -73,7 +73,7 @@ pub enum Chunk {
 pub(super) struct Frozen {
     id: FrozenId,
     group: GroupId,
-    header: Vec<u8>,
+    pub(super) header: Vec<u8>,
     records: Tree,
     sessions: BTreeMap<SessionId, Session>,
     session_bytes: u64,
@@ -95,16 +95,9 @@ impl Frozen {
     /// Keeps a session that is about to change, the first time.
     pub(super) fn save_touched(&mut self, id: SessionId, session: &Session) {
         if self.unsaved(session) {
-            self.save_session(id, session.clone());
-        }
-    }
-
-    /// Keeps a session that is no more.
-    pub(super) fn save_session(&mut self, id: SessionId, session: Session) {
-        if self.unsaved(&session) {
             let replies = session.replies.len() as u64 * REPLY_OVERHEAD;
             self.session_bytes += SESSION_OVERHEAD + replies + session.pinned;
-            self.sessions.insert(id, session);
+            self.sessions.insert(id, session.clone());
         }
     }
 
@@ -287,6 +280,12 @@ impl Store {
         if let Some(frozen) = &self.frozen {
             return frozen.id;
         }
+        let frozen = self.capture(index);
+        self.stats.frozen += 1;
+        self.frozen.insert(frozen).id
+    }
+
+    pub(super) fn capture(&mut self, index: LogIndex) -> Box<Frozen> {
         assert!(index >= self.applied, "the state is at {}, not at {index}", self.applied);
         // Whatever is applied from now on has a position at or after the snapshot's.
         self.applied = index;
@@ -297,16 +296,14 @@ impl Store {
         put_varint(&mut header, self.sessions());
         put_varint(&mut header, self.len());
         let id = FrozenId { index, digest: self.digest() };
-        self.frozen = Some(Box::new(Frozen {
+        Box::new(Frozen {
             id,
             group: self.group,
             header,
             records: Tree::new(self.group, Shape::DEFAULT),
             sessions: BTreeMap::new(),
             session_bytes: 0,
-        }));
-        self.stats.frozen += 1;
-        id
+        })
     }
 
     /// The snapshot that is frozen.
@@ -332,6 +329,11 @@ impl Store {
         let Some(frozen) = self.frozen.as_deref().filter(|frozen| frozen.id == id) else {
             return Chunk::Gone;
         };
+        let (bytes, rest) = self.read_frozen(frozen, part, limit);
+        Chunk::Bytes { bytes, rest }
+    }
+
+    pub(super) fn read_frozen(&self, frozen: &Frozen, part: &Part, limit: usize) -> (Bytes, Option<Part>) {
         let limit = limit.clamp(1, CHUNK_LIMIT);
         let mut piece = Piece { bytes: Vec::new(), limit, budget: WALK_LIMIT };
         let rest = match part {
@@ -347,6 +349,6 @@ impl Store {
                 frozen.write_records(&self.records, from, until.as_ref(), &mut piece)
             }
         };
-        Chunk::Bytes { bytes: Bytes::from(piece.bytes), rest }
+        (Bytes::from(piece.bytes), rest)
     }
 }

@@ -46,6 +46,7 @@ impl Store {
         }
         self.stats.splits += 1;
         self.thaw();
+        self.end_checkpoint();
         let (old, last) = ((self.first, self.last), Slot(at.0 - 1));
         let (records, moved) = self.records.split(at, new);
         self.digest = self.digest.with_slots(self.group, old, (self.first, last)).without(moved);
@@ -59,6 +60,7 @@ impl Store {
             sessions: self.sessions.split(at, new),
             digest: Digest::new(new, at, self.last).with(moved),
             frozen: None,
+            checkpoint: None,
             stats: StoreStats::default(),
         };
         self.last = last;

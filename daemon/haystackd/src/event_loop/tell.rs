@@ -49,7 +49,7 @@ impl EventLoop {
                     log_cluster_event(log, &self.parts.node, &event);
                 }
                 // For checkers; what people want to know of views is told as an event of the cluster.
-                Event::Applied { .. } | Event::View(_) => {}
+                Event::Applied { .. } | Event::View(_) | Event::Sent(_) | Event::Exit(_) => {}
                 Event::Leaves(outcome) => self.on_leaves(outcome),
                 Event::Stopped { groups } => {
                     self.phase = Phase::Over;

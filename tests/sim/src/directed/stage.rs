@@ -302,6 +302,7 @@ impl Stage {
                 | Out::Split { .. }
                 | Out::Created { .. }
                 | Out::Entered(_)
+                | Out::Trouble { .. }
                 | Out::Retired { .. } => {}
             }
         }

@@ -102,6 +102,7 @@ fn serve(
                     ClientMessage::MapRequest { id, .. } => {
                         ServerMessage::Map { id, map: cluster.map.clone() }
                     }
+                    ClientMessage::Maintain { .. } => continue,
                     ClientMessage::Admin { id, request } => {
                         ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) }
                     }

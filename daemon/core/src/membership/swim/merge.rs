@@ -1,7 +1,7 @@
 //! What is believed of what others say.
 
 use haystack_wire::Instant;
-use haystack_wire::ids::NodeId;
+use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::membership::{Accused, GossipBody, Member, MemberState, Update};
 
 use super::config::{DOUBLES_MOST, INCARNATION_MOST, LEAP_MOST, MEMBERS_MOST};
@@ -37,7 +37,9 @@ impl Swim {
             Some(known) => (known.boot, 0),
             None => (whom.boot, 0),
         };
-        let leaps = whom.incarnation.saturating_sub(incarnation).max(whom.boot.0.saturating_sub(boot.0));
+        // The boots of a durable node follow its clock.
+        let boots = if whom.node.is_durable() { 0 } else { whom.boot.0.saturating_sub(boot.0) };
+        let leaps = whom.incarnation.saturating_sub(incarnation).max(boots);
         if from != whom.node && leaps > LEAP_MOST {
             self.counters.drop_forged += 1;
             return;
@@ -69,6 +71,11 @@ impl Swim {
         }
     }
 
+    /// A boot of this node, above the running one, that the cluster knows.
+    pub const fn later_boot(&self) -> Option<Boot> {
+        self.later_boot
+    }
+
     /// Somebody speaks of this node.
     fn on_own_name(
         &mut self,
@@ -79,7 +86,12 @@ impl Swim {
         addr: Option<core::net::SocketAddr>,
     ) {
         let elsewhere = addr.filter(|addr| *addr != self.me.addr);
+        // The removal of a durable node holds for all its boots.
+        if state == MemberState::Left && whom.node.is_durable() && self.leaving.is_none() {
+            return self.report(Conflict::Gone { by: from });
+        }
         if whom.boot > self.me.boot {
+            self.later_boot = self.later_boot.max(Some(whom.boot));
             let addr = elsewhere.unwrap_or(self.me.addr);
             self.report(Conflict::Identity { node: whom.node, addr });
             return;

@@ -8,13 +8,14 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::link::LinkId;
-use haystack_wire::message::admin::{AdminReply, AdminRequest};
+use haystack_wire::message::admin::AdminReply;
+use haystack_wire::message::maintenance::LEVEL_MIN;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
 use super::Context;
 use super::cluster::Cluster;
-use super::coordinator::{CoordinatorRole, Decision};
-use crate::directory::machine::{DirectoryCommand, Effect};
+use super::coordinator::{CoordinatorRole, Decision, Request};
+use crate::directory::machine::{DirectoryCommand, Effect, Rejection};
 
 /// Most proposed requests, and most forwarded ones.
 const PENDING_MAX: usize = 64;
@@ -61,7 +62,7 @@ impl AdminRequests {
         cluster: &Cluster,
         coordinator: &mut CoordinatorRole,
         caller: Caller,
-        request: &AdminRequest,
+        request: Request<'_>,
     ) {
         let reply = match (coordinator.handle_request(cx, cluster, request), caller) {
             (Some(Decision::Reply(reply)), _) => Some(reply),
@@ -96,6 +97,7 @@ impl AdminRequests {
             }
             Ok(Some(plan)) => AdminReply::Done(format!("plan {plan}: {}", request.done)),
             Ok(None) => AdminReply::Done(request.done),
+            Err(rejection @ Rejection::EpochPassed) => AdminReply::Again(rejection.to_string()),
             Err(rejection) => AdminReply::Refused(rejection.to_string()),
         };
         self.reply(cx, request.caller, reply);
@@ -149,7 +151,7 @@ impl AdminRequests {
         cx: &mut Context<'_>,
         cluster: &Cluster,
         caller: Caller,
-        request: &AdminRequest,
+        request: Request<'_>,
     ) -> Result<(), AdminReply> {
         let peers = cluster.liveness(cx.now, cx.transport);
         let coordinator =
@@ -158,7 +160,21 @@ impl AdminRequests {
             .and_then(|ballot| cx.transport.link_to(ballot.node))
             .ok_or_else(|| no_coordinator(cx, cluster))?;
         self.last_mark += 1;
-        let message = PeerMessage::Order { mark: self.last_mark, request: request.clone() };
+        let message = match request {
+            Request::Admin(request) => PeerMessage::Order { mark: self.last_mark, request: request.clone() },
+            Request::Maintain(..)
+                if let Some(old) = coordinator
+                    .filter(|ballot| cluster.profiles().supported_by(ballot.node) == LEVEL_MIN) =>
+            {
+                return Err(AdminReply::Refused(format!(
+                    "the coordinator {} runs an older release: upgrade all nodes first",
+                    cluster.name_of(old.node)
+                )));
+            }
+            Request::Maintain(client, request) => {
+                PeerMessage::Maintain { mark: self.last_mark, client, request }
+            }
+        };
         if self.forwarded.len() >= PENDING_MAX
             || !cx.transport.try_send(cx.now, link, Class::Client, &message)
         {
@@ -199,7 +215,7 @@ fn no_coordinator(cx: &Context<'_>, cluster: &Cluster) -> AdminReply {
     }
     AdminReply::Refused(format!(
         "there is no coordinator: {} of the directory's {} replicas are needed, and {} cannot be reached from here. \
-         Restore connectivity. If those daemons were stopped or restarted, their replicas are lost; see `haystackctl recover`",
+         Restore connectivity, or start them. If their replicas are lost, as after a restart in memory mode, see `haystackctl recover`",
         replicas.len() / 2 + 1,
         replicas.len(),
         missing.join(", ")

@@ -9,6 +9,7 @@ mod events;
 mod map;
 mod membership;
 mod names;
+mod profiles;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,6 +25,7 @@ use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::{NodeState, PartitionMap, Standing};
 use haystack_wire::message::membership::{Beacon, Gossip};
 use haystack_wire::rng::Rng;
+use haystack_wire::storage::Revocation;
 use slog::{Logger, debug, info, warn};
 
 use super::Context;
@@ -40,6 +42,7 @@ use events::EventLog;
 use membership::Membership;
 pub(in crate::node) use membership::{Liveness, node_info};
 use names::Names;
+use profiles::Profiles;
 
 /// Period of keepalives to peers that the failure detector does not watch: three within the time for which a peer counts as
 /// heard.
@@ -64,6 +67,7 @@ pub(in crate::node) struct Cluster {
     membership: Membership,
     conflicts: Conflicts,
     names: Names,
+    profiles: Profiles,
     /// The latest known epoch and coordinator.
     beacon: Beacon,
     map: Option<Arc<PartitionMap>>,
@@ -79,6 +83,7 @@ impl Cluster {
         names.remember(&config.info(identity.node));
         Self {
             bootstrap: Bootstrap::new(&config, identity.node, identity.life, now, rng.fork()),
+            profiles: Profiles::new(identity.node, config.feature_level),
             // A copy of the keys would outlive their rotation.
             config: Config { keys: KeyRing::empty(), ..config },
             local: LinkEnd { node: identity.node, boot: identity.boot },
@@ -100,8 +105,17 @@ impl Cluster {
     }
 
     pub(super) fn start(&mut self, cx: &mut Context<'_>) {
-        // The identity file may already name a cluster.
+        if let Some(journal) = cx.worker.journal_mut()
+            && journal.metadata().map.as_ref().is_some_and(|map| Some(map.cluster) != self.id())
+        {
+            // The node stopped while it was abandoning that cluster.
+            cx.worker.forget_cluster();
+        }
         self.follow_cluster_id(cx);
+        if let Some(map) = cx.worker.journal().and_then(|journal| journal.metadata().map.clone()) {
+            cx.worker.set_may_host(true);
+            self.adopt_map(cx, map);
+        }
         self.update_links(cx);
     }
 
@@ -121,8 +135,14 @@ impl Cluster {
             for (_, node) in cx.transport.peers() {
                 self.bootstrap.on_heard(cx.now, node, cx.transport.hears(cx.now, node));
             }
-            // The memory review shares this timer, so that an idle node wakes no more often.
-            cx.worker.schedule_memory_review();
+            // Other periodic work shares this timer, so that an idle node wakes no more often.
+            cx.worker.handle_tick(cx.now);
+            self.profiles.handle_tick(cx, self.map.as_deref());
+            if let (Some(journal), Some(boot)) =
+                (cx.worker.journal_mut(), self.membership.swim().and_then(|swim| swim.later_boot()))
+            {
+                journal.supersede(boot);
+            }
         }
     }
 
@@ -144,13 +164,25 @@ impl Cluster {
         }
         self.membership.handle_link_up(cx.now, node);
         cx.worker.schedule_memory_review();
+        self.profiles.handle_link_up(cx, link, node);
         self.introduce(cx, link);
         self.events.emit(Event::Peer { node, addr, up: true });
     }
 
-    pub(super) fn handle_link_down(&mut self, link: LinkId, node: NodeId, addr: SocketAddr) {
+    pub(super) fn handle_link_down(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: LinkId,
+        node: NodeId,
+        addr: SocketAddr,
+    ) {
         self.unintroduced.remove(&link);
         self.membership.handle_link_down(link);
+        if cx.transport.peers().any(|(_, other)| other == node) {
+            // The link was to an earlier boot.
+            return;
+        }
+        self.profiles.handle_link_down(cx, node);
         self.bootstrap.on_down(node);
         self.events.emit(Event::Peer { node, addr, up: false });
     }
@@ -164,6 +196,7 @@ impl Cluster {
     ) {
         match message {
             PeerMessage::Directory(message) => self.on_directory_message(cx, link, from, message),
+            PeerMessage::Profile(profile) => self.profiles.handle_profile(cx, from, *profile),
             PeerMessage::Beat(beat) => self.membership.handle_beat(cx.now, from, beat),
             PeerMessage::Gossip(gossip) if gossip.from == from => {
                 if let Some(path) = cx.transport.endpoint().remote(link) {
@@ -287,6 +320,10 @@ impl Cluster {
         &self.membership
     }
 
+    pub(in crate::node) const fn profiles(&self) -> &Profiles {
+        &self.profiles
+    }
+
     pub(in crate::node) const fn bootstrap(&self) -> &Bootstrap {
         &self.bootstrap
     }
@@ -359,6 +396,7 @@ impl Cluster {
                 }
             }
             swim::Output::Beacon { beacon, from } => self.on_beacon(cx, beacon, Some(from)),
+            swim::Output::Conflict(Conflict::Gone { .. }) if self.me().is_durable() => on_removed(cx),
             swim::Output::Conflict(conflict) => self.on_conflict(now, conflict),
             swim::Output::Resolved(conflict) => {
                 if let Some(text) = self.conflicts.remove(&conflict) {
@@ -384,5 +422,12 @@ impl Cluster {
     /// Probes, one last time, each dead member whose successor is linked.
     fn probe_predecessors(&mut self, now: Instant) {
         self.membership.probe_predecessors(now, |old| self.bootstrap.successor_of(old));
+    }
+}
+
+/// The cluster has removed this node. A durable one would keep its id across restarts, so it gives the id up.
+fn on_removed(cx: &mut Context<'_>) {
+    if let Some(journal) = cx.worker.journal_mut() {
+        journal.revoke(Revocation::Removed);
     }
 }

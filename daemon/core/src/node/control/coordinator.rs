@@ -7,19 +7,31 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
 use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::maintenance::{LEVEL_MAX, Maintenance};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plans};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
 use super::Context;
 use super::cluster::{Cluster, node_info};
+use crate::config::Config;
 use crate::directory::coordinator::Coordinator;
 use crate::directory::health::{Health, MemberStatus};
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
+use crate::directory::mode::next_mode;
 use crate::directory::orders::{Action, action_for};
+use crate::mutation::mutated;
 
 /// How often the coordinator reviews the cluster. A suspicion takes seconds, so this adds little.
 const REVIEW_PERIOD: Duration = Duration::from_millis(200);
+
+/// A request for the coordinator.
+#[derive(Clone, Copy)]
+pub(super) enum Request<'a> {
+    Admin(&'a AdminRequest),
+    /// With the id of the client that sent it.
+    Maintain(NodeId, Maintenance),
+}
 
 /// How the coordinator handles an admin request.
 pub(super) enum Decision {
@@ -39,8 +51,12 @@ pub(super) struct CoordinatorRole {
 }
 
 impl CoordinatorRole {
-    pub(super) fn new(repair_after: Duration) -> Self {
-        Self { coordinator: Coordinator::new(repair_after), next_review: None }
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            coordinator: Coordinator::new(config.repair_after)
+                .with_durable_hold_down(config.repair_after_durable),
+            next_review: None,
+        }
     }
 
     /// Schedules an immediate review.
@@ -108,12 +124,30 @@ impl CoordinatorRole {
         &mut self,
         cx: &mut Context<'_>,
         cluster: &Cluster,
-        request: &AdminRequest,
+        request: Request<'_>,
     ) -> Option<Decision> {
         let (_, directory) = cx.worker.as_coordinator()?;
         let (order, dry) = match request {
-            AdminRequest::Order { order, dry } => (order, *dry),
-            AdminRequest::Settings => {
+            Request::Maintain(client, request) => {
+                let map = directory.map()?;
+                let supported = |node| {
+                    if mutated!(cluster.config(), LevelRaisedEarly) {
+                        LEVEL_MAX
+                    } else {
+                        cluster.profiles().supported_by(node)
+                    }
+                };
+                return Some(match next_mode(map, directory.mode(), request, client, supported) {
+                    Ok((mode, done)) if mode == directory.mode() => Decision::Reply(AdminReply::Done(done)),
+                    Ok((mode, done)) => Decision::Propose {
+                        command: DirectoryCommand::SetMode { epoch: map.epoch, mode },
+                        done,
+                    },
+                    Err(reason) => Decision::Reply(AdminReply::Refused(reason)),
+                });
+            }
+            Request::Admin(AdminRequest::Order { order, dry }) => (order, *dry),
+            Request::Admin(AdminRequest::Settings) => {
                 return Some(Decision::Reply(AdminReply::Settings(directory.map()?.settings)));
             }
             _ => return Some(Decision::Reply(AdminReply::Plans(self.coordinator.plans(cx.now, directory)))),
@@ -164,9 +198,15 @@ fn member_statuses(
     directory: &DirectoryMachine,
 ) -> BTreeMap<NodeId, MemberStatus> {
     let (membership, versions) = (cluster.membership(), cluster.config().links.versions);
+    // An undecided entry may raise the level, and an admission would follow it in the log.
+    let is_settled =
+        cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| own.broadcast().unapplied_bytes() == 0);
+    let level = if is_settled { directory.mode().level } else { cluster.config().feature_level };
     let mut statuses = BTreeMap::new();
     for member in membership.members() {
-        let is_compatible = member.versions.0 <= versions.max && versions.min <= member.versions.1;
+        let is_compatible = member.versions.0 <= versions.max
+            && versions.min <= member.versions.1
+            && cluster.profiles().supported_by(member.node) >= level;
         let is_admitted = directory.map().is_some_and(|map| map.record(member.node).is_some());
         let health = match member.state {
             // Only this node itself: other members are forgotten when they leave.

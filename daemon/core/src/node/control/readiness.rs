@@ -109,6 +109,12 @@ impl Readiness {
         if self.was_ready {
             return Ok(());
         }
+        // After a power cut, a majority must become ready without the rest. Stopping a durable node loses nothing.
+        if cx.worker.has_resumed() && map.nodes.iter().all(|record| record.info.node.is_durable()) {
+            let is_current = cx.worker.vacancies().next().is_none()
+                && cx.worker.groups().filter(|own| own.votes()).all(Group::is_current);
+            return if is_current { Ok(()) } else { Err(Unready::CatchingUp) };
+        }
         let is_usable = |state| matches!(state, NodeState::Joining | NodeState::Up);
         let nodes = map.nodes.iter().filter(|record| is_usable(record.state)).count();
         let is_replicated = |id: GroupId, voters: &[NodeId], target: usize| {
@@ -120,7 +126,9 @@ impl Readiness {
             // This node has done all that it can for the group. With five replicas, one that stays away is no obstacle.
             let survives_a_loss = 2 * live.saturating_sub(1) > voters.len();
             (is_complete || survives_a_loss)
-                && cx.worker.group(id).is_some_and(|own| own.leader().is_some() && own.broadcast().can_lead())
+                && cx.worker.group(id).is_some_and(|own| {
+                    own.leader().is_some() && own.broadcast().can_lead() && own.broadcast().is_backed()
+                })
         };
         let degree = nodes.min(map.degree as usize);
         let replicated = is_replicated(GroupId::DIRECTORY, &map.directory.replicas, directory_degree(nodes))

@@ -7,6 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::PeerMessage;
+use haystack_wire::message::directory::NodeState;
 use slog::{Logger, warn};
 
 use super::Context;
@@ -114,6 +115,9 @@ impl Shutdown {
 
     fn verdict(&self, cx: &Context<'_>, cluster: &Cluster, since: Instant) -> Verdict {
         let Some(map) = cluster.map() else { return Verdict::Proceed };
+        if returns(cluster) {
+            return Verdict::Proceed;
+        }
         let state = |node| match self.stopping_peers.get(&node) {
             Some(state) => *state,
             None if cx.transport.path_to(node).is_some_and(|path| path.last_heard > since) => {
@@ -152,7 +156,9 @@ impl Shutdown {
         }
         self.phase = Phase::Stopped;
         // Peers and clients move on at once instead of waiting for a timeout.
-        cluster.leave(cx);
+        if !returns(cluster) && (!cluster.me().is_durable() || cx.worker.groups().next().is_none()) {
+            cluster.leave(cx);
+        }
         cx.transport.close_clients(cx.now);
         let outlook = |group: &Group| (group.id(), Outlook::of(group.replicas().len(), group.live()));
         cluster.events().emit(Event::Stopped { groups: cx.worker.groups().map(outlook).collect() });
@@ -170,4 +176,9 @@ fn announce(cx: &mut Context<'_>, exiting: bool) {
 fn has_leadership(cx: &Context<'_>, cluster: &Cluster) -> bool {
     let shared = cx.worker.groups().filter(|group| group.replicas().len() > 1);
     shared.filter_map(Group::leader).any(|leader| leader.node == cluster.me())
+}
+
+/// Whether the node will be back with its replicas. Leaving is final, so such a node only falls silent.
+fn returns(cluster: &Cluster) -> bool {
+    cluster.me().is_durable() && cluster.state_of(cluster.me()) != Some(NodeState::Draining)
 }

@@ -6,13 +6,15 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::directory::{FoundingList, PartitionMap};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::maintenance::{ClusterMode, DiskState};
 use haystack_wire::message::view::{Change, ViewMessage, ViewStart};
 use slog::info;
 
 use super::Worker;
-use crate::directory::placement::directory_replicas;
+use super::integrity::Integrity;
+use crate::directory::placement::{directory_replicas, founding_map};
+use crate::group::recover::recovered_map;
 use crate::group::{Group, Heard, Out, first_view};
-use crate::store;
 
 impl Worker {
     pub(in crate::node) const fn set_may_host(&mut self, may_host: bool) {
@@ -20,11 +22,21 @@ impl Worker {
     }
 
     /// Starts the first replica of the directory, if the initial members place one here.
-    pub(in crate::node) fn handle_bootstrapped(&mut self, now: Instant, list: &FoundingList) {
-        if directory_replicas(list).contains(&self.me) {
+    pub(in crate::node) fn handle_bootstrapped(&mut self, now: Instant, list: &FoundingList, level: u32) {
+        if directory_replicas(list).contains(&self.me) && !self.knows(GroupId::DIRECTORY) {
             let group = Group::directory(&self.config, self.me, list, now, self.rng.fork());
-            self.insert(group);
+            self.insert(group, None);
         }
+        if let Some(directory) = self.groups.get_mut(&GroupId::DIRECTORY) {
+            directory.set_initial_map(founding_map(list), ClusterMode { level, restore: None });
+        }
+    }
+
+    /// Whether this node has a replica of the group, or must not start one in its first view.
+    fn knows(&self, id: GroupId) -> bool {
+        self.groups.contains_key(&id)
+            || self.remote_views.contains_key(&id)
+            || self.tombstones.contains_key(&id)
     }
 
     /// Forgets an abandoned cluster, whose epochs and views are higher than those of the next one.
@@ -32,6 +44,8 @@ impl Worker {
         self.map = None;
         self.tombstones.clear();
         self.remote_views.clear();
+        self.integrity = Integrity::default();
+        self.journal.iter_mut().for_each(|journal| journal.forget_cluster());
     }
 
     /// Takes a newer map. The first `initial_partitions` groups start empty from it, even if it is not the first map.
@@ -47,12 +61,16 @@ impl Worker {
             let is_initial =
                 (part.history, part.view) == (HistoryId(0), ViewId(0)) && id.0 <= initial_partitions;
             // A recovery can bring back an old map, but a retired voter has forgotten its promises.
-            let is_known = self.groups.contains_key(&id)
-                || self.remote_views.contains_key(&id)
-                || self.tombstones.contains_key(&id);
-            if is_initial && !is_known && part.replicas.contains(&self.me) {
+            if is_initial && !self.knows(id) && part.replicas.contains(&self.me) {
                 self.start_replica(now, first_view(id, part.replicas.clone(), Some(part.slots())));
             }
+        }
+        // A node can restart between recovering the directory from its map and proposing that map.
+        if let Some(directory) = self.groups.get_mut(&GroupId::DIRECTORY)
+            && directory.history() > map.history
+            && directory.replicas() == [self.me]
+        {
+            directory.set_initial_map(recovered_map(PartitionMap::clone(map), &directory.began()), self.mode);
         }
         self.map = Some(Arc::clone(map));
         self.groups.values_mut().for_each(|group| group.on_map(map, &mut self.outputs));
@@ -68,6 +86,9 @@ impl Worker {
             ViewMessage::Change { change, .. } => change.group,
             ViewMessage::Report { report, .. } => report.group,
         };
+        if matches!(message, ViewMessage::Lead { node, .. } if self.disk_of(node) != DiskState::Healthy) {
+            return;
+        }
         self.dirty.insert(id);
         match (message, self.groups.get_mut(&id)) {
             (ViewMessage::Begun { start, leader }, Some(group)) => {
@@ -76,7 +97,7 @@ impl Worker {
             (ViewMessage::Begun { start, .. }, None) => self.on_view_without_replica(now, start),
             (ViewMessage::Learn(start), Some(group)) => group.on_learn(now, start, &mut self.outputs),
             (ViewMessage::Learn(start), None) => {
-                if !self.is_stale(&start) {
+                if !self.is_stale(&start) && (id == GroupId::DIRECTORY || !self.lacks_space(self.me)) {
                     self.start_replica(now, start);
                 }
             }
@@ -144,6 +165,9 @@ impl Worker {
 
     /// Starts replicas of the groups that a local replica has split off.
     pub(super) fn on_split(&mut self, now: Instant, parent: GroupId) {
+        if let (Some(journal), Some(group)) = (&mut self.journal, self.groups.get_mut(&parent)) {
+            journal.handle_split(group);
+        }
         while let Some((start, state)) = self.groups.get_mut(&parent).and_then(Group::take_half) {
             let is_known =
                 self.groups.contains_key(&start.group) || self.remote_views.contains_key(&start.group);
@@ -154,14 +178,22 @@ impl Worker {
             let leader = self.group(parent).and_then(Group::heir);
             let mut child = Group::half(&self.config, self.me, start.clone(), state, now, self.rng.fork());
             self.outputs.push_back(Out::Entered(start));
+            child.broadcast_mut().keep_still(self.still_until());
             child.succeed(now, leader, &mut self.outputs);
-            self.insert(child);
+            self.insert(child, Some(parent));
         }
     }
 
     /// Removes a replica. `next` is the view that superseded it, if that is known.
     pub(super) fn on_retired(&mut self, now: Instant, id: GroupId, next: Option<ViewStart>) {
-        let Some(old) = self.groups.remove(&id) else { return };
+        let Some(mut old) = self.groups.remove(&id) else { return };
+        let overruled =
+            old.votes() && next.iter().chain(&self.mapped_view(id)).any(|view| view.history > old.history());
+        if let Some(journal) = &mut self.journal {
+            journal.handle_removed(now, &mut old, overruled);
+        }
+        // A replica that has diverged retires within its own view.
+        let is_vacated = next.as_ref() == Some(&old.began());
         if old.votes() {
             self.tombstones.insert(id, (old.history(), old.view()));
         }
@@ -170,12 +202,15 @@ impl Worker {
         self.timers.set(id, None);
         self.dirty.remove(&id);
         self.limiter.invalidate();
-        let Some(next) = next else { return };
-        if !self.is_stale(&next) {
+        if let Some(next) = next.as_ref().filter(|next| is_vacated || !self.is_stale(next)) {
             self.remote_views.insert(id, next.clone());
         }
+        self.store_retired(id);
         // The view belongs to another history, which this node joins without state.
-        if next.replicas.contains(&self.me) {
+        if let Some(next) = next.filter(|next| {
+            next.replicas.contains(&self.me)
+                && self.tombstones.get(&id).is_none_or(|voted| *voted < (next.history, next.view))
+        }) {
             self.start_replica(now, next);
         }
     }
@@ -235,21 +270,22 @@ impl Worker {
     /// Starts an empty replica.
     fn start_replica(&mut self, now: Instant, start: ViewStart) {
         if self.may_host {
-            let group = Group::new(&self.config, self.me, start, self.store_limits(), now, self.rng.fork());
-            self.insert(group);
+            let group =
+                Group::new(&self.config, self.me, start, self.config.store_limits(), now, self.rng.fork());
+            self.insert(group, None);
         }
     }
 
-    /// The limits of a new replica. Memory is limited per node, not here.
-    pub(super) fn store_limits(&self) -> store::Limits {
-        store::Limits {
-            value: self.config.value_limit,
-            mutations: self.config.mutations,
-            ..store::Limits::default()
+    /// Adds a new replica, which may have been split off from `parent`.
+    pub(super) fn insert(&mut self, mut group: Group, parent: Option<GroupId>) {
+        if let Some(journal) = &mut self.journal {
+            journal.handle_created(&mut group, parent);
         }
+        self.place(group);
     }
 
-    pub(super) fn insert(&mut self, mut group: Group) {
+    pub(super) fn place(&mut self, mut group: Group) {
+        group.broadcast_mut().keep_still(self.still_until());
         let id = group.id();
         self.outputs.push_back(Out::Created { group: id });
         if let Some(map) = &self.map {

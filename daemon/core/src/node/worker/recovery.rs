@@ -37,6 +37,10 @@ impl Worker {
             return Err("this group has already been recovered; check `haystackctl status`".to_owned());
         }
         self.check_lost(&map, &old, responds)?;
+        if self.group(id).is_some_and(Group::is_halted) {
+            return Err("the local replica has halted on a command of a newer release: upgrade this daemon"
+                .to_owned());
+        }
         let votes = self.voter(id).is_some();
         if map.record(self.me).is_none() && id != GroupId::DIRECTORY && !votes {
             return Err("the cluster has not admitted this daemon yet; retry in a moment".to_owned());
@@ -47,7 +51,8 @@ impl Worker {
             "from its local replica"
         } else if let Some(slots) = old.slots {
             let split_at = split_off(&map, id, slots).last().map(|part| Slot(part.first.0 - 1));
-            let state = Store::new(id, slots.first, split_at.unwrap_or(slots.last), self.store_limits());
+            let state =
+                Store::new(id, slots.first, split_at.unwrap_or(slots.last), self.config.store_limits());
             self.recover_from_state(now, old, state);
             "EMPTY, because no reachable node has any of its data"
         } else {
@@ -56,6 +61,34 @@ impl Worker {
         };
         self.dirty.insert(id);
         Ok(format!("continues alone {source}. New replicas are added once there is a coordinator"))
+    }
+
+    /// For a restore: moves an empty partition that this node leads to a history above `floor`. Returns false if it must be
+    /// asked again, here or at another leader.
+    ///
+    /// # Errors
+    /// If the partition has data.
+    pub(in crate::node) fn begin_history(
+        &mut self,
+        now: Instant,
+        id: GroupId,
+        floor: HistoryId,
+    ) -> Result<bool, String> {
+        if self.newest_view(id).is_some_and(|view| view.history > floor) {
+            return Ok(true);
+        }
+        let is_settled = |group: &&mut Group| {
+            group.leads() && !group.broadcast().stopped() && group.broadcast().unapplied_bytes() == 0
+        };
+        let Some(group) = self.groups.get_mut(&id).filter(is_settled) else { return Ok(false) };
+        if !group.store().is_some_and(Store::is_empty) {
+            return Err(format!("partition {id} is not empty"));
+        }
+        let next = alone_after(ViewStart { history: floor, ..group.began() }, self.me, &mut self.rng);
+        group.recover(now, next, &[], &mut self.outputs);
+        self.dirty.insert(id);
+        self.withhold_recovery(id);
+        Ok(true)
     }
 
     /// The newest view of a group known from the map, from peers or from the local replica.
@@ -67,8 +100,15 @@ impl Worker {
 
     /// Checks that a view has lost its majority, and that this node is the place to recover it.
     fn check_lost(&self, map: &PartitionMap, view: &ViewStart, responds: Responds<'_>) -> Result<(), String> {
-        let live: Vec<NodeId> = view.replicas.iter().copied().filter(|node| responds(*node)).collect();
-        let is_stuck = self.group(view.group).is_some_and(|own| own.is_stuck(responds));
+        let live: Vec<NodeId> = view
+            .replicas
+            .iter()
+            .copied()
+            .filter(|node| responds(*node) && !self.is_vacant(view, *node))
+            .collect();
+        let is_stuck = self
+            .group(view.group)
+            .is_some_and(|own| own.is_stuck(|node| responds(node) && !self.is_vacant(view, node)));
         if 2 * live.len() > view.replicas.len() && !is_stuck {
             let (live, all) = (live.len(), view.replicas.len());
             return Err(format!(
@@ -92,6 +132,8 @@ impl Worker {
         let missed = group.slots().into_iter().flat_map(|slots| split_off(map, id, slots));
         let missed: Vec<Division> = missed.map(|part| Division { at: part.first, new: part.group }).collect();
         group.recover(now, next, &missed, &mut self.outputs);
+        self.dirty.insert(id);
+        self.withhold_recovery(id);
         while let Some((start, state)) = self.groups.get_mut(&id).and_then(Group::take_half) {
             let child = self.newest_view(start.group).unwrap_or(start);
             let exists = child.history > history || self.groups.contains_key(&child.group);
@@ -123,7 +165,8 @@ impl Worker {
         let others = map.nodes.iter().map(|record| record.info.node).collect();
         let start = alone_after(old, self.me, &mut self.rng);
         let map = recovered_map(map.clone(), &start);
-        let group = Group::recovered_directory(&self.config, self.me, start, map, now, self.rng.fork());
+        let mut group = Group::recovered_directory(&self.config, self.me, start, now, self.rng.fork());
+        group.set_initial_map(map, self.mode);
         self.lead_alone(now, group, others);
     }
 
@@ -134,7 +177,8 @@ impl Worker {
         self.send_view(others, ViewMessage::Begun { start, leader: Some(self.me) });
         group.keep_still(now);
         group.succeed(now, Some(self.me), &mut self.outputs);
-        self.insert(group);
+        self.withhold_recovery(group.id());
+        self.insert(group, None);
     }
 }
 

@@ -245,6 +245,7 @@ impl ClientSim {
                         drop(cluster);
                         self.answer(index, link, &ServerMessage::Map { id, map });
                     }
+                    ClientMessage::Maintain { .. } => {}
                     ClientMessage::Admin { id, request } => {
                         let name = format!("{request:?} at {index}");
                         let act = self.daemons[index].script.pop_front();

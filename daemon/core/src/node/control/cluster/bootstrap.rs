@@ -75,6 +75,10 @@ impl Cluster {
     /// # Errors
     /// If that cluster still has members or data.
     pub(in crate::node) fn abandon(&mut self, cx: &Context<'_>) -> Result<String, String> {
+        if cx.worker.journal().is_some() && cx.worker.groups().next().is_some() {
+            return Err("this daemon has replicas on disk. Start the other daemons, or run `haystackctl recover` if their disks are \
+                 lost. To discard all data, stop every daemon and empty its state directory".to_owned());
+        }
         let lost = cx.worker.groups().filter(|group| 2 * group.live() <= group.replicas().len()).count();
         if lost > 0 {
             return Err(format!(
@@ -124,8 +128,15 @@ impl Cluster {
             }
             Output::ContactsChanged => self.update_links(cx),
             Output::Founded(list) => {
-                info!(self.log, "cluster bootstrapped"; "cluster" => list.cluster.short());
-                cx.worker.handle_bootstrapped(cx.now, &list);
+                if self.map.is_none() {
+                    info!(self.log, "cluster bootstrapped"; "cluster" => list.cluster.short());
+                }
+                let level = list
+                    .founders
+                    .iter()
+                    .map(|founder| self.profiles.supported_by(founder.node))
+                    .fold(self.config.feature_level, u32::min);
+                cx.worker.handle_bootstrapped(cx.now, &list, level);
                 self.next_map_check = cx.now + map::FIRST_CHECK_PERIOD;
             }
         }
@@ -190,6 +201,7 @@ impl Cluster {
             self.beacon = Beacon::default();
         }
         self.conflicts = Conflicts::default();
+        self.profiles.set_cluster(cx, self.id());
         let config = &self.config;
         let mut meta =
             Meta { zone: config.zone.clone(), host: config.host.clone(), tags: config.tags.clone() };

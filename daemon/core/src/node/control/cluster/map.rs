@@ -12,7 +12,8 @@ use haystack_wire::message::directory::{DirectoryMessage, NodeState, Partition, 
 use haystack_wire::message::membership::Beacon;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
-use super::Cluster;
+use super::{Cluster, on_removed};
+use crate::group::{Group, Machine};
 use crate::node::control::Context;
 
 /// How often a node checks whether its map is out of date.
@@ -21,6 +22,18 @@ pub(super) const CHECK_PERIOD: Duration = Duration::from_secs(1);
 pub(super) const FIRST_CHECK_PERIOD: Duration = Duration::from_millis(200);
 
 impl Cluster {
+    /// Adopts the map and the mode of the local replica of the directory.
+    pub(in crate::node) fn follow_directory(&mut self, cx: &mut Context<'_>) {
+        if let Some(Machine::Directory { machine, .. }) =
+            cx.worker.group(GroupId::DIRECTORY).map(Group::machine)
+            && let Some(map) = machine.map().cloned()
+        {
+            let mode = machine.mode();
+            self.profiles.learn_mode(cx, map.epoch, mode);
+            self.adopt_map(cx, map);
+        }
+    }
+
     /// Publishes a map to the rest of the node if it is newer than the current one.
     pub(in crate::node) fn adopt_map(&mut self, cx: &mut Context<'_>, map: PartitionMap) {
         if self.map().is_some_and(|held| held.epoch >= map.epoch) {
@@ -64,6 +77,8 @@ impl Cluster {
             if state == NodeState::Gone && node != self.me() {
                 cx.transport.drop_peer(node);
                 self.membership.declare_gone(cx.now, node);
+            } else if state == NodeState::Gone {
+                on_removed(cx);
             }
         }
     }

@@ -1,0 +1,134 @@
+//! A durable replica votes only with what its disk holds.
+//!
+//! No message is queued for the disk. The replica remembers the last [`Vote`] that was synced, and derives its messages from it.
+
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Ballot, LogIndex};
+use haystack_wire::message::broadcast::Entries;
+
+use super::{Broadcast, Part};
+use crate::mutation::mutated;
+
+/// The state that a replica's messages vouch for, within one view.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Vote {
+    /// The highest ballot promised.
+    pub promised: Ballot,
+    /// The ballot that the log belongs to.
+    pub accepted_round: Ballot,
+    /// The length of the log.
+    pub len: LogIndex,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Durability {
+    /// `None` until the current view, and any snapshot under the log, are on disk.
+    pub(super) synced: Option<Vote>,
+    /// The first entry that was not handed to the write-ahead log. Compaction stops here.
+    pub(super) unlogged: LogIndex,
+    /// Whether the state was replaced in a way that entries do not explain.
+    replaced: bool,
+    sync_time: Duration,
+    /// Weight of applied entries that a leader keeps for a durable voter that is down.
+    pub(super) retention: u64,
+}
+
+impl Broadcast {
+    /// The current vote, synced or not.
+    pub fn vote(&self) -> Vote {
+        Vote { promised: self.promised, accepted_round: self.accepted_round, len: self.len() }
+    }
+
+    /// Whether the disk holds the current view and the state under the log. Always true in memory mode.
+    pub fn is_backed(&self) -> bool {
+        self.synced().is_some()
+    }
+
+    /// Sets how long syncs take, and how much of its log a leader keeps for voters that are down.
+    pub const fn set_disk(&mut self, sync_time: Duration, retention: u64) {
+        if let Some(durability) = &mut self.durability {
+            (durability.sync_time, durability.retention) = (sync_time, retention);
+        }
+    }
+
+    /// How long a vote may wait for the disk: for the sync in progress, and for its own.
+    pub fn disk_delay(&self) -> Duration {
+        self.durability.as_ref().map_or(Duration::ZERO, |durability| 2 * durability.sync_time)
+    }
+
+    /// Whether a snapshot or a forced recovery has replaced the state since the last call.
+    pub fn take_replaced(&mut self) -> bool {
+        self.durability.as_mut().is_some_and(|durability| std::mem::take(&mut durability.replaced))
+    }
+
+    /// The first index at which the log has changed since the last call, or its length.
+    pub fn take_unlogged(&mut self) -> LogIndex {
+        let len = self.len();
+        self.durability.as_mut().map_or(len, |durability| std::mem::replace(&mut durability.unlogged, len))
+    }
+
+    /// The entries from `first` on, as many as fit into one message.
+    pub fn chunk(&self, first: LogIndex) -> Entries {
+        self.log.slice(first, self.log.chunk_end(first, self.len(), self.limits.chunk))
+    }
+
+    /// The weight of the entries that are not applied.
+    pub fn unapplied_bytes(&self) -> u64 {
+        self.log.weight_from(self.applied)
+    }
+
+    /// An earlier [`Self::vote`] of the current view is on disk. Votes are reported in order.
+    pub fn handle_synced(&mut self, now: Instant, vote: Vote) {
+        let (had_promise, had_len) = (self.is_promise_synced(), self.synced_len());
+        let Some(durability) = self.durability.as_mut().filter(|durability| !durability.replaced) else {
+            return;
+        };
+        durability.synced = Some(vote);
+        let (promised, accepted) = (!had_promise && self.is_promise_synced(), self.synced_len() > had_len);
+        match &mut self.part {
+            Part::Follower(follower) if self.promised != Ballot::default() => {
+                follower.handle_synced(promised, accepted)
+            }
+            Part::Candidate(_) if promised && !mutated!(self, PrepareUnsynced) => self.campaign(now),
+            Part::Leader(_) if accepted => self.advance_decided(now),
+            _ => {}
+        }
+        self.settle(now);
+    }
+
+    /// A promised log does not change before its next round, so this also covers the log that a Promise describes.
+    pub(super) fn is_promise_synced(&self) -> bool {
+        self.synced().is_some_and(|vote| vote.promised == self.promised)
+    }
+
+    /// How much of the current round's log is on disk. Within a round, a log only grows.
+    pub(super) fn synced_len(&self) -> Option<LogIndex> {
+        let vote = self.synced()?;
+        (vote.accepted_round == self.accepted_round || mutated!(self, StaleCompletion))
+            .then(|| vote.len.min(self.len()))
+    }
+
+    pub(super) fn note_truncated(&mut self, index: LogIndex) {
+        if let Some(durability) = &mut self.durability {
+            durability.unlogged = durability.unlogged.min(index);
+        }
+    }
+
+    pub(super) const fn note_new_view(&mut self) {
+        if let Some(durability) = &mut self.durability {
+            durability.synced = None;
+        }
+    }
+
+    pub(super) const fn note_replaced(&mut self) {
+        if let Some(durability) = &mut self.durability {
+            (durability.synced, durability.unlogged, durability.replaced) = (None, self.log.start(), true);
+        }
+    }
+
+    fn synced(&self) -> Option<Vote> {
+        self.durability.as_ref().map_or_else(|| Some(self.vote()), |durability| durability.synced)
+    }
+}

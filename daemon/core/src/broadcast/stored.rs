@@ -1,0 +1,113 @@
+//! A replica's log while it is read back from disk.
+
+use haystack_wire::ids::{Ballot, LogIndex};
+use haystack_wire::message::broadcast::{Entries, Entry, EntryKind};
+
+use super::log::Log;
+use super::{Broadcast, Output, Vote};
+use crate::digest;
+
+/// The part of a [`Broadcast`] that survives a restart.
+#[derive(Debug)]
+pub struct StoredLog {
+    log: Log,
+    promised: Ballot,
+    accepted_round: Ballot,
+    decided: LogIndex,
+    applied: LogIndex,
+}
+
+impl StoredLog {
+    /// An empty log above a state that has everything below `start`.
+    pub fn new(start: LogIndex, chain: u64) -> Self {
+        // Which stop-sign ends the log is known only once the last view is.
+        let mut log = Log::new(LogIndex(u64::MAX));
+        log.reset(start, chain);
+        Self {
+            log,
+            promised: Ballot::default(),
+            accepted_round: Ballot::default(),
+            decided: start,
+            applied: start,
+        }
+    }
+
+    /// The stored vote.
+    pub fn vote(&self) -> Vote {
+        Vote { promised: self.promised, accepted_round: self.accepted_round, len: self.log.len() }
+    }
+
+    /// The chain hash below `index`, unless that is compacted or beyond the end.
+    pub fn chain(&self, index: LogIndex) -> Option<u64> {
+        self.log.chain(index)
+    }
+
+    /// Replaces the ballots.
+    pub const fn set_ballots(&mut self, promised: Ballot, accepted_round: Ballot) {
+        (self.promised, self.accepted_round) = (promised, accepted_round);
+    }
+
+    /// Truncates at `first` and appends. Returns false if the entries do not continue this log.
+    #[must_use]
+    pub fn append(&mut self, first: LogIndex, chain: u64, entries: &Entries) -> bool {
+        if first > self.log.len() || self.log.chain(first).is_some_and(|own| own != chain) {
+            return false;
+        }
+        // A checkpoint repeats entries, and some may be decided.
+        let known = self.decided.saturating_since(first).min(entries.len() as u64) as usize;
+        if first < self.log.len() {
+            self.log.truncate(first.max(self.decided));
+        }
+        self.log.extend(&entries.slice(known..entries.len()), |before, entry| digest::chain(before, &entry));
+        true
+    }
+
+    /// Marks the entries below `index` as decided, as far as they are here.
+    pub fn decide(&mut self, index: LogIndex) {
+        self.decided = self.decided.max(index.min(self.log.len()));
+    }
+
+    /// The weight of the decided entries that are not applied.
+    pub fn backlog(&self) -> u64 {
+        self.log.weight_between(self.applied, self.decided)
+    }
+
+    /// Passes decided entries to `apply` until it declines one. Keeps a weight of `tail` of them for lagging followers.
+    pub fn apply(&mut self, tail: u64, mut apply: impl FnMut(LogIndex, Entry<&[u8]>) -> bool) {
+        while self.applied < self.decided
+            && self.log.entry(self.applied).is_some_and(|entry| apply(self.applied, entry))
+        {
+            self.applied += 1;
+        }
+        let (applied, end) = (self.applied, self.log.weight_below(self.applied));
+        self.log.compact_while(|index, weights| index < applied && end - weights.end >= tail);
+    }
+}
+
+impl Broadcast {
+    /// Continues from what the disk holds, as a follower.
+    pub fn resume(&mut self, stored: StoredLog) {
+        assert!(self.is_empty(), "only a new replica resumes");
+        let (vote, view_start) = (stored.vote(), self.view_start());
+        StoredLog {
+            log: self.log,
+            promised: self.promised,
+            accepted_round: self.accepted_round,
+            decided: self.decided,
+            applied: self.applied,
+        } = stored;
+        self.log.begin_view(view_start);
+        if let Some(last) = vote.len.0.checked_sub(1).map(LogIndex)
+            && last >= view_start
+            && self.log.entry(last).is_some_and(|entry| entry.kind == EntryKind::StopSign)
+        {
+            self.log.set_stop(last);
+        }
+        if let Some(durability) = &mut self.durability {
+            (durability.synced, durability.unlogged) = (Some(vote), vote.len);
+        }
+        if self.applied < self.decided {
+            self.outputs.push_back(Output::Decided { upto: self.decided });
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The coordinator's checks before it raises the feature level, or begins or ends a restore.
+
+use haystack_wire::ids::{HistoryId, NodeId};
+use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_RESTORE, Maintenance, Restore};
+
+/// Above this, the log positions of later histories would soon overflow. It takes a thousand recoveries to get here.
+const HISTORY_MAX: HistoryId = HistoryId(1 << 31);
+
+/// The mode after `client`'s request, and a description of the result. `supported` gives a node's highest feature level.
+///
+/// # Errors
+/// Why the request is refused, and the remedy.
+pub fn next_mode(
+    map: &PartitionMap,
+    mode: ClusterMode,
+    request: Maintenance,
+    client: NodeId,
+    supported: impl Fn(NodeId) -> u32,
+) -> Result<(ClusterMode, String), String> {
+    match request {
+        Maintenance::RaiseLevel { level } if level <= mode.level => {
+            Ok((mode, format!("the feature level is already {}", mode.level)))
+        }
+        Maintenance::RaiseLevel { level } => {
+            let behind = map
+                .nodes
+                .iter()
+                .filter(|record| record.state != NodeState::Gone && supported(record.info.node) < level);
+            let names: Vec<&str> = behind.map(|record| record.info.name.as_str()).collect();
+            if !names.is_empty() {
+                return Err(format!(
+                    "feature level {level} is not known to be supported by {}: upgrade and start these nodes, or remove them \
+                     with `haystackctl node remove`",
+                    names.join(", ")
+                ));
+            }
+            Ok((ClusterMode { level, ..mode }, format!("the feature level is now {level}")))
+        }
+        Maintenance::BeginRestore { .. } if mode.level < LEVEL_RESTORE => Err(format!(
+            "a restore needs feature level {LEVEL_RESTORE}, and the cluster is at {}: run `haystackctl upgrade finalize`",
+            mode.level
+        )),
+        Maintenance::BeginRestore { backup, history } => {
+            if mode.restore.is_some_and(|restore| restore.backup != backup) {
+                return Err("the restore of another backup is unfinished: complete it, or use a new cluster"
+                    .to_owned());
+            }
+            if history > HISTORY_MAX {
+                return Err(format!("the backup's history {history} is above the limit of {HISTORY_MAX}"));
+            }
+            Ok((
+                ClusterMode { restore: Some(Restore { backup, history, client }), ..mode },
+                "the restore has begun".to_owned(),
+            ))
+        }
+        Maintenance::EndRestore if mode.restore.is_some_and(|restore| restore.client != client) => {
+            Err("another client has taken over the restore".to_owned())
+        }
+        Maintenance::EndRestore => {
+            Ok((ClusterMode { restore: None, ..mode }, "the restore has ended".to_owned()))
+        }
+        Maintenance::NewHistory { .. } => Err("send this request to the partition's leader".to_owned()),
+    }
+}

@@ -1,0 +1,55 @@
+//! A replica while it is read back from disk.
+
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::broadcast::EntryKind;
+use haystack_wire::message::client::{Outcome, Refusal};
+use haystack_wire::message::view::{Division, StopSign, ViewStart};
+
+use super::Machine;
+use crate::broadcast::StoredLog;
+use crate::directory::machine::Rejection;
+use crate::store::Store;
+
+/// Everything of a replica that survives a restart.
+#[derive(Debug)]
+pub struct Image {
+    /// Its view.
+    pub view: ViewStart,
+    /// Its ballots and log.
+    pub log: StoredLog,
+    /// Its applied state.
+    pub machine: Machine,
+}
+
+impl Image {
+    /// Applies the undecided entries too. The result is only fit for salvage.
+    pub fn apply_all(&mut self) {
+        self.log.decide(self.log.vote().len);
+        self.apply(0, |_, _| {});
+    }
+
+    /// Applies the decided entries, keeping a weight of `tail` of them, and passes the groups that they split off to `split`.
+    /// An unknown command and the current view's stop-sign are left to the running replica.
+    pub fn apply(&mut self, tail: u64, mut split: impl FnMut(GroupId, Store)) {
+        self.log.apply(tail, |index, entry| match (entry.kind, &mut self.machine) {
+            (EntryKind::Command, Machine::Data(store)) => {
+                !matches!(store.apply(index, entry.body), Outcome::Refused(Refusal::Malformed))
+            }
+            (EntryKind::Command, Machine::Directory { machine, .. }) => {
+                machine.execute(&entry.copied().body).verdict != Err(Rejection::Unreadable)
+            }
+            (EntryKind::StopSign, _) if index >= self.view.start => false,
+            (EntryKind::StopSign, machine) => {
+                if let Machine::Data(store) = machine
+                    && let Ok(StopSign { division: Some(Division { at, new }), .. }) =
+                        decode_whole(&entry.copied().body, "stop-sign")
+                    && let Some(half) = store.divide(index, at, new)
+                {
+                    split(new, half);
+                }
+                true
+            }
+        });
+    }
+}

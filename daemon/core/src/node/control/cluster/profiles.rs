@@ -1,0 +1,173 @@
+//! What linked peers tell each other about themselves: feature levels, the cluster's mode, disks, and sync marks.
+
+use std::collections::BTreeMap;
+
+use haystack_wire::frame::Class;
+use haystack_wire::ids::{ClusterId, Epoch, NodeId};
+use haystack_wire::link::LinkId;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::directory::{NODES_LIMIT, PartitionMap};
+use haystack_wire::message::maintenance::{
+    ClusterMode, DiskState, LEVEL_MIN, LEVEL_RESTORE, Profile, SyncMark,
+};
+use haystack_wire::storage::{PeerFacts, Revocation, Witness};
+
+use crate::node::control::Context;
+use crate::storage::Journal;
+
+#[derive(Debug)]
+struct Peer {
+    link: LinkId,
+    witnessed: Option<SyncMark>,
+    sent: Option<Profile>,
+    /// `None` for ever if the peer runs the first release.
+    received: Option<Profile>,
+}
+
+#[derive(Debug)]
+pub(in crate::node) struct Profiles {
+    me: NodeId,
+    supported: u32,
+    cluster: Option<ClusterId>,
+    /// The newest known mode, and an epoch at which it was in force.
+    mode: ClusterMode,
+    epoch: Epoch,
+    peers: BTreeMap<NodeId, Peer>,
+    marks: BTreeMap<NodeId, SyncMark>,
+}
+
+impl Profiles {
+    pub(super) fn new(me: NodeId, supported: u32) -> Self {
+        Self {
+            me,
+            supported,
+            cluster: None,
+            mode: ClusterMode::default(),
+            epoch: Epoch(0),
+            peers: BTreeMap::new(),
+            marks: BTreeMap::new(),
+        }
+    }
+
+    /// Joins a cluster or abandons one, and takes up what the disk and the peers know of it.
+    pub(super) fn set_cluster(&mut self, cx: &mut Context<'_>, cluster: Option<ClusterId>) {
+        let stored = cx.worker.journal().map(|journal| journal.metadata().peers.clone()).unwrap_or_default();
+        (self.cluster, self.epoch, self.mode) = (cluster, stored.epoch, stored.mode);
+        self.marks = stored.witnesses.iter().map(|witness| (witness.node, witness.mark)).collect();
+        cx.worker.set_mode(self.mode);
+        let known =
+            self.peers.values().filter_map(|peer| peer.received).filter(|profile| profile.cluster == cluster);
+        if let Some(newest) = known.max_by_key(|profile| profile.epoch) {
+            self.learn_mode(cx, newest.epoch, newest.mode);
+        }
+    }
+
+    /// The profile is the first message of its class, so a peer that was rolled back finds out before it can vote.
+    pub(super) fn handle_link_up(&mut self, cx: &mut Context<'_>, link: LinkId, node: NodeId) {
+        self.peers.insert(
+            node,
+            Peer { link, witnessed: self.marks.get(&node).copied(), sent: None, received: None },
+        );
+        self.send(cx);
+    }
+
+    pub(super) fn handle_link_down(&mut self, cx: &mut Context<'_>, node: NodeId) {
+        self.peers.remove(&node);
+        cx.worker.set_peer_disk(node, DiskState::Healthy);
+    }
+
+    pub(super) fn handle_profile(&mut self, cx: &mut Context<'_>, from: NodeId, profile: Profile) {
+        let Some(peer) = self.peers.get_mut(&from) else { return };
+        peer.received = Some(profile);
+        cx.worker.set_peer_disk(from, profile.disk);
+        if let (Some(journal), Some(mark)) = (cx.worker.journal_mut(), profile.witnessed)
+            && !journal.covers(mark)
+        {
+            return journal.revoke(Revocation::RolledBack);
+        }
+        if profile.cluster == self.cluster {
+            if self.marks.len() < NODES_LIMIT || self.marks.contains_key(&from) {
+                self.marks.extend(profile.synced.map(|mark| (from, mark)));
+            }
+            self.learn_mode(cx, profile.epoch, profile.mode);
+        }
+    }
+
+    /// Adopts a mode if it is newer. A change is logged before any entry that relies on it.
+    pub(super) fn learn_mode(&mut self, cx: &mut Context<'_>, epoch: Epoch, mode: ClusterMode) {
+        if epoch <= self.epoch {
+            return;
+        }
+        self.epoch = epoch;
+        if std::mem::replace(&mut self.mode, mode) != mode {
+            cx.worker.set_mode(mode);
+            self.store(cx);
+            self.send(cx);
+        }
+    }
+
+    pub(super) fn handle_tick(&mut self, cx: &mut Context<'_>, map: Option<&PartitionMap>) {
+        self.marks.retain(|node, _| {
+            self.peers.contains_key(node) || map.is_none_or(|map| map.record(*node).is_some())
+        });
+        self.store(cx);
+        self.send(cx);
+    }
+
+    /// The highest level that a node is known to support. No release before the second level has durable nodes.
+    pub(in crate::node) fn supported_by(&self, node: NodeId) -> u32 {
+        match self.peers.get(&node).and_then(|peer| peer.received) {
+            _ if node == self.me => self.supported,
+            Some(profile) => profile.supported,
+            None if node.is_durable() => LEVEL_RESTORE,
+            None => LEVEL_MIN,
+        }
+    }
+
+    fn store(&self, cx: &mut Context<'_>) {
+        if let Some(journal) = cx.worker.journal_mut().filter(|_| self.cluster.is_some()) {
+            let witnesses =
+                self.marks.iter().map(|(node, mark)| Witness { node: *node, mark: *mark }).collect();
+            journal.store_peers(PeerFacts { epoch: self.epoch, mode: self.mode, witnesses });
+        }
+    }
+
+    /// Sends each peer the profile if it has changed. A peer that does not know the message gets only the first.
+    fn send(&mut self, cx: &mut Context<'_>) {
+        if self.supported == LEVEL_MIN {
+            return;
+        }
+        let Self { supported, cluster, epoch, mode, .. } = *self;
+        let (disk, synced) = (
+            cx.worker.disk_of(self.me),
+            cx.worker.journal().filter(|journal| !journal.is_closed()).map(Journal::mark),
+        );
+        for (node, peer) in &mut self.peers {
+            let profile = Profile {
+                supported,
+                cluster,
+                epoch,
+                mode,
+                disk,
+                synced: peer.received.and(synced),
+                witnessed: peer.witnessed,
+            };
+            // A new epoch is news only to a peer that has another mode.
+            let is_news = |sent: Profile| {
+                peer.received.is_some_and(|theirs| {
+                    profile != if theirs.mode == mode { Profile { epoch, ..sent } } else { sent }
+                })
+            };
+            if peer.sent.is_none_or(|sent| is_news(sent) && cx.transport.hears(cx.now, *node))
+                && cx.transport.try_send(
+                    cx.now,
+                    peer.link,
+                    Class::Broadcast,
+                    &PeerMessage::Profile(Box::new(profile)),
+                )
+            {
+                peer.sent = Some(profile);
+            }
+        }
+    }
+}

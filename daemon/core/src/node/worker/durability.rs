@@ -1,0 +1,258 @@
+//! Connects the replicas to the journal: resumes them, delivers their synced votes, and reacts to full and slow disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Boot, GroupId, NodeId};
+use haystack_wire::message::broadcast::BroadcastMessage;
+use haystack_wire::message::client::{Refusal, Request, RequestBody};
+use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::maintenance::DiskState;
+use haystack_wire::message::view::ViewMessage;
+use haystack_wire::storage::{Retired, Tombstone};
+
+use super::Worker;
+use crate::group::{Group, Headroom, Out};
+use crate::mutation::mutated;
+use crate::storage::{Completion, Job, Journal, Stored};
+use crate::store::Store;
+
+#[derive(Debug, Default)]
+pub(super) struct Durability {
+    /// Leases are not stored, so a restarted node promises nothing until the longest one has expired.
+    still_until: Instant,
+    /// Whether the node started with replicas.
+    resumed: bool,
+    /// Groups whose forced recovery is not on disk yet. Other replicas discard their data when they hear of it.
+    recovering: BTreeSet<GroupId>,
+    announcements: Vec<Out>,
+    /// Linked peers whose disks are not healthy.
+    impaired: BTreeMap<NodeId, DiskState>,
+}
+
+/// Whether a follower must drop this message for lack of room. The leader sends it again.
+pub(super) fn must_drop(journal: &Journal, group: &Group, message: &BroadcastMessage) -> bool {
+    matches!(message, BroadcastMessage::Accept { entries, .. } | BroadcastMessage::Sync { entries, .. } if !entries.is_empty())
+        && is_backlogged(journal, group)
+}
+
+/// The directory is exempt: it is small, and repairs depend on it.
+fn is_backlogged(journal: &Journal, group: &Group) -> bool {
+    group.store().is_some_and(|store| journal.is_backlogged() || Store::is_checkpoint_overrun(store))
+}
+
+impl Worker {
+    /// Continues from a state directory. This precedes every input, so that none can create a stored replica anew.
+    pub(in crate::node) fn resume(&mut self, now: Instant, mut stored: Stored, boot: Boot) {
+        let lost = std::mem::take(&mut stored.lost);
+        let (journal, images) = Journal::new(&self.config, stored, boot, now, self.log.clone());
+        for Retired { group, voted, next } in journal.metadata().retired.values() {
+            self.tombstones.extend(voted.map(|voted| (*group, (voted.history, voted.view))));
+            self.remote_views.extend(next.clone().map(|next| (*group, next)));
+        }
+        self.journal = Some(Box::new(journal));
+        self.durability.resumed = !images.is_empty();
+        if !mutated!(self.config, NoLeaseWait) {
+            self.durability.still_until = now + Duration::from_millis(LEASE_MOST.into());
+        }
+        for view in lost {
+            let id = view.group;
+            if view.replicas.contains(&self.me) {
+                self.tombstones.insert(id, (view.history, view.view));
+            }
+            self.remote_views.insert(id, view);
+            self.journal.iter_mut().for_each(|journal| journal.handle_lost(id));
+            self.store_retired(id);
+        }
+        for image in images {
+            if !mutated!(self.config, LoadingSeatedEmpty) || image.view.group == GroupId::DIRECTORY {
+                let group = Group::resume(&self.config, self.me, image, now, self.rng.fork());
+                self.place(group);
+            }
+        }
+        self.outputs.push_back(Out::Map);
+        self.check_storage(now);
+    }
+
+    pub(in crate::node) fn poll_disk(&mut self, now: Instant) -> Option<Job> {
+        self.journal.as_mut()?.poll_job(now, &mut self.groups)
+    }
+
+    pub(in crate::node) fn handle_disk(&mut self, now: Instant, completion: Completion) {
+        let Some(journal) = &mut self.journal else { return };
+        // A state that was replaced in this loop iteration voids its earlier votes and its checkpoint.
+        for id in &self.dirty {
+            self.groups.get_mut(id).into_iter().for_each(|group| journal.record(group));
+        }
+        for logged in journal.handle_completion(now, completion, &mut self.groups) {
+            if let Some(group) = self.groups.get_mut(&logged.group) {
+                group.handle_synced(now, logged.view, logged.vote, &mut self.outputs);
+                self.dirty.insert(logged.group);
+            }
+        }
+        if self
+            .durability
+            .recovering
+            .iter()
+            .filter_map(|id| self.groups.get(id))
+            .all(|group| group.broadcast().is_backed())
+        {
+            self.durability.recovering.clear();
+            self.outputs.extend(self.durability.announcements.drain(..));
+        }
+    }
+
+    pub(in crate::node) fn journal(&self) -> Option<&Journal> {
+        self.journal.as_deref()
+    }
+
+    pub(in crate::node) fn journal_mut(&mut self) -> Option<&mut Journal> {
+        self.journal.as_deref_mut()
+    }
+
+    /// Whether the node started with replicas from its disk.
+    pub(in crate::node) const fn has_resumed(&self) -> bool {
+        self.durability.resumed
+    }
+
+    pub(in crate::node) fn set_peer_disk(&mut self, peer: NodeId, state: DiskState) {
+        match state {
+            DiskState::Healthy => self.durability.impaired.remove(&peer),
+            _ => self.durability.impaired.insert(peer, state),
+        };
+    }
+
+    /// The state of this node's disk, or of a linked peer's.
+    pub(in crate::node) fn disk_of(&self, node: NodeId) -> DiskState {
+        if node == self.me {
+            self.journal().map(Journal::state)
+        } else {
+            self.durability.impaired.get(&node).copied()
+        }
+        .unwrap_or_default()
+    }
+
+    pub(super) fn lacks_space(&self, node: NodeId) -> bool {
+        matches!(self.disk_of(node), DiskState::Low | DiskState::Full)
+    }
+
+    pub(super) const fn still_until(&self) -> Instant {
+        self.durability.still_until
+    }
+
+    /// The limit that disks put on a request. Data may grow while the leader and a majority have space.
+    pub(super) fn check_disk(&mut self, request: &Request) -> Result<Option<Headroom>, Refusal> {
+        if self.durability.recovering.contains(&request.group)
+            || self.journal().is_some_and(Journal::is_closed)
+        {
+            return Err(Refusal::NotReady);
+        }
+        let (Some(journal), RequestBody::Command(_), Some(group)) =
+            (&self.journal, &request.body, self.groups.get(&request.group).filter(|group| group.leads()))
+        else {
+            return Ok(None);
+        };
+        let is_short = 2 * group.replicas().iter().filter(|node| self.lacks_space(**node)).count()
+            >= group.replicas().len();
+        // Where a majority has space, another leader is about to take over.
+        if is_backlogged(journal, group)
+            || !is_short && self.lacks_space(self.me) && self.healthy_successor(group).is_some()
+        {
+            self.stats.disk_backpressure += 1;
+            return Err(if is_short && journal.state() == DiskState::Full {
+                Refusal::Full
+            } else {
+                Refusal::Overloaded
+            });
+        }
+        Ok((is_short || self.lacks_space(self.me)).then_some(Headroom { total: 0, available: 0 }))
+    }
+
+    /// Withholds the announcement of this group's new history until it is on disk.
+    pub(super) fn withhold_recovery(&mut self, id: GroupId) {
+        if self.journal.is_some() && !mutated!(self.config, RecoveryUnsynced) {
+            self.durability.recovering.insert(id);
+        }
+    }
+
+    pub(super) fn unless_withheld(&mut self, output: Out) -> Option<Out> {
+        match &output {
+            // The node's votes may be out of date.
+            Out::Broadcast { .. } | Out::Heartbeat { .. } | Out::View { .. }
+                if self.journal().is_some_and(Journal::is_closed) =>
+            {
+                None
+            }
+            Out::Report(report) if self.durability.recovering.contains(&report.group) => None,
+            Out::View { message: ViewMessage::Begun { start, leader }, .. }
+                if self.durability.recovering.contains(&start.group) =>
+            {
+                // Without a leader it answers a question, which will be asked again.
+                if leader.is_some() {
+                    self.durability.announcements.push(output);
+                }
+                None
+            }
+            _ => Some(output),
+        }
+    }
+
+    pub(super) fn store_retired(&mut self, group: GroupId) {
+        if let Some(journal) = &mut self.journal {
+            let voted = self.tombstones.get(&group).map(|&(history, view)| Tombstone { history, view });
+            journal.store_retired(Retired { group, voted, next: self.remote_views.get(&group).cloned() });
+        }
+    }
+
+    pub(super) fn check_storage(&mut self, now: Instant) {
+        let is_whole = self.vacancies().next().is_none();
+        let Some(journal) = &mut self.journal else { return };
+        self.map.iter().for_each(|map| journal.store_map(map));
+        let is_repaired = || {
+            is_whole
+                && self.groups.values().all(Group::is_current)
+                && self.map.as_ref().is_some_and(|map| is_replicated(map, self.me))
+        };
+        journal.handle_tick(now, &self.groups, is_repaired);
+        let (sync_time, retention) = (journal.sync_time(), self.config.retention(self.groups.len()));
+        self.groups.values_mut().for_each(|group| group.broadcast_mut().set_disk(sync_time, retention));
+        if journal.state() != DiskState::Healthy {
+            self.hand_over_to_healthy(now);
+        }
+    }
+
+    fn hand_over_to_healthy(&mut self, now: Instant) {
+        let led = self.groups().filter(|group| group.leads());
+        let moves: Vec<(GroupId, NodeId)> =
+            led.filter_map(|group| Some((group.id(), self.healthy_successor(group)?))).collect();
+        for (id, to) in moves {
+            if self.groups.get_mut(&id).is_some_and(|group| group.hand_over_to(now, to, &mut self.outputs)) {
+                self.dirty.insert(id);
+            }
+        }
+    }
+
+    fn healthy_successor(&self, group: &Group) -> Option<NodeId> {
+        let election = group.election()?;
+        let able = |node: &NodeId| {
+            *node != self.me
+                && self.disk_of(*node) == DiskState::Healthy
+                && election.answers(*node)
+                && group.broadcast().accepted_by(*node).is_some()
+        };
+        group.replicas().iter().copied().find(able)
+    }
+}
+
+/// Whether `me` is a member, and every group has all its replicas on nodes that are up.
+fn is_replicated(map: &PartitionMap, me: NodeId) -> bool {
+    let is_up = |node: &NodeId| map.record(*node).is_some_and(|record| record.state == NodeState::Up);
+    is_up(&me)
+        && map.directory.replicas.iter().all(is_up)
+        && map
+            .partitions
+            .iter()
+            .all(|part| part.replicas.len() >= map.degree as usize && part.replicas.iter().all(is_up))
+}

@@ -1,0 +1,30 @@
+//! Durable storage: one write-ahead log per node, and a checkpoint per replica (docs/internals/storage.md).
+//!
+//! A running node does no I/O. Its `Journal` decides what to write and hands [`Job`]s to the driver, which runs them on a
+//! [`Disk`]. [`open`] reads the same `Disk` before the node starts, so the simulator runs the recovery that ships.
+
+mod catalog;
+mod checkpoint;
+mod disk;
+mod envelope;
+mod job;
+mod journal;
+mod layout;
+mod manifest;
+mod open;
+mod replay;
+mod scan;
+mod sector;
+#[cfg(test)]
+mod tests;
+mod wal;
+
+pub use catalog::Metadata;
+pub use checkpoint::read_checkpoint;
+pub use disk::{Disk, Error, Shard};
+pub use job::{Completion, Job, Lane};
+pub(crate) use journal::Journal;
+pub use journal::{Exit, StorageMetrics};
+pub use layout::{DATA, IDENTITY};
+pub use open::{Claim, Notice, Opened, Stored, claim, has_data, open};
+pub use replay::{Contents, inspect};

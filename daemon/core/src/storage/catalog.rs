@@ -1,0 +1,136 @@
+//! What the log needs to keep: the base of each live stream, and the node's metadata.
+//!
+//! A running node and its recovery build the catalog from the same records, so they agree on what is garbage.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::SnapshotId;
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::storage::{Origin, PeerFacts, Record, Retired};
+
+use crate::mutation::{Mutations, mutated};
+
+/// What a node stores apart from its replicas.
+#[derive(Clone, Debug, Default)]
+pub struct Metadata {
+    /// A recent partition map.
+    pub map: Option<PartitionMap>,
+    /// The feature level, and the marks of peers.
+    pub peers: PeerFacts,
+    /// The replicas that the node has removed.
+    pub retired: BTreeMap<GroupId, Retired>,
+}
+
+impl Metadata {
+    /// The records that recreate it.
+    pub(super) fn records(&self) -> Vec<Record> {
+        let map = self.map.iter().map(|map| Record::Map(Box::new(map.clone())));
+        map.chain([Record::Peers(self.peers.clone())])
+            .chain(self.retired.values().cloned().map(Record::Retired))
+            .collect()
+    }
+}
+
+/// Where the replay of a stream starts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Base {
+    pub(super) number: u64,
+    pub(super) origin: Origin,
+    pub(super) snapshot: SnapshotId,
+    /// The log is needed from this batch on.
+    pub(super) pin: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Catalog {
+    pub(super) metadata: Metadata,
+    /// The stream of each group's replica.
+    pub(super) current: BTreeMap<GroupId, u64>,
+    /// Streams that are kept until they are exported.
+    pub(super) overruled: BTreeSet<u64>,
+    /// The committed base of each stream.
+    pub(super) bases: BTreeMap<u64, Base>,
+    /// The latest uncommitted base of each group.
+    begun: BTreeMap<GroupId, Base>,
+    /// The highest number of a stream, base or file.
+    pub(super) last_number: u64,
+    mutations: Mutations,
+}
+
+impl Catalog {
+    pub(super) fn new(mutations: Mutations) -> Self {
+        Self { mutations, ..Self::default() }
+    }
+
+    /// Takes a record that is in `batch` or a later one.
+    pub(super) fn apply(&mut self, batch: u64, record: Record) {
+        match record {
+            Record::Begin { stream, base, origin, view, snapshot } => {
+                self.last_number = self.last_number.max(stream).max(base);
+                self.begun.insert(view.group, Base { number: base, origin, snapshot, pin: batch });
+                if mutated!(self, SegmentFreedEarly) {
+                    self.bases.entry(stream).and_modify(|base| base.pin = batch);
+                }
+            }
+            Record::Commit { group, stream, base } => {
+                self.last_number = self.last_number.max(base);
+                self.current.insert(group, stream);
+                // If its Begin has left the log, a later record supersedes this one.
+                self.bases.remove(&stream);
+                self.bases.extend(
+                    self.begun
+                        .remove(&group)
+                        .filter(|begun| begun.number == base)
+                        .map(|begun| (stream, begun)),
+                );
+            }
+            Record::Drop { group, overruled } => {
+                self.begun.remove(&group);
+                self.overruled.extend(self.current.remove(&group).filter(|_| overruled));
+            }
+            Record::Exported { stream } => {
+                self.overruled.remove(&stream);
+            }
+            Record::Retired(retired) => {
+                self.metadata.retired.insert(retired.group, retired);
+            }
+            Record::Map(map) => self.metadata.map = Some(*map),
+            Record::Peers(peers) => self.metadata.peers = peers,
+            Record::Abandoned => self.metadata = Metadata::default(),
+            Record::Append { .. } | Record::Ballots { .. } | Record::View { .. } => {}
+        }
+    }
+
+    /// A stream, then the streams that it was split from and still depends on.
+    pub(super) fn ancestry(&self, stream: u64) -> impl Iterator<Item = u64> {
+        std::iter::successors(Some(stream), |stream| match self.bases.get(stream)?.origin {
+            Origin::Split { parent } if parent < *stream && !mutated!(self, ParentUnpinned) => Some(parent),
+            _ => None,
+        })
+    }
+
+    /// Forgets the bases that nothing depends on. Returns false if a needed one is missing.
+    pub(super) fn prune(&mut self) -> bool {
+        let live: BTreeSet<u64> =
+            self.current.values().chain(&self.overruled).flat_map(|stream| self.ancestry(*stream)).collect();
+        self.bases.retain(|stream, _| live.contains(stream));
+        self.bases.len() == live.len()
+    }
+
+    /// The checkpoint files of all bases.
+    pub(super) fn files(&self) -> BTreeSet<u64> {
+        self.bases
+            .values()
+            .filter_map(|base| match base.origin {
+                Origin::Checkpoint { file } => Some(file),
+                Origin::Empty | Origin::Split { .. } => None,
+            })
+            .collect()
+    }
+
+    pub(super) const fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+}

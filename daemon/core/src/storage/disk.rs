@@ -1,0 +1,118 @@
+//! The file system as storage uses it.
+
+use std::io;
+
+/// A state directory. Paths are relative to it, with `/` between their parts; the empty path is the directory itself.
+///
+/// Calls block, and fail as the system calls of the same name do. Nothing is durable until it is synced: contents by
+/// [`Self::sync`], names by [`Self::sync_dir`].
+pub trait Disk {
+    /// Creates an empty file, or truncates an existing one.
+    fn create(&mut self, path: &str) -> io::Result<()>;
+    /// Writes all bytes to an existing file.
+    fn write(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Makes a file's contents and size durable.
+    fn sync(&mut self, path: &str) -> io::Result<()>;
+    /// Fills `buffer`, or fails with [`io::ErrorKind::UnexpectedEof`]. Unreadable sectors are [`io::ErrorKind::InvalidData`].
+    fn read(&mut self, path: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+    /// A file's size.
+    fn size(&mut self, path: &str) -> io::Result<u64>;
+    /// Creates a directory.
+    fn create_dir(&mut self, path: &str) -> io::Result<()>;
+    /// Makes a directory's entries durable.
+    fn sync_dir(&mut self, path: &str) -> io::Result<()>;
+    /// The names in a directory, sorted.
+    fn list(&mut self, path: &str) -> io::Result<Vec<String>>;
+    /// Atomically renames a file or a directory. An existing file is replaced.
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
+    /// Removes a file, or a directory with its contents. A missing path is no error.
+    fn remove(&mut self, path: &str) -> io::Result<()>;
+    /// A directory's inode number, which a rename keeps and a copy does not.
+    fn inode(&mut self, path: &str) -> io::Result<u64>;
+    /// The space available.
+    fn free_bytes(&mut self) -> io::Result<u64>;
+    /// Calls `task` once for each shard of a count that the disk chooses, possibly in parallel. The task only reads.
+    fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn Disk, Shard) + Sync));
+}
+
+/// One of `count` parts of a replay.
+#[derive(Clone, Copy, Debug)]
+pub struct Shard {
+    /// Counted from 0.
+    pub index: usize,
+    /// At least 1.
+    pub count: usize,
+}
+
+/// Why storage cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// An operation failed for a reason that says nothing about the data.
+    #[error("{path}: cannot {action}: {cause}")]
+    Io {
+        /// The file.
+        path: String,
+        /// What was attempted.
+        action: &'static str,
+        /// The class of the error.
+        kind: io::ErrorKind,
+        /// The system's message.
+        cause: String,
+    },
+    /// Data that may have been acknowledged cannot be read.
+    #[error("{path} is damaged: {cause}")]
+    Damaged {
+        /// The file.
+        path: String,
+        /// What is wrong with it.
+        cause: String,
+    },
+    /// The file is intact, but this release cannot interpret it.
+    #[error("{path} was written by a newer release")]
+    Newer {
+        /// The file.
+        path: String,
+    },
+    /// The data directory is not the one that the node created.
+    #[error("{path} was copied, moved to another file system, or restored from an image")]
+    Relocated {
+        /// The directory.
+        path: String,
+    },
+}
+
+impl Error {
+    pub(super) fn io(action: &'static str, path: &str) -> impl FnOnce(io::Error) -> Self {
+        move |error| Self::Io { path: path.to_owned(), action, kind: error.kind(), cause: error.to_string() }
+    }
+
+    /// For a file that must exist. Wrong permissions, or a lack of memory, must not cost a node its vote.
+    pub(super) fn reading(path: &str) -> impl FnOnce(io::Error) -> Self {
+        move |error| match error.kind() {
+            io::ErrorKind::NotFound => Self::damaged(path, "it is missing"),
+            io::ErrorKind::UnexpectedEof => Self::damaged(path, "it is truncated"),
+            io::ErrorKind::InvalidData => Self::damaged(path, error),
+            _ => Self::io("read", path)(error),
+        }
+    }
+
+    pub(super) fn damaged(path: &str, cause: impl ToString) -> Self {
+        Self::Damaged { path: path.to_owned(), cause: cause.to_string() }
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        matches!(self, Self::Io { kind: io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded, .. })
+    }
+}
+
+/// Replaces a file atomically. The replacement is durable once its directory is synced.
+pub(super) fn replace(disk: &mut dyn Disk, path: &str, bytes: &[u8]) -> Result<(), Error> {
+    let next = format!("{path}.next");
+    disk.create(&next).and_then(|()| disk.write(&next, 0, bytes)).map_err(Error::io("write", &next))?;
+    disk.sync(&next).map_err(Error::io("sync", &next))?;
+    disk.rename(&next, path).map_err(Error::io("replace", path))
+}
+
+pub(super) fn sync_dir(disk: &mut dyn Disk, path: &str) -> Result<(), Error> {
+    disk.sync_dir(path).map_err(Error::io("sync", path))
+}

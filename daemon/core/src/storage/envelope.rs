@@ -1,0 +1,56 @@
+//! The frame around a manifest and around each part of a checkpoint: magic, length, body, CRC-32 of all three.
+//!
+//! Every version keeps this frame, so a flipped bit in the version number is not mistaken for a newer release.
+
+use byteorder::{BigEndian, ByteOrder as _};
+use bytes::{BufMut as _, Bytes};
+use haystack_wire::codec::{Decode, Encode, decode_whole};
+use haystack_wire::message::MESSAGE_LIMIT;
+
+use super::disk::{Disk, Error};
+
+/// The kind of file, then its version and a newline.
+pub(super) type Magic = [u8; 16];
+
+const KIND_BYTES: usize = 14;
+const HEAD_BYTES: usize = size_of::<Magic>() + 4;
+const CRC_BYTES: usize = 4;
+
+pub(super) fn len(body: &impl Encode) -> usize {
+    HEAD_BYTES + body.encoded_len() + CRC_BYTES
+}
+
+pub(super) fn put(magic: &Magic, body: &impl Encode, out: &mut Vec<u8>) {
+    let start = out.len();
+    out.reserve(len(body));
+    out.put_slice(magic);
+    out.put_u32(body.encoded_len() as u32);
+    body.encode(out);
+    out.put_u32(crc32fast::hash(&out[start..]));
+}
+
+/// Reads the frame at `offset`, and advances `offset` past it.
+pub(super) fn read<T: Decode>(
+    disk: &mut dyn Disk,
+    path: &str,
+    magic: &Magic,
+    offset: &mut u64,
+) -> Result<T, Error> {
+    let mut frame = vec![0; HEAD_BYTES];
+    disk.read(path, *offset, &mut frame).map_err(Error::reading(path))?;
+    let end = HEAD_BYTES + BigEndian::read_u32(&frame[magic.len()..]) as usize;
+    if frame[..KIND_BYTES] != magic[..KIND_BYTES] || end > MESSAGE_LIMIT {
+        return Err(Error::damaged(path, format_args!("invalid header at byte {offset}")));
+    }
+    frame.resize(end + CRC_BYTES, 0);
+    disk.read(path, *offset + HEAD_BYTES as u64, &mut frame[HEAD_BYTES..]).map_err(Error::reading(path))?;
+    if crc32fast::hash(&frame[..end]) != BigEndian::read_u32(&frame[end..]) {
+        return Err(Error::damaged(path, format_args!("checksum mismatch at byte {offset}")));
+    }
+    if !frame.starts_with(magic) {
+        return Err(Error::Newer { path: path.to_owned() });
+    }
+    *offset += frame.len() as u64;
+    decode_whole(&Bytes::from(frame).slice(HEAD_BYTES..end), "frame")
+        .map_err(|error| Error::damaged(path, error))
+}

@@ -1,0 +1,148 @@
+//! Disk work that a node hands to its driver. Checksums are computed here, off the event loop.
+
+use haystack_wire::storage::{CheckpointFrame, Manifest};
+
+use super::disk::{Disk, Error, sync_dir};
+use super::layout::{self, DATA};
+use super::sector::{self, Batch};
+use super::{checkpoint, envelope, manifest};
+use crate::mutation::{Mutations, mutated};
+
+/// Background writes are synced in steps of this size, so that a sync of the log never queues behind more.
+pub(super) const SYNC_STEP: u64 = 512 << 10;
+
+/// A node has at most one job in progress per lane. Each lane needs its own thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// The log and the manifest. Clients wait for it.
+    Log,
+    /// Checkpoints, new segments and deletions.
+    Background,
+}
+
+/// Blocking disk work.
+#[derive(Debug)]
+pub struct Job {
+    pub(super) work: Work,
+    pub(super) mutations: Mutations,
+}
+
+#[derive(Debug)]
+pub(super) enum Work {
+    Append {
+        file: u64,
+        offset: u64,
+        batch: Batch,
+    },
+    Manifest(Manifest),
+    /// Creates a segment of blank sectors.
+    Prefill {
+        file: u64,
+        size: u64,
+    },
+    /// Appends to a checkpoint file. The last part makes the file durable.
+    Checkpoint {
+        path: String,
+        offset: u64,
+        frames: Vec<CheckpointFrame>,
+        is_last: bool,
+    },
+    Remove(String),
+    /// Counts what is in quarantine, after deleting that of a lineage.
+    Survey {
+        purge: Option<u64>,
+    },
+}
+
+/// The result of a [`Job`], for `Node::handle_disk`.
+#[derive(Debug)]
+pub struct Completion {
+    pub(super) lane: Lane,
+    pub(super) result: Result<(), Error>,
+    pub(super) free_bytes: Option<u64>,
+    pub(super) quarantined: Option<u64>,
+}
+
+impl Job {
+    /// The lane to run the job on.
+    pub const fn lane(&self) -> Lane {
+        match self.work {
+            Work::Append { .. } | Work::Manifest(_) => Lane::Log,
+            _ => Lane::Background,
+        }
+    }
+
+    /// Does the work.
+    pub fn run(self, disk: &mut dyn Disk) -> Completion {
+        let (lane, result) = (self.lane(), self.run_in(disk, DATA));
+        let free_bytes = if lane == Lane::Background { disk.free_bytes().ok() } else { None };
+        let names = if matches!(self.work, Work::Survey { .. }) { disk.list("").ok() } else { None };
+        let quarantined = names
+            .map(|names| names.iter().filter(|name| name.starts_with(layout::QUARANTINE)).count() as u64);
+        Completion { lane, result, free_bytes, quarantined }
+    }
+
+    pub(super) fn run_in(&self, disk: &mut dyn Disk, dir: &str) -> Result<(), Error> {
+        match &self.work {
+            Work::Append { file, offset, batch } => {
+                let path = layout::segment(dir, *file);
+                let sectors = sector::encode(batch, *file, *offset, sector::padded(batch.header.len));
+                disk.write(&path, *offset, &sectors).map_err(Error::io("write", &path))?;
+                if mutated!(self, TwoBatchesUnsynced) && !batch.header.ends
+                    || mutated!(self, SyncRetried) && disk.sync(&path).is_ok()
+                {
+                    return Ok(());
+                }
+                disk.sync(&path).map_err(Error::io("sync", &path))
+            }
+            Work::Manifest(contents) => {
+                manifest::write(disk, dir, contents)?;
+                self.sync_dir(disk, dir)
+            }
+            Work::Prefill { file, size } => {
+                let path = layout::segment(dir, *file);
+                disk.create(&path).map_err(Error::io("create", &path))?;
+                for offset in (0..*size).step_by(SYNC_STEP as usize) {
+                    let blank =
+                        sector::encode(&Batch::default(), *file, offset, SYNC_STEP.min(size - offset));
+                    disk.write(&path, offset, &blank)
+                        .and_then(|()| disk.sync(&path))
+                        .map_err(Error::io("write", &path))?;
+                }
+                self.sync_dir(disk, dir)
+            }
+            Work::Checkpoint { path, offset, frames, is_last } => {
+                if *offset == 0 {
+                    disk.create(path).map_err(Error::io("create", path))?;
+                }
+                let mut bytes = Vec::new();
+                frames.iter().for_each(|frame| envelope::put(checkpoint::MAGIC, frame, &mut bytes));
+                disk.write(path, *offset, &bytes).map_err(Error::io("write", path))?;
+                if (*is_last || offset % SYNC_STEP + bytes.len() as u64 >= SYNC_STEP)
+                    && !mutated!(self, CheckpointUnsynced)
+                {
+                    disk.sync(path).map_err(Error::io("sync", path))?;
+                }
+                if *is_last {
+                    self.sync_dir(disk, path.rsplit_once('/').map_or("", |(dir, _)| dir))
+                } else {
+                    Ok(())
+                }
+            }
+            Work::Remove(path) => disk.remove(path).map_err(Error::io("remove", path)),
+            Work::Survey { purge: None } => Ok(()),
+            Work::Survey { purge: Some(lineage) } => {
+                let (names, prefix) =
+                    (disk.list("").map_err(Error::io("list", ""))?, layout::quarantine(*lineage));
+                names
+                    .iter()
+                    .filter(|name| name.starts_with(&prefix))
+                    .try_for_each(|name| disk.remove(name).map_err(Error::io("remove", name)))
+            }
+        }
+    }
+
+    fn sync_dir(&self, disk: &mut dyn Disk, dir: &str) -> Result<(), Error> {
+        if mutated!(self, NoDirectorySync) { Ok(()) } else { sync_dir(disk, dir) }
+    }
+}

@@ -1,0 +1,542 @@
+//! A running node's storage: turns the changes of its replicas into transactions, and reports which votes are on disk.
+//!
+//! | part | owns |
+//! |---|---|
+//! | `recorder` | the open transaction, and what was logged of each replica |
+//! | `Wal` | segments and the manifest |
+//! | `checkpointer` | the checkpoint in progress, and the choice of the next |
+//! | `space` | the budgets for the log and the disk |
+
+mod checkpointer;
+mod recorder;
+mod space;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Boot, GroupId};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::maintenance::{DiskState, SyncMark};
+use haystack_wire::storage::{PeerFacts, Record, Retired, Revocation};
+use slog::{Logger, info, warn};
+
+use super::catalog::Metadata;
+use super::disk::Error;
+use super::job::{Completion, Job, Lane, Work};
+use super::layout::{self, DATA};
+use super::manifest;
+use super::open::Stored;
+use super::wal::{Wal, Writing};
+use crate::config::{Config, StorageLimits};
+use crate::group::{Group, Image};
+use crate::mutation::{Mutations, mutated};
+use crate::stats::{Durations, counters};
+use checkpointer::Checkpointer;
+use recorder::{Effects, LoggedVote, Recorder};
+use space::Space;
+
+/// A write to the log that takes this long makes the node hand over its leaderships.
+const STALL: Duration = Duration::from_secs(2);
+/// One that takes this long ends the process, so that repair can start.
+const STALL_MAX: Duration = Duration::from_secs(60);
+/// A longer gap between ticks means that the process was paused, which is not the disk's fault.
+const TICK_MAX: Duration = Duration::from_secs(1);
+/// How often free space is checked, and failed background work is retried.
+const SURVEY_PERIOD: Duration = Duration::from_secs(1);
+/// The shortest time between two warnings about failed writes.
+const WARNING_PERIOD: Duration = Duration::from_secs(30);
+
+type Groups = BTreeMap<GroupId, Group>;
+
+/// Why a durable node cannot go on in this process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// A write to the log failed. It is never retried: after a failed sync, the next may succeed without writing.
+    Failed(Error),
+    /// A write to the log did not finish within this time.
+    Stalled(Duration),
+    /// The node has given up its id. Open the state directory again to rejoin.
+    Revoked(Revocation),
+    /// The cluster knows a later boot of this node. Open the state directory again, so that peers can judge it.
+    Superseded,
+}
+
+counters! {
+    /// What storage has done since the process started.
+    pub struct StorageStats;
+
+    /// Bytes of records appended to the write-ahead log.
+    wal_written_bytes,
+    /// Checkpoints completed.
+    checkpoints,
+    /// Bytes written to checkpoints.
+    checkpoint_written_bytes,
+    /// Failed writes of checkpoints, segments and manifests; they are retried.
+    write_failures,
+}
+
+/// The state of a node's storage.
+#[derive(Clone, Copy, Debug)]
+pub struct StorageMetrics {
+    /// The disk's condition.
+    pub state: DiskState,
+    /// Bytes of log that a restart would read.
+    pub wal_bytes: u64,
+    /// Bytes that wait to be written to the log.
+    pub queued_bytes: u64,
+    /// Available bytes on the file system, once known.
+    pub free_bytes: Option<u64>,
+    /// Free bytes below which the disk counts as low.
+    pub needed_bytes: u64,
+    /// Whether a checkpoint is being written.
+    pub checkpointing: bool,
+    /// Files and directories in quarantine.
+    pub quarantined: u64,
+    /// The time to write and sync a batch.
+    pub syncs: Durations,
+    /// The counters.
+    pub stats: StorageStats,
+}
+
+/// The job on the background lane.
+#[derive(Clone, Copy, Debug)]
+enum Background {
+    Prefill(u64),
+    Checkpoint,
+    Other,
+}
+
+#[derive(Debug)]
+pub(crate) struct Journal {
+    recorder: Recorder,
+    wal: Wal,
+    checkpointer: Checkpointer,
+    space: Space,
+    /// What follows once the transaction that is being written is synced.
+    syncing: Effects,
+    synced: SyncMark,
+    write_began: Instant,
+    /// For how long the process has waited for the log's current write.
+    waited: Duration,
+    /// A moving average, which decays while the node is idle.
+    sync_time: Duration,
+    /// The manifest did not fit on the disk, and is written again on the next tick.
+    manifest_failed: bool,
+    background: Option<Background>,
+    /// Whether anything has happened since the background lane last found nothing to do.
+    may_have_work: bool,
+    garbage: VecDeque<String>,
+    survey: Option<Work>,
+    quarantined: u64,
+    last_tick: Instant,
+    next_survey: Instant,
+    next_refresh: Instant,
+    next_warning: Instant,
+    /// Once set, nothing more is synced or reported as synced.
+    is_closed: bool,
+    exit: Option<Exit>,
+    syncs: Durations,
+    stats: StorageStats,
+    limits: StorageLimits,
+    mutations: Mutations,
+    log: Logger,
+}
+
+impl Journal {
+    /// Continues a stored log, and returns the replicas to resume.
+    pub(crate) fn new(
+        config: &Config,
+        stored: Stored,
+        boot: Boot,
+        now: Instant,
+        log: Logger,
+    ) -> (Self, Vec<Image>) {
+        let Stored { replicas, overruled, catalog, wal, .. } = stored;
+        let mut recorder = Recorder::new(catalog, &replicas, wal.next_batch(), config.mutations);
+        let journal = Self {
+            checkpointer: Checkpointer::new(config, overruled, &mut recorder),
+            space: Space::new(config.storage, wal.manifest().segment_bytes),
+            syncing: Effects::default(),
+            synced: SyncMark { boot, batches: wal.next_batch() },
+            write_began: now,
+            waited: Duration::ZERO,
+            sync_time: Duration::ZERO,
+            manifest_failed: false,
+            background: None,
+            may_have_work: true,
+            garbage: VecDeque::new(),
+            survey: Some(Work::Survey { purge: None }),
+            quarantined: 0,
+            last_tick: now,
+            next_survey: now,
+            next_refresh: now + config.storage.refresh,
+            next_warning: now,
+            is_closed: false,
+            exit: None,
+            syncs: Durations::default(),
+            stats: StorageStats::default(),
+            limits: config.storage,
+            mutations: config.mutations,
+            recorder,
+            wal,
+            log,
+        };
+        (journal, replicas)
+    }
+
+    /// A replica was created, perhaps by a split of `parent`.
+    pub(crate) fn handle_created(&mut self, group: &mut Group, parent: Option<GroupId>) {
+        self.cancel_checkpoint(group);
+        self.recorder.create(group, parent);
+    }
+
+    /// Logs what has changed in a replica.
+    pub(crate) fn record(&mut self, group: &mut Group) {
+        if group.broadcast_mut().take_replaced() {
+            self.handle_created(group, None);
+        }
+        self.recorder.record(group, false);
+    }
+
+    /// A replica has split. Its log must explain that before the child is created.
+    pub(crate) fn handle_split(&mut self, parent: &mut Group) {
+        self.record(parent);
+        self.cancel_checkpoint(parent);
+        self.recorder.record(parent, true);
+    }
+
+    /// A replica was removed. One that a forced recovery has `overruled` may hold the only copy of acknowledged writes.
+    pub(crate) fn handle_removed(&mut self, now: Instant, group: &mut Group, overruled: bool) {
+        self.cancel_checkpoint(group);
+        let has_data =
+            group.store().is_some_and(|store| !store.is_empty() || group.broadcast().unapplied_bytes() > 0);
+        if let Some(stream) = self.recorder.remove(group.id(), overruled && has_data) {
+            warn!(self.log, "a forced recovery has overruled this replica; saving it in quarantine"; "group" => group.id().0);
+            self.checkpointer.export(stream, group.began(), group.take_state(now));
+        }
+    }
+
+    /// A replica could not be read at the start.
+    pub(crate) fn handle_lost(&mut self, group: GroupId) {
+        self.recorder.remove(group, false);
+    }
+
+    pub(crate) fn store_retired(&mut self, retired: Retired) {
+        if !mutated!(self, TombstoneUnlogged) {
+            self.recorder.push(Record::Retired(retired));
+        }
+    }
+
+    pub(crate) fn store_map(&mut self, map: &PartitionMap) {
+        if self.metadata().map.as_ref().is_none_or(|stored| stored.epoch != map.epoch)
+            && !self.is_backlogged()
+        {
+            self.recorder.push(Record::Map(Box::new(map.clone())));
+        }
+        let lineage = layout::lineage(Some(map.cluster), Some(map));
+        // Until it is exported, the directory holds data that the new lineage lacks.
+        if lineage != self.wal.manifest().lineage && !self.checkpointer.has_exports() {
+            self.wal.manifest_mut().lineage = lineage;
+        }
+    }
+
+    pub(crate) fn store_peers(&mut self, facts: PeerFacts) {
+        let stored = &self.metadata().peers;
+        if facts.mode != stored.mode || facts != *stored && !self.is_backlogged() {
+            self.recorder.push(Record::Peers(facts));
+        }
+    }
+
+    pub(crate) fn forget_cluster(&mut self) {
+        self.recorder.push(Record::Abandoned);
+    }
+
+    /// Gives up the node's id. [`Self::poll_exit`] follows once that is on disk.
+    pub(crate) fn revoke(&mut self, reason: Revocation) {
+        if !self.is_closed {
+            self.wal.manifest_mut().revoked = Some(reason);
+            self.close(Exit::Revoked(reason));
+        }
+    }
+
+    /// Makes the next boot higher than `other`, without vouching for what that one synced.
+    pub(crate) fn supersede(&mut self, other: Boot) {
+        if !self.is_closed {
+            manifest::add_boot(self.wal.manifest_mut(), SyncMark { boot: Boot(other.0 + 1), ..self.synced });
+            self.close(Exit::Superseded);
+        }
+    }
+
+    /// Periodic work. `is_repaired` says whether the cluster has all its replicas.
+    pub(crate) fn handle_tick(&mut self, now: Instant, groups: &Groups, is_repaired: impl FnOnce() -> bool) {
+        let before = self.state();
+        let elapsed = now.saturating_since(std::mem::replace(&mut self.last_tick, now).max(self.write_began));
+        self.sync_time -= self.sync_time / 16;
+        if self.manifest_failed && self.space.may_retry() {
+            self.manifest_failed = false;
+            self.wal.retry_manifest();
+        }
+        if self.wal.writing().is_some() && !self.manifest_failed {
+            self.waited += elapsed.min(TICK_MAX);
+        }
+        if self.waited >= STALL_MAX && (!self.is_closed || self.exit.is_some()) {
+            self.close(Exit::Stalled(STALL_MAX));
+        }
+        if now >= self.next_survey {
+            self.next_survey = now + SURVEY_PERIOD;
+            self.survey = Some(Work::Survey {
+                purge: (self.quarantined > 0 && is_repaired()).then_some(self.wal.manifest().lineage),
+            });
+            self.space.allow_retry();
+        }
+        if now >= self.next_refresh && self.wal.rotate() {
+            self.next_refresh = now + self.limits.refresh;
+            self.checkpointer.refresh(self.wal.next_batch());
+        }
+        self.space
+            .measure(groups.values().map(|group| (group, self.recorder.checkpointed_bytes(group.id()))));
+        self.review(before);
+    }
+
+    /// The next job. All replicas that have changed must be [recorded](Self::record) first: a transaction ends here.
+    pub(crate) fn poll_job(&mut self, now: Instant, groups: &mut Groups) -> Option<Job> {
+        let work = self
+            .poll_log(now)
+            .or_else(|| self.poll_background(now, groups))
+            .or_else(|| self.poll_log(now))?;
+        Some(Job { work, mutations: self.mutations })
+    }
+
+    /// Takes the result of a job, and returns the votes that it has made durable.
+    pub(crate) fn handle_completion(
+        &mut self,
+        now: Instant,
+        completion: Completion,
+        groups: &mut Groups,
+    ) -> Vec<LoggedVote> {
+        let before = self.state();
+        let Completion { lane, result, free_bytes, quarantined } = completion;
+        self.quarantined = quarantined.unwrap_or(self.quarantined);
+        self.space.set_free(free_bytes);
+        let votes = match lane {
+            Lane::Log => self.on_log_written(now, result),
+            Lane::Background => {
+                self.on_background_done(now, result, groups);
+                Vec::new()
+            }
+        };
+        self.review(before);
+        votes
+    }
+
+    /// When [`Self::poll_job`] has work that no input announces.
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.checkpointer.poll_timeout().filter(|_| self.background.is_none() && !self.is_closed)
+    }
+
+    pub(crate) fn poll_exit(&mut self) -> Option<Exit> {
+        self.exit.take_if(|exit| {
+            matches!(exit, Exit::Failed(_) | Exit::Stalled(_)) || self.wal.is_manifest_synced()
+        })
+    }
+
+    pub(crate) const fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Whether everything that was recorded is on disk.
+    pub(crate) const fn is_flushed(&self) -> bool {
+        self.recorder.bytes() == 0 && self.wal.is_idle()
+    }
+
+    /// Whether new entries must wait.
+    pub(crate) const fn is_backlogged(&self) -> bool {
+        self.queued_bytes() >= self.limits.queue || self.space.is_log_full()
+    }
+
+    pub(crate) fn state(&self) -> DiskState {
+        if self.waited >= STALL { DiskState::Stalled } else { self.space.state() }
+    }
+
+    /// How long a sync takes. A stall does not count: other replicas should take over.
+    pub(crate) fn sync_time(&self) -> Duration {
+        self.sync_time.min(STALL)
+    }
+
+    /// How far votes are synced.
+    pub(crate) const fn mark(&self) -> SyncMark {
+        self.synced
+    }
+
+    /// Whether the disk has what a peer saw this node sync.
+    pub(crate) fn covers(&self, mark: SyncMark) -> bool {
+        mark.boot == self.synced.boot
+            || manifest::covers(self.wal.manifest(), mark)
+            || mutated!(self, WitnessIgnored)
+    }
+
+    pub(crate) const fn metadata(&self) -> &Metadata {
+        &self.recorder.catalog().metadata
+    }
+
+    pub(crate) fn metrics(&self) -> StorageMetrics {
+        StorageMetrics {
+            state: self.state(),
+            wal_bytes: self.wal.bytes(),
+            queued_bytes: self.queued_bytes(),
+            free_bytes: self.space.free(),
+            needed_bytes: self.space.needed(),
+            checkpointing: self.checkpointer.is_running(),
+            quarantined: self.quarantined,
+            syncs: self.syncs,
+            stats: self.stats,
+        }
+    }
+
+    const fn queued_bytes(&self) -> u64 {
+        self.recorder.bytes() + self.wal.unwritten_bytes()
+    }
+
+    fn close(&mut self, exit: Exit) {
+        (self.is_closed, self.exit) = (true, Some(exit));
+    }
+
+    fn cancel_checkpoint(&mut self, group: &mut Group) {
+        self.garbage.extend(self.checkpointer.cancel(group, &mut self.recorder));
+        self.may_have_work = true;
+    }
+
+    fn poll_log(&mut self, now: Instant) -> Option<Work> {
+        if self.wal.is_idle() && self.recorder.bytes() > 0 && !self.is_closed {
+            let (transaction, effects) = self.recorder.seal(self.checkpointer.pin());
+            self.stats.wal_written_bytes += transaction.len() as u64;
+            self.syncing = effects;
+            self.wal.submit(transaction);
+        }
+        let work = self.wal.poll_work()?;
+        self.recorder.set_batch(self.wal.next_batch());
+        self.write_began = now;
+        Some(work)
+    }
+
+    fn on_log_written(&mut self, now: Instant, result: Result<(), Error>) -> Vec<LoggedVote> {
+        self.waited = Duration::ZERO;
+        let is_manifest = self.wal.writing() == Some(Writing::Manifest);
+        if let Err(error) = result {
+            if is_manifest && error.is_full() {
+                self.manifest_failed = true;
+                self.garbage.extend(self.wal.take_spare().map(|file| layout::segment(DATA, file)));
+                self.on_failure(now, &error);
+            } else {
+                self.close(Exit::Failed(error));
+            }
+            return Vec::new();
+        }
+        if !is_manifest {
+            let took = now.saturating_since(self.write_began);
+            self.syncs.note(took);
+            self.sync_time = (self.sync_time * 3 + took.min(STALL)) / 4;
+        }
+        if !self.wal.handle_written() || self.is_closed {
+            return Vec::new();
+        }
+        let Effects { mut votes, floor, obsolete } = std::mem::take(&mut self.syncing);
+        // Marks are stored in the peers' logs. Counting those writes too would never end.
+        if !votes.is_empty() {
+            self.synced.batches = self.wal.next_batch();
+        }
+        self.wal.release(floor);
+        self.garbage.extend(obsolete.into_iter().map(|file| layout::checkpoint(DATA, file)));
+        votes.retain(|vote| self.recorder.is_current(vote));
+        votes
+    }
+
+    fn poll_background(&mut self, now: Instant, groups: &mut Groups) -> Option<Work> {
+        if self.background.is_some()
+            || self.is_closed
+            || !self.may_have_work && !self.checkpointer.is_running()
+        {
+            return None;
+        }
+        self.may_have_work = false;
+        if self.space.has_surplus(&self.wal) {
+            self.garbage.extend(self.wal.take_spare().map(|file| layout::segment(DATA, file)));
+        }
+        let (background, work) = if let Some(work) = self.survey.take() {
+            (Background::Other, work)
+        } else if self.space.wants_spare(&self.wal)
+            && (self.garbage.is_empty() || self.space.state() == DiskState::Healthy)
+        {
+            let file = self.recorder.next_number();
+            (Background::Prefill(file), Work::Prefill { file, size: self.wal.manifest().segment_bytes })
+        } else if let Some(path) = self.garbage.pop_front() {
+            (Background::Other, Work::Remove(path))
+        } else {
+            if self.space.wants_checkpoints(&self.wal)
+                && let Some(end) = self.wal.oldest_end()
+            {
+                self.checkpointer.unpin(end);
+            }
+            let (work, bytes) = self.checkpointer.poll_work(now, groups, &mut self.recorder, &self.space)?;
+            self.stats.checkpoint_written_bytes += bytes;
+            (Background::Checkpoint, work)
+        };
+        self.background = Some(background);
+        Some(work)
+    }
+
+    fn on_background_done(&mut self, now: Instant, result: Result<(), Error>, groups: &mut Groups) {
+        match (self.background.take(), &result) {
+            (Some(Background::Prefill(file)), Ok(())) => self.wal.add_spare(file),
+            (Some(Background::Prefill(file)), Err(_)) => self.garbage.push_back(layout::segment(DATA, file)),
+            (Some(Background::Checkpoint), Ok(())) => {
+                self.stats.checkpoints +=
+                    u64::from(self.checkpointer.handle_written(now, groups, &mut self.recorder, &self.space))
+            }
+            (Some(Background::Checkpoint), Err(_)) => {
+                self.garbage.extend(self.checkpointer.abort(groups, &mut self.recorder))
+            }
+            (Some(Background::Other) | None, _) => {
+                // A file that cannot be deleted must not hold up other work.
+                return result.unwrap_or_else(|error| self.warn(now, &error));
+            }
+        }
+        if let Err(error) = result {
+            self.on_failure(now, &error);
+        }
+    }
+
+    fn on_failure(&mut self, now: Instant, error: &Error) {
+        self.stats.write_failures += 1;
+        self.space.handle_failure();
+        self.warn(now, error);
+    }
+
+    fn warn(&mut self, now: Instant, error: &Error) {
+        if now >= self.next_warning {
+            self.next_warning = now + WARNING_PERIOD;
+            warn!(self.log, "cannot write to the state directory; free up space or repair its disk"; "error" => %error);
+        }
+    }
+
+    /// Updates the budgets, and logs a change of the disk's state.
+    fn review(&mut self, before: DiskState) {
+        self.may_have_work = true;
+        self.space.review(&self.wal, self.manifest_failed);
+        let (free, needed) = (self.space.free(), self.space.needed());
+        match self.state() {
+            state if state == before => {}
+            DiskState::Healthy => info!(self.log, "the state directory's disk is healthy again"),
+            DiskState::Low => {
+                warn!(self.log, "the state directory's disk is nearly full; refusing writes that add data. Free up space or delete keys"; "free_bytes" => free, "needed_bytes" => needed)
+            }
+            DiskState::Full => {
+                warn!(self.log, "the state directory's disk is full; refusing all writes. Free up space"; "free_bytes" => free, "needed_bytes" => needed)
+            }
+            DiskState::Stalled => {
+                warn!(self.log, "a sync of the write-ahead log has stalled; handing over leadership. Check the state directory's disk"; "exit_after_seconds" => STALL_MAX.as_secs())
+            }
+        }
+    }
+}

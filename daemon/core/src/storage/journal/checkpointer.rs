@@ -1,0 +1,272 @@
+//! Writes checkpoints, one at a time and a piece per loop iteration.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::discriminant;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, LogIndex};
+use haystack_wire::message::SnapshotId;
+use haystack_wire::message::snapshot::Part;
+use haystack_wire::message::view::ViewStart;
+use haystack_wire::storage::{CheckpointFrame, Origin, Record};
+
+use super::Groups;
+use super::recorder::Recorder;
+use super::space::Space;
+use crate::config::Config;
+use crate::group::{Group, Image, Machine};
+use crate::mutation::{Mutations, mutated};
+use crate::storage::envelope;
+use crate::storage::job::Work;
+use crate::storage::layout::{self, DATA, QUARANTINE};
+use crate::store::Store;
+
+/// The pause between pieces, which leaves the processor and the disk to clients.
+const PAUSE: Duration = Duration::from_millis(1);
+/// How many times larger pieces are, without pauses, while something waits for the checkpoint.
+const URGENT_FACTOR: usize = 8;
+
+/// The state of an overruled replica, on its way into quarantine.
+#[derive(Debug)]
+struct Export {
+    stream: u64,
+    view: ViewStart,
+    machine: Machine,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    Replica {
+        group: GroupId,
+        base: u64,
+        pin: u64,
+        bytes: u64,
+    },
+    /// The first in the queue.
+    Export,
+}
+
+#[derive(Debug)]
+struct Running {
+    source: Source,
+    path: String,
+    header: Option<CheckpointFrame>,
+    /// `None` once the last piece is handed out.
+    next: Option<Part>,
+    offset: u64,
+    resume_at: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct Checkpointer {
+    running: Option<Running>,
+    exports: VecDeque<Export>,
+    /// Replicas that need a batch below this get a new base.
+    horizon: u64,
+    /// Below this, even an unchanged replica is written again.
+    refresh_horizon: u64,
+    piece: usize,
+    mutations: Mutations,
+}
+
+impl Checkpointer {
+    pub(super) fn new(config: &Config, mut overruled: BTreeMap<u64, Image>, recorder: &mut Recorder) -> Self {
+        let mut exports = VecDeque::new();
+        for stream in recorder.catalog().overruled.clone() {
+            let Some(mut image) = overruled.remove(&stream) else {
+                recorder.push(Record::Exported { stream });
+                continue;
+            };
+            image.apply_all();
+            exports.push_back(Export { stream, view: image.view, machine: image.machine });
+        }
+        Self {
+            running: None,
+            exports,
+            horizon: 0,
+            refresh_horizon: 0,
+            piece: config.storage.piece,
+            mutations: config.mutations,
+        }
+    }
+
+    /// Frees the log below `batch`.
+    pub(super) fn unpin(&mut self, batch: u64) {
+        self.horizon = self.horizon.max(batch);
+    }
+
+    /// Replaces every file that is older than `batch`.
+    pub(super) fn refresh(&mut self, batch: u64) {
+        self.unpin(batch);
+        self.refresh_horizon = batch;
+    }
+
+    pub(super) fn export(&mut self, stream: u64, view: ViewStart, machine: Machine) {
+        self.exports.push_back(Export { stream, view, machine });
+    }
+
+    /// The next write, and its size. The previous one must be complete.
+    pub(super) fn poll_work(
+        &mut self,
+        now: Instant,
+        groups: &mut Groups,
+        recorder: &mut Recorder,
+        space: &Space,
+    ) -> Option<(Work, u64)> {
+        if self.running.is_none() {
+            self.running = self.start(now, groups, recorder, space);
+        }
+        let limit = self.piece * if self.is_urgent(groups, recorder, space) { URGENT_FACTOR } else { 1 };
+        let running = self.running.as_mut().filter(|running| running.resume_at <= now)?;
+        let machine = match running.source {
+            Source::Replica { group, .. } => groups[&group].machine(),
+            Source::Export => &self.exports[0].machine,
+        };
+        let mut frames: Vec<CheckpointFrame> = running.header.take().into_iter().collect();
+        while let Some(part) = running.next.take() {
+            let (bytes, next) = machine
+                .checkpoint_piece(&part, limit)
+                .expect("replacing or splitting a state cancels its checkpoint");
+            let more = next.as_ref().is_some_and(|next| discriminant(next) == discriminant(&part));
+            frames.push(CheckpointFrame::Piece { part, more, bytes });
+            running.next = next;
+            if more {
+                break;
+            }
+        }
+        let (offset, bytes) = (running.offset, frames.iter().map(|frame| envelope::len(frame) as u64).sum());
+        running.offset += bytes;
+        Some((
+            Work::Checkpoint { path: running.path.clone(), offset, frames, is_last: running.next.is_none() },
+            bytes,
+        ))
+    }
+
+    /// The last write has succeeded. Returns whether it completed a checkpoint.
+    pub(super) fn handle_written(
+        &mut self,
+        now: Instant,
+        groups: &mut Groups,
+        recorder: &mut Recorder,
+        space: &Space,
+    ) -> bool {
+        let pause = if self.is_urgent(groups, recorder, space) { Duration::ZERO } else { PAUSE };
+        self.running.iter_mut().for_each(|running| running.resume_at = now + pause);
+        let Some(running) = self.running.take_if(|running| running.next.is_none()) else { return false };
+        match running.source {
+            Source::Replica { group, base, bytes, .. } => {
+                let group = groups.get_mut(&group).expect("removing a replica cancels its checkpoint");
+                group.machine_mut().end_checkpoint();
+                recorder.commit(group, base, Some(bytes));
+            }
+            Source::Export => self
+                .exports
+                .drain(..1)
+                .for_each(|export| recorder.push(Record::Exported { stream: export.stream })),
+        }
+        true
+    }
+
+    /// Gives up the checkpoint in progress, and returns its file.
+    pub(super) fn abort(&mut self, groups: &mut Groups, recorder: &mut Recorder) -> Option<String> {
+        match self.running.as_ref()?.source {
+            Source::Replica { group, .. } => self.cancel(groups.get_mut(&group)?, recorder),
+            Source::Export => self.running.take().map(|running| running.path),
+        }
+    }
+
+    /// Gives up this replica's checkpoint, if it is in progress, and returns its file.
+    pub(super) fn cancel(&mut self, replica: &mut Group, recorder: &mut Recorder) -> Option<String> {
+        let running = self.running.take_if(
+            |running| matches!(running.source, Source::Replica { group, .. } if group == replica.id()),
+        )?;
+        replica.machine_mut().end_checkpoint();
+        recorder.abandon(replica.id());
+        Some(running.path)
+    }
+
+    /// The first batch that the checkpoint in progress will need.
+    pub(super) fn pin(&self) -> Option<u64> {
+        match self.running.as_ref()?.source {
+            Source::Replica { pin, .. } => Some(pin),
+            Source::Export => None,
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.running.as_ref().map(|running| running.resume_at)
+    }
+
+    pub(super) const fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub(super) fn has_exports(&self) -> bool {
+        !self.exports.is_empty()
+    }
+
+    fn is_urgent(&self, groups: &Groups, recorder: &Recorder, space: &Space) -> bool {
+        let Some(Running { source: Source::Replica { group, .. }, .. }) = &self.running else { return true };
+        space.is_pressed()
+            || recorder.next_baseless().is_some()
+            || groups[group].store().is_some_and(|store| store.overlay_bytes() > store.limits().overlay / 4)
+    }
+
+    fn start(
+        &mut self,
+        now: Instant,
+        groups: &mut Groups,
+        recorder: &mut Recorder,
+        space: &Space,
+    ) -> Option<Running> {
+        recorder.unpin_metadata(self.horizon);
+        let running = |source, path, view, snapshot| Running {
+            source,
+            path,
+            header: Some(CheckpointFrame::Header { view, snapshot }),
+            next: Some(Part::Contents),
+            offset: 0,
+            resume_at: now,
+        };
+        // An overruled replica may depend on a parent, so it goes first too.
+        if let Some(Export { view, machine, .. }) = self.exports.front_mut() {
+            if !space.fits_checkpoint(machine.store().map_or(0, Store::bytes)) {
+                return None;
+            }
+            let snapshot = SnapshotId {
+                index: machine.store().map_or(LogIndex::ZERO, Store::applied),
+                digest: machine.digest(),
+                chain: 0,
+            };
+            machine.begin_checkpoint(snapshot.index);
+            let path =
+                format!("{QUARANTINE}overruled-partition-{}-{:08x}", view.group, snapshot.digest as u32);
+            return Some(running(Source::Export, path, view.clone(), snapshot));
+        }
+        let id = recorder.next_baseless().or_else(|| self.next_changed(groups, recorder))?;
+        let group = groups.get_mut(&id).filter(|group| space.fits_checkpoint(group.stored_bytes()))?;
+        let (base, mut snapshot) = (recorder.next_number(), group.position());
+        group.machine_mut().begin_checkpoint(snapshot.index);
+        if mutated!(self, CheckpointOffByOne)
+            && let Some(chain) = group.broadcast().chain(snapshot.index + 1)
+        {
+            snapshot = SnapshotId { index: snapshot.index + 1, chain, ..snapshot };
+        }
+        recorder.begin(group, base, Origin::Checkpoint { file: base }, snapshot);
+        let source = Source::Replica { group: id, base, pin: recorder.batch(), bytes: group.stored_bytes() };
+        Some(running(source, layout::checkpoint(DATA, base), group.began(), snapshot))
+    }
+
+    /// The next replica whose checkpoint would free old segments. Unchanged ones only get a new base on their old file.
+    fn next_changed(&self, groups: &mut Groups, recorder: &mut Recorder) -> Option<GroupId> {
+        loop {
+            let (id, base) = recorder.next_pinning(self.horizon)?;
+            let group = groups.get_mut(&id)?;
+            if group.position() != base.snapshot || base.pin < self.refresh_horizon {
+                return Some(id);
+            }
+            recorder.rebase(group, base.origin);
+        }
+    }
+}

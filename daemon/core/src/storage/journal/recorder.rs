@@ -1,0 +1,319 @@
+//! Builds transactions by comparing each replica with what was logged of it.
+//!
+//! A replica whose state was replaced is *detached*: its new stream has no committed base. The disk keeps the old stream, and
+//! the replica casts no vote until a checkpoint is committed. That makes the replacement atomic, however large it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::{GroupId, LogIndex, ViewId};
+use haystack_wire::message::SnapshotId;
+use haystack_wire::storage::{Origin, Record};
+
+use crate::broadcast::Vote;
+use crate::group::{Group, Image};
+use crate::mutation::{Mutations, mutated};
+use crate::storage::catalog::{Base, Catalog};
+use crate::store::Store;
+
+/// A replica's vote at the end of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LoggedVote {
+    pub(crate) group: GroupId,
+    pub(crate) view: ViewId,
+    pub(crate) vote: Vote,
+    stream: u64,
+}
+
+/// What a transaction allows once it is synced.
+#[derive(Debug, Default)]
+pub(super) struct Effects {
+    pub(super) votes: Vec<LoggedVote>,
+    /// The batches below this are no longer needed.
+    pub(super) floor: u64,
+    /// Nor are these checkpoint files.
+    pub(super) obsolete: Vec<u64>,
+}
+
+#[derive(Debug)]
+struct Replica {
+    stream: u64,
+    is_detached: bool,
+    /// `None` while the replica is detached and waits for its checkpoint.
+    logged: Option<(ViewId, Vote)>,
+    checkpointed_bytes: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Recorder {
+    catalog: Catalog,
+    replicas: BTreeMap<GroupId, Replica>,
+    /// Replicas that are detached, or depend on a parent.
+    baseless: BTreeSet<GroupId>,
+    transaction: Vec<u8>,
+    votes: Vec<LoggedVote>,
+    /// The transaction will begin in this batch or a later one.
+    batch: u64,
+    /// The metadata is complete from this batch on.
+    metadata_pin: u64,
+    /// The checkpoint files that were committed, and the oldest batch that a base needs, as of the last transaction.
+    files: BTreeSet<u64>,
+    base_pin: u64,
+    bases_changed: bool,
+    /// Only for [`crate::mutation::Mutation::SyncNotAtomic`]: where to cut the transaction.
+    cut: Option<usize>,
+    mutations: Mutations,
+}
+
+impl Recorder {
+    pub(super) fn new(catalog: Catalog, images: &[Image], batch: u64, mutations: Mutations) -> Self {
+        let (mut replicas, mut baseless) = (BTreeMap::new(), BTreeSet::new());
+        for Image { view, log, machine } in images {
+            let stream = catalog.current[&view.group];
+            let mut checkpointed_bytes = 0;
+            match catalog.bases[&stream].origin {
+                Origin::Empty => {}
+                Origin::Checkpoint { .. } => checkpointed_bytes = machine.store().map_or(0, Store::bytes),
+                Origin::Split { .. } => baseless.extend([view.group]),
+            }
+            replicas.insert(
+                view.group,
+                Replica {
+                    stream,
+                    is_detached: false,
+                    logged: Some((view.view, log.vote())),
+                    checkpointed_bytes,
+                },
+            );
+        }
+        Self {
+            files: catalog.files(),
+            catalog,
+            replicas,
+            baseless,
+            transaction: Vec::new(),
+            votes: Vec::new(),
+            batch,
+            metadata_pin: 0,
+            base_pin: 0,
+            bases_changed: true,
+            cut: None,
+            mutations,
+        }
+    }
+
+    /// Starts a stream for a new replica, or for one whose state was replaced.
+    pub(super) fn create(&mut self, group: &mut Group, parent: Option<GroupId>) {
+        group.broadcast_mut().take_replaced();
+        let origin = match parent.and_then(|parent| self.replicas.get(&parent)) {
+            Some(parent) if !parent.is_detached && !mutated!(self, SplitUnlogged) => {
+                Some(Origin::Split { parent: parent.stream })
+            }
+            _ => group.broadcast().is_empty().then_some(Origin::Empty),
+        };
+        let stream = self.catalog.next_number();
+        self.replicas
+            .insert(group.id(), Replica { stream, is_detached: true, logged: None, checkpointed_bytes: 0 });
+        self.baseless.insert(group.id());
+        if let Some(origin) = origin {
+            self.rebase(group, origin);
+        }
+    }
+
+    /// Logs a replica's changes. The decided index alone is not worth a sync, unless `with_decided` is set.
+    pub(super) fn record(&mut self, group: &mut Group, with_decided: bool) {
+        let first = group.broadcast_mut().take_unlogged();
+        let (view, vote) = (group.view(), group.broadcast().vote());
+        let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
+        let (stream, is_detached) = (replica.stream, replica.is_detached);
+        let Some((old_view, old)) =
+            replica.logged.as_mut().map(|logged| std::mem::replace(logged, (view, vote)))
+        else {
+            return;
+        };
+        if (old_view, old, first) == (view, vote, vote.len) && !with_decided {
+            return;
+        }
+        if view != old_view && !mutated!(self, ViewUnlogged) {
+            self.push(Record::View { stream, view: group.began() });
+        }
+        if (old.promised, old.accepted_round) != (vote.promised, vote.accepted_round) {
+            self.push(Record::Ballots {
+                stream,
+                promised: vote.promised,
+                accepted_round: vote.accepted_round,
+            });
+            if mutated!(self, SyncNotAtomic) && vote.accepted_round > old.accepted_round {
+                self.cut = Some(self.transaction.len());
+            }
+        }
+        self.push_entries(group, stream, first);
+        if !is_detached {
+            self.push_vote(group, stream);
+        }
+    }
+
+    /// Logs a base, and all that a replica has beyond `snapshot`.
+    pub(super) fn begin(&mut self, group: &mut Group, base: u64, origin: Origin, snapshot: SnapshotId) {
+        self.record(group, false);
+        let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
+        let (stream, vote) = (replica.stream, group.broadcast().vote());
+        replica.logged = Some((group.view(), vote));
+        self.push(Record::Begin { stream, base, origin, view: group.began(), snapshot });
+        self.push(Record::Ballots { stream, promised: vote.promised, accepted_round: vote.accepted_round });
+        self.push_entries(group, stream, snapshot.index);
+        if mutated!(self, SnapshotUnsynced) {
+            self.push_vote(group, stream);
+        }
+    }
+
+    /// Commits a base whose state is durable. `bytes` is the size of a new checkpoint.
+    pub(super) fn commit(&mut self, group: &mut Group, base: u64, bytes: Option<u64>) {
+        self.record(group, false);
+        let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
+        (replica.is_detached, replica.checkpointed_bytes) =
+            (false, bytes.unwrap_or(replica.checkpointed_bytes));
+        let stream = replica.stream;
+        self.files.extend(bytes.map(|_| base));
+        self.push(Record::Commit { group: group.id(), stream, base });
+        self.push_vote(group, stream);
+        if !self.base(group.id()).is_some_and(|base| matches!(base.origin, Origin::Split { .. })) {
+            self.baseless.remove(&group.id());
+        }
+    }
+
+    /// A base will not be committed.
+    pub(super) fn abandon(&mut self, group: GroupId) {
+        if let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_detached) {
+            replica.logged = None;
+        }
+    }
+
+    /// Logs and commits a base whose state needs no writing.
+    pub(super) fn rebase(&mut self, group: &mut Group, origin: Origin) {
+        let base = self.catalog.next_number();
+        self.begin(group, base, origin, group.position());
+        self.commit(group, base, None);
+    }
+
+    /// Logs the removal of a replica. Returns its stream if that is kept for an export.
+    pub(super) fn remove(&mut self, group: GroupId, overruled: bool) -> Option<u64> {
+        self.replicas.remove(&group);
+        self.baseless.remove(&group);
+        let stream = self.catalog.current.get(&group).copied();
+        self.push(Record::Drop { group, overruled });
+        stream.filter(|_| overruled)
+    }
+
+    /// Logs the metadata again if it needs a batch below `horizon`.
+    pub(super) fn unpin_metadata(&mut self, horizon: u64) {
+        if self.metadata_pin < horizon {
+            self.metadata_pin = self.batch;
+            self.catalog.metadata.records().into_iter().for_each(|record| self.push(record));
+        }
+    }
+
+    pub(super) fn push(&mut self, record: Record) {
+        record.encode(&mut self.transaction);
+        self.bases_changed |= matches!(
+            record,
+            Record::Begin { .. } | Record::Commit { .. } | Record::Drop { .. } | Record::Exported { .. }
+        );
+        self.catalog.apply(self.batch, record);
+    }
+
+    /// Ends the transaction. `pin` is the batch of a base that is not committed yet.
+    pub(super) fn seal(&mut self, pin: Option<u64>) -> (Bytes, Effects) {
+        if let Some(cut) = self.cut.take() {
+            return (self.transaction.drain(..cut).collect(), Effects::default());
+        }
+        let mut obsolete = Vec::new();
+        if std::mem::take(&mut self.bases_changed) {
+            assert!(self.catalog.prune(), "every live stream has a base");
+            let files = self.catalog.files();
+            obsolete.extend(self.files.difference(&files));
+            self.files = files;
+            self.base_pin = self.catalog.bases.values().map(|base| base.pin).min().unwrap_or(u64::MAX);
+        }
+        let floor = self.base_pin.min(self.metadata_pin).min(pin.unwrap_or(u64::MAX));
+        (
+            std::mem::take(&mut self.transaction).into(),
+            Effects { votes: std::mem::take(&mut self.votes), floor, obsolete },
+        )
+    }
+
+    pub(super) const fn set_batch(&mut self, batch: u64) {
+        self.batch = batch;
+    }
+
+    pub(super) const fn batch(&self) -> u64 {
+        self.batch
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        self.transaction.len() as u64
+    }
+
+    pub(super) const fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    pub(super) const fn next_number(&mut self) -> u64 {
+        self.catalog.next_number()
+    }
+
+    /// Whether a vote is of the replica's present stream.
+    pub(super) fn is_current(&self, vote: &LoggedVote) -> bool {
+        self.replicas.get(&vote.group).is_some_and(|replica| replica.stream == vote.stream)
+    }
+
+    pub(super) fn checkpointed_bytes(&self, group: GroupId) -> u64 {
+        self.replicas.get(&group).map_or(0, |replica| replica.checkpointed_bytes)
+    }
+
+    /// The replica that most needs a checkpoint of its own. Children have higher numbers than their parents, and must go
+    /// first: a parent's checkpoint no longer holds what it split off.
+    pub(super) fn next_baseless(&self) -> Option<GroupId> {
+        self.baseless.get(&GroupId::DIRECTORY).or(self.baseless.last()).copied()
+    }
+
+    /// A replica that needs a batch below `horizon`.
+    pub(super) fn next_pinning(&self, horizon: u64) -> Option<(GroupId, Base)> {
+        if self.base_pin >= horizon {
+            return None;
+        }
+        self.replicas
+            .keys()
+            .filter_map(|group| Some((*group, *self.base(*group)?)))
+            .find(|(_, base)| base.pin < horizon)
+    }
+
+    fn base(&self, group: GroupId) -> Option<&Base> {
+        self.catalog.bases.get(&self.replicas.get(&group)?.stream)
+    }
+
+    fn push_vote(&mut self, group: &Group, stream: u64) {
+        self.votes.push(LoggedVote {
+            group: group.id(),
+            view: group.view(),
+            vote: group.broadcast().vote(),
+            stream,
+        });
+    }
+
+    /// Writes at least one record, which also truncates the stored log.
+    fn push_entries(&mut self, group: &Group, stream: u64, mut first: LogIndex) {
+        let log = group.broadcast();
+        loop {
+            let (entries, chain) =
+                (log.chunk(first), log.chain(first).expect("compaction stops at the unlogged entries"));
+            let next = first + entries.len() as u64;
+            self.push(Record::Append { stream, first, chain, decided: log.decided(), entries });
+            if next == log.len() {
+                return;
+            }
+            first = next;
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The budgets for the log and the disk.
+//!
+//! Let S be the node's state and W = max(S, `log_min`). Checkpoints start when the log exceeds max(S / 2, `log_min`), which
+//! bounds replay. Appends stop at 2W.
+
+use haystack_wire::message::maintenance::DiskState;
+
+use crate::config::StorageLimits;
+use crate::group::Group;
+use crate::storage::wal::Wal;
+
+/// Segments that are prepared ahead of need.
+const SPARES: u64 = 2;
+/// With fewer segments' worth of space beyond the reserve, the log is kept as short as possible.
+const TIGHT_SEGMENTS: u64 = 6;
+/// With fewer than this, data may not grow.
+const LOW_SEGMENTS: u64 = 2;
+
+#[derive(Debug)]
+pub(super) struct Space {
+    log_min: u64,
+    segment: u64,
+    state_bytes: u64,
+    /// What checkpoints of all replicas, one after another, would need. Without it the log could never shrink again.
+    reserve: u64,
+    free: Option<u64>,
+    log_bytes: u64,
+    state: DiskState,
+    /// A write has failed, and none is attempted for a while.
+    backs_off: bool,
+}
+
+impl Space {
+    pub(super) fn new(limits: StorageLimits, segment: u64) -> Self {
+        Self {
+            log_min: limits.log_min.max(4 * segment),
+            segment,
+            state_bytes: 0,
+            reserve: 0,
+            free: None,
+            log_bytes: 0,
+            state: DiskState::Healthy,
+            backs_off: false,
+        }
+    }
+
+    /// Takes each replica with its size at its last checkpoint.
+    pub(super) fn measure<'a>(&mut self, groups: impl Iterator<Item = (&'a Group, u64)>) {
+        let (mut total, mut growth, mut replaced) = (0, 0, 0);
+        for (group, checkpointed) in groups {
+            // A checkpoint logs the unapplied entries again, so they must not trigger the next one.
+            total += group.stored_bytes() + 4 * group.broadcast().unapplied_bytes();
+            growth += group.stored_bytes().saturating_sub(checkpointed);
+            replaced = replaced.max(group.stored_bytes().min(checkpointed));
+        }
+        (self.state_bytes, self.reserve) = (total, growth + replaced);
+    }
+
+    pub(super) fn set_free(&mut self, free: Option<u64>) {
+        self.free = free.or(self.free);
+    }
+
+    pub(super) const fn handle_failure(&mut self) {
+        self.backs_off = true;
+    }
+
+    pub(super) const fn allow_retry(&mut self) {
+        self.backs_off = false;
+    }
+
+    pub(super) const fn may_retry(&self) -> bool {
+        !self.backs_off
+    }
+
+    /// A full disk leaves the rest of the current segment to elections and checkpoints.
+    pub(super) fn review(&mut self, wal: &Wal, is_blocked: bool) {
+        self.log_bytes = wal.bytes();
+        let cannot_grow = self.backs_off || !self.affords(1) || self.state == DiskState::Full;
+        self.state = match self.affords(LOW_SEGMENTS) {
+            _ if is_blocked || wal.spares() == 0 && cannot_grow => DiskState::Full,
+            false => DiskState::Low,
+            true => DiskState::Healthy,
+        };
+    }
+
+    pub(super) const fn state(&self) -> DiskState {
+        self.state
+    }
+
+    pub(super) const fn free(&self) -> Option<u64> {
+        self.free
+    }
+
+    pub(super) const fn needed(&self) -> u64 {
+        self.reserve + LOW_SEGMENTS * self.segment
+    }
+
+    pub(super) const fn is_log_full(&self) -> bool {
+        matches!(self.state, DiskState::Full)
+            || self.log_bytes >= 2 * self.state_bytes && self.log_bytes >= 2 * self.log_min
+    }
+
+    pub(super) fn wants_checkpoints(&self, wal: &Wal) -> bool {
+        wal.bytes() > self.log_target()
+    }
+
+    /// Whether checkpoints are falling behind the log.
+    pub(super) fn is_pressed(&self) -> bool {
+        self.log_bytes > self.log_target() / 2 * 3
+    }
+
+    pub(super) fn fits_checkpoint(&self, bytes: u64) -> bool {
+        !self.backs_off && self.free.is_none_or(|free| free >= bytes)
+    }
+
+    /// Committing a checkpoint needs the log, so the last segment may come out of the reserve.
+    pub(super) fn wants_spare(&self, wal: &Wal) -> bool {
+        let is_urgent = wal.spares() == 0 && wal.room() <= self.segment / 4;
+        !self.backs_off && (is_urgent || wal.spares() < SPARES && self.affords(1))
+    }
+
+    pub(super) fn has_surplus(&self, wal: &Wal) -> bool {
+        wal.spares() > SPARES
+            && wal.bytes() + (wal.spares() - SPARES) * self.segment > self.log_target() / 2 * 3
+    }
+
+    fn log_target(&self) -> u64 {
+        if self.affords(TIGHT_SEGMENTS) { self.log_min.max(self.state_bytes / 2) } else { self.segment }
+    }
+
+    fn affords(&self, segments: u64) -> bool {
+        self.free.is_none_or(|free| free >= self.reserve + segments * self.segment)
+    }
+}

@@ -1,0 +1,51 @@
+//! The names in a state directory.
+
+use std::collections::BTreeSet;
+
+use haystack_wire::ids::{ClusterId, HistoryId};
+use haystack_wire::message::directory::PartitionMap;
+use xxhash_rust::xxh3::Xxh3;
+
+/// The identity file.
+pub const IDENTITY: &str = "life";
+/// The directory of the manifest, the log and the checkpoints.
+pub const DATA: &str = "data";
+/// A data directory that is being created.
+pub(super) const DATA_NEXT: &str = "data.next";
+/// What the names of quarantined files and directories begin with.
+pub(super) const QUARANTINE: &str = "quarantine-";
+
+pub(super) fn manifest(dir: &str) -> String {
+    format!("{dir}/manifest")
+}
+
+pub(super) fn segment(dir: &str, file: u64) -> String {
+    format!("{dir}/wal-{file:010}")
+}
+
+pub(super) fn checkpoint(dir: &str, file: u64) -> String {
+    format!("{dir}/checkpoint-{file:010}")
+}
+
+/// Whether a name in the data directory is that of a segment or a checkpoint.
+pub(super) fn is_numbered(name: &str) -> bool {
+    name.split_once('-')
+        .is_some_and(|(kind, number)| ["wal", "checkpoint"].contains(&kind) && number.parse::<u64>().is_ok())
+}
+
+/// What the names of quarantined data of a [`lineage`] begin with.
+pub(super) fn quarantine(lineage: u64) -> String {
+    format!("{QUARANTINE}{lineage:016x}-")
+}
+
+/// Changes whenever a cluster may have lost data. Quarantined data of the current lineage is redundant once it is repaired.
+pub(super) fn lineage(cluster: Option<ClusterId>, map: Option<&PartitionMap>) -> u64 {
+    let histories: BTreeSet<HistoryId> = map
+        .iter()
+        .flat_map(|map| map.partitions.iter().map(|part| part.history).chain([map.history]))
+        .collect();
+    let mut hash = Xxh3::new();
+    hash.update(&cluster.unwrap_or_default().0);
+    histories.range(HistoryId(1)..).for_each(|history| hash.update(&history.0.to_be_bytes()));
+    hash.digest()
+}

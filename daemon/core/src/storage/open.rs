@@ -1,0 +1,397 @@
+//! The start of a durable node: decides whether it keeps its id, and makes what it has read durable before it speaks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use haystack_wire::ids::{Boot, NodeId};
+use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::maintenance::{LEVEL_MAX, SyncMark};
+use haystack_wire::message::view::ViewStart;
+use haystack_wire::rng::Rng;
+use haystack_wire::storage::{Extent, Manifest, Revocation};
+
+use super::catalog::Catalog;
+use super::disk::{Disk, Error, replace, sync_dir};
+use super::job::{Job, Work};
+use super::layout::{self, DATA, DATA_NEXT, IDENTITY};
+use super::replay::{Contents, Replayed, replay};
+use super::wal::{self, Wal};
+use super::{manifest, sector};
+use crate::config::Config;
+use crate::directory::life::{Grant, Life, LifeError};
+use crate::group::Image;
+use crate::mutation::mutated;
+
+/// Far above what an identity file can hold.
+const IDENTITY_MAX: u64 = 1 << 20;
+
+/// A state directory that is ready for `Node::durable`.
+#[derive(Debug)]
+pub struct Opened {
+    /// The node's id.
+    pub node: NodeId,
+    /// This run of the node.
+    pub boot: Boot,
+    /// The identity file.
+    pub life: Life,
+    /// The replicas and the log.
+    pub stored: Stored,
+    /// What the operator should know.
+    pub notices: Vec<Notice>,
+}
+
+/// The replicas of a starting node, and the log that they continue in.
+#[derive(Debug)]
+pub struct Stored {
+    /// The replicas.
+    pub replicas: Vec<Image>,
+    /// The last views of replicas whose checkpoints are damaged.
+    pub lost: Vec<ViewStart>,
+    pub(super) overruled: BTreeMap<u64, Image>,
+    pub(super) catalog: Catalog,
+    pub(super) wal: Wal,
+}
+
+/// Something that [`open`] has repaired or set aside.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The identity file was rebuilt from the log.
+    IdentityRebuilt(Error),
+    /// The node has a new id, because its log or manifest is damaged.
+    Damaged(Error),
+    /// The node has a new id, because it had given up the previous one.
+    Revoked(Revocation),
+    /// One replica is lost.
+    ReplicaLost(ViewStart, Error),
+    /// Files were moved to this path.
+    Quarantined(String),
+}
+
+/// An operator's statement about a data directory that [`open`] has refused as [`Error::Relocated`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claim {
+    /// It is complete and current, and the original will never run again. The node keeps its id.
+    Moved,
+    /// It is a copy, or out of date. The node joins under a new id.
+    Copy,
+}
+
+/// Records an operator's statement.
+///
+/// # Errors
+/// If the manifest cannot be read or replaced.
+pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<(), Error> {
+    let mut contents = manifest::read(disk, DATA)?;
+    contents.inode = disk.inode(DATA).map_err(Error::reading(DATA))?;
+    if claim == Claim::Copy {
+        contents.revoked = Some(Revocation::Copied);
+    }
+    // A fresh copy may exist only in the page cache.
+    for name in
+        disk.list(DATA).map_err(Error::io("list", DATA))?.iter().filter(|name| layout::is_numbered(name))
+    {
+        let path = format!("{DATA}/{name}");
+        disk.sync(&path).map_err(Error::io("sync", &path))?;
+    }
+    manifest::write(disk, DATA, &contents)?;
+    sync_dir(disk, DATA)
+}
+
+/// Whether the state directory holds a durable node's files.
+///
+/// # Errors
+/// If that cannot be determined.
+pub fn has_data(disk: &mut dyn Disk) -> Result<bool, Error> {
+    match disk.list(DATA) {
+        Ok(names) => Ok(names.iter().any(|name| name == "manifest" || layout::is_numbered(name))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Error::io("list", DATA)(error)),
+    }
+}
+
+/// Opens a state directory, or initializes it. It is safe to interrupt at any point.
+///
+/// The new boot is above the previous one, and above `unix_millis`. The clock only helps peers to prefer the latest run of a
+/// directory that was rolled back.
+///
+/// # Errors
+/// If the disk fails, the directory was relocated, a file is of a newer release, or there is damage that no peer can repair.
+pub fn open(disk: &mut dyn Disk, config: &Config, unix_millis: u64, rng: Rng) -> Result<Opened, Error> {
+    Opener { disk, config, unix_millis, rng, notices: Vec::new() }.open()
+}
+
+struct Opener<'a> {
+    disk: &'a mut dyn Disk,
+    config: &'a Config,
+    unix_millis: u64,
+    rng: Rng,
+    notices: Vec<Notice>,
+}
+
+impl Opener<'_> {
+    fn open(mut self) -> Result<Opened, Error> {
+        let life = self.read_identity();
+        if let Ok(life) = &life
+            && self.exists(DATA_NEXT)?
+        {
+            match manifest::read(self.disk, DATA_NEXT) {
+                Ok(next) if life.durable_node() == Some(next.node) => self.switch_directory(life)?,
+                Ok(_) | Err(Error::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let has_data = has_data(self.disk)?;
+        let (mut life, data) = match life {
+            Err(Error::Damaged { .. }) if !has_data && !self.exists(IDENTITY)? => {
+                let life = Life::fresh(&self.config.name);
+                return self.renew(life, false);
+            }
+            Err(error @ Error::Damaged { .. }) => {
+                self.rebuild_identity(error).map(|(life, data)| (life, Ok(data)))?
+            }
+            Err(error) => return Err(error),
+            Ok(life) if !has_data && life.durable_node().is_none() => return self.renew(life, false),
+            Ok(life) => (life, self.read_data()),
+        };
+        let data = data.and_then(|data| match life.durable_node() == Some(data.contents.manifest.node) {
+            true => Ok(data),
+            false => Err(Error::damaged(
+                &layout::manifest(DATA),
+                "it belongs to another node than the identity file",
+            )),
+        });
+        let is_alone = matches!(&life.grant, Grant::Founded { list } if list.founders.len() == 1)
+            && life.members.is_empty();
+        let data = match data {
+            Ok(data) => data,
+            Err(error @ Error::Damaged { .. }) if !is_alone => {
+                self.notices.push(Notice::Damaged(error));
+                return self.renew(life, false);
+            }
+            Err(error) => return Err(error),
+        };
+        let is_empty = data.catalog.bases.is_empty();
+        if let Some(reason) = data.contents.manifest.revoked {
+            self.notices.push(Notice::Revoked(reason));
+            if reason != Revocation::Removed {
+                // The original may still run, so the new node must not claim to succeed it.
+                life.nodes.clear();
+            }
+            return self.renew(life, is_empty);
+        }
+        if is_empty && !needs_id(&life, &data.contents) {
+            return self.renew(life, true);
+        }
+        if let Some((_, error)) = data.contents.lost.first().filter(|_| is_alone) {
+            return Err(error.clone());
+        }
+        self.resume(life, data)
+    }
+
+    fn read_identity(&mut self) -> Result<Life, Error> {
+        let mut bytes =
+            vec![0; self.disk.size(IDENTITY).map_err(Error::reading(IDENTITY))?.min(IDENTITY_MAX) as usize];
+        self.disk.read(IDENTITY, 0, &mut bytes).map_err(Error::reading(IDENTITY))?;
+        Life::decode(&bytes).map_err(|error| match error {
+            LifeError::Newer => Error::Newer { path: IDENTITY.to_owned() },
+            _ => Error::damaged(IDENTITY, error),
+        })
+    }
+
+    fn write_identity(&mut self, life: &Life) -> Result<(), Error> {
+        replace(self.disk, IDENTITY, &life.encode())?;
+        sync_dir(self.disk, "")
+    }
+
+    /// The manifest names the node, and the stored map its cluster.
+    fn rebuild_identity(&mut self, damage: Error) -> Result<(Life, Replayed), Error> {
+        let data = self
+            .read_data()
+            .map_err(|error| if matches!(error, Error::Damaged { .. }) { damage.clone() } else { error })?;
+        let Some(map) = &data.contents.metadata.map else { return Err(damage) };
+        let life = Life {
+            nodes: vec![data.contents.manifest.node],
+            grant: Grant::Joined { cluster: map.cluster },
+            ..Life::fresh(&self.config.name)
+        };
+        self.notices.push(Notice::IdentityRebuilt(damage));
+        Ok((life, data))
+    }
+
+    fn read_data(&mut self) -> Result<Replayed, Error> {
+        let manifest = manifest::read(self.disk, DATA)?;
+        if manifest.inode != self.disk.inode(DATA).map_err(Error::reading(DATA))? {
+            return Err(Error::Relocated { path: DATA.to_owned() });
+        }
+        let mut data = replay(self.disk, DATA, manifest, self.config)?;
+        if data.contents.metadata.peers.mode.level > LEVEL_MAX {
+            return Err(Error::Newer { path: DATA.to_owned() });
+        }
+        data.contents.damage.take().map_or(Ok(data), Err)
+    }
+
+    /// Starts an empty node under a new id. Writing the identity file commits that.
+    fn renew(mut self, mut life: Life, discard_old: bool) -> Result<Opened, Error> {
+        let (node, size) = (NodeId::new(self.rng.bytes(), true), self.config.storage.segment);
+        self.disk
+            .remove(DATA_NEXT)
+            .and_then(|()| self.disk.create_dir(DATA_NEXT))
+            .map_err(Error::io("create", DATA_NEXT))?;
+        let manifest = Manifest {
+            node,
+            inode: self.disk.inode(DATA_NEXT).map_err(Error::io("read", DATA_NEXT))?,
+            lineage: layout::lineage(life.grant.cluster(), None),
+            revoked: None,
+            boots: Vec::new(),
+            segment_bytes: size,
+            extents: vec![Extent { file: 1, offset: 0, salt: wal::salt(&mut self.rng), first_batch: 0 }],
+        };
+        self.run(DATA_NEXT, Work::Prefill { file: 1, size })?;
+        self.run(DATA_NEXT, Work::Manifest(manifest))?;
+        sync_dir(self.disk, "")?;
+        life.begin(node);
+        self.write_identity(&life)?;
+        if discard_old {
+            self.disk.remove(DATA).map_err(Error::io("remove", DATA))?;
+        }
+        self.switch_directory(&life)?;
+        let data = self.read_data()?;
+        self.resume(life, data)
+    }
+
+    /// Puts the new data directory in the place of the old one, which goes into quarantine.
+    fn switch_directory(&mut self, life: &Life) -> Result<(), Error> {
+        sync_dir(self.disk, "")?;
+        if self.exists(DATA)? {
+            // Whatever else has that name belongs to no lineage, and is never deleted.
+            let cluster = life.grant.cluster().filter(|_| has_data(self.disk) == Ok(true));
+            let lineage = manifest::read(self.disk, DATA)
+                .map_or_else(|_| layout::lineage(cluster, None), |old| old.lineage);
+            self.quarantine(DATA, lineage)?;
+        }
+        self.disk.rename(DATA_NEXT, DATA).map_err(Error::io("rename", DATA_NEXT))?;
+        sync_dir(self.disk, "")
+    }
+
+    fn quarantine(&mut self, path: &str, lineage: u64) -> Result<(), Error> {
+        let name = format!(
+            "{}{:08x}-{}",
+            layout::quarantine(lineage),
+            self.rng.u64() as u32,
+            path.rsplit('/').next().unwrap_or(path)
+        );
+        self.disk.rename(path, &name).map_err(Error::io("quarantine", path))?;
+        self.notices.push(Notice::Quarantined(name));
+        sync_dir(self.disk, "")
+    }
+
+    /// Continues the log in a new extent, whose salt voids the remains of a torn batch.
+    ///
+    /// After a failed sync or a killed process, the last batch, the manifest and the identity file may exist only in the page
+    /// cache. The node is about to rely on them, so all three are written again.
+    fn resume(mut self, life: Life, data: Replayed) -> Result<Opened, Error> {
+        let Replayed {
+            contents: Contents { mut manifest, replicas, lost, .. },
+            mut catalog,
+            tail,
+            overruled,
+        } = data;
+        self.run(DATA, Work::Manifest(manifest.clone()))?;
+        self.write_identity(&life)?;
+
+        let file = manifest.extents.last().map_or(0, |extent| extent.file);
+        let mut extent = Extent {
+            file,
+            offset: tail.offset,
+            salt: wal::salt(&mut self.rng),
+            first_batch: tail.next_batch,
+        };
+        let mut copied = 0;
+        if let Some(mut batch) = tail.last.filter(|_| !mutated!(self.config, LastBatchNotCopied)) {
+            copied = sector::padded(batch.header.len);
+            if extent.offset + copied > manifest.segment_bytes {
+                // Spare segments make room for the new one.
+                self.remove_unused(&manifest, None)?;
+                (extent.file, extent.offset) = (catalog.next_number(), 0);
+                self.run(DATA, Work::Prefill { file: extent.file, size: manifest.segment_bytes })?;
+            }
+            (extent.first_batch, batch.header.salt) = (batch.header.number, extent.salt);
+            self.run(DATA, Work::Append { file: extent.file, offset: extent.offset, batch })?;
+        }
+        manifest.extents.retain(|old| old.first_batch < extent.first_batch);
+        manifest.extents.push(extent);
+        // The random step keeps the boots of two copies apart, even without a clock.
+        let boot = Boot(
+            manifest.boots.last().map_or(0, |last| last.boot.0).max(self.unix_millis)
+                + 1
+                + self.rng.below(256),
+        );
+        if !mutated!(self.config, BootUnsynced) {
+            manifest::add_boot(&mut manifest, SyncMark { boot, batches: tail.next_batch });
+        }
+        self.run(DATA, Work::Manifest(manifest.clone()))?;
+
+        self.remove_unused(&manifest, Some(&catalog.files()))?;
+        for (view, error) in &lost {
+            self.notices.push(Notice::ReplicaLost(view.clone(), error.clone()));
+            if let Error::Damaged { path, .. } = error
+                && path != DATA
+                && self.disk.size(path).is_ok()
+            {
+                self.quarantine(path, manifest.lineage)?;
+            }
+        }
+        let node = manifest.node;
+        let wal =
+            Wal::new(manifest, extent.offset + copied, tail.next_batch, self.config.storage.batch, self.rng);
+        let lost = lost.into_iter().map(|(view, _)| view).collect();
+        Ok(Opened {
+            node,
+            boot,
+            life,
+            stored: Stored { replicas, lost, overruled, catalog, wal },
+            notices: self.notices,
+        })
+    }
+
+    /// Removes unlisted segments and, if `checkpoints` are given, all other checkpoints.
+    fn remove_unused(
+        &mut self,
+        manifest: &Manifest,
+        checkpoints: Option<&BTreeSet<u64>>,
+    ) -> Result<(), Error> {
+        let segments = manifest.extents.iter().map(|extent| layout::segment(DATA, extent.file));
+        let used: BTreeSet<String> = segments
+            .chain(checkpoints.into_iter().flatten().map(|file| layout::checkpoint(DATA, *file)))
+            .collect();
+        for name in self.disk.list(DATA).map_err(Error::io("list", DATA))? {
+            let path = format!("{DATA}/{name}");
+            if layout::is_numbered(&name)
+                && !used.contains(&path)
+                && (checkpoints.is_some() || name.starts_with("wal"))
+            {
+                self.run(DATA, Work::Remove(path))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn exists(&mut self, name: &str) -> Result<bool, Error> {
+        Ok(self.disk.list("").map_err(Error::io("list", ""))?.iter().any(|found| found == name))
+    }
+
+    fn run(&mut self, dir: &str, work: Work) -> Result<(), Error> {
+        Job { work, mutations: self.config.mutations }.run_in(self.disk, dir)
+    }
+}
+
+/// Whether a node without replicas is better off with its id. One that was drained, or never learned of its admission, may
+/// have been removed without a way to find out.
+fn needs_id(life: &Life, contents: &Contents) -> bool {
+    match &contents.metadata.map {
+        Some(map) => map
+            .record(contents.manifest.node)
+            .is_some_and(|own| !matches!(own.state, NodeState::Draining | NodeState::Gone)),
+        None => matches!(life.grant, Grant::Granted { .. } | Grant::Founded { .. }),
+    }
+}

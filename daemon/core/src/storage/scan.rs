@@ -1,0 +1,135 @@
+//! Reads the log, and tells a torn end from damage.
+
+use haystack_wire::codec::{Decode as _, DecodeError, Reader};
+use haystack_wire::storage::{Extent, Manifest, Record};
+
+use super::disk::{Disk, Error};
+use super::layout;
+use super::sector::{self, Batch, Header, SECTOR};
+use crate::mutation::{Mutations, mutated};
+
+/// The end of the log.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    /// The last whole batch, if it is in the last extent. Earlier extents are known to be synced.
+    pub(super) last: Option<Batch>,
+    /// The number after that of the last whole batch.
+    pub(super) next_batch: u64,
+    /// The position after it, in the last extent's segment.
+    pub(super) offset: u64,
+}
+
+/// The log of a data directory.
+#[derive(Clone, Copy)]
+pub(super) struct Log<'a> {
+    pub(super) dir: &'a str,
+    pub(super) manifest: &'a Manifest,
+    pub(super) mutations: Mutations,
+}
+
+/// Takes a record and the number of its transaction's first batch.
+pub(super) type Visitor<'a> = dyn FnMut(&mut dyn Disk, u64, Record) -> Result<(), Error> + 'a;
+
+impl Log<'_> {
+    /// Visits the records of all whole transactions, in order.
+    pub(super) fn scan(self, disk: &mut dyn Disk, visit: &mut Visitor<'_>) -> Result<Tail, Error> {
+        let extents = &self.manifest.extents;
+        let mut bytes = vec![0; self.manifest.segment_bytes as usize];
+        let mut transaction: Option<(u64, Vec<u8>)> = None;
+        let mut tail = Tail::default();
+        for (at, extent) in extents.iter().enumerate() {
+            let path = layout::segment(self.dir, extent.file);
+            if at == 0 || extents[at - 1].file != extent.file {
+                disk.read(&path, 0, &mut bytes).map_err(Error::reading(&path))?;
+            }
+            let segment = Segment { bytes: &bytes, extent };
+            let end = extents.get(at + 1).map(|next| next.first_batch);
+            tail = Tail { last: None, next_batch: extent.first_batch, offset: extent.offset };
+            while Some(tail.next_batch) != end {
+                let Some(batch) = segment.batch(&tail) else {
+                    let was_synced = end.is_some()
+                        || self.manifest.boots.last().is_some_and(|boot| boot.batches > tail.next_batch);
+                    if !was_synced && (segment.is_unwritten(&tail) || mutated!(self, DamageCutAsTorn)) {
+                        break;
+                    }
+                    return Err(Error::damaged(
+                        &path,
+                        format_args!("batch {} at byte {} fails its checksum", tail.next_batch, tail.offset),
+                    ));
+                };
+                if batch.header.begins {
+                    transaction = Some((tail.next_batch, Vec::new()));
+                }
+                // The log may begin inside a transaction that nothing needs any more.
+                if let Some((_, records)) = &mut transaction {
+                    records.extend_from_slice(&batch.payload);
+                }
+                if let Some((first, records)) = transaction.take_if(|_| batch.header.ends) {
+                    let mut reader = Reader::new(&records);
+                    while reader.remaining() > 0 {
+                        visit(disk, first, decode(&mut reader, &path)?)?;
+                    }
+                }
+                tail = Tail {
+                    next_batch: tail.next_batch + 1,
+                    offset: tail.offset + sector::padded(batch.header.len),
+                    last: Some(batch),
+                };
+            }
+        }
+        Ok(tail)
+    }
+}
+
+fn decode(reader: &mut Reader<'_>, path: &str) -> Result<Record, Error> {
+    Record::decode(reader).map_err(|error| match error {
+        // The checksums were right, so this is an unknown tag.
+        DecodeError::Invalid(_) => Error::Newer { path: path.to_owned() },
+        _ => Error::damaged(path, error),
+    })
+}
+
+struct Segment<'a> {
+    bytes: &'a [u8],
+    extent: &'a Extent,
+}
+
+impl Segment<'_> {
+    /// The batch that follows `tail`, if it is whole.
+    fn batch(&self, tail: &Tail) -> Option<Batch> {
+        let mut sectors = self.sectors(tail.offset).peekable();
+        let (header, _) = (*sectors.peek()?)?;
+        if (header.salt, header.number) != (self.extent.salt, tail.next_batch)
+            || header.len > self.bytes.len()
+        {
+            return None;
+        }
+        let size = sector::padded(header.len);
+        let mut payload = Vec::with_capacity(size as usize);
+        for _ in 0..size as usize / SECTOR {
+            payload.extend_from_slice(sectors.next()?.filter(|(other, _)| *other == header)?.1);
+        }
+        payload.truncate(header.len);
+        Some(Batch { header, payload: payload.into() })
+    }
+
+    /// Whether the batch that follows `tail` was certainly never synced. Only one batch is ever unsynced, so a later one
+    /// disproves that.
+    fn is_unwritten(&self, tail: &Tail) -> bool {
+        let is_own = |header: &Header| header.salt == self.extent.salt;
+        let mut len = 0;
+        for header in self.sectors(tail.offset).flatten().map(|(header, _)| header).filter(is_own) {
+            if header.number != tail.next_batch {
+                return false;
+            }
+            len = header.len;
+        }
+        let mut span = self.sectors(tail.offset).take(sector::padded(len) as usize / SECTOR).flatten();
+        tail.offset == self.bytes.len() as u64 || span.any(|(header, _)| !is_own(&header))
+    }
+
+    fn sectors(&self, from: u64) -> impl Iterator<Item = Option<(Header, &[u8])>> {
+        let sectors = self.bytes[from as usize..].chunks_exact(SECTOR).zip((from..).step_by(SECTOR));
+        sectors.map(|(bytes, offset)| sector::decode(bytes, self.extent.file, offset))
+    }
+}

@@ -1,0 +1,83 @@
+//! The sectors of the log.
+//!
+//! A disk writes each sector atomically, but those of one batch in any order. Every sector is therefore valid on its own, even
+//! before it is used. A torn batch then has an intact sector with older contents, and a damaged one does not.
+
+use byteorder::{BigEndian, ByteOrder as _};
+use bytes::{BufMut as _, Bytes};
+
+pub(super) const SECTOR: usize = 512;
+/// Batches are padded to this, so that writing one never rewrites a page or a physical sector of the one before.
+pub(super) const PAGE: u64 = 4096;
+const HEADER: usize = 24;
+const PAYLOAD: usize = SECTOR - HEADER;
+const BEGINS: u32 = 1 << 31;
+const ENDS: u32 = 1 << 30;
+
+/// What every sector of a batch says about it. A blank sector has the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Header {
+    pub(super) salt: u64,
+    pub(super) number: u64,
+    /// Bytes of payload in the whole batch.
+    pub(super) len: usize,
+    /// Whether the batch is the first of a transaction.
+    pub(super) begins: bool,
+    /// Whether it is the last.
+    pub(super) ends: bool,
+}
+
+/// The unit of writing and syncing.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Batch {
+    pub(super) header: Header,
+    pub(super) payload: Bytes,
+}
+
+/// The bytes that a batch with this much payload occupies.
+pub(super) fn padded(payload: usize) -> u64 {
+    ((payload.div_ceil(PAYLOAD) * SECTOR) as u64).next_multiple_of(PAGE).max(PAGE)
+}
+
+/// The payload that fits into this many bytes.
+pub(super) const fn capacity(bytes: u64) -> usize {
+    bytes as usize / SECTOR * PAYLOAD
+}
+
+/// Encodes a batch as `size` bytes at `offset` of segment `file`.
+pub(super) fn encode(batch: &Batch, file: u64, offset: u64, size: u64) -> Vec<u8> {
+    let Header { salt, number, len, begins, ends } = batch.header;
+    let mut out = vec![0; size as usize];
+    let mut payload = batch.payload.chunks(PAYLOAD);
+    for (sector, offset) in out.chunks_exact_mut(SECTOR).zip((offset..).step_by(SECTOR)) {
+        let mut body = &mut sector[4..];
+        body.put_u64(salt);
+        body.put_u64(number);
+        body.put_u32(len as u32 | if begins { BEGINS } else { 0 } | if ends { ENDS } else { 0 });
+        body.put_slice(payload.next().unwrap_or_default());
+        let crc = checksum(sector, file, offset);
+        BigEndian::write_u32(sector, crc);
+    }
+    out
+}
+
+/// The header and payload of the sector at `offset` of segment `file`, if it is intact.
+pub(super) fn decode(sector: &[u8], file: u64, offset: u64) -> Option<(Header, &[u8])> {
+    let word = BigEndian::read_u32(&sector[20..]);
+    let header = Header {
+        salt: BigEndian::read_u64(&sector[4..]),
+        number: BigEndian::read_u64(&sector[12..]),
+        len: (word & !(BEGINS | ENDS)) as usize,
+        begins: word & BEGINS != 0,
+        ends: word & ENDS != 0,
+    };
+    (BigEndian::read_u32(sector) == checksum(sector, file, offset)).then_some((header, &sector[HEADER..]))
+}
+
+/// Covers the sector's address too, which exposes misdirected writes.
+fn checksum(sector: &[u8], file: u64, offset: u64) -> u32 {
+    let mut crc = crc32fast::Hasher::new();
+    crc.update([file.to_be_bytes(), offset.to_be_bytes()].as_flattened());
+    crc.update(&sector[4..]);
+    crc.finalize()
+}

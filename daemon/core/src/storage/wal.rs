@@ -1,0 +1,187 @@
+//! The writing end of the log: cuts transactions into batches, and places them in segments.
+//!
+//! One write is in progress at a time. A segment is listed in the manifest before its first batch, and unlisted before reuse.
+
+use bytes::Bytes;
+use haystack_wire::rng::Rng;
+use haystack_wire::storage::{Extent, Manifest};
+
+use super::job::Work;
+use super::sector::{self, Batch, Header};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Writing {
+    Batch,
+    Manifest,
+}
+
+#[derive(Debug)]
+pub(super) struct Wal {
+    manifest: Manifest,
+    manifest_changed: bool,
+    /// Where the next batch goes in the last extent's segment.
+    offset: u64,
+    next_batch: u64,
+    batch_bytes: u64,
+    /// What is left of the transaction that is being written, and whether that is all of it.
+    unwritten: Bytes,
+    begins: bool,
+    writing: Option<Writing>,
+    /// Segments that are ready for use.
+    spares: Vec<u64>,
+    /// Segments that become spares once the manifest is written.
+    released: Vec<u64>,
+    rng: Rng,
+}
+
+/// Zero is the salt of blank sectors.
+pub(super) fn salt(rng: &mut Rng) -> u64 {
+    rng.u64().max(1)
+}
+
+impl Wal {
+    pub(super) const fn new(
+        manifest: Manifest,
+        offset: u64,
+        next_batch: u64,
+        batch_bytes: u64,
+        rng: Rng,
+    ) -> Self {
+        Self {
+            manifest,
+            manifest_changed: false,
+            offset,
+            next_batch,
+            batch_bytes,
+            unwritten: Bytes::new(),
+            begins: false,
+            writing: None,
+            spares: Vec::new(),
+            released: Vec::new(),
+            rng,
+        }
+    }
+
+    /// Starts to write a transaction. The log must be [idle](Self::is_idle).
+    pub(super) fn submit(&mut self, transaction: Bytes) {
+        assert!(self.is_idle(), "one transaction is written at a time");
+        (self.unwritten, self.begins) = (transaction, true);
+    }
+
+    pub(super) fn poll_work(&mut self) -> Option<Work> {
+        if self.writing.is_some() {
+            return None;
+        }
+        if !self.unwritten.is_empty() && self.room() == 0 {
+            self.rotate();
+        }
+        if std::mem::take(&mut self.manifest_changed) {
+            self.writing = Some(Writing::Manifest);
+            return Some(Work::Manifest(self.manifest.clone()));
+        }
+        let len = self.unwritten.len().min(sector::capacity(self.room().min(self.batch_bytes)));
+        let Extent { file, salt, .. } = *self.manifest.extents.last().filter(|_| len > 0)?;
+        let payload = self.unwritten.split_to(len);
+        let header = Header {
+            salt,
+            number: self.next_batch,
+            len,
+            begins: std::mem::take(&mut self.begins),
+            ends: self.unwritten.is_empty(),
+        };
+        let offset = self.offset;
+        (self.offset, self.next_batch, self.writing) =
+            (offset + sector::padded(len), self.next_batch + 1, Some(Writing::Batch));
+        Some(Work::Append { file, offset, batch: Batch { header, payload } })
+    }
+
+    /// The write in progress has succeeded. Returns whether it completed the transaction.
+    pub(super) fn handle_written(&mut self) -> bool {
+        if self.writing == Some(Writing::Manifest) {
+            self.spares.append(&mut self.released);
+        }
+        self.writing.take() == Some(Writing::Batch) && self.unwritten.is_empty()
+    }
+
+    /// Writes the manifest again after a failure. Unlike a retried sync this is safe, since each attempt writes a whole new file.
+    pub(super) const fn retry_manifest(&mut self) {
+        (self.writing, self.manifest_changed) = (None, true);
+    }
+
+    /// Continues in a spare segment. Returns false if there is none.
+    pub(super) fn rotate(&mut self) -> bool {
+        let Some(file) = self.spares.pop() else { return false };
+        let extent = Extent { file, offset: 0, salt: salt(&mut self.rng), first_batch: self.next_batch };
+        self.manifest_mut().extents.push(extent);
+        self.offset = 0;
+        true
+    }
+
+    /// Releases the segments that hold only batches below `floor`. No write may be in progress.
+    pub(super) fn release(&mut self, floor: u64) {
+        while self.oldest_end().is_some_and(|end| end <= floor) {
+            let file = self.manifest.extents[0].file;
+            self.manifest_mut().extents.retain(|extent| extent.file != file);
+            self.released.push(file);
+        }
+    }
+
+    /// The first batch after the oldest segment, unless that is the only one.
+    pub(super) fn oldest_end(&self) -> Option<u64> {
+        let extents = &self.manifest.extents;
+        extents.iter().find(|extent| extent.file != extents[0].file).map(|extent| extent.first_batch)
+    }
+
+    pub(super) const fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// The change is written before the next batch.
+    pub(super) const fn manifest_mut(&mut self) -> &mut Manifest {
+        self.manifest_changed = true;
+        &mut self.manifest
+    }
+
+    pub(super) const fn is_manifest_synced(&self) -> bool {
+        !self.manifest_changed && !matches!(self.writing, Some(Writing::Manifest))
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        self.writing.is_none() && self.unwritten.is_empty()
+    }
+
+    pub(super) const fn writing(&self) -> Option<Writing> {
+        self.writing
+    }
+
+    pub(super) const fn next_batch(&self) -> u64 {
+        self.next_batch
+    }
+
+    pub(super) const fn unwritten_bytes(&self) -> u64 {
+        self.unwritten.len() as u64
+    }
+
+    /// The bytes left in the current segment.
+    pub(super) const fn room(&self) -> u64 {
+        self.manifest.segment_bytes - self.offset
+    }
+
+    /// The bytes that a restart would read.
+    pub(super) fn bytes(&self) -> u64 {
+        self.manifest.extents.chunk_by(|a, b| a.file == b.file).count() as u64 * self.manifest.segment_bytes
+            - self.room()
+    }
+
+    pub(super) const fn spares(&self) -> u64 {
+        self.spares.len() as u64
+    }
+
+    pub(super) fn add_spare(&mut self, file: u64) {
+        self.spares.push(file);
+    }
+
+    pub(super) fn take_spare(&mut self) -> Option<u64> {
+        self.spares.pop()
+    }
+}

@@ -1,0 +1,123 @@
+//! Feature levels, restores, and what nodes tell each other about their disks.
+
+use super::format::{Amount, Counter, Fixed, Maybe, Plain, record, tagged};
+use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
+
+/// The feature level of the first release, which knows nothing of levels.
+pub const LEVEL_MIN: u32 = 1;
+/// The level that adds digest comparison and restores.
+pub const LEVEL_RESTORE: u32 = 2;
+/// The highest feature level that this release supports.
+pub const LEVEL_MAX: u32 = 2;
+
+/// An admin request that the first release does not know. `AdminRequest` is part of the client's interface and cannot grow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Maintenance {
+    /// Raise the cluster's feature level. Every node must support it.
+    RaiseLevel {
+        /// The new level.
+        level: u32,
+    },
+    /// Refuse the requests of all clients but the sender. Repeating it for the same backup hands the restore to the new sender.
+    BeginRestore {
+        /// Identifies the backup.
+        backup: u64,
+        /// The highest history of the cluster that the backup was taken from.
+        history: HistoryId,
+    },
+    /// Move an empty partition to a history above the backup's, so that no version is ever reused. Only its leader accepts this.
+    NewHistory {
+        /// The partition.
+        group: GroupId,
+    },
+    /// Serve all clients again.
+    EndRestore,
+}
+
+/// A restore in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// Identifies the backup.
+    pub backup: u64,
+    /// The highest history of the cluster that the backup was taken from.
+    pub history: HistoryId,
+    /// The only client that is served.
+    pub client: NodeId,
+}
+
+/// Decisions of the directory that every node needs. They are not in the partition map, which older clients decode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterMode {
+    /// The feature level.
+    pub level: u32,
+    /// The restore in progress.
+    pub restore: Option<Restore>,
+}
+
+impl Default for ClusterMode {
+    fn default() -> Self {
+        Self { level: LEVEL_MIN, restore: None }
+    }
+}
+
+/// How far a durable node has synced its log. Its peers remember this, to expose a rollback of its disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SyncMark {
+    /// The run of the node.
+    pub boot: Boot,
+    /// All batches below this number are on disk.
+    pub batches: u64,
+}
+
+/// The condition of a node's disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskState {
+    /// It works, or the node keeps its data in memory only.
+    #[default]
+    Healthy,
+    /// Space is short: the node accepts neither new replicas nor writes that add data.
+    Low,
+    /// The node accepts no writes at all.
+    Full,
+    /// A sync is taking seconds.
+    Stalled,
+}
+
+/// What a node tells each linked peer about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Profile {
+    /// The highest feature level that the sender supports.
+    pub supported: u32,
+    /// The cluster that `mode` belongs to.
+    pub cluster: Option<ClusterId>,
+    /// The epoch at which `mode` was in force.
+    pub epoch: Epoch,
+    /// The newest mode that the sender knows.
+    pub mode: ClusterMode,
+    /// The sender's disk.
+    pub disk: DiskState,
+    /// The sender's own mark. It is sent only after the receiver's `witnessed` was checked.
+    pub synced: Option<SyncMark>,
+    /// The receiver's mark as the sender knew it when the link came up.
+    pub witnessed: Option<SyncMark>,
+}
+
+tagged!(Maintenance {
+    1 => RaiseLevel { level: Amount },
+    2 => BeginRestore { backup: Fixed, history: Plain },
+    3 => NewHistory { group: Plain },
+    4 => EndRestore,
+});
+tagged!(DiskState { 1 => Healthy, 2 => Low, 3 => Full, 4 => Stalled });
+record!(Restore { backup: Fixed, history: Plain, client: Plain });
+record!(ClusterMode { level: Amount, restore: Maybe(Plain) });
+record!(SyncMark { boot: Plain, batches: Counter });
+record!(Profile {
+    supported: Amount,
+    cluster: Maybe(Plain),
+    epoch: Plain,
+    mode: Plain,
+    disk: Plain,
+    synced: Maybe(Plain),
+    witnessed: Maybe(Plain)
+});

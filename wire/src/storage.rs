@@ -1,0 +1,249 @@
+//! The encodings inside a durable node's files (docs/reference/files.md). `haystack_core::storage` frames and checksums them.
+
+use bytes::Bytes;
+
+use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use crate::message::broadcast::Entries;
+use crate::message::directory::{NODES_LIMIT, PartitionMap};
+use crate::message::format::{Blob, Boxed, Counter, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use crate::message::maintenance::{ClusterMode, SyncMark};
+use crate::message::snapshot::Part;
+use crate::message::view::ViewStart;
+use crate::message::{PIECE_LIMIT, SnapshotId};
+
+/// Boots that a manifest remembers.
+pub const BOOTS_MAX: usize = 64;
+
+/// The root of a data directory: its owner, and where the log is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Manifest {
+    /// The node that owns the directory.
+    pub node: NodeId,
+    /// The directory's inode number. A copy has another.
+    pub inode: u64,
+    /// A hash of the cluster's id and its histories.
+    pub lineage: u64,
+    /// Set if the node must not use this directory again.
+    pub revoked: Option<Revocation>,
+    /// Recent boots, oldest first, each with the batches that it found.
+    pub boots: Vec<SyncMark>,
+    /// The size of every segment.
+    pub segment_bytes: u64,
+    /// The log, in order.
+    pub extents: Vec<Extent>,
+}
+
+/// Why a node gave up its id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revocation {
+    /// The cluster removed it.
+    Removed,
+    /// A peer has seen it sync more than the directory holds.
+    RolledBack,
+    /// An operator declared the directory a copy.
+    Copied,
+}
+
+/// Consecutive batches in one segment. The extent ends where the next one begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Extent {
+    /// The segment's number.
+    pub file: u64,
+    /// The position of the first batch, in bytes.
+    pub offset: u64,
+    /// A random number that tells this extent's sectors from older contents.
+    pub salt: u64,
+    /// The number of the first batch.
+    pub first_batch: u64,
+}
+
+/// Where the replay of a stream gets its initial state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// There is none.
+    Empty,
+    /// A checkpoint.
+    Checkpoint {
+        /// The file's number.
+        file: u64,
+    },
+    /// The replay of another stream splits it off.
+    Split {
+        /// That stream.
+        parent: u64,
+    },
+}
+
+/// The last view in which a removed replica voted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tombstone {
+    /// Its history.
+    pub history: HistoryId,
+    /// The view.
+    pub view: ViewId,
+}
+
+/// What a node remembers of a replica that it has removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Retired {
+    /// The group.
+    pub group: GroupId,
+    /// The node must never vote in this view or an earlier one again.
+    pub voted: Option<Tombstone>,
+    /// The newest view known. After a power cut, nobody else may know that it has begun.
+    pub next: Option<ViewStart>,
+}
+
+/// The newest mark heard from a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Witness {
+    /// The peer.
+    pub node: NodeId,
+    /// Its mark.
+    pub mark: SyncMark,
+}
+
+/// What a node has learned from its peers' profiles.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerFacts {
+    /// The epoch at which `mode` was in force.
+    pub epoch: Epoch,
+    /// The newest known mode.
+    pub mode: ClusterMode,
+    /// The marks of durable peers.
+    pub witnesses: Vec<Witness>,
+}
+
+/// A record of the write-ahead log.
+///
+/// A *stream* is the part of a replica's life that its log entries explain. Installing a snapshot or a forced recovery starts
+/// another. A *base* is a point from which a stream can be replayed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Record {
+    /// A base. The replica's ballots and unapplied entries follow. It is void until it is committed.
+    Begin {
+        /// The stream.
+        stream: u64,
+        /// The base's number.
+        base: u64,
+        /// Where its state is.
+        origin: Origin,
+        /// The replica's view.
+        view: ViewStart,
+        /// The position and digest of its state.
+        snapshot: SnapshotId,
+    },
+    /// From now on, the group's replica is replayed from this base.
+    Commit {
+        /// The group.
+        group: GroupId,
+        /// The stream.
+        stream: u64,
+        /// The base.
+        base: u64,
+    },
+    /// Truncates the replica's log at `first`, then appends to it.
+    Append {
+        /// The stream.
+        stream: u64,
+        /// The index of the first entry.
+        first: LogIndex,
+        /// The chain hash below `first`.
+        chain: u64,
+        /// The decided index.
+        decided: LogIndex,
+        /// The entries.
+        entries: Entries,
+    },
+    /// The replica's ballots.
+    Ballots {
+        /// The stream.
+        stream: u64,
+        /// The highest ballot promised.
+        promised: Ballot,
+        /// The ballot that the log belongs to.
+        accepted_round: Ballot,
+    },
+    /// The replica has entered a view.
+    View {
+        /// The stream.
+        stream: u64,
+        /// The view.
+        view: ViewStart,
+    },
+    /// The group has no replica here any more.
+    Drop {
+        /// The group.
+        group: GroupId,
+        /// Whether a forced recovery overruled it. Its stream is then kept until [`Self::Exported`].
+        overruled: bool,
+    },
+    /// An overruled replica is saved in quarantine.
+    Exported {
+        /// Its stream.
+        stream: u64,
+    },
+    /// Replaces the previous record of this kind for the same group.
+    Retired(Retired),
+    /// The partition map.
+    Map(Box<PartitionMap>),
+    /// Replaces the previous record of this kind.
+    Peers(PeerFacts),
+    /// The cluster was abandoned: forget its map, peers and retired replicas.
+    Abandoned,
+}
+
+/// A frame of a checkpoint file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckpointFrame {
+    /// The first frame.
+    Header {
+        /// The replica's view.
+        view: ViewStart,
+        /// The position and digest of the state.
+        snapshot: SnapshotId,
+    },
+    /// A piece of the state, encoded as in a snapshot transfer.
+    Piece {
+        /// The part that it begins.
+        part: Part,
+        /// Whether the part continues in the next frame.
+        more: bool,
+        /// The piece.
+        bytes: Bytes,
+    },
+}
+
+record!(Manifest {
+    node: Plain,
+    inode: Fixed,
+    lineage: Fixed,
+    revoked: Maybe(Plain),
+    boots: Many::of(BOOTS_MAX, 2, Plain),
+    segment_bytes: Counter,
+    extents: Many::of(usize::MAX, 11, Plain)
+});
+record!(Extent { file: Counter, offset: Counter, salt: Fixed, first_batch: Counter });
+record!(Tombstone { history: Plain, view: Plain });
+record!(Retired { group: Plain, voted: Maybe(Plain), next: Maybe(Plain) });
+record!(Witness { node: Plain, mark: Plain });
+record!(PeerFacts { epoch: Plain, mode: Plain, witnesses: Many::cut(NODES_LIMIT, 18, Plain) });
+tagged!(Revocation { 1 => Removed, 2 => RolledBack, 3 => Copied });
+tagged!(Origin { 1 => Empty, 2 => Checkpoint { file: Counter }, 3 => Split { parent: Counter } });
+tagged!(Record {
+    1 => Begin { stream: Counter, base: Counter, origin: Plain, view: Plain, snapshot: Plain },
+    2 => Commit { group: Plain, stream: Counter, base: Counter },
+    3 => Append { stream: Counter, first: Plain, chain: Fixed, decided: Plain, entries: Plain },
+    4 => Ballots { stream: Counter, promised: Plain, accepted_round: Plain },
+    5 => View { stream: Counter, view: Plain },
+    6 => Drop { group: Plain, overruled: Flag },
+    7 => Exported { stream: Counter },
+    8 => Retired(retired: Plain),
+    9 => Map(map: Boxed),
+    10 => Peers(facts: Plain),
+    11 => Abandoned,
+});
+tagged!(CheckpointFrame {
+    1 => Header { view: Plain, snapshot: Plain },
+    2 => Piece { part: Plain, more: Flag, bytes: Blob(PIECE_LIMIT) },
+});
