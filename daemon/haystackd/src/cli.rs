@@ -24,7 +24,7 @@ pub(crate) enum Cli {
     /// Run a node. On SIGTERM or SIGINT it transfers leadership and exits
     #[structopt(usage = "haystackd run [--config FILE] [OPTIONS]")]
     Run(Box<Run>),
-    /// Run a local development cluster until Ctrl-C; its data is discarded on exit
+    /// Run a local development cluster until Ctrl-C; without --data-dir, its data is discarded on exit
     #[structopt(usage = "haystackd dev [OPTIONS]")]
     Dev(Dev),
     /// Validate a config file for this host and print the effective settings
@@ -52,18 +52,22 @@ pub(crate) struct Run {
 /// Options of `dev`.
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct Dev {
-    /// Number of nodes, 1 to 16
-    #[structopt(long, value_name = "COUNT", default_value = "3")]
-    pub(crate) nodes: u16,
-    /// Number of partitions
-    #[structopt(long, value_name = "COUNT", default_value = "8")]
-    pub(crate) partitions: u32,
+    /// Run durable nodes that keep their data in this directory. Later runs reuse its nodes, partitions, replicas and
+    /// ports
+    #[structopt(long, value_name = "DIR", parse(from_os_str))]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Number of nodes, 1 to 16 [default: 3]
+    #[structopt(long, value_name = "COUNT")]
+    pub(crate) nodes: Option<u16>,
+    /// Number of partitions [default: 8]
+    #[structopt(long, value_name = "COUNT")]
+    pub(crate) partitions: Option<u32>,
     /// Replicas per partition [default: 3, or the number of nodes if lower]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) replicas: Option<u32>,
-    /// First of the consecutive UDP ports on 127.0.0.1; 0 picks free ports
-    #[structopt(long, value_name = "PORT", default_value = "7400", parse(try_from_str = port))]
-    pub(crate) port: u16,
+    /// First of the consecutive UDP ports on 127.0.0.1; 0 picks free ports [default: 7400]
+    #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
+    pub(crate) port: Option<u16>,
     /// Cluster key file; enables encryption and authentication
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
@@ -141,12 +145,6 @@ mod tests {
         assert_eq!(run.settings.founders, ["a", "b"]);
         assert_eq!(run.settings.memory_limit, Some(crate::config::Size(2 << 20)));
         assert!(!run.child_of_dev);
-    }
-
-    #[test]
-    fn dev_has_a_default_for_everything() {
-        let Cli::Dev(dev) = Cli::from_iter_safe(["haystackd", "dev"]).unwrap() else { panic!("not dev") };
-        assert_eq!((dev.nodes, dev.partitions, dev.port), (3, 8, 7400));
     }
 
     #[test]

@@ -22,6 +22,12 @@ impl Clock {
     }
 }
 
+/// The wall clock in milliseconds, or 0 if it is set before 1970.
+pub(crate) fn unix_millis() -> u64 {
+    let time = clock_gettime(ClockId::Realtime);
+    u64::try_from(time.tv_sec).map_or(0, |seconds| seconds * 1000 + time.tv_nsec as u64 / 1_000_000)
+}
+
 /// Nanoseconds since the machine started.
 fn boottime() -> u64 {
     let time = clock_gettime(ClockId::Boottime);

@@ -65,7 +65,8 @@ pub(crate) struct Settings {
     /// Replicas per partition at bootstrap, 1 to 9 [default: 3]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) replicas: Option<u32>,
-    /// How long a node may be unreachable before its replicas are replaced, 1s to 1d [default: 10s]
+    /// How long a node may be unreachable before its replicas are replaced, 1s to 1d [default: 10s, or 5min
+    /// for a durable node]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = units::seconds))]
     #[serde(deserialize_with = "values::de_seconds")]
     pub(crate) repair_after: Option<Duration>,
@@ -83,7 +84,12 @@ pub(crate) struct Settings {
     /// Cluster key file, created by `haystackctl key new`
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
-    /// Directory for the node's identity file [default: /var/lib/haystack]
+    /// Sync writes to `state_dir` before acknowledging them, so that they survive a restart of all nodes: true or false
+    /// [default: false]
+    #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
+    #[serde(deserialize_with = "values::de_boolean")]
+    pub(crate) durable: Option<bool>,
+    /// Directory for the node's identity file and, if it is durable, its data [default: /var/lib/haystack]
     #[structopt(long, value_name = "DIR", parse(from_os_str))]
     pub(crate) state_dir: Option<PathBuf>,
     /// Memory for the keys, values and sessions of all partitions on this node; beyond it, writes that add data are
@@ -141,6 +147,7 @@ impl Settings {
             leave_within: self.leave_within.or(under.leave_within),
             partitions: self.partitions.or(under.partitions),
             key_file: self.key_file.or(under.key_file),
+            durable: self.durable.or(under.durable),
             state_dir: self.state_dir.or(under.state_dir),
             memory_limit: self.memory_limit.or(under.memory_limit),
             value_limit: self.value_limit.or(under.value_limit),
@@ -173,6 +180,7 @@ impl Settings {
             ("leave_within", self.leave_within.is_some()),
             ("partitions", self.partitions.is_some()),
             ("key_file", self.key_file.is_some()),
+            ("durable", self.durable.is_some()),
             ("state_dir", self.state_dir.is_some()),
             ("memory_limit", self.memory_limit.is_some()),
             ("value_limit", self.value_limit.is_some()),
@@ -189,7 +197,7 @@ impl Settings {
 }
 
 /// Every key of the file.
-const KEYS: [&str; 24] = [
+const KEYS: [&str; 25] = [
     "name",
     "cluster",
     "listen",
@@ -204,6 +212,7 @@ const KEYS: [&str; 24] = [
     "leave_within",
     "partitions",
     "key_file",
+    "durable",
     "state_dir",
     "memory_limit",
     "value_limit",
@@ -235,6 +244,8 @@ pub(crate) struct Resolved {
     pub(crate) busy_poll: Duration,
     /// Where to serve metrics, if anywhere.
     pub(crate) metrics: Option<SocketAddr>,
+    /// Whether the node stores its data in `state_dir`.
+    pub(crate) durable: bool,
     /// Where the life file is.
     pub(crate) state_dir: PathBuf,
     /// What to log.
@@ -302,7 +313,8 @@ impl fmt::Display for Resolved {
                 writeln!(f, "{key} = {}", quoted(value))?;
             }
         }
-        writeln!(f, "repair_after = {}", node.repair_after.as_secs_f64())?;
+        let repair_after = if self.durable { node.repair_after_durable } else { node.repair_after };
+        writeln!(f, "repair_after = {}", repair_after.as_secs_f64())?;
         writeln!(f, "leave_on_stop = {}", self.leave_within.is_some())?;
         if let Some(within) = self.leave_within {
             writeln!(f, "leave_within = {}", within.as_secs_f64())?;
@@ -310,6 +322,7 @@ impl fmt::Display for Resolved {
         if let Some(file) = &self.key_file {
             writeln!(f, "key_file = {}", quoted(&file.display().to_string()))?;
         }
+        writeln!(f, "durable = {}", self.durable)?;
         writeln!(f, "state_dir = {}", quoted(&self.state_dir.display().to_string()))?;
         writeln!(f, "memory_limit = \"{}\"", Size(node.memory_limit))?;
         writeln!(f, "value_limit = \"{}\"", Size(node.value_limit as u64))?;

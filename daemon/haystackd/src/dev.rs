@@ -1,10 +1,11 @@
 //! `haystackd dev`: a local cluster of child processes, to try things out.
 
+mod layout;
 mod member;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use haystack_wire::address::DEFAULT_PORT;
 use mio::{Events, Interest, Poll, Token};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
-use tempfile::TempDir;
 
 use crate::cli::Dev;
 use crate::clock::Clock;
@@ -21,11 +21,9 @@ use crate::config;
 use crate::error::Failure;
 use crate::outlook::Replicas;
 use crate::report::print;
-use haystack_socket::Socket;
+use layout::{Home, Layout, NODES_LIMIT};
 use member::{Member, State};
 
-/// Most daemons of a local cluster (judgement: far more than there is to learn from on one host).
-const NODES_LIMIT: u16 = 16;
 /// The signals' mark among the event sources; the daemons' are their positions.
 const SIGNALS: Token = Token(usize::MAX - 1);
 /// A cluster that was ready may be without a leader for so long before that is told (judgement: an election takes less, also
@@ -43,50 +41,18 @@ pub(crate) fn dev(options: &Dev) -> Result<(), Failure> {
     // Caught from here on, so that a signal at any moment leaves nothing behind.
     let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGQUIT])
         .map_err(Failure::system("install signal handlers"))?;
-    let addrs = addresses(options)?;
-    let temp = tempfile::Builder::new()
-        .prefix("haystack-dev-")
-        .tempdir()
-        .map_err(Failure::system("create a temporary directory"))?;
-    let mut cluster = Cluster::new(options.clone(), addrs, temp, signals)?;
+    let home = Home::open(options)?;
+    let layout = Layout::of(options, &home)?;
+    let mut cluster = Cluster::new(options.clone(), layout, home, signals)?;
     let outcome = cluster.run();
     let ended = cluster.end();
     outcome.and(ended)
 }
 
-/// The daemons' addresses, checked to be free.
-fn addresses(options: &Dev) -> Result<Vec<SocketAddr>, Failure> {
-    let count = options.nodes;
-    if !(1..=NODES_LIMIT).contains(&count) {
-        return Err(Failure::Usage(format!(
-            "--nodes {count}: a local cluster has 1 to {NODES_LIMIT} daemons"
-        )));
-    }
-    if let Some(replicas) = options.replicas.filter(|replicas| *replicas > u32::from(count)) {
-        return Err(Failure::Usage(format!(
-            "--replicas {replicas}: exceeds the number of nodes ({count}); lower it, or use --nodes {replicas}"
-        )));
-    }
-    if options.port.checked_add(count - 1).is_none() {
-        let port = options.port;
-        return Err(Failure::Usage(format!(
-            "--port {port}: {count} consecutive ports would go beyond 65535"
-        )));
-    }
-    let bind = |position: u16| {
-        let port = if options.port == 0 { 0 } else { options.port + position };
-        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let bound = Socket::bind(addr).and_then(|socket| Ok((socket.local_addr()?, socket)));
-        bound.map_err(|source| Failure::Listen { addr, source })
-    };
-    // All are held until all are known: with port 0 the system would else give one of them twice.
-    let held = (0..count).map(bind).collect::<Result<Vec<_>, _>>()?;
-    Ok(held.iter().map(|(addr, _)| *addr).collect())
-}
-
 /// The local cluster.
 struct Cluster {
     options: Dev,
+    layout: Layout,
     addrs: Vec<SocketAddr>,
     members: Vec<Member>,
     poll: Poll,
@@ -103,17 +69,12 @@ struct Cluster {
     told_to_stop: bool,
     /// Daemons that were started again, by their places, until no replica is missing any more.
     returning: BTreeSet<usize>,
-    /// The state directories; removed when this is dropped, after the daemons.
-    temp: TempDir,
+    /// The state directories. Dropped after the daemons.
+    home: Home,
 }
 
 impl Cluster {
-    fn new(
-        options: Dev,
-        addrs: Vec<SocketAddr>,
-        temp: TempDir,
-        mut signals: Signals,
-    ) -> Result<Self, Failure> {
+    fn new(options: Dev, layout: Layout, home: Home, mut signals: Signals) -> Result<Self, Failure> {
         let poll = Poll::new().map_err(Failure::system("create an event poller"))?;
         poll.registry()
             .register(&mut signals, SIGNALS, Interest::READABLE)
@@ -122,7 +83,8 @@ impl Cluster {
         let started = clock.now();
         Ok(Self {
             options,
-            addrs,
+            addrs: layout.addrs(),
+            layout,
             members: Vec::new(),
             poll,
             signals,
@@ -134,7 +96,7 @@ impl Cluster {
             patience: PATIENCE,
             told_to_stop: false,
             returning: BTreeSet::new(),
-            temp,
+            home,
         })
     }
 
@@ -145,7 +107,11 @@ impl Cluster {
             self.turn(timeout)?;
             self.follow()?;
         }
-        print("stopping; the cluster's data is discarded");
+        if self.home.is_kept() {
+            print(format_args!("stopping; the cluster's data stays in {}", self.home.path().display()));
+        } else {
+            print("stopping; the cluster's data is discarded");
+        }
         Ok(())
     }
 
@@ -155,10 +121,14 @@ impl Cluster {
             if position == 0 {
                 // What is wrong with the flags is told once and not by every daemon.
                 config::load(None, self.settings(position))?;
-                let ends = "Data is kept in memory and discarded on exit.";
+                self.home.store(&self.layout)?;
+                let ends = match self.home.is_kept() {
+                    true => format!("Data is kept in {}.", self.home.path().display()),
+                    false => "Data is kept in memory and discarded on exit.".to_owned(),
+                };
                 print(format_args!(
                     "starting {count} daemons with {} partitions. {ends}",
-                    self.options.partitions
+                    self.layout.partitions
                 ));
             }
             let member = self.start_one(position)?;
@@ -169,7 +139,7 @@ impl Cluster {
 
     fn settings(&self, position: usize) -> config::Settings {
         let name = format!("n{}", position + 1);
-        member::settings(&self.options, &name, self.addrs[position], &self.addrs, self.temp.path())
+        member::settings(&self.options, &name, self.addrs[position], &self.layout, &self.home)
     }
 
     /// Starts the daemon with this place, for the first time or again, and says which process it is.
@@ -225,17 +195,23 @@ impl Cluster {
         let all = self.members.len();
         let running = self.running();
         let left = running.len();
-        if left == 0 {
+        let is_durable = self.home.is_kept();
+        if left == 0 && is_durable && (member.was_stopped() || !member.was_ready) {
+            let dir = self.home.path().display();
+            return Err(Failure::Dev(format!("{who} {how}. It was the last one; the data stays in {dir}")));
+        }
+        if left == 0 && !is_durable {
             return Err(Failure::Dev(format!(
                 "{who} {how}. It was the last one: the cluster and its data are gone"
             )));
         }
         let outlook = self.replicas().map_or_else(
             || "see `haystackctl status` for partition health".to_owned(),
-            |replicas| replicas.outlook(&running),
+            |replicas| if is_durable { replicas.availability(&running) } else { replicas.outlook(&running) },
         );
         let (next, again) = match (member.was_stopped(), member.was_ready) {
             (true, _) => ("It stays stopped", false),
+            (false, true) if is_durable => ("Restarting it from its state directory", true),
             (false, true) => ("Restarting it; the new process copies its data from the other nodes", true),
             (false, false) => ("It never became ready and is not restarted; see its log above", false),
         };
@@ -251,7 +227,12 @@ impl Cluster {
     /// Tells when the cluster becomes ready, when it is not any more, and what it waits for.
     fn follow(&mut self) -> Result<(), Failure> {
         let now = self.clock.now();
-        if !self.returning.is_empty() && self.replicas().is_some_and(|all| all.are_all_in(&self.running())) {
+        // A durable node keeps its id, so the map names it before it has caught up.
+        let has_caught_up = |at: &usize| !self.home.is_kept() || self.members[*at].was_ready;
+        if !self.returning.is_empty()
+            && self.returning.iter().all(has_caught_up)
+            && self.replicas().is_some_and(|all| all.are_all_in(&self.running()))
+        {
             let names: Vec<&str> = self.returning.iter().map(|at| &*self.members[*at].name).collect();
             print(format_args!("every partition has all its replicas again, with {}", names.join(", ")));
             self.returning.clear();
@@ -301,7 +282,7 @@ impl Cluster {
         )
     }
 
-    /// Ends all daemons; none is left when this returns, and neither are their files.
+    /// Ends all daemons; none is left when this returns, and neither are temporary files.
     fn end(&mut self) -> Result<(), Failure> {
         self.told_to_stop = true;
         self.members.iter_mut().for_each(Member::end);

@@ -3,8 +3,13 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
+
+use haystack_core::storage::{DATA, Error as StorageError};
+
+use crate::storage;
 
 /// Everything that is wrong with a configuration.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -105,6 +110,57 @@ pub(crate) enum Failure {
         /// What the system said.
         source: io::Error,
     },
+    /// A durable node's files cannot be read or written.
+    #[error("{}", storage::explain(.dir, .error))]
+    Storage {
+        /// The state directory.
+        dir: PathBuf,
+        /// What failed, with a path relative to `dir`.
+        error: StorageError,
+    },
+    /// A write to the log does not finish.
+    #[error(
+        "a write to the log in {} has not finished within {} s. Exiting so that the cluster can replace this node; \
+         check the disk and the kernel log (`dmesg`), and start again", .dir.join(DATA).display(), .waited.as_secs()
+    )]
+    Stalled {
+        /// The state directory.
+        dir: PathBuf,
+        /// How long the node has waited.
+        waited: Duration,
+    },
+    /// The cluster rejects the node again and again.
+    #[error(
+        "this node had to rejoin more than {count} times within {} min. Another daemon probably runs on a copy of \
+         {dir}: stop it, run `haystackd storage claim --copy` on the copy, and start both again",
+        .within.as_secs() / 60, dir = .dir.display()
+    )]
+    Rejoins {
+        /// The state directory.
+        dir: PathBuf,
+        /// The limit.
+        count: usize,
+        /// The period that the limit applies to.
+        within: Duration,
+    },
+    /// A node in memory mode was given a durable node's state directory.
+    #[error(
+        "{data} holds a durable node's data, but `durable` is not set. Set `durable = true`. To convert this node to \
+         memory mode instead, make sure that `haystackctl status` shows a majority without it, move {data} away, and \
+         start again", data = .dir.join(DATA).display()
+    )]
+    NotDurable {
+        /// The state directory.
+        dir: PathBuf,
+    },
+    /// The directory of `haystackd dev` cannot be used.
+    #[error("cannot use {}: {source}. Correct that, or use another --data-dir", .path.display())]
+    DataDir {
+        /// The directory, or a file in it.
+        path: PathBuf,
+        /// What is wrong.
+        source: io::Error,
+    },
     /// The system refused what it normally grants.
     #[error("cannot {what}: {source}")]
     System {
@@ -126,15 +182,21 @@ impl Failure {
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::LifeDamaged { .. } => 65,
+            Self::LifeDamaged { .. } | Self::Rejoins { .. } => 65,
+            Self::Storage { error, .. } => storage::exit_code(error),
             Self::Listen { .. } | Self::Metrics { .. } | Self::Dev(_) => 69,
             Self::System { .. } => 71,
-            Self::Locked { .. } | Self::StateDir { .. } => 73,
-            Self::LifeWrite { .. } => 74,
+            Self::Locked { .. } | Self::StateDir { .. } | Self::DataDir { .. } => 73,
+            Self::LifeWrite { .. } | Self::Stalled { .. } => 74,
             Self::Unresolved(_) => 75,
-            Self::Config(_) => 78,
+            Self::Config(_) | Self::NotDurable { .. } => 78,
             Self::Logged(failure) => failure.code(),
         }
+    }
+
+    /// Turns an error in the state directory `dir` into a reason to end.
+    pub(crate) fn storage(dir: &Path) -> impl FnOnce(StorageError) -> Self {
+        move |error| Self::Storage { dir: dir.to_owned(), error }
     }
 
     /// Turns an error of the system into a reason to end: `.map_err(Failure::system("wait for events"))`.
@@ -153,13 +215,14 @@ impl From<&Failure> for ExitCode {
 pub(crate) const EXIT_CODES: &str = "EXIT CODES:
     0   success, or requested shutdown
     2   invalid command line
-    65  corrupt identity file
+    65  the state directory is damaged, copied or of a newer release, and needs an operator
     69  the port is unavailable, or the local development cluster failed
     71  operating system error, including failed output
     73  the state directory cannot be used, or another daemon uses it
-    74  the identity file cannot be written
+    74  the disk is full, has failed or has stalled
     75  a name does not resolve as needed, or this host lacks its address: try again later
-    78  invalid configuration or key file
+    77  no permission to access the stored data
+    78  invalid configuration or key file, or stored data without `durable = true`
     134 (SIGABRT) an assertion failed: a bug, please report it with the log";
 
 /// What to do about a port that cannot be had.
@@ -200,6 +263,15 @@ mod tests {
             Failure::Locked { dir: dir.clone(), holder: None },
             Failure::StateDir { dir: dir.clone(), source: io() },
             Failure::LifeDamaged { path: dir.clone(), problem: String::new() },
+            Failure::Storage {
+                dir: dir.clone(),
+                error: StorageError::Io {
+                    path: String::new(),
+                    action: "read",
+                    kind: io::ErrorKind::PermissionDenied,
+                    cause: String::new(),
+                },
+            },
             Failure::LifeWrite { path: dir, source: io() },
             Failure::System { what: "x", source: io() },
             Failure::Dev(String::new()),

@@ -4,6 +4,7 @@
 //! thread, and then sends all that came of it. Nothing waits for a timer that could go now, nothing is polled that is
 //! not ready, and no turn allocates per datagram but in a flood.
 
+mod durable;
 mod reload;
 mod stop;
 mod tell;
@@ -14,8 +15,10 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use haystack_core::config::Config;
 use haystack_core::node::{Node, Wakeup};
 use haystack_core::stats::{Durations, counters};
+use haystack_core::storage::Exit;
 use haystack_socket::{Departure, Outflow, Socket, send_error_hint};
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
@@ -34,6 +37,7 @@ use crate::logging::QUEUE_BYTES;
 use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
 use crate::resolver::Resolver;
+use crate::storage::Lanes;
 use reload::Reload;
 pub(crate) use reload::Source;
 
@@ -103,6 +107,8 @@ pub(crate) enum End {
 pub(crate) struct Parts {
     /// The node.
     pub(crate) node: Node,
+    /// Its configuration with the current keys and addresses, for a node that replaces it.
+    pub(crate) config: Config,
     /// The clock that the node was started with.
     pub(crate) clock: Clock,
     /// The bound socket.
@@ -152,6 +158,12 @@ pub(crate) struct EventLoop {
     /// When the next send error may be logged.
     next_send_warning: Instant,
     writer: Writer,
+    /// `None` in memory mode.
+    lanes: Option<Lanes>,
+    /// Why the node cannot go on, from the turn that reports it until the loop acts on it.
+    exit: Option<Exit>,
+    /// When the node was recently replaced.
+    rejoins: Vec<Instant>,
     counters: Counters,
     /// How long turns took.
     took: Durations,
@@ -194,10 +206,7 @@ impl EventLoop {
             started.map_err(|source| Failure::Metrics { addr, source })
         };
         let questions = parts.metrics.map(metrics).transpose()?;
-        let (life, persisted) = (Arc::clone(&parts.life), Arc::clone(&waker));
-        let writer =
-            Writer::start(move |bytes| life.store(bytes), move || drop(persisted.wake()), parts.log.clone())
-                .map_err(Failure::system("start the identity file thread"))?;
+        let (writer, lanes) = (start_writer(&parts, &waker)?, start_lanes(&parts, &waker)?);
         Ok(Self {
             parts,
             poll,
@@ -212,6 +221,9 @@ impl EventLoop {
             outflow: Outflow::default(),
             next_send_warning: now,
             writer,
+            lanes,
+            exit: None,
+            rejoins: Vec::new(),
             counters: Counters::default(),
             took: Durations::default(),
             questions,
@@ -236,6 +248,10 @@ impl EventLoop {
             let due = next.map(|(at, _)| at);
             self.wait(due)?;
             self.turn(due)?;
+            if let Some(exit) = self.exit.take() {
+                let Some(rejoined) = self.on_exit(exit)? else { return Ok(End::Stopped) };
+                self = rejoined;
+            }
         }
         // What the node said last should leave too, also what came of its last events; the kernel keeps it when this
         // process is gone.
@@ -245,6 +261,7 @@ impl EventLoop {
                 self.transmit();
             }
         }
+        self.flush_disk();
         debug!(self.parts.log, "driver counters"; "counters" => ?self.counters, "arrivals" => ?self.inflow.arrivals);
         self.writer.flush(self.now)?;
         Ok(self.end)
@@ -322,6 +339,8 @@ impl EventLoop {
             self.take_reload(now);
         }
         self.persist(now)?;
+        // Before sending, so that a leader's sync overlaps with its followers'.
+        self.drive_disk();
         self.transmit();
         // After sending: nobody waits for what is told here.
         self.tell();
@@ -365,12 +384,23 @@ impl EventLoop {
         debug!(self.parts.log, "peer names resolved again"; "seeds" => looked.seeds.len());
         // Its own address first: the list of founders counts only if it names this daemon.
         if let Some(addr) = looked.advertise {
+            self.parts.config.advertise = addr;
             self.parts.node.set_addr(now, addr);
             if let Err(error) = self.parts.socket.set_advertised(addr.ip()) {
                 warn!(self.parts.log, "cannot change the source address"; "addr" => %addr, "error" => %error);
             }
         }
-        self.parts.node.set_seeds(now, looked.founders, looked.seeds);
+        self.set_seeds(now, looked.founders, looked.seeds);
+    }
+
+    fn set_seeds(&mut self, now: Instant, founders: Vec<SocketAddr>, seeds: Vec<SocketAddr>) {
+        let Parts { node, config, .. } = &mut self.parts;
+        for (kept, found) in [(&mut config.founders, &founders), (&mut config.seeds, &seeds)] {
+            if !found.is_empty() {
+                kept.clone_from(found);
+            }
+        }
+        node.set_seeds(now, founders, seeds);
     }
 
     fn note_memory(&mut self) {
@@ -418,6 +448,17 @@ impl EventLoop {
                 "hint" => send_error_hint(error), "failed_total" => self.counters.send_failed);
         }
     }
+}
+
+fn start_writer(parts: &Parts, waker: &Arc<Waker>) -> Result<Writer, Failure> {
+    let (life, waker) = (Arc::clone(&parts.life), Arc::clone(waker));
+    Writer::start(move |bytes| life.store(bytes), move || drop(waker.wake()), parts.log.clone())
+        .map_err(Failure::system("start the identity file thread"))
+}
+
+fn start_lanes(parts: &Parts, waker: &Arc<Waker>) -> Result<Option<Lanes>, Failure> {
+    let lanes = parts.node.id().is_durable().then(|| Lanes::start(parts.life.dir(), waker));
+    lanes.transpose().map_err(Failure::system("start the storage threads"))
 }
 
 /// Standard input as a pipe to wait on.

@@ -9,14 +9,15 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use haystack_core::directory::life::Life;
+use haystack_core::directory::life::{Life, LifeError};
 use haystack_core::node::Identity;
+use haystack_core::storage::{Error, IDENTITY};
 use haystack_wire::ids::{Boot, NodeId};
 use rustix::fs::FlockOperation;
 
 use crate::error::Failure;
-use crate::random;
-pub(crate) use startup::interruptible;
+use crate::{random, storage};
+pub(crate) use startup::{interruptible, interruptible_with};
 pub(crate) use writer::Writer;
 
 /// Longest life file in bytes, far above what a life can hold.
@@ -34,32 +35,40 @@ pub(crate) struct LifeFile {
 }
 
 impl LifeFile {
-    /// Takes the state directory for this process, making it if need be, and reads the life file. A directory that
-    /// has none gives a fresh life under `name`.
+    /// Takes the state directory for this process, making it if need be.
     ///
     /// # Errors
-    /// If another daemon has the directory, if it cannot be used, or if the file is damaged.
+    /// If another daemon has the directory, or it cannot be used.
+    pub(crate) fn lock(state_dir: &Path) -> Result<Self, Failure> {
+        Ok(Self { path: state_dir.join(IDENTITY), dir: lock(state_dir)? })
+    }
+
+    /// The state directory.
+    pub(crate) fn dir(&self) -> &Path {
+        self.path.parent().expect("the path ends with the file's name")
+    }
+
+    /// Takes the state directory for a node in memory mode, and reads the life file. A directory that has none gives a
+    /// fresh life under `name`.
+    ///
+    /// # Errors
+    /// As [`Self::lock`], if the file is damaged, or if the directory holds durable data.
     pub(crate) fn open(state_dir: &Path, name: &str) -> Result<(Self, Life), Failure> {
-        let unusable = |source: io::Error| Failure::StateDir { dir: state_dir.to_owned(), source };
-        std::fs::DirBuilder::new().recursive(true).mode(0o750).create(state_dir).map_err(unusable)?;
-        let dir = File::open(state_dir).map_err(unusable)?;
-        match rustix::fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(rustix::io::Errno::WOULDBLOCK) => {
-                return Err(Failure::Locked { dir: state_dir.to_owned(), holder: lock_holder(&dir) });
+        let file = Self::lock(state_dir)?;
+        storage::refuse_durable_data(state_dir)?;
+        let bytes =
+            read(&file.path).map_err(|source| Failure::StateDir { dir: state_dir.to_owned(), source })?;
+        let life = match bytes.as_deref().map(Life::decode) {
+            None => Life::fresh(name),
+            Some(Ok(life)) => life,
+            Some(Err(LifeError::Newer)) => {
+                return Err(Failure::storage(state_dir)(Error::Newer { path: IDENTITY.to_owned() }));
             }
-            Err(error) => return Err(unusable(error.into())),
-        }
-        let path = state_dir.join("life");
-        let life = match read(&path).map_err(unusable)? {
-            None => {
-                sync_ancestors(state_dir).map_err(unusable)?;
-                Life::fresh(name)
+            Some(Err(error)) => {
+                return Err(Failure::LifeDamaged { path: file.path, problem: error.to_string() });
             }
-            Some(bytes) => Life::decode(&bytes)
-                .map_err(|error| Failure::LifeDamaged { path: path.clone(), problem: error.to_string() })?,
         };
-        Ok((Self { path, dir }, life))
+        Ok((file, life))
     }
 
     /// Begins a new life: an identity that nobody ever had, on disk before anybody hears of it.
@@ -67,7 +76,7 @@ impl LifeFile {
     /// # Errors
     /// If there is no randomness, or the file cannot be written.
     pub(crate) fn begin(&self, mut life: Life) -> Result<Identity, Failure> {
-        let node = NodeId(random::bytes()?);
+        let node = NodeId::new(random::bytes()?, false);
         life.begin(node);
         self.store(&life.encode())?;
         Ok(Identity { node, boot: Boot::default(), life })
@@ -91,9 +100,29 @@ impl LifeFile {
     }
 }
 
+/// Locks a directory for as long as the result lives, and creates it durably if need be.
+///
+/// # Errors
+/// If another process has the directory, or it cannot be used.
+pub(crate) fn lock(state_dir: &Path) -> Result<File, Failure> {
+    let unusable = |source: io::Error| Failure::StateDir { dir: state_dir.to_owned(), source };
+    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(state_dir).map_err(unusable)?;
+    let dir = File::open(state_dir).map_err(unusable)?;
+    match rustix::fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => {}
+        Err(rustix::io::Errno::WOULDBLOCK) => {
+            return Err(Failure::Locked { dir: state_dir.to_owned(), holder: lock_holder(&dir) });
+        }
+        Err(error) => return Err(unusable(error.into())),
+    }
+    // Also for an existing directory, which may have been moved here.
+    sync_ancestors(state_dir).map_err(unusable)?;
+    Ok(dir)
+}
+
 /// Whether the daemon that had this state directory last belongs to a cluster. No, if that cannot be read.
 pub(crate) fn belongs(state_dir: &Path) -> bool {
-    let life = read(&state_dir.join("life")).ok().flatten().and_then(|bytes| Life::decode(&bytes).ok());
+    let life = read(&state_dir.join(IDENTITY)).ok().flatten().and_then(|bytes| Life::decode(&bytes).ok());
     life.is_some_and(|life| life.grant.cluster().is_some())
 }
 
@@ -108,7 +137,7 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Makes the path to a new state directory durable, whoever created it: a directory's entry is stored in its parent
+/// Makes the path to a state directory durable, whoever created it: a directory's entry is stored in its parent
 /// (fsync(2)).
 fn sync_ancestors(state_dir: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};

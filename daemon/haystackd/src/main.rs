@@ -22,6 +22,7 @@ mod report;
 mod resolver;
 mod run;
 mod stopped;
+mod storage;
 
 use std::io::Write as _;
 use std::process::ExitCode;

@@ -67,6 +67,18 @@ impl Replicas {
         replicas.all(|process| running.contains(process.as_str()))
     }
 
+    /// What is available with these durable daemons running, for people.
+    pub(crate) fn availability(&self, running: &BTreeSet<&str>) -> String {
+        match self.count(running) {
+            Count { lost: 0, .. } => "all partitions are available".to_owned(),
+            Count { all, lost, .. } => {
+                format!(
+                    "{lost} of {all} partitions are unavailable until a majority of their replicas is back"
+                )
+            }
+        }
+    }
+
     /// What is left with these daemons running, for people.
     pub(crate) fn outlook(&self, running: &BTreeSet<&str>) -> String {
         let Count { all, lost, last } = self.count(running);

@@ -16,6 +16,9 @@ use sd_notify::NotifyState;
 use crate::background::Queue;
 use crate::outlook::Replicas;
 
+/// How long systemd is asked to wait for the next report of progress: its default start timeout.
+const PROGRESS_WITHIN_US: u32 = 90_000_000;
+
 /// Notifications for systemd.
 static TO_SYSTEMD: Queue = Queue::new();
 /// Lines for `haystackd dev`.
@@ -106,7 +109,18 @@ impl Reporter {
     /// may be what brings the quorum.
     pub(crate) fn listening(self, addr: SocketAddr, process: NodeId) {
         notify(&[NotifyState::Ready, NotifyState::Status(&format!("listening on {addr}"))]);
+        self.identity(addr, process);
+    }
+
+    /// The node has this id from now on.
+    pub(crate) fn identity(self, addr: SocketAddr, process: NodeId) {
         self.dev(&Report::Listening(addr, process.short()));
+    }
+
+    /// A replay has advanced. It holds up the start or, when the node rejoins, the event loop.
+    pub(crate) fn progress(self, text: &str) {
+        notify(&[NotifyState::ExtendTimeoutUsec(PROGRESS_WITHIN_US), NotifyState::Watchdog]);
+        self.waits(text);
     }
 
     /// The daemon waits for something.

@@ -22,6 +22,7 @@ use crate::life::{LifeFile, interruptible};
 use crate::logging::{self, Format};
 use crate::random;
 use crate::report::Reporter;
+use crate::storage;
 use haystack_socket::{SOCKET_BUFFER, Socket, bind_with_fallback};
 
 /// Runs a daemon until it is told to stop.
@@ -31,12 +32,12 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     let signals = Signals::new(CAUGHT).map_err(Failure::system("install signal handlers"))?;
     let mut resolved = load_interruptibly(&source)?;
     if options.child_of_dev {
-        // `dev` always creates a new cluster.
+        // No other cluster can be at the addresses of `dev`.
         resolved.node.bootstrap_delay = Duration::ZERO;
     }
     let log = logging::start(&resolved.levels, resolved.format, &resolved.node.name);
     let state_dir = resolved.state_dir.clone();
-    let format = resolved.format;
+    let (format, durable) = (resolved.format, resolved.durable);
     let end = serve(resolved, source, signals, options.child_of_dev, &log).map_err(|failure| match format {
         // For people the sentence alone, without a time stamp, is clearer.
         Format::Terminal => failure,
@@ -47,7 +48,7 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     });
     crate::report::flush();
     logging::flush();
-    if end? == End::ParentGone {
+    if end? == End::ParentGone && !durable {
         remove_state(&state_dir);
     }
     Ok(())
@@ -80,7 +81,11 @@ fn serve(
     // The lock comes before the port, so that of two daemons by mistake the second one says the better sentence; the
     // life is on disk before the first datagram can go out.
     let (state_dir, name) = (resolved.state_dir.clone(), resolved.node.name.clone());
-    let open = move || LifeFile::open(&state_dir, &name);
+    let durable = resolved.durable;
+    let open = move || match durable {
+        true => LifeFile::lock(&state_dir).map(|file| (file, None)),
+        false => LifeFile::open(&state_dir, &name).map(|(file, life)| (file, Some(life))),
+    };
     let Some((life, before)) = interruptible(&mut signals, log, open)? else { return Ok(End::Stopped) };
     let mut socket = bind_with_fallback(resolved.listen, Socket::bind)
         .map_err(|source| Failure::Listen { addr: resolved.listen, source })?;
@@ -92,22 +97,28 @@ fn serve(
         // address would push out the process that the cluster still counts on.
         bind_with_fallback(addr, TcpListener::bind).map_err(|source| Failure::Metrics { addr, source })?;
     }
-    let begin = move || Ok((life.begin(before)?, Arc::new(life)));
-    let Some((identity, life)) = interruptible(&mut signals, log, begin)? else { return Ok(End::Stopped) };
+    let (life, reporter) = (Arc::new(life), Reporter { to_dev: child_of_dev });
+    let (config, rng, clock) = (resolved.node.clone(), Rng::from_seed(random::bytes()?), Clock::start());
+    let node = if let Some(before) = before {
+        let life = Arc::clone(&life);
+        interruptible(&mut signals, log, move || life.begin(before))?
+            .map(|identity| Node::new(config, identity, clock.now(), rng, log.clone()))
+    } else {
+        storage::open(life.dir(), &config, || (), &mut signals, reporter, log)?
+            .map(|opened| Node::durable(config, opened, clock.now(), rng, log.clone()))
+    };
+    let Some(node) = node else { return Ok(End::Stopped) };
     tell_start(&resolved, &socket, log);
-    let process = identity.node;
+    let process = node.id();
     let shown = resolved.to_string();
-    let seed = random::bytes()?;
-    let clock = Clock::start();
     let alone = resolved.node.founders.len() == 1 && resolved.node.seeds.is_empty();
     // A single core has nobody to wake up.
     let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
     let busy_poll = if has_cores { resolved.busy_poll } else { Duration::ZERO };
     let names = resolved.names;
-    let node = Node::new(resolved.node, identity, clock.now(), Rng::from_seed(seed), log.clone());
-    let reporter = Reporter { to_dev: child_of_dev };
     let parts = Parts {
         node,
+        config: resolved.node,
         clock,
         socket,
         busy_poll: BusyPoll::new(busy_poll),
@@ -134,7 +145,7 @@ fn tell_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
         "addr" => %socket.local_addr().unwrap_or(resolved.listen),
         "advertise" => %node.advertise, "founders" => node.founder_names.join(","),
         "cluster" => &resolved.cluster, "sealed" => !node.keys.is_empty(), "memory_limit_bytes" => node.memory_limit,
-        "state_dir" => %resolved.state_dir.display(), "version" => env!("CARGO_PKG_VERSION"));
+        "durable" => resolved.durable, "state_dir" => %resolved.state_dir.display(), "version" => env!("CARGO_PKG_VERSION"));
     let available = config::memory::available();
     let largest = config::memory::largest_limit(available);
     if node.memory_limit > largest {

@@ -11,10 +11,7 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
     if alone {
         return Some("This was the only daemon of the cluster: its data is lost".to_owned());
     }
-    let those = |wanted: Outlook| {
-        groups.iter().filter(move |(_, outlook)| *outlook == wanted).map(|(id, _)| *id).collect::<Vec<_>>()
-    };
-    let (lost, last) = (those(Outlook::Lost), those(Outlook::LastMajority));
+    let (lost, last) = (with(groups, Outlook::Lost), with(groups, Outlook::LastMajority));
     let all = groups.len();
     if lost.is_empty() && last.is_empty() {
         return None;
@@ -38,6 +35,22 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
     }
     said.pop();
     Some(said.trim_start().to_owned())
+}
+
+/// The same for a durable node, whose stop costs only availability.
+pub(crate) fn durable_sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<String> {
+    let unavailable = with(groups, Outlook::Lost);
+    (!alone && !unavailable.is_empty()).then(|| {
+        format!(
+            "This stop removes the majority of {}, so requests there fail until enough nodes are started again. This \
+             node's data stays on disk",
+            which(&unavailable, groups.len())
+        )
+    })
+}
+
+fn with(groups: &[(GroupId, Outlook)], wanted: Outlook) -> Vec<GroupId> {
+    groups.iter().filter(|(_, outlook)| *outlook == wanted).map(|(id, _)| *id).collect()
 }
 
 /// Groups in words: group 0 is the directory, the others are partitions.

@@ -68,6 +68,11 @@ impl Cluster {
         Self::found_with(binary("haystackd"), Self::free_places(count), flags, None)
     }
 
+    /// Like [`Cluster::found`], with durable daemons. [`Cluster::start`] resumes one from its state directory.
+    pub fn durable(count: usize, flags: &[&str]) -> Self {
+        Self::found(count, &[&["--durable=true"], flags].concat())
+    }
+
     /// Like [`Cluster::found`], with a cluster key and the given daemon program.
     pub fn bootstrap_keyed(haystackd: PathBuf, count: usize, flags: &[&str]) -> Self {
         Self::found_with(haystackd, Self::free_places(count), flags, Some(new_cluster_key([7; 32])))
@@ -177,7 +182,37 @@ impl Cluster {
     /// # Panics
     /// If it has none.
     pub fn lose_disk(&self, name: &str) {
-        fs::remove_dir_all(self.dir.as_ref().unwrap().path().join(name)).unwrap();
+        fs::remove_dir_all(self.state_dir(name)).unwrap();
+    }
+
+    /// A daemon's state directory.
+    pub fn state_dir(&self, name: &str) -> PathBuf {
+        self.dir.as_ref().unwrap().path().join(name)
+    }
+
+    /// Sends SIGKILL to all daemons before waiting for any.
+    ///
+    /// # Panics
+    /// If that fails.
+    pub fn kill_all(&mut self) {
+        let mut processes: Vec<Child> =
+            self.daemons.values_mut().filter_map(|daemon| daemon.process.take()).collect();
+        processes.iter_mut().for_each(|process| process.kill().unwrap());
+        for mut process in processes {
+            process.wait().unwrap();
+        }
+    }
+
+    /// Starts all daemons that do not run, and waits until the cluster is ready.
+    ///
+    /// # Panics
+    /// If that takes a minute.
+    pub fn start_all(&mut self) {
+        let stopped = self.daemons.iter().filter(|(_, daemon)| daemon.process.is_none());
+        for name in stopped.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.start(&name);
+        }
+        self.order(&["wait", "--ready", "--timeout", "60"]);
     }
 
     /// Ends a daemon by SIGKILL.

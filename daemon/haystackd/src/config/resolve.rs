@@ -121,7 +121,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     if let Some(time) = settings.repair_after {
         check.range("repair_after", millis(time), 1000, REPAIR_AFTER_MOST * 1000, format_millis);
-        node.repair_after = time;
+        (node.repair_after, node.repair_after_durable) = (time, time);
     }
     let within = settings.leave_within.unwrap_or(Duration::from_secs(LEAVE_WITHIN.into()));
     check.range("leave_within", millis(within), 1000, LEAVE_WITHIN_MOST * 1000, format_millis);
@@ -163,6 +163,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
         leave_within,
         busy_poll,
         metrics,
+        durable: settings.durable.unwrap_or_default(),
         state_dir,
         levels,
         format,

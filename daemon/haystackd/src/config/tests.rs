@@ -289,6 +289,7 @@ fn keys_flags_and_their_places_are_one_list() {
         host: Some("x".into()),
         replicas: Some(1),
         repair_after: Some(Duration::ZERO),
+        durable: Some(true),
         leave_on_stop: Some(true),
         leave_within: Some(Duration::ZERO),
         partitions: Some(1),

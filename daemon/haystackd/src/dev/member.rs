@@ -3,19 +3,17 @@
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::path::Path;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 
 use mio::unix::pipe::Receiver;
 use mio::{Interest, Registry, Token};
 
+use super::layout::{Home, Layout};
 use crate::cli::Dev;
 use crate::config::{Settings, Size, memory};
 use crate::outlook::Replicas;
 use crate::report::{Report, signal_name};
 
-/// Replicas of every partition, where there are as many daemons.
-const DEV_REPLICAS: u32 = 3;
 /// Longest line that a daemon reports, in bytes; the rest of a longer one is cut off. The replicas of 1,024 partitions,
 /// nine each, take less than 48 KiB.
 const LINE_LIMIT: usize = 64 * 1024;
@@ -61,19 +59,21 @@ pub(super) fn settings(
     options: &Dev,
     name: &str,
     addr: SocketAddr,
-    all: &[SocketAddr],
-    state: &Path,
+    layout: &Layout,
+    home: &Home,
 ) -> Settings {
+    let all = layout.addrs();
     let share = || Size(memory::default_limit(memory::available() / all.len().max(1) as u64));
     Settings {
         name: Some(name.to_owned()),
         listen: Some(addr.to_string()),
         founders: all.iter().map(SocketAddr::to_string).collect(),
-        partitions: Some(options.partitions),
-        replicas: Some(options.replicas.unwrap_or_else(|| DEV_REPLICAS.min(all.len() as u32))),
+        partitions: Some(layout.partitions),
+        replicas: Some(layout.replicas),
         memory_limit: Some(options.memory_limit.unwrap_or_else(share)),
         key_file: options.key_file.clone(),
-        state_dir: Some(state.join(name)),
+        durable: home.is_kept().then_some(true),
+        state_dir: Some(home.path().join(name)),
         read_lease: options.read_lease,
         busy_poll: options.busy_poll,
         log_level: Some(options.log_level.clone()),
@@ -100,6 +100,7 @@ impl Member {
         flag(&mut command, "--replicas", settings.replicas.map(|count| count.to_string()));
         flag(&mut command, "--memory-limit", settings.memory_limit.map(|size| size.to_string()));
         flag(&mut command, "--key-file", settings.key_file.as_deref());
+        flag(&mut command, "--durable", settings.durable.map(|durable| durable.to_string()));
         flag(&mut command, "--state-dir", settings.state_dir.as_deref());
         flag(&mut command, "--read-lease", settings.read_lease.map(|millis| millis.to_string()));
         flag(&mut command, "--busy-poll", settings.busy_poll.map(|micros| micros.to_string()));

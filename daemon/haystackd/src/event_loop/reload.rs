@@ -92,9 +92,10 @@ impl EventLoop {
         later.retain(|key| key != "key_file");
         logging::set_levels(&new.levels);
         let hears: Vec<String> = new.node.keys.cluster_keys().map(|key| key.to_string()).collect();
-        match self.parts.node.set_keys(now, new.node.keys) {
+        match self.parts.node.set_keys(now, new.node.keys.clone()) {
             Ok(()) if hears.is_empty() => {}
             Ok(()) => {
+                self.parts.config.keys = new.node.keys;
                 info!(self.parts.log, "cluster keys loaded"; "speaks" => &hears[0], "hears" => hears.join(" "))
             }
             // A cluster without a key does not get one while it runs.
@@ -102,7 +103,7 @@ impl EventLoop {
         }
         self.resolver = Resolver::start(new.names, Arc::clone(&self.waker), now)
             .map_err(Failure::system("start the resolver thread"))?;
-        self.parts.node.set_seeds(now, new.node.founders, new.node.seeds);
+        self.set_seeds(now, new.node.founders, new.node.seeds);
         Ok(later)
     }
 }

@@ -49,13 +49,19 @@ impl EventLoop {
                     log_cluster_event(log, &self.parts.node, &event);
                 }
                 // For checkers; what people want to know of views is told as an event of the cluster.
-                Event::Applied { .. } | Event::View(_) | Event::Sent(_) | Event::Exit(_) => {}
+                Event::Applied { .. } | Event::View(_) | Event::Sent(_) => {}
+                Event::Exit(exit) => self.exit = Some(exit),
                 Event::Leaves(outcome) => self.on_leaves(outcome),
                 Event::Stopped { groups } => {
                     self.phase = Phase::Over;
                     let there = |member: &&Member| member.state <= MemberState::Suspect;
                     let others = self.parts.node.members().skip(1).filter(there).count();
-                    match stopped::sentence(self.parts.alone && others == 0, &groups) {
+                    let alone = self.parts.alone && others == 0;
+                    let warning = match self.parts.node.id().is_durable() {
+                        true => stopped::durable_sentence(alone, &groups),
+                        false => stopped::sentence(alone, &groups),
+                    };
+                    match warning {
                         Some(sentence) => warn!(log, "stopped"; "warning" => sentence),
                         None => info!(log, "stopped"),
                     }

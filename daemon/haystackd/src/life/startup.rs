@@ -20,20 +20,36 @@ pub(crate) fn interruptible<T: Send + 'static>(
     log: &Logger,
     access: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<Option<T>, Failure> {
+    let mut warned = false;
+    let warn_once = || {
+        if !std::mem::replace(&mut warned, true) {
+            warn!(log, "start-up is waiting for the state directory; check its disk");
+        }
+    };
+    interruptible_with(signals, warn_once, access)
+}
+
+/// Like [`interruptible`], but calls `on_wait` every [`SLOW_DISK`] instead of logging.
+///
+/// # Errors
+/// The same.
+pub(crate) fn interruptible_with<T: Send + 'static>(
+    signals: &mut Signals,
+    mut on_wait: impl FnMut(),
+    access: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<Option<T>, Failure> {
     let (done, wait) = mpsc::sync_channel(1);
     let thread = thread::Builder::new().name("life".to_owned());
     thread
         .spawn(move || drop(done.send(access())))
         .map_err(Failure::system("start the identity file thread"))?;
-    let (mut warned, mut reload) = (false, false);
+    let mut reload = false;
     let result = loop {
         match wait.recv_timeout(SLOW_DISK) {
             Ok(result) => break result,
             Err(error) => assert_eq!(error, RecvTimeoutError::Timeout, "the identity file thread panicked"),
         }
-        if !std::mem::replace(&mut warned, true) {
-            warn!(log, "start-up is waiting for the state directory; check its disk");
-        }
+        on_wait();
         for signal in signals.pending() {
             if signal != SIGHUP {
                 return Ok(None);

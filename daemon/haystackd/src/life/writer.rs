@@ -88,6 +88,12 @@ impl Writer {
         Ok(())
     }
 
+    /// Waits until the thread has ended, however long that takes. A record that has not reached it is dropped.
+    pub(crate) fn join(self) {
+        drop(self.requests);
+        self.results.iter().for_each(drop);
+    }
+
     fn complete(&mut self, now: Instant, result: Result<(), Failure>) -> Result<Option<Lsn>, Failure> {
         let awaited = self.in_flight.take().and_then(|write| write.awaited);
         match result {

@@ -117,6 +117,16 @@ impl Collector for Page {
                 ("kind", "refused", &served.refused),
             ],
         )?;
+        for PartCounter { part, counter } in &measures.gauges {
+            page.gauge(&format!("{part}_{}", counter.name), counter.about, [(&PLAIN, counter.count as f64)])?;
+        }
+        if let Some(syncs) = &measures.syncs {
+            page.durations(
+                "storage_sync_duration_seconds",
+                "Time to write and sync a batch of the write-ahead log.",
+                [("kind", "wal", syncs)],
+            )?;
+        }
         for counter in counters {
             page.counted("driver", counter)?;
         }

@@ -1,0 +1,93 @@
+//! A durable node's disk jobs, its last flush, and its return under a new id or boot.
+
+use std::time::Duration;
+
+use haystack_core::node::Node;
+use haystack_core::storage::Exit;
+use haystack_wire::rng::Rng;
+use slog::warn;
+
+use super::{EventLoop, Parts, Phase, start_lanes, start_writer};
+use crate::error::Failure;
+use crate::{random, storage};
+
+/// How long a stop waits for the log. Acknowledged writes are synced already; the rest only shortens the next catch-up.
+const FLUSH_MAX: Duration = Duration::from_secs(1);
+/// More rejoins than this within [`REJOIN_WINDOW`] end the process.
+const REJOINS_MAX: usize = 5;
+const REJOIN_WINDOW: Duration = Duration::from_secs(600);
+
+impl EventLoop {
+    /// Reports finished jobs to the node, and starts its new ones.
+    pub(super) fn drive_disk(&mut self) {
+        let (Some(lanes), Parts { node, clock, .. }) = (&self.lanes, &mut self.parts) else { return };
+        while let Some(completion) = lanes.poll() {
+            node.handle_disk(clock.now(), completion);
+        }
+        while let Some(job) = node.poll_disk(clock.now()) {
+            lanes.submit(job);
+        }
+    }
+
+    pub(super) fn flush_disk(&mut self) {
+        let limit = self.parts.clock.now() + FLUSH_MAX;
+        loop {
+            self.drive_disk();
+            let (Some(lanes), Parts { node, clock, .. }) = (&self.lanes, &mut self.parts) else { return };
+            if node.is_flushed() || clock.now() >= limit {
+                return;
+            }
+            if let Some(completion) = lanes.wait(limit.saturating_since(clock.now())) {
+                node.handle_disk(clock.now(), completion);
+            }
+        }
+    }
+
+    /// Replaces a node that cannot go on, and keeps the socket, the lock and the process id. Returns `None` if the daemon is
+    /// to stop instead.
+    pub(super) fn on_exit(mut self, exit: Exit) -> Result<Option<Self>, Failure> {
+        let dir = self.parts.life.dir().to_owned();
+        match exit {
+            Exit::Failed(error) => return Err(Failure::Storage { dir, error }),
+            Exit::Stalled(waited) => return Err(Failure::Stalled { dir, waited }),
+            _ if self.phase != Phase::Running => return Ok(None),
+            Exit::Revoked(reason) => {
+                warn!(self.parts.log, "this node has given up its id; reopening the state directory"; "reason" => ?reason);
+            }
+            Exit::Superseded => {
+                warn!(
+                    self.parts.log,
+                    "the cluster knows a later start of this node; reopening the state directory"
+                );
+            }
+        }
+        let now = self.parts.clock.now();
+        self.rejoins.retain(|at| now.saturating_since(*at) < REJOIN_WINDOW);
+        if self.rejoins.len() == REJOINS_MAX {
+            return Err(Failure::Rejoins { dir, count: REJOINS_MAX, within: REJOIN_WINDOW });
+        }
+        self.rejoins.push(now);
+        self.ready = false;
+        self.parts.reporter.waits("reopening the state directory");
+
+        // The replay needs the old node's memory, and none of its writes may still be under way.
+        let (node, lanes, writer) = (self.parts.node, self.lanes, self.writer);
+        let quiesce = move || {
+            drop(node);
+            writer.join();
+            lanes.into_iter().for_each(storage::Lanes::join);
+        };
+        let (config, reporter, log) =
+            (self.parts.config.clone(), self.parts.reporter, self.parts.log.clone());
+        let Some(opened) = storage::open(&dir, &config, quiesce, &mut self.parts.signals, reporter, &log)?
+        else {
+            return Ok(None);
+        };
+        reporter.identity(config.advertise, opened.node);
+        self.now = self.parts.clock.now();
+        self.parts.node = Node::durable(config, opened, self.now, Rng::from_seed(random::bytes()?), log);
+        self.writer = start_writer(&self.parts, &self.waker)?;
+        self.lanes = start_lanes(&self.parts, &self.waker)?;
+        Ok(Some(self))
+    }
+}

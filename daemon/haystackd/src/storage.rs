@@ -1,0 +1,10 @@
+//! Durable storage on a real file system. What is written, and when, is decided in `haystack_core::storage`.
+
+mod advice;
+mod disk;
+mod lanes;
+mod start;
+
+pub(crate) use advice::{exit_code, explain};
+pub(crate) use lanes::Lanes;
+pub(crate) use start::{open, refuse_durable_data};

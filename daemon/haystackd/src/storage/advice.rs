@@ -1,0 +1,90 @@
+//! Storage errors and notices in an operator's terms: file, cause and remedy.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use haystack_core::storage::{Error, Notice};
+use haystack_wire::storage::Revocation;
+use slog::{Logger, warn};
+
+/// The error with the file's full path.
+pub(super) fn locate(dir: &Path, error: &Error) -> Error {
+    let mut error = error.clone();
+    let (Error::Io { path, .. }
+    | Error::Damaged { path, .. }
+    | Error::Newer { path }
+    | Error::Relocated { path }) = &mut error;
+    *path = dir.join(&*path).display().to_string();
+    error
+}
+
+/// An error that ends the daemon, with its remedy.
+pub(crate) fn explain(dir: &Path, error: &Error) -> String {
+    let shown = dir.display();
+    let remedy = match error {
+        Error::Io { kind: ErrorKind::StorageFull | ErrorKind::QuotaExceeded, .. } => {
+            "Free up space on that file system without deleting anything in the state directory, and start again"
+                .to_owned()
+        }
+        Error::Io { kind: ErrorKind::PermissionDenied, .. } => format!(
+            "The daemon's user must own the state directory and be able to read and write all of it. For the service, \
+             run `chown -R haystack: {shown}` and `chmod -R u+rwX {shown}`"
+        ),
+        Error::Io { .. } => {
+            "Check the disk and the kernel log (`dmesg`), repair or replace the disk, and start again".to_owned()
+        }
+        Error::Damaged { .. } => format!(
+            "This node knows no peer that could repair it. Restore a backup into a new cluster, or extract what is \
+             readable with `haystackd storage salvage {shown}`. If other nodes do hold the data, move {shown} away \
+             and start again"
+        ),
+        Error::Newer { .. } => "Install that release again; this one has left the data as it is".to_owned(),
+        Error::Relocated { .. } => format!(
+            "An outdated or duplicated node could lose acknowledged writes. If this is the node's latest state and the \
+             original will never run again, run `haystackd storage claim --moved {shown}`. Otherwise run `haystackd \
+             storage claim --copy {shown}`, and the node rejoins under a new id"
+        ),
+    };
+    format!("{}. {remedy}", locate(dir, error))
+}
+
+/// The units do not restart the daemon after 65 or 77.
+pub(crate) const fn exit_code(error: &Error) -> u8 {
+    match error {
+        Error::Io { kind: ErrorKind::PermissionDenied, .. } => 77,
+        Error::Io { .. } => 74,
+        Error::Damaged { .. } | Error::Newer { .. } | Error::Relocated { .. } => 65,
+    }
+}
+
+pub(super) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
+    match notice {
+        Notice::IdentityRebuilt(error) => {
+            warn!(log, "rebuilt the identity file from the log; no data is affected, but check the disk";
+                "error" => %locate(dir, error));
+        }
+        Notice::Damaged(error) => {
+            warn!(log, "stored data is damaged; rejoining under a new id to copy it from the other nodes. Check the disk";
+                "error" => %locate(dir, error));
+        }
+        Notice::Revoked(reason) => {
+            let cause = match reason {
+                Revocation::Removed => "the cluster has removed this node",
+                Revocation::RolledBack => {
+                    "the state directory was rolled back: peers have seen later writes from it"
+                }
+                Revocation::Copied => "the state directory was claimed as a copy",
+            };
+            warn!(log, "stored data is out of date; rejoining under a new id to copy it from the other nodes";
+                "dir" => %dir.display(), "cause" => cause);
+        }
+        Notice::ReplicaLost(view, error) => {
+            warn!(log, "a stored replica is damaged; it will be copied from the other nodes. Check the disk";
+                "group" => view.group.0, "error" => %locate(dir, error));
+        }
+        Notice::Quarantined(path) => {
+            warn!(log, "moved files into quarantine until the cluster is repaired; `haystackd storage salvage` reads them";
+                "path" => %dir.join(path).display());
+        }
+    }
+}

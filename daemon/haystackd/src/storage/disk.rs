@@ -1,0 +1,211 @@
+//! The state directory as a [`Disk`]: buffered writes and `fdatasync`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+
+use haystack_core::storage::{Disk, Shard};
+use rustix::io::Errno;
+
+/// Every shard of a replay reads the whole log, so more of them gain little.
+const SHARDS_MAX: usize = 8;
+
+/// A file that is open for writing.
+#[derive(Debug)]
+struct Written {
+    file: File,
+    is_synced: bool,
+}
+
+/// One thread's access to a state directory.
+#[derive(Debug)]
+pub(crate) struct FileDisk {
+    root: PathBuf,
+    /// The file written last, and all that are not synced: only a descriptor that stays open is sure to report a failed
+    /// write-back (fsync(2)).
+    written: BTreeMap<String, Written>,
+    /// The file read last.
+    reading: Option<(String, File)>,
+    bytes_read: Arc<AtomicU64>,
+}
+
+impl FileDisk {
+    pub(crate) fn new(root: &Path) -> Self {
+        Self { root: root.to_owned(), written: BTreeMap::new(), reading: None, bytes_read: Arc::default() }
+    }
+
+    /// The bytes that this disk and its shards have read, for another thread to watch.
+    pub(crate) fn bytes_read(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.bytes_read)
+    }
+
+    fn writable(&mut self, path: &str) -> io::Result<&mut Written> {
+        if !self.written.contains_key(path) {
+            let file = File::options().write(true).open(self.root.join(path))?;
+            self.written.retain(|_, other| !other.is_synced);
+            self.written.insert(path.to_owned(), Written { file, is_synced: true });
+        }
+        Ok(self.written.get_mut(path).expect("inserted above"))
+    }
+
+    /// Closes the files at or below a path that is about to name something else.
+    fn close(&mut self, path: &str) {
+        self.written.retain(|open, _| !Path::new(open).starts_with(path));
+        self.reading = None;
+    }
+}
+
+impl Disk for FileDisk {
+    fn create(&mut self, path: &str) -> io::Result<()> {
+        self.close(path);
+        File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(self.root.join(path))
+            .map(drop)
+    }
+
+    fn write(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let written = self.writable(path)?;
+        written.is_synced = false;
+        written.file.write_all_at(bytes, offset)
+    }
+
+    fn sync(&mut self, path: &str) -> io::Result<()> {
+        let written = self.writable(path)?;
+        written.is_synced = true;
+        written.file.sync_data()
+    }
+
+    fn read(&mut self, path: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let reading = match self.reading.take() {
+            Some(reading) if reading.0 == path => reading,
+            _ => (path.to_owned(), File::open(self.root.join(path))?),
+        };
+        self.reading.insert(reading).1.read_exact_at(buffer, offset).map_err(classify_read_error)?;
+        self.bytes_read.fetch_add(buffer.len() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn size(&mut self, path: &str) -> io::Result<u64> {
+        Ok(self.root.join(path).metadata()?.len())
+    }
+
+    fn create_dir(&mut self, path: &str) -> io::Result<()> {
+        DirBuilder::new().mode(0o700).create(self.root.join(path))
+    }
+
+    fn sync_dir(&mut self, path: &str) -> io::Result<()> {
+        File::open(self.root.join(path))?.sync_all()
+    }
+
+    fn list(&mut self, path: &str) -> io::Result<Vec<String>> {
+        let entries = fs::read_dir(self.root.join(path))?;
+        let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let mut names = names.collect::<io::Result<Vec<_>>>()?;
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        self.close(from);
+        self.close(to);
+        fs::rename(self.root.join(from), self.root.join(to))
+    }
+
+    fn remove(&mut self, path: &str) -> io::Result<()> {
+        self.close(path);
+        let path = self.root.join(path);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => fs::remove_dir_all(&path),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other,
+        }
+    }
+
+    fn inode(&mut self, path: &str) -> io::Result<u64> {
+        Ok(self.root.join(path).metadata()?.ino())
+    }
+
+    fn free_bytes(&mut self) -> io::Result<u64> {
+        let stats = rustix::fs::statvfs(&self.root)?;
+        // Some file systems, such as ramfs, report no size at all.
+        if stats.f_blocks == 0 {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    }
+
+    fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn Disk, Shard) + Sync)) {
+        let count = thread::available_parallelism().map_or(1, |cores| cores.get().min(SHARDS_MAX));
+        let run = |index| {
+            task(
+                &mut Self { bytes_read: self.bytes_read(), ..Self::new(&self.root) },
+                Shard { index, count },
+            );
+        };
+        thread::scope(|scope| {
+            for index in 1..count {
+                let thread = thread::Builder::new().name("replay".to_owned());
+                if thread.spawn_scoped(scope, move || run(index)).is_err() {
+                    run(index);
+                }
+            }
+            run(0);
+        });
+    }
+}
+
+/// Marks as damage what the device cannot read (EIO), or what fails the file system's own checks (EBADMSG, EUCLEAN).
+fn classify_read_error(error: io::Error) -> io::Error {
+    match Errno::from_io_error(&error) {
+        Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN) => io::Error::new(io::ErrorKind::InvalidData, error),
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(disk: &mut FileDisk, path: &str, byte: u8) {
+        disk.create(path).and_then(|()| disk.write(path, 0, &[byte])).unwrap();
+    }
+
+    fn get(disk: &mut FileDisk, path: &str) -> Result<u8, io::ErrorKind> {
+        let mut byte = [0];
+        disk.read(path, 0, &mut byte).map(|()| byte[0]).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn cached_descriptors_do_not_outlive_their_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = &mut FileDisk::new(dir.path());
+        for (name, byte) in [("a", 1), ("b", 2)] {
+            disk.create_dir(name).unwrap();
+            put(disk, &format!("{name}/file"), byte);
+        }
+        assert_eq!(get(disk, "a/file"), Ok(1));
+        disk.rename("a", "old").and_then(|()| disk.rename("b", "a")).unwrap();
+        assert_eq!(get(disk, "a/file"), Ok(2));
+        disk.write("a/file", 0, &[3]).unwrap();
+        assert_eq!((get(disk, "old/file"), get(disk, "a/file")), (Ok(1), Ok(3)));
+        disk.remove("a").and_then(|()| disk.remove("a")).unwrap();
+        assert_eq!(get(disk, "a/file"), Err(io::ErrorKind::NotFound));
+        assert!(disk.write("a/file", 0, &[4]).is_err());
+    }
+
+    #[test]
+    fn only_unreadable_sectors_count_as_damage() {
+        let kind = |errno: Errno| classify_read_error(errno.into()).kind();
+        assert_eq!(kind(Errno::IO), io::ErrorKind::InvalidData);
+        assert_eq!(kind(Errno::NOMEM), io::ErrorKind::OutOfMemory);
+    }
+}

@@ -1,0 +1,81 @@
+//! Opens the state directory, and reports the progress of its replay.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use haystack_core::config::Config;
+use haystack_core::storage::{self, Opened};
+use haystack_wire::rng::Rng;
+use signal_hook_mio::v1_0::Signals;
+use slog::{Logger, info, warn};
+
+use super::advice;
+use super::disk::FileDisk;
+use crate::clock::{self, Clock};
+use crate::error::Failure;
+use crate::life::interruptible_with;
+use crate::random;
+use crate::report::Reporter;
+
+/// The time between two log lines about a replay.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Replays or initializes a state directory that this process has locked, once `quiesce` has returned. Returns `None` if a
+/// stop signal came first.
+///
+/// # Errors
+/// If the directory cannot be used.
+pub(crate) fn open(
+    dir: &Path,
+    config: &Config,
+    quiesce: impl FnOnce() + Send + 'static,
+    signals: &mut Signals,
+    reporter: Reporter,
+    log: &Logger,
+) -> Result<Option<Opened>, Failure> {
+    let (mut disk, config, rng) = (FileDisk::new(dir), config.clone(), Rng::from_seed(random::bytes()?));
+    let (bytes_read, clock, path) = (disk.bytes_read(), Clock::start(), dir.to_owned());
+    let open = move || {
+        quiesce();
+        storage::open(&mut disk, &config, clock::unix_millis(), rng).map_err(Failure::storage(&path))
+    };
+    let began = clock.now();
+    let (mut reported, mut next_log) = (0, began);
+    let on_wait = || {
+        let read = bytes_read.load(Ordering::Relaxed);
+        let has_advanced = std::mem::replace(&mut reported, read) < read;
+        // Without progress, systemd's timeouts run out.
+        if has_advanced {
+            reporter.progress(&format!("replaying the state directory: {} MiB read", read >> 20));
+        }
+        if clock.now() >= next_log {
+            next_log = clock.now() + LOG_INTERVAL;
+            if has_advanced {
+                info!(log, "replaying the state directory"; "read_bytes" => read);
+            } else {
+                warn!(log, "start-up is waiting for the state directory; check its disk");
+            }
+        }
+    };
+    let Some(opened) = interruptible_with(signals, on_wait, open)? else { return Ok(None) };
+    opened.notices.iter().for_each(|notice| advice::log_notice(log, dir, notice));
+    info!(log, "state directory opened"; "id" => opened.node.short(), "replicas" => opened.stored.replicas.len(),
+        "read_bytes" => bytes_read.load(Ordering::Relaxed),
+        "took_ms" => clock.now().saturating_since(began).as_millis() as u64);
+    Ok(Some(opened))
+}
+
+/// Keeps a node in memory mode from ignoring a durable node's data.
+///
+/// # Errors
+/// If there is such data.
+pub(crate) fn refuse_durable_data(dir: &Path) -> Result<(), Failure> {
+    match storage::has_data(&mut FileDisk::new(dir)) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(Failure::NotDurable { dir: dir.to_owned() }),
+        // Something unrelated has the data directory's name.
+        Err(storage::Error::Io { kind: std::io::ErrorKind::NotADirectory, .. }) => Ok(()),
+        Err(error) => Err(Failure::storage(dir)(error)),
+    }
+}
