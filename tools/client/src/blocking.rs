@@ -21,6 +21,7 @@ use haystack_wire::link::LinkStats;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, EventRecord, SlotRange, Status};
 use haystack_wire::message::client::{Expect, Versioned};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::maintenance::Maintenance;
 
 use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, Stats};
 use crate::error::{Error, Ticket};
@@ -233,10 +234,15 @@ impl Connection {
     /// # Errors
     /// [`Error::Unreachable`] if the request could not be sent, [`Error::Timeout`] if it was sent but got no response.
     pub fn admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<AdminReply, Error> {
-        match self.driver().admin(target, request)? {
-            Answer::Admin(reply) => Ok(*reply),
-            other => Err(answer::unexpected(format!("{other:?}"))),
-        }
+        answer::admin(self.driver().admin(target, request)?)
+    }
+
+    /// Sends a maintenance request to `target`, once.
+    ///
+    /// # Errors
+    /// As [`admin`](Self::admin). A node of a release without feature levels never responds.
+    pub fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> Result<AdminReply, Error> {
+        answer::admin(self.driver().maintain(target, request)?)
     }
 
     /// Returns the partition map, waiting for a node to send it if necessary.

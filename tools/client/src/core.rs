@@ -29,6 +29,7 @@ use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent, LinkId, LinkStats
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::{COMMAND_LIMIT, Write};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::nap;
@@ -44,7 +45,7 @@ pub use config::{Config, Limits, OPERATIONS_LIMIT, Timeouts};
 pub use operation::{AdminTarget, Answer, Completion, OpId, Operation};
 pub use stats::{AnswerTime, Stats};
 
-use operation::{Work, expected};
+use operation::{Control, Work, expected};
 
 /// Room in a message for what stands around its keys and values: 256 B.
 const MESSAGE_ROOM: usize = 256;
@@ -56,7 +57,7 @@ const MESSAGE_ROOM: usize = 256;
 /// There are four kinds of methods:
 /// - *getters*, which change nothing;
 /// - *commands*: [`submit`](Self::submit), [`submit_admin`](Self::submit_admin),
-///   [`close_sessions`](Self::close_sessions), [`close`](Self::close);
+///   [`submit_maintenance`](Self::submit_maintenance), [`close_sessions`](Self::close_sessions), [`close`](Self::close);
 /// - *inputs*: [`handle_datagram`](Self::handle_datagram) for each datagram received, and
 ///   [`handle_timeout`](Self::handle_timeout) once [`poll_timeout`](Self::poll_timeout) is over, or at any other time:
 ///   spurious calls do nothing;
@@ -180,6 +181,23 @@ impl Client {
         request: AdminRequest,
         deadline: Instant,
     ) -> Result<OpId, Error> {
+        let request = Control::Admin(request);
+        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`]. A daemon of a release without
+    /// feature levels drops it, so that it ends in [`Error::Timeout`].
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    pub fn submit_maintenance(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        request: Maintenance,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::Maintain(request);
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 

@@ -45,3 +45,4 @@ pub use haystack_wire::message::admin::{
 };
 pub use haystack_wire::message::client::{Effect, Expect, Pair, Refusal, Versioned, Write};
 pub use haystack_wire::message::directory::PartitionMap;
+pub use haystack_wire::message::maintenance::Maintenance;

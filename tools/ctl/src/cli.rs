@@ -23,7 +23,7 @@ use structopt::clap::{AppSettings, ArgGroup, Error, ErrorKind};
 use crate::failure::{EXIT_STATUS, Failure};
 pub(crate) use admin::{
     Abort, Config, ConfigCommand, How, Keep, Leave, Plans, Rebalance, Recover, Remove, Replace, RollingCheck,
-    Set, SetCommand, Split, TransferLeader,
+    Set, SetCommand, Split, TransferLeader, Upgrade,
 };
 pub(crate) use init::Init;
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
@@ -127,6 +127,8 @@ pub(crate) enum Command {
     Config(Config),
     /// Check whether it is safe to restart the next node; exit 1 if not
     RollingCheck(RollingCheck),
+    /// Complete an upgrade of the cluster
+    Upgrade(Upgrade),
     /// Inspect or recover partitions that have permanently lost their majority
     Recover(Recover),
     /// Create the config and keys for a new cluster, or the config for a joining node
@@ -360,6 +362,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
     match usage.and_then(|usage| usage.split(' ').next()) {
         Some("config") => &["get", "set"],
         Some("key") => &["new", "client", "add", "use", "remove"],
+        Some("upgrade") => &["finalize"],
         Some("set") => &["replicas"],
         _ => &COMMANDS,
     }
@@ -399,7 +402,7 @@ const FLAGS: [&str; 29] = [
 ];
 
 /// The names of the commands.
-const COMMANDS: [&str; 29] = [
+const COMMANDS: [&str; 30] = [
     "get",
     "put",
     "delete",
@@ -425,6 +428,7 @@ const COMMANDS: [&str; 29] = [
     "abort",
     "config",
     "rolling-check",
+    "upgrade",
     "recover",
     "init",
     "key",
@@ -466,6 +470,7 @@ impl Command {
             | Self::Recover(Recover { options, .. })
             | Self::Init(Init { options, .. })
             | Self::Found(Found { options, .. }) => options.clone(),
+            Self::Upgrade(upgrade) => upgrade.all_options(),
             Self::Set(set) => set.all_options(),
             Self::Config(config) => config.all_options(),
             Self::Key(Key { options, command }) => command.options().clone().over(options.clone()),

@@ -21,6 +21,7 @@ mod recover;
 mod rolling;
 mod status;
 mod until;
+mod upgrade;
 mod write;
 
 use crate::cli::Command;
@@ -58,6 +59,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Abort(asked) => orders::abort(asked, context),
         Command::Config(asked) => config::config(asked, context),
         Command::RollingCheck(asked) => rolling::rolling_check(asked, context),
+        Command::Upgrade(_) => upgrade::finalize(context),
         Command::Recover(asked) => recover::recover(asked, context),
         Command::Init(asked) => init::init(asked, context),
         Command::Key(asked) => key::key(&asked.command, context),

@@ -1,5 +1,6 @@
 //! Feature levels, restores, and what nodes tell each other about their disks.
 
+use super::admin::Status;
 use super::format::{Amount, Counter, Fixed, Maybe, Plain, record, tagged};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 
@@ -96,10 +97,76 @@ pub struct Profile {
     pub mode: ClusterMode,
     /// The sender's disk.
     pub disk: DiskState,
+    /// How many of the sender's replicas have halted on a command of a newer release.
+    pub halted: u32,
+    /// How many of the sender's replicas were discarded and wait to be rebuilt.
+    pub vacant: u32,
     /// The sender's own mark. It is sent only after the receiver's `witnessed` was checked.
     pub synced: Option<SyncMark>,
     /// The receiver's mark as the sender knew it when the link came up.
     pub witnessed: Option<SyncMark>,
+}
+
+/// A node's condition, as a status reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// The highest feature level that the node supports.
+    pub supported: u32,
+    /// Its disk.
+    pub disk: DiskState,
+    /// Its replicas that have halted on a command of a newer release.
+    pub halted: u32,
+    /// Its replicas that wait to be rebuilt.
+    pub vacant: u32,
+}
+
+impl Condition {
+    /// A node without trouble.
+    pub const fn healthy(supported: u32) -> Self {
+        Self { supported, disk: DiskState::Healthy, halted: 0, vacant: 0 }
+    }
+
+    /// Whether the disk and all replicas work.
+    pub fn is_healthy(self) -> bool {
+        self == Self::healthy(self.supported)
+    }
+
+    /// Entries for [`Status::counters`]. Zeros are left out, as the list is limited.
+    pub fn to_counters(self, node: NodeId) -> impl Iterator<Item = (String, u64)> {
+        let is = |state| u32::from(self.disk == state);
+        let counts = [
+            ("level_max", self.supported),
+            ("disk_low", is(DiskState::Low)),
+            ("disk_full", is(DiskState::Full)),
+            ("disk_stalled", is(DiskState::Stalled)),
+            ("halted", self.halted),
+            ("vacant", self.vacant),
+        ];
+        let nonzero = counts.into_iter().filter(|(_, count)| *count > 0);
+        nonzero.map(move |(field, count)| (format!("condition.{node}.{field}"), count.into()))
+    }
+
+    /// The condition of `node`, if the status includes it.
+    pub fn from_status(status: &Status, node: NodeId) -> Option<Self> {
+        let prefix = format!("condition.{node}.");
+        let count = |field| {
+            let found = status.counters.iter().find(|(name, _)| name.strip_prefix(&prefix) == Some(field));
+            found.map(|(_, count)| u32::try_from(*count).unwrap_or(u32::MAX))
+        };
+        let supported = count("level_max")?;
+        let states = [
+            ("disk_low", DiskState::Low),
+            ("disk_full", DiskState::Full),
+            ("disk_stalled", DiskState::Stalled),
+        ];
+        let disk = states.into_iter().find_map(|(field, state)| count(field).map(|_| state));
+        Some(Self {
+            supported,
+            disk: disk.unwrap_or_default(),
+            halted: count("halted").unwrap_or(0),
+            vacant: count("vacant").unwrap_or(0),
+        })
+    }
 }
 
 tagged!(Maintenance {
@@ -118,6 +185,8 @@ record!(Profile {
     epoch: Plain,
     mode: Plain,
     disk: Plain,
+    halted: Amount,
+    vacant: Amount,
     synced: Maybe(Plain),
     witnessed: Maybe(Plain)
 });

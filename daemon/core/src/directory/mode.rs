@@ -31,7 +31,7 @@ pub fn next_mode(
             if !names.is_empty() {
                 return Err(format!(
                     "feature level {level} is not known to be supported by {}: upgrade and start these nodes, or remove them \
-                     with `haystackctl node remove`",
+                     with `haystackctl remove`",
                     names.join(", ")
                 ));
             }

@@ -1,6 +1,7 @@
 //! Result types of the blocking calls.
 
 use haystack_wire::ids::{LogIndex, Version, ViewId};
+use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::client::{Effect, Pair, Versioned};
 
 use crate::core::Answer;
@@ -107,6 +108,13 @@ pub(super) fn compared(answer: Answer) -> Result<CasOutcome, Error> {
 pub(super) fn page(answer: Answer) -> Result<Page, Error> {
     match answer {
         Answer::Page { at, pairs, more } => Ok(Page { at, pairs, more }),
+        other => Err(unexpected(format!("{other:?}"))),
+    }
+}
+
+pub(super) fn admin(answer: Answer) -> Result<AdminReply, Error> {
+    match answer {
+        Answer::Admin(reply) => Ok(*reply),
         other => Err(unexpected(format!("{other:?}"))),
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::rng::Rng;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -129,6 +130,12 @@ impl Driver {
     pub(super) fn admin(&mut self, target: AdminTarget, request: AdminRequest) -> End {
         let now = self.clock.now();
         let op = self.client.submit_admin(now, target, request, now + self.timeout)?;
+        self.finish(op)
+    }
+
+    pub(super) fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> End {
+        let now = self.clock.now();
+        let op = self.client.submit_maintenance(now, target, request, now + self.timeout)?;
         self.finish(op)
     }
 

@@ -14,7 +14,7 @@ use haystack_wire::message::client::{Command, Refusal, Request, RequestBody, Wri
 use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::slot::slot_of;
 
-use super::operation::{AdminTarget, Operation, Work};
+use super::operation::{AdminTarget, Control, Operation, Work};
 use super::ops::{Bound, Key, Op, State};
 use super::servers::Suited;
 use super::{Answer, Client, Completion};
@@ -51,8 +51,11 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &Op) 
             RequestBody::Command(RequestBody::command(&Command::CloseSession { session, ack_below }))
         }
         Work::Admin { request, .. } => {
-            let message = encode_whole(&ClientMessage::Admin { id, request: request.clone() });
-            return endpoint.send(now, link, Class::Client, message);
+            let message = match request {
+                Control::Admin(request) => ClientMessage::Admin { id, request: request.clone() },
+                Control::Maintain(request) => ClientMessage::Maintain { id, request: *request },
+            };
+            return endpoint.send(now, link, Class::Client, encode_whole(&message));
         }
     };
     endpoint.send_batched(link, &ClientMessage::Request(Request { id, group, history, body }))

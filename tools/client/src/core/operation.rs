@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId, SessionId, Version, ViewId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, SlotRange};
 use haystack_wire::message::client::{Effect, Expect, Pair, Versioned, Write};
+use haystack_wire::message::maintenance::Maintenance;
 
 use crate::error::{Error, Ticket};
 
@@ -158,13 +159,20 @@ pub struct Completion {
     pub session: Option<(SessionId, u64)>,
 }
 
+/// A request that is answered with an [`AdminReply`].
+#[derive(Debug)]
+pub(super) enum Control {
+    Admin(AdminRequest),
+    Maintain(Maintenance),
+}
+
 /// What the client keeps of an operation under way.
 #[derive(Debug)]
 pub(super) enum Work {
     User(Operation),
     Admin {
         target: AdminTarget,
-        request: AdminRequest,
+        request: Control,
     },
     /// Opens a session of its group.
     Open,
@@ -186,12 +194,13 @@ impl Work {
         matches!(self, Self::User(Operation::Write(_)))
     }
 
-    /// Whether it may be sent a second time: everything but an admin's order.
+    /// Whether it may be sent a second time: everything but a change to the cluster, whose late copy could undo a later one.
     pub(super) const fn may_repeat(&self) -> bool {
         !matches!(
             self,
             Self::Admin {
-                request: AdminRequest::AbandonOldData | AdminRequest::Order { dry: false, .. },
+                request: Control::Maintain(_)
+                    | Control::Admin(AdminRequest::AbandonOldData | AdminRequest::Order { dry: false, .. }),
                 ..
             }
         )

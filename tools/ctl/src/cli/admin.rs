@@ -6,7 +6,7 @@ use haystack_wire::message::plan::PlanId;
 use structopt::StructOpt;
 use structopt::clap::AppSettings;
 
-use super::Options;
+use super::{Options, Plain};
 
 /// Whether something is only to be shown, or to be waited for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StructOpt)]
@@ -223,6 +223,30 @@ pub(crate) struct RollingCheck {
     pub(crate) wait: bool,
     #[structopt(flatten)]
     pub(super) options: Options,
+}
+
+/// Arguments of `upgrade`.
+#[derive(Debug, StructOpt)]
+#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
+pub(crate) struct Upgrade {
+    #[structopt(flatten)]
+    options: Options,
+    #[structopt(subcommand)]
+    command: UpgradeCommand,
+}
+
+/// Complete an upgrade of the cluster
+#[derive(Debug, StructOpt)]
+enum UpgradeCommand {
+    /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards
+    Finalize(Plain),
+}
+
+impl Upgrade {
+    pub(super) fn all_options(&self) -> Options {
+        let UpgradeCommand::Finalize(Plain { options }) = &self.command;
+        options.clone().over(self.options.clone())
+    }
 }
 
 impl Set {

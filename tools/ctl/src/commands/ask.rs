@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error};
+use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error, Maintenance};
 use haystack_wire::message::plan::{Order, Plans, Settings};
 
 use crate::clock::{self, Limit};
@@ -101,15 +101,37 @@ pub(crate) fn settings(connection: &mut Connection, target: AdminTarget) -> Resu
     }
 }
 
+/// Sends a maintenance request, and returns the description of its result.
+///
+/// # Errors
+/// If it was not carried out, or that is not known.
+pub(crate) fn maintain(
+    connection: &mut Connection,
+    target: AdminTarget,
+    request: Maintenance,
+) -> Result<String, Denial> {
+    match ask_with(connection, |connection| connection.maintain(target, request))? {
+        AdminReply::Done(result) => Ok(result),
+        other => Err(out_of_turn(&other)),
+    }
+}
+
 fn ask(
     connection: &mut Connection,
     target: AdminTarget,
     request: AdminRequest,
 ) -> Result<AdminReply, Denial> {
+    ask_with(connection, |connection| connection.admin(target, request.clone()))
+}
+
+fn ask_with(
+    connection: &mut Connection,
+    send: impl Fn(&mut Connection) -> Result<AdminReply, Error>,
+) -> Result<AdminReply, Denial> {
     let timeout = connection.timeout();
     let reply = insist(timeout, |left| {
         connection.set_timeout(left);
-        connection.admin(target, request.clone())
+        send(connection)
     });
     connection.set_timeout(timeout);
     reply

@@ -3,6 +3,7 @@
 mod changes;
 mod facts;
 mod health;
+mod level;
 mod memory;
 mod roster;
 mod show;
@@ -24,6 +25,7 @@ use survey::{Survey, survey};
 
 pub(crate) use facts::lag;
 pub(crate) use health::{before_restart, group_name, names, who};
+pub(crate) use level::Levels;
 pub(crate) use show::{coordinator_json, group_json, member_word, standing_word, state_word};
 pub(crate) use view::View;
 

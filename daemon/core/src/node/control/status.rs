@@ -13,6 +13,7 @@ use haystack_wire::message::admin::{
     AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
 };
 use haystack_wire::message::directory::{NodeInfo, Standing};
+use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
@@ -125,7 +126,14 @@ impl StatusCollector {
         reports: &Reports,
     ) {
         let mut status = assemble(cx.now, cx.transport, cx.worker, cluster, reports);
-        status.counters = memory_counters(cx.worker, reports);
+        // A long list is truncated, so nodes in trouble come first.
+        let condition = |node: &NodeId| Some((*node, cluster.profiles().condition_of(cx.worker, *node)?));
+        let (healthy, troubled): (Vec<_>, Vec<_>) =
+            reports.keys().filter_map(condition).partition(|(_, condition)| condition.is_healthy());
+        let counters = |(node, condition): (NodeId, Condition)| condition.to_counters(node);
+        status.counters.extend(troubled.into_iter().flat_map(counters));
+        status.counters.extend(memory_counters(cx.worker, reports));
+        status.counters.extend(healthy.into_iter().flat_map(counters));
         self.replies.push_back(StatusReply { status, requests });
     }
 }

@@ -245,20 +245,18 @@ impl ClientSim {
                         drop(cluster);
                         self.answer(index, link, &ServerMessage::Map { id, map });
                     }
-                    ClientMessage::Maintain { .. } => {}
-                    ClientMessage::Admin { id, request } => {
-                        let name = format!("{request:?} at {index}");
-                        let act = self.daemons[index].script.pop_front();
-                        if !matches!(act, Some(Act::Ignore)) {
-                            self.answer(
-                                index,
-                                link,
-                                &ServerMessage::Admin { id, reply: AdminReply::Done(name) },
-                            );
-                        }
-                    }
+                    ClientMessage::Maintain { id, request } => self.echo(index, link, id, &request),
+                    ClientMessage::Admin { id, request } => self.echo(index, link, id, &request),
                 }
             }
+        }
+    }
+
+    /// Answers an admin request with its name, unless the script says to ignore it.
+    fn echo(&mut self, index: usize, link: LinkId, id: u64, request: &impl std::fmt::Debug) {
+        if !matches!(self.daemons[index].script.pop_front(), Some(Act::Ignore)) {
+            let reply = AdminReply::Done(format!("{request:?} at {index}"));
+            self.answer(index, link, &ServerMessage::Admin { id, reply });
         }
     }
 

@@ -327,6 +327,20 @@ fn an_admin_request_goes_where_it_is_sent_and_an_order_goes_once() {
 }
 
 #[test]
+fn a_maintenance_request_is_answered_like_an_admin_request_and_sent_once() {
+    let mut sim = ClientSim::new(12, 3, 1);
+    let (deadline, request) = (sim.now + ms(4000), crate::Maintenance::EndRestore);
+    let target = AdminTarget::Address(sim.daemons[1].addr);
+    let op = sim.client.submit_maintenance(sim.now, target, request, deadline).unwrap();
+    assert_eq!(sim.finish(op), Ok(Answer::Admin(Box::new(AdminReply::Done("EndRestore at 1".into())))));
+    sim.daemons[1].script.push_back(Act::Ignore);
+    let op = sim.client.submit_maintenance(sim.now, target, request, deadline).unwrap();
+    let completion = sim.complete(op);
+    assert!(matches!(completion.outcome, Err(Error::Timeout(_))));
+    assert_eq!(completion.attempts, 1);
+}
+
+#[test]
 fn a_status_is_asked_of_whoever_answers() {
     let mut sim = ClientSim::new(13, 3, 1);
     sim.cluster().map = None;

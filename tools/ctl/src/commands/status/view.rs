@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use haystack_client::{AdminTarget, Error, GroupId, GroupStatus, NodeId, NodeStatus, Status, Wait};
 use haystack_wire::ids::Ballot;
-use haystack_wire::message::directory::Standing;
+use haystack_wire::message::directory::{NodeState, Standing};
+use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{PlanStatus, Plans};
 
 use super::facts::Facts;
@@ -108,6 +109,16 @@ impl View {
                 .any(|other| other.name == row.name && other.state.is_some() && matters(other))
     }
 
+    /// A node's condition. `None` if it did not report, or if the answering daemons run the first release.
+    pub(crate) fn condition(&self, node: Option<NodeId>) -> Option<Condition> {
+        self.answers.iter().find_map(|(_, status)| Condition::from_status(status, node?))
+    }
+
+    /// The nodes that the directory has admitted and not given up.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter(|row| row.state.is_some_and(|state| state != NodeState::Gone))
+    }
+
     /// Whether the node itself answered.
     pub(crate) fn answered(&self, node: Option<NodeId>) -> bool {
         self.answers.iter().any(|(_, status)| Some(status.node) == node)
@@ -152,6 +163,11 @@ impl View {
             && !self.groups.is_empty()
             && self.groups.iter().all(|group| group.leader.is_some())
     }
+}
+
+/// One of a daemon's counters. Older releases lack some.
+pub(crate) fn counter(status: &Status, wanted: &str) -> Option<u64> {
+    status.counters.iter().find(|(name, _)| name == wanted).map(|(_, count)| *count)
 }
 
 /// What an answer says of a group's replicas, where that is newer than what is there.

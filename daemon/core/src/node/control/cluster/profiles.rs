@@ -8,11 +8,12 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::{NODES_LIMIT, PartitionMap};
 use haystack_wire::message::maintenance::{
-    ClusterMode, DiskState, LEVEL_MIN, LEVEL_RESTORE, Profile, SyncMark,
+    ClusterMode, Condition, DiskState, LEVEL_MIN, LEVEL_RESTORE, Profile, SyncMark,
 };
 use haystack_wire::storage::{PeerFacts, Revocation, Witness};
 
 use crate::node::control::Context;
+use crate::node::worker::Worker;
 use crate::storage::Journal;
 
 #[derive(Debug)]
@@ -124,6 +125,28 @@ impl Profiles {
         }
     }
 
+    /// The condition of this node, or of a linked peer. A peer of the first release sends no profile.
+    pub(in crate::node) fn condition_of(&self, worker: &Worker, node: NodeId) -> Option<Condition> {
+        if node == self.me {
+            return Some(self.own_condition(worker));
+        }
+        Some(match self.peers.get(&node)?.received {
+            Some(Profile { supported, disk, halted, vacant, .. }) => {
+                Condition { supported, disk, halted, vacant }
+            }
+            None => Condition::healthy(self.supported_by(node)),
+        })
+    }
+
+    fn own_condition(&self, worker: &Worker) -> Condition {
+        Condition {
+            supported: self.supported,
+            disk: worker.disk_of(self.me),
+            halted: worker.groups().filter(|group| group.is_halted()).count() as u32,
+            vacant: worker.vacancies().count() as u32,
+        }
+    }
+
     fn store(&self, cx: &mut Context<'_>) {
         if let Some(journal) = cx.worker.journal_mut().filter(|_| self.cluster.is_some()) {
             let witnesses =
@@ -137,11 +160,9 @@ impl Profiles {
         if self.supported == LEVEL_MIN {
             return;
         }
-        let Self { supported, cluster, epoch, mode, .. } = *self;
-        let (disk, synced) = (
-            cx.worker.disk_of(self.me),
-            cx.worker.journal().filter(|journal| !journal.is_closed()).map(Journal::mark),
-        );
+        let Self { cluster, epoch, mode, .. } = *self;
+        let Condition { supported, disk, halted, vacant } = self.own_condition(cx.worker);
+        let synced = cx.worker.journal().filter(|journal| !journal.is_closed()).map(Journal::mark);
         for (node, peer) in &mut self.peers {
             let profile = Profile {
                 supported,
@@ -149,6 +170,8 @@ impl Profiles {
                 epoch,
                 mode,
                 disk,
+                halted,
+                vacant,
                 synced: peer.received.and(synced),
                 witnessed: peer.witnessed,
             };
