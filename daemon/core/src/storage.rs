@@ -15,8 +15,6 @@ mod open;
 mod replay;
 mod scan;
 mod sector;
-#[cfg(test)]
-mod tests;
 mod wal;
 
 pub use catalog::Metadata;

@@ -6,16 +6,20 @@
 //! | [`Network`] | messages in flight, [`Faults`], cuts | must control the order of calls within a loop iteration |
 //! | [`Queue`], [`Network::route`] | clock, arrival times | merge arrivals with their own events |
 //!
+//! [`Disk`] is a file system that loses power, fills up and rots.
+//!
 //! A run depends only on the seed of its [`Dice`]. A time given as `u64` counts nanoseconds. The kit depends on no
 //! other crate, so every crate's unit tests can use it.
 
 mod dice;
+mod disk;
 mod faults;
 mod network;
 mod queue;
 mod sim;
 
 pub use dice::{Dice, Ppm};
+pub use disk::{Disk, Rot};
 pub use faults::{Bursts, Damage, FaultCounts, Faults, LinkFault};
 pub use network::{Arrival, Envelope, Network};
 pub use queue::Queue;

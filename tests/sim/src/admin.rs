@@ -245,7 +245,7 @@ impl Cluster {
             admin.core.handle_timeout(local);
         }
         admin.end(&self.hosts[at].name, &mut self.record)?;
-        admin.begin(now, clock, &self.record, &self.dead);
+        admin.begin(now, clock, &self.record, &(&self.dead | &self.expendable));
         if admin.has_meddled() {
             self.hit(Fault::Meddle);
         }

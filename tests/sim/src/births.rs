@@ -14,6 +14,7 @@ use haystack_wire::rng::Rng;
 
 use crate::actor::Actor;
 use crate::admin::Administrator;
+use crate::check::Check;
 use crate::cluster::Cluster;
 use crate::daemon::Daemon;
 use crate::host::Process;
@@ -22,7 +23,7 @@ use crate::shape::Luggage;
 
 impl Cluster {
     /// A new process begins on a host.
-    pub(crate) fn start(&mut self, host: usize) {
+    pub(crate) fn start(&mut self, host: usize) -> Check {
         let now = self.queue.now();
         let rng = Rng::from_u64(self.dice.u64());
         let clock = self.hosts[host].clock;
@@ -38,9 +39,15 @@ impl Cluster {
                 // Where releases differ, the earlier one can do less.
                 config.links.features = Features::NONE;
             }
-            let identity = self.disks[host].begin(&config.name, &mut self.dice);
-            let local = self.hosts[host].clock.at(now);
-            let mut node = Node::new(config, identity, local, rng, self.log.clone());
+            let converts = self.dice.chance(self.storage().conversion);
+            self.disks[host].is_durable |= converts;
+            let mut node = if self.disks[host].is_durable {
+                let Some(node) = self.open(host, config, rng)? else { return Ok(()) };
+                node
+            } else {
+                let identity = self.disks[host].begin(&config.name, &mut self.dice);
+                Node::new(config, identity, clock.at(now), rng, self.log.clone())
+            };
             node.set_fault_rates(self.buggify());
             Process::Daemon(Box::new(Daemon::new(node, later)))
         } else if self.administrators().contains(&host) {
@@ -59,6 +66,7 @@ impl Cluster {
         let name = this.name.split('.').next().unwrap_or_default().to_owned();
         this.name = if this.life == 1 { name.into() } else { format!("{name}.{}", this.life).into() };
         self.schedule_turn(host);
+        Ok(())
     }
 
     /// What a joiner comes with, when it comes first.
@@ -67,12 +75,20 @@ impl Cluster {
         // Not once all is calm: nobody could count on the process that it is taken of any more.
         let comes = self.hosts[host].life == 0 && !self.nemesis.calm;
         let Some(Luggage::CopiedState(from)) = luggage.filter(|_| comes) else { return };
-        let Some(bytes) = self.disks[from].life.clone() else { return };
-        self.copied.extend(self.hosts[from].daemon().map(|daemon| daemon.node.id()));
-        self.disks[host].life = Some(bytes);
+        if self.disks[host].life().is_some() || self.disks[from].life().is_none() {
+            return;
+        }
+        // A copy of a durable node claims no succession.
+        self.copied.extend(
+            self.hosts[from].daemon().map(|daemon| daemon.node.id()).filter(|node| !node.is_durable()),
+        );
+        if self.disks[from].ledger.as_ref().is_none_or(|ledger| !ledger.is_damaged) {
+            self.disks[host].files = self.disks[from].files.copy();
+            self.disks[host].is_durable = self.disks[from].is_durable;
+        }
     }
 
-    fn daemon_config(&self, host: usize) -> Config {
+    pub(crate) fn daemon_config(&self, host: usize) -> Config {
         let addrs = |hosts: &[usize]| hosts.iter().map(|at| self.hosts[*at].home).collect::<Vec<_>>();
         let shape = &self.scenario.shape;
         let (founders, seeds) = match self.scenario.joiner(host) {
@@ -87,6 +103,8 @@ impl Cluster {
             config.zone = format!("z{}", host % shape.zones);
         }
         config.repair_after = shape.repair_after;
+        config.repair_after_durable = shape.repair_after;
+        config.storage = self.storage().limits;
         config.network = NetworkId::of_cluster("sim");
         config.keys = self.cluster_keys.clone();
         config.partitions = shape.partitions;

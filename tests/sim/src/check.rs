@@ -4,6 +4,7 @@ pub(crate) mod canon;
 pub(crate) mod canons;
 pub(crate) mod linear;
 pub(crate) mod maps;
+pub(crate) mod medium;
 pub(crate) mod model;
 #[cfg(test)]
 mod planted;
@@ -36,6 +37,8 @@ pub enum Property {
     Configuration,
     /// Nobody who lives is given up, and after healing all know who is there.
     Membership,
+    /// What a durable node says is on its medium, and power cuts alone damage nothing.
+    Durable,
     /// After healing the cluster makes progress.
     Live,
     /// Nobody is answered with more bytes than it sent before its address is validated.
@@ -61,6 +64,7 @@ impl fmt::Display for Property {
             Self::Founding => "FOUNDING",
             Self::Configuration => "CFG",
             Self::Membership => "MEMBER",
+            Self::Durable => "DISK",
             Self::Live => "LIVE",
             Self::Amplification => "AMP",
             Self::Memory => "MEM",

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use haystack_core::mutation::Mutations;
 use haystack_core::node::{Event as NodeEvent, Lsn};
+use haystack_core::storage::Lane;
 use haystack_kit::{Damage, Dice, Network, Queue};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::KeyRing;
@@ -16,7 +17,8 @@ use crate::check::canons::Canons;
 use crate::check::replica::Clusters;
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
-use crate::daemon::{Daemon, Disk};
+use crate::daemon::Daemon;
+use crate::disk::StateDir;
 use crate::faults::{Fault, Nemesis};
 use crate::history::History;
 use crate::host::{Clock, Host, Process, address, resident};
@@ -42,6 +44,8 @@ pub(crate) enum Event {
     Timer { host: u16, life: u32, at: u64 },
     /// A record is on disk.
     Persisted { host: u16, life: u32, lsn: u64 },
+    /// A disk job has finished.
+    Written { host: u16, life: u32, lane: Lane },
     /// A new process begins.
     Start { host: u16, life: u32 },
     /// The next fault begins.
@@ -85,7 +89,7 @@ pub(crate) struct Cluster {
     pub(crate) queue: Queue<Event>,
     pub(crate) net: Network,
     pub(crate) hosts: Vec<Host>,
-    pub(crate) disks: Vec<Disk>,
+    pub(crate) disks: Vec<StateDir>,
     pub(crate) packets: Packets,
     pub(crate) record: Record,
     pub(crate) coverage: Coverage,
@@ -98,6 +102,10 @@ pub(crate) struct Cluster {
     pub(crate) copied: BTreeSet<NodeId>,
     /// Processes that the directory has let go of when they had given everything away.
     pub(crate) released: BTreeSet<NodeId>,
+    /// Durable nodes whose files are damaged, or that an administrator may remove. They may still run.
+    pub(crate) expendable: BTreeSet<NodeId>,
+    /// Durable nodes whose disks were rolled back.
+    pub(crate) rolled_back: BTreeSet<NodeId>,
     /// A group of which a view has begun in this turn.
     pub(crate) begun: Option<GroupId>,
     /// Hosts that are left without a process on purpose.
@@ -154,7 +162,9 @@ impl Cluster {
         let mut sim = Self {
             queue: Queue::default(),
             net,
-            disks: vec![Disk::default(); scenario.shape.daemons()],
+            disks: (0..scenario.shape.daemons())
+                .map(|at| StateDir::new(Dice::new(seed, &format!("disk {at}"))))
+                .collect(),
             packets: Packets::new(Dice::new(seed, "packets")),
             record,
             coverage: Coverage::default(),
@@ -163,6 +173,8 @@ impl Cluster {
             dead: BTreeSet::new(),
             copied: BTreeSet::new(),
             released: BTreeSet::new(),
+            expendable: BTreeSet::new(),
+            rolled_back: BTreeSet::new(),
             begun: None,
             retired: BTreeSet::new(),
             clusters: Clusters::default(),
@@ -223,10 +235,15 @@ impl Cluster {
                 }
             }
             Event::Persisted { host, life, lsn } => return self.persisted(usize::from(host), life, lsn),
+            Event::Written { host, life, lane } => {
+                if self.hosts[usize::from(host)].life == life {
+                    return self.written(usize::from(host), lane);
+                }
+            }
             Event::Start { host, life } => {
                 let host = usize::from(host);
                 if self.hosts[host].life + 1 == life {
-                    self.start(host);
+                    return self.start(host);
                 }
             }
             Event::Strike => self.strike(),
@@ -431,13 +448,20 @@ impl Cluster {
             let lsn = daemon.write(record);
             self.begin_write(at, lsn);
         }
-        self.daemon_events(&who, daemon)?;
+        let is_durable = daemon.node.id().is_durable();
+        if is_durable {
+            self.drive_disk(at, daemon)?;
+        }
+        self.daemon_events(at, &who, daemon)?;
+        if is_durable {
+            self.watch_disk(at, &daemon.node)?;
+        }
         let when =
             now + self.hosts[at].slowness * (self.scenario.cpu.turn + self.scenario.cpu.datagram * datagrams);
         let node = &mut daemon.node;
         datagrams += self.write(at, when, |buf| Some(node.poll_transmit(local, buf)?.to));
         // A replica alone decides while it sends.
-        self.daemon_events(&who, daemon)?;
+        self.daemon_events(at, &who, daemon)?;
         if !self.unjudged {
             let seen = daemon.watch.look(&who, daemon.node.groups(), &mut self.record.canons)?;
             if seen.leads {
@@ -453,10 +477,18 @@ impl Cluster {
         Ok((datagrams, daemon.node.poll_wakeup(local).map(|(due, _)| clock.when(due))))
     }
 
-    fn daemon_events(&mut self, who: &str, daemon: &mut Daemon) -> Check {
+    fn daemon_events(&mut self, at: usize, who: &str, daemon: &mut Daemon) -> Check {
         while let Some(event) = daemon.node.poll_event() {
             match event {
-                NodeEvent::Stopped { .. } => daemon.stopped = true,
+                NodeEvent::Stopped { .. } => {
+                    daemon.stopped = true;
+                    self.on_stopped(&daemon.node);
+                }
+                NodeEvent::Exit(exit) => {
+                    daemon.stopped = true;
+                    self.on_exit(who, daemon.node.id(), &exit)?;
+                }
+                NodeEvent::Sent(message) => self.on_sent(at, &daemon.node, &message)?,
                 _ if self.unjudged => {}
                 NodeEvent::Applied { group, index, kind, chain, digest, body } => {
                     self.trace.mix(chain ^ index.0);
@@ -478,7 +510,7 @@ impl Cluster {
                 }
                 // Replicas are looked at after the turn, and a directory on the same node may record the view in it.
                 NodeEvent::View(start) => self.record.canons.began(who, &start)?,
-                NodeEvent::Peer { .. } | NodeEvent::Leaves(_) | NodeEvent::Sent(_) | NodeEvent::Exit(_) => {}
+                NodeEvent::Peer { .. } | NodeEvent::Leaves(_) => {}
             }
         }
         Ok(())
@@ -527,7 +559,7 @@ impl Cluster {
         let local = host.clock.at(now);
         let Process::Daemon(daemon) = &mut host.process else { return Ok(()) };
         while let Some((number, bytes)) = daemon.writing.pop_front_if(|(number, _)| number.0 <= lsn) {
-            self.disks[at].life = Some(bytes);
+            self.disks[at].write_life(&bytes);
             daemon.node.handle_persisted(local, number);
         }
         if let Some(cluster) = self.disks[at].cluster() {
@@ -541,8 +573,12 @@ impl Cluster {
     pub(crate) fn kill(&mut self, at: usize) {
         let process = std::mem::replace(&mut self.hosts[at].process, Process::None);
         match process {
-            Process::Daemon(daemon) => {
-                self.dead.insert(daemon.node.id());
+            Process::Daemon(mut daemon) => {
+                if daemon.node.id().is_durable() {
+                    self.end_durable(at, &mut daemon);
+                } else {
+                    self.dead.insert(daemon.node.id());
+                }
                 crate::report::count_daemon(&mut self.coverage, &daemon);
                 self.disks[at].crash(daemon.writing, &mut self.dice);
             }

@@ -1,11 +1,10 @@
-//! A daemon's process and its disk.
+//! A daemon's process.
 
 use std::collections::VecDeque;
 
 use haystack_core::directory::life::{Grant, Life};
-use haystack_core::node::{Identity, Lsn, Node, Record};
-use haystack_kit::Dice;
-use haystack_wire::ids::{Boot, ClusterId, NodeId};
+use haystack_core::node::{Lsn, Node, Record};
+use haystack_core::storage::{Completion, Job};
 use haystack_wire::message::directory::FoundingList;
 
 use crate::check::maps::MapWatch;
@@ -19,6 +18,10 @@ pub(crate) struct Daemon {
     pub(crate) maps: MapWatch,
     /// Records on their way to disk, in order.
     pub(crate) writing: VecDeque<(Lsn, Vec<u8>)>,
+    /// The disk job in progress on each lane.
+    pub(crate) jobs: [Option<Job>; 2],
+    /// Finished jobs that the node has not been told of.
+    pub(crate) completions: Vec<Completion>,
     /// Lists that this process wrote a grant of: it may vote in them.
     pub(crate) granted: Vec<FoundingList>,
     /// Whether it is of a later release.
@@ -37,6 +40,8 @@ impl Daemon {
             watch: Watch::default(),
             maps: MapWatch::default(),
             writing: VecDeque::new(),
+            jobs: [None, None],
+            completions: Vec::new(),
             granted: Vec::new(),
             stopping: false,
             stopped: false,
@@ -55,43 +60,5 @@ impl Daemon {
         }
         self.writing.push_back((lsn, bytes));
         lsn
-    }
-}
-
-/// What survives a process: the life file.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Disk {
-    pub(crate) life: Option<Vec<u8>>,
-}
-
-impl Disk {
-    /// The cluster that the host belongs to, as far as is written.
-    pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        Life::decode(self.life.as_ref()?).ok()?.grant.cluster()
-    }
-
-    /// Begins a new life, on disk before the process says anything, as the daemon does.
-    pub(crate) fn begin(&mut self, name: &str, dice: &mut Dice) -> Identity {
-        let mut life = match &self.life {
-            Some(bytes) => Life::decode(bytes).expect("the simulated disk gives back what was written"),
-            None => Life::fresh(name),
-        };
-        let mut id = [0; 16];
-        id[..8].copy_from_slice(&dice.u64().to_be_bytes());
-        id[8..].copy_from_slice(&dice.u64().to_be_bytes());
-        let node = NodeId(id);
-        life.begin(node);
-        self.life = Some(life.encode());
-        Identity { node, boot: Boot(0), life }
-    }
-
-    /// The process died while these records were on their way: each replaced the file or did not, in order.
-    pub(crate) fn crash(&mut self, writing: VecDeque<(Lsn, Vec<u8>)>, dice: &mut Dice) {
-        for (_, bytes) in writing {
-            if dice.coin() {
-                return;
-            }
-            self.life = Some(bytes);
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! The nemesis: what is done to the system on purpose, and when it ends.
 
+mod disks;
 mod forgery;
 mod hosts;
 mod kinds;
@@ -28,6 +29,7 @@ enum Ongoing {
     Paused(Vec<usize>),
     SlowCpu(usize),
     SlowDisk(usize),
+    FullDisk(usize),
     SmallBuffer(usize),
     /// A host has another address, and whether it comes back.
     Moved(usize, bool),
@@ -176,6 +178,7 @@ impl Cluster {
             Ongoing::Paused(hosts) => hosts.iter().map(|at| self.hosts[*at].suffered.stalls).sum(),
             Ongoing::SlowCpu(at) => self.hosts[*at].suffered.slow_turns,
             Ongoing::SlowDisk(at) => self.hosts[*at].suffered.slow_writes,
+            Ongoing::FullDisk(_) => 0,
             Ongoing::SmallBuffer(at) => self.hosts[*at].suffered.overflows,
             Ongoing::Moved(at, _) => self.hosts[*at].suffered.missed,
         }
@@ -206,6 +209,12 @@ impl Cluster {
             | Fault::Stop
             | Fault::CrashClient => self.begin_end(fault),
             Fault::ClockJump | Fault::ClientMoves | Fault::DaemonMoves => self.begin_change(fault),
+            Fault::PowerCut
+            | Fault::Blackout
+            | Fault::AimedCut
+            | Fault::FailedSync
+            | Fault::FullDisk
+            | Fault::Rot => self.begin_disk_fault(fault),
             Fault::SlowDisk => {
                 let at = self.victim()?;
                 self.hosts[at].disk_slowness = self.nemesis.dice.magnitude(10, 1_000);
@@ -315,6 +324,7 @@ impl Cluster {
             }
             Ongoing::SlowCpu(at) => self.hosts[at].slowness = 1,
             Ongoing::SlowDisk(at) => self.hosts[at].disk_slowness = 1,
+            Ongoing::FullDisk(at) => self.disks[at].files.capacity = u64::MAX / 2,
             Ongoing::SmallBuffer(at) => self.hosts[at].buffer = self.scenario.buffer,
             Ongoing::Moved(at, true) => self.hosts[at].addr = self.hosts[at].home,
             Ongoing::Moved(_, false) => {}
@@ -344,6 +354,10 @@ impl Cluster {
             host.disk_free_at = self.queue.now();
             if let Process::Daemon(daemon) = &mut host.process {
                 // What waits for a slow disk is written now.
+                for job in daemon.jobs.iter().flatten() {
+                    let event = Event::Written { host: at as u16, life: host.life, lane: job.lane() };
+                    self.queue.push(self.queue.now() + MILLIS, event);
+                }
                 if let Some((lsn, _)) = daemon.writing.back() {
                     let event = Event::Persisted { host: at as u16, life: host.life, lsn: lsn.0 };
                     self.queue.push(self.queue.now() + MILLIS, event);

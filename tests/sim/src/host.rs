@@ -190,6 +190,14 @@ impl Host {
         }
     }
 
+    /// The daemon on it, if there is one.
+    pub(crate) fn daemon_mut(&mut self) -> Option<&mut Daemon> {
+        match &mut self.process {
+            Process::Daemon(daemon) => Some(daemon),
+            _ => None,
+        }
+    }
+
     /// The client on it, if there is one.
     pub(crate) fn actor(&self) -> Option<&Actor> {
         match &self.process {

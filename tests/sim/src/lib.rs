@@ -14,7 +14,9 @@ mod cluster;
 mod coverage;
 mod daemon;
 mod directed;
+mod disk;
 mod drill;
+mod durable;
 mod faults;
 mod founding;
 mod history;
@@ -43,6 +45,7 @@ mod wipe;
 
 pub use coverage::Coverage;
 pub use directed::Schedule;
+pub use disk::Files;
 pub use drill::Drill;
 pub use report::Report;
 pub use run::{Options, faults, run};

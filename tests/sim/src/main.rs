@@ -72,6 +72,9 @@ struct Cli {
     /// Gives the daemons memory limits that the workload reaches, and checks safety only.
     #[structopt(long, conflicts_with_all = &["storms", "founding", "churn", "steady"])]
     memory: bool,
+    /// Gives the daemons disks, and adds power cuts and disk faults. Combines with --storms, --founding and --churn.
+    #[structopt(long, conflicts_with = "views")]
+    durable: bool,
     /// Changes the views of one group under troubles, without links and nodes.
     #[structopt(long, conflicts_with_all = &["storms", "founding"])]
     views: bool,
@@ -135,6 +138,7 @@ impl Cli {
             at_most: self.at_most.clone(),
             twice: self.twice,
             profile: self.profile(),
+            durable: self.durable,
             mutations: self.broken_rules()?,
             safety_only: self.broken_rules()? != haystack_core::mutation::Mutations::none(),
             verbose: self.verbose,

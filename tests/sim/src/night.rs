@@ -14,9 +14,15 @@ use haystack_sim::{Options, Profile, Report, Soak, shrink, soak, views_soak};
 use signal_hook::consts::SIGINT;
 use structopt::StructOpt;
 
-/// Seeds in a row of each kind: whole clusters, foundings, and views of one group, by how long they take.
-const CLUSTERS: u64 = 100;
-const FOUNDINGS: u64 = 100;
+/// Seeds in a row of each kind, with and without disks, by how long they take.
+const KINDS: [(Profile, bool, u64); 5] = [
+    (Profile::Swarm, false, 100),
+    (Profile::Founding, false, 100),
+    (Profile::Swarm, true, 60),
+    (Profile::Churn, true, 40),
+    (Profile::Founding, true, 100),
+];
+/// The same for views of one group.
 const VIEWS: u64 = 1_000;
 /// Failing seeds that are cut down: each takes minutes, and many fail for one reason.
 const SHRUNK_MOST: usize = 20;
@@ -30,6 +36,9 @@ pub(crate) struct Night {
     /// Threads to run seeds on.
     #[structopt(long, default_value = "2")]
     jobs: usize,
+    /// Runs only seeds with durable daemons.
+    #[structopt(long)]
+    durable: bool,
     /// The first seed.
     #[structopt(long, default_value = "1")]
     from: u64,
@@ -73,14 +82,16 @@ impl Night {
         };
         let mut round = 0;
         while !watch.is_over() {
-            for (profile, count) in [(Profile::Swarm, CLUSTERS), (Profile::Founding, FOUNDINGS)] {
-                let options = Options { profile, ..Options::default() };
+            for (profile, durable, count) in
+                KINDS.into_iter().filter(|(_, durable, _)| *durable || !self.durable)
+            {
+                let options = Options { profile, durable, ..Options::default() };
                 let from = self.from + round * count;
                 soak((from, from + count), self.jobs, &options, &watch.total, |report| {
                     watch.on_report(&options, report)
                 });
             }
-            if !watch.is_over() {
+            if !watch.is_over() && !self.durable {
                 watch.change_views(self.from + round * VIEWS);
             }
             round += 1;

@@ -48,11 +48,15 @@ impl Cluster {
     }
 
     /// Who was let go of while it was silent, or since another says that it lives in its state directory, is restarted by
-    /// its administrator, as it asks for.
+    /// its administrator, as it asks for. A durable node does that by itself.
     pub(crate) fn restart_released(&mut self) {
         let now = self.queue.now();
         let gone = |node| self.released.contains(&node) || self.record.canons.directory().is_gone(node);
-        let released = |at: &usize| self.hosts[*at].daemon().is_some_and(|daemon| gone(daemon.node.id()));
+        let released = |at: &usize| {
+            self.hosts[*at]
+                .daemon()
+                .is_some_and(|daemon| gone(daemon.node.id()) && !daemon.node.id().is_durable())
+        };
         for at in self.daemons().filter(released).collect::<Vec<_>>() {
             self.coverage.add("churn", "let_go_of_alive", 1);
             self.kill(at);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use haystack_core::directory::life::{Grant, Life};
+use haystack_core::directory::life::Grant;
 use haystack_core::directory::placement::directory_replicas;
 use haystack_core::group::Group;
 use haystack_core::node::Node;
@@ -53,7 +53,7 @@ impl Cluster {
 
     /// The list that is founded, as far as a host's disk knows.
     fn founded_list(&self, at: usize) -> Option<FoundingList> {
-        match Life::decode(self.disks[at].life.as_ref()?).ok()?.grant {
+        match self.disks[at].life()?.grant {
             Grant::Founded { list } => Some(list),
             _ => None,
         }
@@ -61,7 +61,7 @@ impl Cluster {
 
     /// Whether a process can be lost any time, or is: also one that a copy of its state directory may have ended.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
-        self.dead.contains(&node) || self.copied.contains(&node) || self.released.contains(&node)
+        [&self.dead, &self.copied, &self.released, &self.expendable].iter().any(|lost| lost.contains(&node))
     }
 
     /// The daemons that run, paused or not, with their hosts.

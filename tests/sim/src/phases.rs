@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use haystack_kit::Rot;
 use haystack_wire::ids::GroupId;
+use haystack_wire::message::election::LEASE_MOST;
 
 use crate::check::canon::Canon;
 use crate::check::{Check, Violation, ensure};
@@ -39,6 +41,9 @@ impl Cluster {
         self.storm(until)?;
         if self.queue.now() >= until {
             return Ok(());
+        }
+        if self.scenario.storage.is_some() {
+            self.restore_power()?;
         }
         if self.scenario.founding_only {
             return self.founding_ends();
@@ -81,6 +86,10 @@ impl Cluster {
         for at in hosts {
             if self.hosts[at].daemon().is_some() {
                 self.kill(at);
+                if self.disks[at].is_durable {
+                    self.write_off(at);
+                    self.disks[at].files.rot("data/manifest", Rot::Lose, 0).ok();
+                }
                 let returns = self.queue.now() + self.dice.magnitude(20 * MILLIS, 2 * SECONDS);
                 self.start_at(at, returns);
             }
@@ -195,9 +204,14 @@ impl Cluster {
         // Large values of an old leader are still on their way, in order, before anything about a new one.
         let large = if self.scenario.load.large.0 > 0 { LARGE_BEFORE + self.backlog() } else { 0 };
         // Nobody follows another before what was lent is over.
-        let lease = self.scenario.lease.as_nanos() as u64;
+        let lease = (self.scenario.lease.as_nanos() as u64).max(self.restart_delay());
         let least = LEADER_WITHIN + lease + large + self.adoption();
         timeouts.max().map_or(least, |longest| least.max(longest.as_nanos() as u64 * 4))
+    }
+
+    /// How long a durable daemon that has just restarted promises nothing.
+    pub(crate) fn restart_delay(&self) -> u64 {
+        self.scenario.storage.map_or(0, |_| u64::from(LEASE_MOST) * MILLIS)
     }
 
     /// How long the entries that a majority lacks may take: four times what the line needs for them, since groups take turns on

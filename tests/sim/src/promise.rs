@@ -53,7 +53,9 @@ impl Cluster {
 
     fn takes_part(&self, living: &Living, node: NodeId, group: GroupId, view: ViewId) -> bool {
         let replica = living.get(&node).and_then(|at| self.replica(*at, group));
-        replica.is_some_and(|replica: &Group| replica.votes() && replica.view() >= view)
+        replica.is_some_and(|replica: &Group| {
+            replica.votes() && replica.view() >= view && replica.broadcast().is_backed()
+        })
     }
 
     /// Whether the cluster may lose the process on a host for good, once it is founded.

@@ -50,6 +50,9 @@ pub(crate) fn count_daemon(coverage: &mut Coverage, daemon: &Daemon) {
             coverage.add_all("store", store.stats().iter());
         }
     }
+    let storage =
+        node.metrics(haystack_wire::Instant::ZERO).counters.into_iter().filter(|of| of.part == "storage");
+    coverage.add_all("storage", storage.map(|of| of.counter));
     coverage.add_all("standing", [(standing(daemon), 1)].into_iter());
     coverage.add_all("fault", node.fault_counters().iter());
     let links = node.endpoint().stats();

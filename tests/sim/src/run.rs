@@ -26,6 +26,8 @@ pub struct Options {
     pub at_most: Vec<AtMost>,
     /// What the seeds are to bring forth.
     pub profile: Profile,
+    /// Whether the daemons are durable, or are converted.
+    pub durable: bool,
     /// Rules to break.
     pub mutations: Mutations,
     /// Whether a lack of progress is borne: what breaks a rule of safety often stops progress first, and that proves
@@ -60,6 +62,7 @@ pub fn faults() -> impl Iterator<Item = &'static str> {
         "churn",
         "orders",
         "rolling",
+        "conversion",
     ];
     Fault::ALL.iter().map(|fault| fault.name()).chain(network)
 }

@@ -14,6 +14,7 @@ use haystack_wire::link;
 use haystack_wire::message::election::LEASE_MOST;
 
 use crate::admin::Habits;
+use crate::durable::{Storage, add_disks};
 use crate::faults::Fault;
 use crate::run::Options;
 use crate::shape::Shape;
@@ -166,6 +167,8 @@ pub(crate) struct Scenario {
     pub(crate) early_wakeups: Ppm,
     /// Nanoseconds that a write to disk takes.
     pub(crate) disk: (u64, u64),
+    /// `None` if all daemons run in memory mode.
+    pub(crate) storage: Option<Storage>,
     /// Bytes of a socket's buffer.
     pub(crate) buffer: u64,
     pub(crate) load: Load,
@@ -229,6 +232,7 @@ impl Scenario {
             later: if enabled("versions") { dice.pick(&[0, 0, 300_000, 700_000]).unwrap_or(0) } else { 0 },
             early_wakeups: if dice.chance(200_000) && enabled("early_wakeups") { 100_000 } else { 0 },
             disk: (50 * MICROS, dice.magnitude(100 * MICROS, 30 * MILLIS)),
+            storage: None,
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),
         };
@@ -248,6 +252,9 @@ impl Scenario {
                     churn::stir(seed, false, &mut drawn, &enabled);
                 }
             }
+        }
+        if options.durable {
+            add_disks(seed, &mut drawn, &enabled);
         }
         for at_most in &options.at_most {
             at_most.apply(&mut drawn);

@@ -168,6 +168,9 @@ impl Options {
             Profile::Steady => " --steady",
             Profile::Memory => " --memory",
         };
+        if self.durable {
+            line += " --durable";
+        }
         if let Some(until) = self.until {
             line += &format!(" --until {}", until.as_secs_f64());
         }

@@ -58,7 +58,7 @@ impl Wipe {
                 sim.kill(at);
             }
             await_repair(&mut sim, "the loss of a founder")?;
-            sim.disks[at].life = None;
+            sim.wipe(at);
         }
         if self.survivors == Survivors::Restarted {
             for at in joiners.clone() {

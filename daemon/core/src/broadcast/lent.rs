@@ -56,6 +56,11 @@ impl Broadcast {
         (until > now && !mutated!(self, PromiseWhileLent)).then_some(until)
     }
 
+    /// When the latest lease that this replica has granted ends.
+    pub fn granted_until(&self) -> Option<Instant> {
+        self.lent.to.map(|_| self.lent.until)
+    }
+
     /// A Prepare that has to wait, if it has to.
     pub(super) fn must_wait(&mut self, now: Instant, from: NodeId, ballot: Ballot) -> bool {
         let waits = self.lent_until(now, from).is_some();

@@ -10,7 +10,7 @@ use haystack_wire::message::view::ViewStart;
 use haystack_wire::rng::Rng;
 use haystack_wire::storage::{Extent, Manifest, Revocation};
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, Metadata};
 use super::disk::{Disk, Error, replace, sync_dir};
 use super::job::{Job, Work};
 use super::layout::{self, DATA, DATA_NEXT, IDENTITY};
@@ -50,6 +50,13 @@ pub struct Stored {
     pub(super) overruled: BTreeMap<u64, Image>,
     pub(super) catalog: Catalog,
     pub(super) wal: Wal,
+}
+
+impl Stored {
+    /// What the node has stored apart from its replicas.
+    pub const fn metadata(&self) -> &Metadata {
+        &self.catalog.metadata
+    }
 }
 
 /// Something that [`open`] has repaired or set aside.

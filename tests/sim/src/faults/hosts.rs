@@ -57,8 +57,12 @@ impl Cluster {
             Fault::CrashNewcomer => self.nemesis.dice.pick(&self.newcomers())?,
             _ => self.victim()?,
         };
-        let keeper = (self.nemesis.keeper % self.scenario.shape.founders as u64) as usize;
-        if !self.may_lose(at) || (fault == Fault::CrashAndWipe && at == keeper) {
+        let is_allowed = if fault == Fault::CrashAndWipe {
+            self.may_lose(at) && !self.is_keeper(at)
+        } else {
+            self.may_end(at)
+        };
+        if !is_allowed {
             return None;
         }
         if fault == Fault::Stop {
@@ -67,14 +71,32 @@ impl Cluster {
                 None
             });
         }
+        let expendable =
+            self.disks[at].ledger.as_ref().map(|ledger| ledger.node).filter(|_| self.may_lose(at));
         self.kill(at);
         if fault == Fault::CrashAndWipe {
-            self.disks[at].life = None;
+            self.wipe(at);
             self.nemesis.wiped = true;
+        }
+        // An administrator may give up on a durable node, which then returns after its removal.
+        if let Some(node) = expendable
+            .filter(|_| self.scenario.admins.administrators > 0 && self.nemesis.dice.chance(300_000))
+        {
+            self.expendable.insert(node);
         }
         self.start_at(at, returns);
         self.hit(fault);
         Some(None)
+    }
+
+    pub(super) const fn is_keeper(&self, at: usize) -> bool {
+        self.nemesis.keeper % self.scenario.shape.founders as u64 == at as u64
+    }
+
+    /// Whether the process may end. A durable one always may, as it returns with its data.
+    pub(super) fn may_end(&self, at: usize) -> bool {
+        self.hosts[at].daemon().is_some_and(|daemon| daemon.node.id().is_durable() && !daemon.stopping)
+            || self.may_lose(at)
     }
 
     /// Hosts of nodes that are to get a replica and do not have it yet.
@@ -126,14 +148,14 @@ impl Cluster {
     /// Tells a daemon to end, if the cluster can spare it.
     pub(crate) fn stop(&mut self, at: usize) -> bool {
         let local = self.hosts[at].clock.at(self.queue.now());
-        if !self.may_lose(at) {
+        if !self.may_end(at) {
             return false;
         }
         self.hosts[at].stood_at = None;
         let Process::Daemon(daemon) = &mut self.hosts[at].process else { return false };
         daemon.stopping = true;
         // It is lost from now on, for the count.
-        self.dead.insert(daemon.node.id());
+        self.dead.extend(Some(daemon.node.id()).filter(|node| !node.is_durable()));
         // It cannot be stopping already.
         let _ = daemon.node.handle_command(local, Command::Stop);
         self.schedule_turn(at);
@@ -146,6 +168,10 @@ impl Cluster {
         let id = daemon.node.id();
         if self.scenario.losses == Losses::Any {
             return true;
+        }
+        // What a node that is down will return with is not known.
+        if self.daemons().any(|at| self.is_returning(at)) {
+            return false;
         }
         let spare = |replicas: &[NodeId], count: usize| {
             let lost = replicas.iter().filter(|replica| self.is_lost(**replica)).count();

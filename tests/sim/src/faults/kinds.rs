@@ -12,11 +12,12 @@ macro_rules! faults {
             /// All kinds.
             pub(crate) const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Whether it is of consensus storms or of churn only.
+            /// Whether it is of consensus storms, churn or durable daemons only.
             pub(crate) const fn is_special(self) -> bool {
                 matches!(
                     self,
                     Self::StallSource | Self::Zombie | Self::Carousel | Self::Turnover | Self::Meddle
+                        | Self::PowerCut | Self::Blackout | Self::AimedCut | Self::FailedSync | Self::FullDisk | Self::Rot
                 )
             }
 
@@ -123,4 +124,16 @@ faults! {
     Turnover = "turnover",
     /// An administrator gives an order in the middle of a change.
     Meddle = "meddle",
+    /// A durable daemon's host loses power.
+    PowerCut = "power_cut",
+    /// All durable daemons' hosts lose power at once.
+    Blackout = "blackout",
+    /// Power is lost during a start, a write, a checkpoint, or a change of views.
+    AimedCut = "aimed_cut",
+    /// A sync fails, and leaves its pages readable.
+    FailedSync = "failed_sync",
+    /// A disk has little or no space left.
+    FullDisk = "full_disk",
+    /// A file is damaged or lost.
+    Rot = "rot",
 }

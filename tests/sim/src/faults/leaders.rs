@@ -45,6 +45,7 @@ impl Cluster {
         }
         match fault {
             Fault::Turnover => return self.overturn(at),
+            Fault::AimedCut => return self.cut_aimed(at),
             Fault::Meddle => return self.hurry(at),
             _ => {}
         }

@@ -21,6 +21,7 @@ impl Cluster {
         self.begun = glance.begins;
         self.coverage.add("views", if glance.ends.is_some() { "ended" } else { "begun" }, 1);
         self.meddle();
+        self.aim_cut(at, 4 * self.scenario.disk.1);
         if self.seizes_moment(Fault::Turnover) {
             let soon = self.nemesis.dice.magnitude(MICROS, 200 * MILLIS);
             self.strike_group(group, Some(at), soon);
@@ -51,7 +52,7 @@ impl Cluster {
         }
     }
 
-    fn seizes_moment(&mut self, fault: Fault) -> bool {
+    pub(super) fn seizes_moment(&mut self, fault: Fault) -> bool {
         let weight = self.weight(fault);
         let storms = self.nemesis.begun_storm && !self.nemesis.calm;
         storms && weight > 0 && self.nemesis.dice.chance(weight * TURNOVER)
@@ -97,7 +98,7 @@ impl Cluster {
         let ongoing = match what {
             0 | 1 => {
                 let returns = self.queue.now() + self.nemesis.dice.magnitude(20 * MILLIS, 8 * SECONDS);
-                if self.hosts[at].daemon().is_none() || !self.may_lose(at) {
+                if !self.may_end(at) {
                     return;
                 }
                 self.kill(at);

@@ -54,7 +54,7 @@ impl Worker {
         }
         self.journal = Some(Box::new(journal));
         self.durability.resumed = !images.is_empty();
-        if !mutated!(self.config, NoLeaseWait) {
+        if self.durability.resumed && !mutated!(self.config, NoLeaseWait) {
             self.durability.still_until = now + Duration::from_millis(LEASE_MOST.into());
         }
         for view in lost {

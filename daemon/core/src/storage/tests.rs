@@ -1,1 +1,0 @@
-//! Storage on a simulated disk.

@@ -1,0 +1,339 @@
+//! A file system with a page cache above its medium.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::rc::Rc;
+
+use crate::Dice;
+
+#[cfg(test)]
+mod tests;
+
+const SECTOR: usize = 512;
+const ROOT: u64 = 1;
+
+/// A directory's inode, and a name in it.
+type Name = (u64, String);
+
+/// The ways in which a file can rot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rot {
+    /// One bit flips.
+    Flip,
+    /// Up to 16 sectors read as zeros.
+    Zero,
+    /// A sector is overwritten by another of the same file.
+    Misdirect,
+    /// The file loses its end.
+    Truncate,
+    /// The file disappears.
+    Lose,
+}
+
+impl Rot {
+    /// Every kind.
+    pub const ALL: [Self; 5] = [Self::Flip, Self::Zero, Self::Misdirect, Self::Truncate, Self::Lose];
+}
+
+#[derive(Clone, Debug, Default)]
+struct File {
+    cache: Rc<Vec<u8>>,
+    medium: Rc<Vec<u8>>,
+    dirty: BTreeSet<usize>,
+}
+
+impl File {
+    fn write_back(&mut self, len: usize, mut keeps: impl FnMut() -> bool) {
+        let medium = Rc::make_mut(&mut self.medium);
+        medium.resize(len, 0);
+        for sector in std::mem::take(&mut self.dirty).into_iter().filter(|_| keeps()) {
+            let range = sector * SECTOR..((sector + 1) * SECTOR).min(len).min(self.cache.len());
+            if !range.is_empty() {
+                medium[range.clone()].copy_from_slice(&self.cache[range]);
+            }
+        }
+    }
+
+    /// Any subset of the dirty sectors reaches the medium, and so may a new size.
+    fn tear(&mut self, dice: &mut Dice) {
+        let len = if dice.coin() { self.cache.len() } else { self.medium.len() };
+        let share = dice.pick(&[0, 100_000, 500_000, 900_000, 1_000_000]).unwrap_or(0);
+        self.write_back(len, || dice.chance(share));
+    }
+}
+
+/// A change of names that reaches the medium atomically.
+#[derive(Clone, Debug)]
+struct Change {
+    inode: u64,
+    from: Option<Name>,
+    to: Option<Name>,
+}
+
+impl Change {
+    fn apply(&self, names: &mut BTreeMap<Name, u64>) {
+        if let Some(from) = self.from.as_ref().filter(|from| names.get(from) == Some(&self.inode)) {
+            names.remove(from);
+        }
+        names.extend(self.to.clone().map(|to| (to, self.inode)));
+    }
+}
+
+/// A simulated file system that promises no more than POSIX does: contents are durable once their file is synced, and names
+/// once their directory is. Paths are relative, and the empty path is the root. A clone is a disk image.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    /// By inode. All other inodes are directories.
+    files: BTreeMap<u64, File>,
+    cached_names: BTreeMap<Name, u64>,
+    durable_names: BTreeMap<Name, u64>,
+    changes: Vec<Change>,
+    last_inode: u64,
+    dice: Dice,
+    /// The bytes that all files together may take.
+    pub capacity: u64,
+    /// After this many more modifying calls the process is dead, and further ones fail without an effect.
+    pub fuse: Option<u64>,
+    /// The next sync of a file fails as on Linux: its pages count as clean, and stay readable whether or not they were written.
+    pub fails_sync: bool,
+}
+
+impl Disk {
+    /// An empty disk of 1 TiB.
+    pub const fn new(dice: Dice) -> Self {
+        Self {
+            files: BTreeMap::new(),
+            cached_names: BTreeMap::new(),
+            durable_names: BTreeMap::new(),
+            changes: Vec::new(),
+            last_inode: ROOT,
+            dice,
+            capacity: 1 << 40,
+            fuse: None,
+            fails_sync: false,
+        }
+    }
+
+    /// Creates an empty file, or truncates an existing one.
+    pub fn create(&mut self, path: &str) -> io::Result<()> {
+        self.burn()?;
+        let inode = self.inode(path).or_else(|_| self.link(path))?;
+        let file = self.files.entry(inode).or_default();
+        (file.cache, file.dirty) = Default::default();
+        Ok(())
+    }
+
+    /// Creates a directory.
+    pub fn create_dir(&mut self, path: &str) -> io::Result<()> {
+        self.burn()?;
+        if self.inode(path).is_ok() {
+            Err(ErrorKind::AlreadyExists.into())
+        } else {
+            self.link(path).map(drop)
+        }
+    }
+
+    /// Writes to the cache. On a full disk, the part that fits is written.
+    pub fn write(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.burn()?;
+        let (start, size) = (offset as usize, self.size(path)? as usize);
+        let wanted = start + bytes.len();
+        let end = if wanted > size { wanted.min(size + self.free_bytes() as usize) } else { wanted };
+        if end > start {
+            let file = self.file_mut(path)?;
+            let cache = Rc::make_mut(&mut file.cache);
+            cache.resize(size.max(end), 0);
+            cache[start..end].copy_from_slice(&bytes[..end - start]);
+            file.dirty.extend(start / SECTOR..end.div_ceil(SECTOR));
+        }
+        if end < wanted { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    /// Makes a file's contents and size durable.
+    pub fn sync(&mut self, path: &str) -> io::Result<()> {
+        self.burn()?;
+        let failure = std::mem::take(&mut self.fails_sync).then(|| self.dice.fork());
+        let file = self.file_mut(path)?;
+        if let Some(mut dice) = failure {
+            file.tear(&mut dice);
+            return Err(io::Error::other("Input/output error"));
+        }
+        file.write_back(file.cache.len(), || true);
+        Ok(())
+    }
+
+    /// Makes a directory's entries durable.
+    pub fn sync_dir(&mut self, path: &str) -> io::Result<()> {
+        self.burn()?;
+        let dir = self.inode(path)?;
+        let touches = |change: &mut Change| change.from.iter().chain(&change.to).any(|name| name.0 == dir);
+        self.changes.extract_if(.., touches).for_each(|change| change.apply(&mut self.durable_names));
+        self.collect_garbage();
+        Ok(())
+    }
+
+    /// Fills `buffer` from the cache.
+    pub fn read(&self, path: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let range = offset as usize..offset as usize + buffer.len();
+        buffer.copy_from_slice(self.contents(path)?.get(range).ok_or(ErrorKind::UnexpectedEof)?);
+        Ok(())
+    }
+
+    /// A whole file, from the cache.
+    pub fn contents(&self, path: &str) -> io::Result<&[u8]> {
+        Ok(&self.files.get(&self.inode(path)?).ok_or(ErrorKind::IsADirectory)?.cache)
+    }
+
+    /// A file's size.
+    pub fn size(&self, path: &str) -> io::Result<u64> {
+        Ok(self.contents(path)?.len() as u64)
+    }
+
+    /// The names in a directory, sorted.
+    pub fn list(&self, path: &str) -> io::Result<Vec<String>> {
+        let dir = self.inode(path)?;
+        Ok(self.cached_names.keys().filter(|name| name.0 == dir).map(|name| name.1.clone()).collect())
+    }
+
+    /// Renames a file or a directory, replacing the target.
+    pub fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
+        self.burn()?;
+        let (inode, from, to) = (self.inode(from)?, Some(self.name(from)?), Some(self.name(to)?));
+        self.change(Change { inode, from, to });
+        Ok(())
+    }
+
+    /// Removes a file, or a directory entry by entry. A missing path is no error.
+    pub fn remove(&mut self, path: &str) -> io::Result<()> {
+        let Ok(inode) = self.inode(path) else { return Ok(()) };
+        self.list(path)?.iter().try_for_each(|name| self.remove(&format!("{path}/{name}")))?;
+        self.burn()?;
+        self.change(Change { inode, from: Some(self.name(path)?), to: None });
+        Ok(())
+    }
+
+    /// The inode number of a file or a directory.
+    pub fn inode(&self, path: &str) -> io::Result<u64> {
+        if path.is_empty() {
+            return Ok(ROOT);
+        }
+        self.cached_names.get(&self.name(path)?).copied().ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    /// The bytes in all files.
+    pub fn used_bytes(&self) -> u64 {
+        let files = self.cached_names.values().filter_map(|inode| self.files.get(inode));
+        files.map(|file| file.cache.len() as u64).sum()
+    }
+
+    /// The space available.
+    pub fn free_bytes(&self) -> u64 {
+        self.capacity.saturating_sub(self.used_bytes())
+    }
+
+    /// Loses the cache. Any subset of the unsynced sectors and changes of names survives.
+    pub fn cut_power(&mut self) {
+        for change in std::mem::take(&mut self.changes) {
+            if self.dice.coin() {
+                change.apply(&mut self.durable_names);
+            }
+        }
+        self.files.values_mut().for_each(|file| file.tear(&mut self.dice));
+        *self = self.synced();
+        self.collect_garbage();
+    }
+
+    /// The disk with nothing but what was synced.
+    #[must_use]
+    pub fn synced(&self) -> Self {
+        let durable = |file: &File| File {
+            cache: Rc::clone(&file.medium),
+            medium: Rc::clone(&file.medium),
+            dirty: BTreeSet::new(),
+        };
+        Self {
+            files: self.files.iter().map(|(inode, file)| (*inode, durable(file))).collect(),
+            cached_names: self.durable_names.clone(),
+            durable_names: self.durable_names.clone(),
+            last_inode: self.last_inode,
+            capacity: self.capacity,
+            ..Self::new(self.dice.clone())
+        }
+    }
+
+    /// The synced files, copied to new inodes.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let moved = |inode: u64| if inode == ROOT { ROOT } else { inode + self.last_inode };
+        let mut copy = self.synced();
+        copy.files = copy.files.into_iter().map(|(inode, file)| (moved(inode), file)).collect();
+        copy.durable_names = copy
+            .cached_names
+            .into_iter()
+            .map(|((dir, name), inode)| ((moved(dir), name), moved(inode)))
+            .collect();
+        copy.cached_names = copy.durable_names.clone();
+        copy.last_inode *= 2;
+        copy
+    }
+
+    /// Damages a file at `offset`, in the cache and on the medium.
+    pub fn rot(&mut self, path: &str, rot: Rot, offset: u64) -> io::Result<()> {
+        let (at, draw) = (offset as usize, self.dice.u64() as usize);
+        let change = Change { inode: self.inode(path)?, from: Some(self.name(path)?), to: None };
+        if rot == Rot::Lose {
+            change.apply(&mut self.durable_names);
+            self.change(change);
+            return Ok(());
+        }
+        let file = self.file_mut(path)?;
+        for bytes in [&mut file.cache, &mut file.medium].into_iter().filter(|bytes| at < bytes.len()) {
+            let (bytes, sector) = (Rc::make_mut(bytes), at / SECTOR * SECTOR);
+            let len = bytes.len();
+            match rot {
+                Rot::Flip => bytes[at] ^= 1 << (draw % 8),
+                Rot::Zero => bytes[sector..len.min(sector + SECTOR * (1 + draw % 16))].fill(0),
+                Rot::Misdirect => {
+                    let source = draw % len / SECTOR * SECTOR;
+                    bytes.copy_within(source..source + SECTOR.min(len - source.max(sector)), sector);
+                }
+                Rot::Truncate | Rot::Lose => bytes.truncate(at),
+            }
+        }
+        Ok(())
+    }
+
+    fn burn(&mut self) -> io::Result<()> {
+        if let Some(fuse) = &mut self.fuse {
+            *fuse = fuse.checked_sub(1).ok_or(ErrorKind::Interrupted)?;
+        }
+        Ok(())
+    }
+
+    fn name(&self, path: &str) -> io::Result<Name> {
+        let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+        Ok((self.inode(dir)?, name.to_owned()))
+    }
+
+    fn file_mut(&mut self, path: &str) -> io::Result<&mut File> {
+        let inode = self.inode(path)?;
+        self.files.get_mut(&inode).ok_or_else(|| ErrorKind::IsADirectory.into())
+    }
+
+    fn link(&mut self, path: &str) -> io::Result<u64> {
+        self.last_inode += 1;
+        self.change(Change { inode: self.last_inode, from: None, to: Some(self.name(path)?) });
+        Ok(self.last_inode)
+    }
+
+    fn change(&mut self, change: Change) {
+        change.apply(&mut self.cached_names);
+        self.changes.push(change);
+    }
+
+    fn collect_garbage(&mut self) {
+        let names = self.cached_names.values().chain(self.durable_names.values()).copied();
+        let used: BTreeSet<u64> = names.chain(self.changes.iter().map(|change| change.inode)).collect();
+        self.files.retain(|inode, _| used.contains(inode));
+    }
+}

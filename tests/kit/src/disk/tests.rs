@@ -1,0 +1,68 @@
+use super::*;
+
+/// A disk with the durable file `a`: two sectors of ones.
+fn disk(seed: u64) -> Disk {
+    let mut disk = Disk::new(Dice::new(seed, "disk"));
+    disk.create("a").unwrap();
+    disk.write("a", 0, &[1; 2 * SECTOR]).unwrap();
+    disk.sync("a").unwrap();
+    disk.sync_dir("").unwrap();
+    disk
+}
+
+fn outcomes<T: Ord>(run: impl Fn(&mut Disk) -> T) -> Vec<T> {
+    Vec::from_iter((0..200).map(|seed| run(&mut disk(seed))).collect::<BTreeSet<_>>())
+}
+
+#[test]
+fn a_power_cut_keeps_any_subset_of_the_unsynced_sectors() {
+    let seen = outcomes(|disk| {
+        disk.write("a", 0, &[2; 2 * SECTOR]).unwrap();
+        disk.cut_power();
+        let bytes = disk.contents("a").unwrap();
+        assert!(bytes.chunks(SECTOR).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
+        (bytes[0], bytes[SECTOR])
+    });
+    assert_eq!(seen, [(1, 1), (1, 2), (2, 1), (2, 2)]);
+}
+
+#[test]
+fn a_rename_is_atomic_and_needs_a_sync_of_its_directory() {
+    let rename = |disk: &mut Disk, syncs: bool| {
+        disk.rename("a", "b").unwrap();
+        if syncs {
+            disk.sync_dir("").unwrap();
+        }
+        disk.cut_power();
+        disk.list("").unwrap().join(" ")
+    };
+    assert_eq!(outcomes(|disk| rename(disk, false)), ["a", "b"]);
+    assert_eq!(outcomes(|disk| rename(disk, true)), ["b"]);
+}
+
+#[test]
+fn a_retried_sync_succeeds_without_writing() {
+    let seen = outcomes(|disk| {
+        disk.write("a", 0, &[2; SECTOR]).unwrap();
+        disk.fails_sync = true;
+        assert!(disk.sync("a").is_err() && disk.sync("a").is_ok());
+        assert_eq!(disk.contents("a").unwrap()[0], 2);
+        disk.synced().contents("a").unwrap()[0]
+    });
+    assert_eq!(seen, [1, 2]);
+}
+
+#[test]
+fn a_full_disk_takes_overwrites_but_no_growth() {
+    let mut disk = disk(1);
+    disk.capacity = disk.used_bytes();
+    assert!(disk.write("a", 0, &[2; SECTOR]).is_ok());
+    assert_eq!(disk.write("a", 1, &[2; 2 * SECTOR]).unwrap_err().kind(), ErrorKind::StorageFull);
+}
+
+#[test]
+fn a_copy_has_the_contents_under_other_inodes() {
+    let (disk, copy) = (disk(1), disk(1).copy());
+    assert_eq!(disk.contents("a").unwrap(), copy.contents("a").unwrap());
+    assert_ne!(disk.inode("a").unwrap(), copy.inode("a").unwrap());
+}

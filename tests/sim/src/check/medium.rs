@@ -1,0 +1,268 @@
+//! What a durable node has vouched for must be on its medium: a replay of the synced bytes alone has to back it.
+
+use std::collections::BTreeMap;
+
+use haystack_core::broadcast::Vote;
+use haystack_core::config::Config;
+use haystack_core::group::Group;
+use haystack_core::node::Node;
+use haystack_core::storage::{self, DATA};
+use haystack_kit::Disk;
+use haystack_wire::Instant;
+use haystack_wire::ids::{Ballot, Boot, GroupId, LogIndex, NodeId, Slot, ViewId};
+use haystack_wire::message::broadcast::BroadcastMessage;
+
+use super::canons::Canons;
+use super::{Check, Property, Violation, ensure};
+use crate::disk::Files;
+
+/// What a message says of its sender's replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Claim {
+    view: ViewId,
+    promised: Ballot,
+    log: (Ballot, LogIndex),
+}
+
+impl Claim {
+    pub(crate) fn of(view: ViewId, message: &BroadcastMessage) -> Option<Self> {
+        let (promised, log) = match *message {
+            BroadcastMessage::Prepare { ballot, .. } => (ballot, Default::default()),
+            BroadcastMessage::Promise { ballot, accepted_round, len, .. } => (ballot, (accepted_round, len)),
+            BroadcastMessage::Accepted { ballot, len, .. } => (ballot, (ballot, len)),
+            _ => return None,
+        };
+        Some(Self { view, promised, log })
+    }
+
+    const fn of_vote(view: ViewId, vote: Vote) -> Self {
+        Self { view, promised: vote.promised, log: (vote.accepted_round, vote.len) }
+    }
+
+    fn covers(self, other: Self) -> bool {
+        self.view > other.view
+            || self.view == other.view && self.promised >= other.promised && self.log >= other.log
+    }
+
+    fn merge(self, other: Self) -> Self {
+        if self.view == other.view {
+            Self { promised: self.promised.max(other.promised), log: self.log.max(other.log), ..self }
+        } else {
+            std::cmp::max_by_key(self, other, |claim| claim.view)
+        }
+    }
+}
+
+/// The result of a replay.
+#[derive(Debug, Default)]
+struct Medium {
+    boot: Boot,
+    /// Each replica's vote, and its last slot.
+    replicas: BTreeMap<GroupId, (Claim, Option<Slot>)>,
+    tombstones: BTreeMap<GroupId, ViewId>,
+}
+
+impl Medium {
+    fn has_left(&self, group: GroupId, view: ViewId) -> bool {
+        self.tombstones.get(&group).is_some_and(|voted| *voted >= view)
+    }
+
+    fn backs(&self, group: GroupId, claim: Claim) -> bool {
+        self.has_left(group, claim.view)
+            || self.replicas.get(&group).is_some_and(|(own, _)| own.covers(claim))
+    }
+}
+
+/// One durable node's obligations, across its restarts.
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    pub(crate) node: NodeId,
+    /// Set once its files were damaged or rolled back. Only what it says and what it resumes with is checked then.
+    pub(crate) is_damaged: bool,
+    /// Whether the medium may have changed since the last replay.
+    pub(crate) is_stale: bool,
+    medium: Medium,
+    /// The most that it has said as a voter.
+    vouched: BTreeMap<GroupId, Claim>,
+    /// Each running replica when it entered its round, and whether the medium was seen in that round.
+    rounds: BTreeMap<GroupId, (Claim, bool)>,
+    /// Replicas that were split off here and not yet seen on the medium, with their parents and first slots.
+    children: BTreeMap<GroupId, (GroupId, Slot)>,
+    /// The leases that an ended process had granted: the promise, and until when it must stand.
+    leases: BTreeMap<GroupId, (Claim, Instant)>,
+}
+
+impl Ledger {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            is_damaged: false,
+            is_stale: true,
+            medium: Medium::default(),
+            vouched: BTreeMap::new(),
+            rounds: BTreeMap::new(),
+            children: BTreeMap::new(),
+            leases: BTreeMap::new(),
+        }
+    }
+
+    /// Replays the medium if it has changed, and checks it against everything known.
+    pub(crate) fn refresh(&mut self, disk: &Disk, config: &Config) -> Check {
+        if !std::mem::take(&mut self.is_stale) || self.is_damaged {
+            return Ok(());
+        }
+        let who = &config.name;
+        let lost = |error| {
+            Violation::new(Property::Durable, format!("a power cut now would leave {who} with: {error}"))
+        };
+        let contents = storage::inspect(&mut Files(&mut disk.synced()), DATA, config).map_err(lost)?;
+        if let Some(error) = contents.damage.or(contents.lost.into_iter().next().map(|(_, error)| error)) {
+            return Err(lost(error));
+        }
+        let replicas = contents.replicas.iter().map(|image| {
+            let last = image.machine.store().map(|store| store.slots().last);
+            (image.view.group, (Claim::of_vote(image.view.view, image.log.vote()), last))
+        });
+        let retired = contents.metadata.retired.values();
+        self.medium = Medium {
+            boot: contents.manifest.boots.last().map(|mark| mark.boot).unwrap_or_default(),
+            replicas: replicas.collect(),
+            tombstones: retired.filter_map(|retired| Some((retired.group, retired.voted?.view))).collect(),
+        };
+        self.check_medium(who)
+    }
+
+    fn check_medium(&mut self, who: &str) -> Check {
+        let medium = &self.medium;
+        for (group, claim) in &self.vouched {
+            ensure!(
+                medium.backs(*group, *claim),
+                Durable,
+                "{who} has said {claim:?} in group {group}, and its medium has {:?}",
+                medium.replicas.get(group)
+            );
+        }
+        for (group, (entered, is_stored)) in &mut self.rounds {
+            let Some((own, _)) = medium.replicas.get(group) else { continue };
+            if (own.view, own.log.0) == (entered.view, entered.log.0) {
+                ensure!(
+                    own.log >= entered.log || own.log.0 == Ballot::default(),
+                    Durable,
+                    "{who} entered a round of group {group} as {entered:?}, and its medium has only {own:?}"
+                );
+                *is_stored = true;
+            }
+        }
+        self.children.retain(|child, _| !medium.replicas.contains_key(child));
+        for (child, (parent, first)) in &self.children {
+            let has_split = medium.replicas.get(parent).is_some_and(|(_, last)| *last < Some(*first));
+            ensure!(
+                !has_split,
+                Durable,
+                "the medium of {who} has the split of group {parent} without group {child}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether the medium should be replayed after each write, to see how a change reaches it.
+    pub(crate) fn is_watching(&self) -> bool {
+        !self.children.is_empty() || self.rounds.values().any(|(_, is_stored)| !is_stored)
+    }
+
+    /// Notes a message. Returns whether it is the first of its view or ballot, and not known to be backed.
+    pub(crate) fn is_news(&mut self, group: GroupId, claim: Claim, votes: bool) -> bool {
+        if votes {
+            self.vouched.entry(group).and_modify(|known| *known = known.merge(claim)).or_insert(claim);
+        }
+        !self.medium.backs(group, Claim { log: (claim.log.0, LogIndex::ZERO), ..claim })
+    }
+
+    pub(crate) fn backs(&self, group: GroupId, claim: Claim) -> bool {
+        self.is_damaged || self.medium.backs(group, claim)
+    }
+
+    /// Whether the medium has the entries below `len` of this view, or has gone beyond the view.
+    pub(crate) fn holds(&self, group: GroupId, view: ViewId, len: LogIndex) -> bool {
+        let holds = |(own, _): &(Claim, _)| own.view > view || own.log.1 >= len;
+        self.is_damaged
+            || self.medium.has_left(group, view)
+            || self.medium.replicas.get(&group).is_some_and(holds)
+    }
+
+    /// Checks a process that has just started. `gave_up` says whether it has left a group's view for good.
+    pub(crate) fn handle_start(
+        &mut self,
+        who: &str,
+        node: &Node,
+        boot: Boot,
+        gave_up: impl Fn(GroupId, ViewId) -> bool,
+    ) -> Check {
+        ensure!(
+            self.is_damaged || self.medium.boot == boot,
+            Durable,
+            "{who} runs as a boot that its medium lacks"
+        );
+        for (id, claim) in &self.vouched {
+            let own = node.groups().find(|group| group.id() == *id).map(claim_of);
+            ensure!(
+                own.is_some_and(|own| own.covers(*claim)) || gave_up(*id, claim.view),
+                Durable,
+                "{who} has said {claim:?} in group {id}, and restarts with {own:?}"
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) fn handle_exit(&mut self, now: Instant, node: &Node, has_leases: bool) {
+        (self.rounds, self.children) = Default::default();
+        self.leases.retain(|_, (_, until)| *until > now);
+        for group in node.groups().filter(|_| has_leases) {
+            if let Some(until) = group.broadcast().granted_until().filter(|until| *until > now) {
+                self.leases.insert(group.id(), (claim_of(group), until));
+            }
+        }
+    }
+
+    /// Looks at the running replicas, once their changes are handed to the log.
+    pub(crate) fn look(&mut self, who: &str, now: Instant, node: &Node, canons: &Canons) -> Check {
+        let mut count = 0;
+        for group in node.groups() {
+            count += 1;
+            let (id, own) = (group.id(), claim_of(group));
+            if let Some((lent, until)) = self.leases.get(&id) {
+                ensure!(
+                    now >= *until
+                        || own.view != lent.view
+                        || own.promised <= lent.promised
+                        || own.promised.node == lent.promised.node,
+                    Durable,
+                    "{who} promises {:?} in group {id} while a lease from before its restart runs",
+                    own.promised
+                );
+            }
+            match self.rounds.get(&id) {
+                Some((known, _))
+                    if (known.view, known.log.0) == (own.view, own.log.0) && known.log <= own.log =>
+                {
+                    continue;
+                }
+                None if own.view == ViewId(0) && group.broadcast().can_lead() => {
+                    self.children
+                        .extend(canons.get(id).and_then(|canon| canon.parent).map(|parent| (id, parent)));
+                }
+                _ => {}
+            }
+            self.rounds.insert(id, (own, false));
+        }
+        if count < self.rounds.len() {
+            self.rounds.retain(|id, _| node.groups().any(|group| group.id() == *id));
+            self.children.retain(|id, _| self.rounds.contains_key(id));
+        }
+        Ok(())
+    }
+}
+
+fn claim_of(group: &Group) -> Claim {
+    Claim::of_vote(group.view(), group.broadcast().vote())
+}
