@@ -16,6 +16,7 @@ use super::client::{
 };
 use super::{ClientMessage, PeerMessage, ReplyMessage, ServerMessage};
 use crate::codec::{Decode, DecodeError, Encode, decode_whole, encode_whole};
+use crate::storage::{CheckpointFrame, Manifest, Record};
 
 /// The same cases in every run, and no files left behind.
 fn config(cases: u32) -> ProptestConfig {
@@ -59,6 +60,9 @@ fn all_survive(bytes: &Bytes) {
     survives::<ClientMessage>(bytes);
     survives::<ServerMessage>(bytes);
     survives::<Command>(bytes);
+    survives::<Record>(bytes);
+    survives::<Manifest>(bytes);
+    survives::<CheckpointFrame>(bytes);
     assert_eq!(BorrowedWrite::of(bytes).map(owned), read::<Command>(bytes).ok().filter(is_write));
 }
 
@@ -122,6 +126,17 @@ proptest! {
     }
 
     #[test]
+    fn stored_values_come_back(
+        record in arbitrary::storage::record(),
+        manifest in arbitrary::storage::manifest(),
+        frame in arbitrary::storage::checkpoint_frame(),
+    ) {
+        there_and_back(&record);
+        there_and_back(&manifest);
+        there_and_back(&frame);
+    }
+
+    #[test]
     fn borrowed_writes_have_the_bytes_of_their_message(
         request in arbitrary::request(),
         command in arbitrary::command(),
@@ -177,7 +192,7 @@ proptest! {
 
     #[test]
     fn decoders_survive_bytes_that_start_well(
-        tags in vec(1..16_u8, 1..6),
+        tags in vec(1..23_u8, 1..6),
         bytes in vec(prop_oneof![3 => 0..4_u8, 1 => any::<u8>()], 0..120),
     ) {
         all_survive(&Bytes::from([tags, bytes].concat()));
@@ -199,7 +214,7 @@ fn decoders_survive_every_bit_of_every_kind() {
 
 #[test]
 fn unknown_kinds_are_invalid() {
-    for tag in [0, 19, 64, 255] {
+    for tag in [0, 23, 64, 255] {
         let bytes = Bytes::from(vec![tag; 64]);
         assert_eq!(read::<PeerMessage>(&bytes), Err(DecodeError::Invalid("PeerMessage")));
         assert_eq!(read::<ClientMessage>(&bytes), Err(DecodeError::Invalid("ClientMessage")));

@@ -1,7 +1,9 @@
 //! Values of every type.
 
+mod maintenance;
 mod membership;
 mod plan;
+pub(super) mod storage;
 
 use core::net::SocketAddr;
 
@@ -445,6 +447,7 @@ pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
         3 => plan::view_message().prop_map(View),
         1 => (amount(), plan::request()).prop_map(|(mark, request)| Order { mark, request }),
         1 => (amount(), plan::reply()).prop_map(|(mark, reply)| Ordered { mark, reply }),
+        4 => maintenance::peer_message(),
     ]
     .boxed()
 }
@@ -460,6 +463,7 @@ pub(super) fn client_message() -> BoxedStrategy<ClientMessage> {
         5 => request().prop_map(ClientMessage::Request),
         1 => (amount(), epoch()).prop_map(|(id, held)| ClientMessage::MapRequest { id, held }),
         1 => (amount(), admin).prop_map(|(id, request)| ClientMessage::Admin { id, request }),
+        1 => (amount(), maintenance::request()).prop_map(|(id, request)| ClientMessage::Maintain { id, request }),
     ]
     .boxed()
 }

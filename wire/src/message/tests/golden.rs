@@ -4,8 +4,10 @@
 
 mod admin;
 mod directory;
+mod maintenance;
 mod membership;
 mod plan;
+mod storage;
 
 use core::net::SocketAddr;
 
@@ -351,6 +353,7 @@ fn peers() -> Vec<(PeerMessage, String)> {
     let count = beats.len();
     peers.push((PeerMessage::Heartbeats(beats), format!("02 {count:02x} {}", bytes.join(" "))));
     peers.extend(membership::peers());
+    peers.extend(maintenance::peers());
     let view = |(message, bytes)| (PeerMessage::View(message), format!("0c {bytes}"));
     peers.extend(plan::views().into_iter().map(view));
     let order = |(request, bytes)| (PeerMessage::Order { mark: 77, request }, format!("0d 404d {bytes}"));
@@ -364,14 +367,22 @@ fn borrowed<T>(samples: Vec<(T, String)>) -> Vec<(T, &'static str)> {
     samples.into_iter().map(|(value, bytes)| (value, &*bytes.leak())).collect()
 }
 
-/// The bytes of all samples that are whole messages or commands.
+/// The bytes of all samples that are whole messages, commands or stored values.
 pub(super) fn all_bytes() -> Vec<Bytes> {
     let outcomes = outcomes().into_iter().map(|(_, bytes)| unhex(&format!("01 404d 00 {bytes}")));
     let commands = commands().into_iter().map(|(_, bytes)| unhex(bytes));
     let requests = requests().into_iter().map(|(_, bytes)| unhex(bytes));
     let servers = servers().into_iter().map(|(_, bytes)| unhex(&bytes));
     let peers = peers().into_iter().map(|(_, bytes)| unhex(&bytes));
-    outcomes.chain(commands).chain(requests).chain(servers).chain(peers).map(Bytes::from).collect()
+    let rest = maintenance::clients().into_iter().map(|(_, bytes)| unhex(&bytes)).chain(storage::all_bytes());
+    outcomes
+        .chain(commands)
+        .chain(requests)
+        .chain(servers)
+        .chain(peers)
+        .chain(rest)
+        .map(Bytes::from)
+        .collect()
 }
 
 #[test]
@@ -423,7 +434,7 @@ fn commands_have_these_bytes() {
 #[test]
 fn requests_have_these_bytes() {
     check(&requests());
-    has_all_kinds(&requests(), 0, 3);
+    has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 4);
     has_all_kinds(&requests()[..4], 5, 3);
 }
 
@@ -445,5 +456,5 @@ fn answers_have_these_bytes() {
 fn peers_have_these_bytes() {
     let samples = borrowed(peers());
     check(&samples);
-    has_all_kinds(&samples, 0, 18);
+    has_all_kinds(&samples, 0, 22);
 }

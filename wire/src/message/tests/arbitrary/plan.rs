@@ -16,7 +16,7 @@ fn range() -> impl Strategy<Value = SlotRange> {
     (slot(), slot()).prop_map(|(first, last)| SlotRange { first, last })
 }
 
-fn start() -> BoxedStrategy<ViewStart> {
+pub(super) fn start() -> BoxedStrategy<ViewStart> {
     (group(), history(), view(), replicas(), index(), any::<u64>(), option::of(range()))
         .prop_map(|(group, history, view, replicas, start, chain, slots)| ViewStart {
             group,

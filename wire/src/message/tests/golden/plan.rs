@@ -9,7 +9,7 @@ use crate::message::view::{Change, Division, GroupReport, Progress, StopSign, Vi
 const PLAN: PlanId = PlanId(200);
 const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(0x1fff) };
 
-fn start(slots: Option<SlotRange>) -> ViewStart {
+pub(super) fn start(slots: Option<SlotRange>) -> ViewStart {
     ViewStart {
         group: GROUP,
         history: HistoryId(1),
@@ -21,7 +21,7 @@ fn start(slots: Option<SlotRange>) -> ViewStart {
     }
 }
 
-const START: &str = "05 01 02 02 aa*16 bb*16 4064 c4*8 01 0000 1fff";
+pub(super) const START: &str = "05 01 02 02 aa*16 bb*16 4064 c4*8 01 0000 1fff";
 const START_OF_DIRECTORY: &str = "05 01 02 02 aa*16 bb*16 4064 c4*8 00";
 
 pub(super) fn views() -> Vec<(ViewMessage, String)> {
