@@ -180,12 +180,18 @@ fn init_writes_what_hosts_need_and_nothing_over_what_is_there() {
     assert_eq!((mode("haystackd.toml"), mode("cluster.key"), mode("admin.key")), (0o644, 0o640, 0o600));
     let config = fs::read_to_string(dir.path().join("haystackd.toml")).unwrap();
     assert!(config.contains("founders = [\"n1.example\", \"n2.example\", \"n3.example\"]"), "{config}");
+    assert!(config.lines().any(|line| line == "durable = true"), "{config}");
     refused(&["10.0.0.1"], "haystackd.toml already exists");
     refused(&["--join", "10.0.0.1"], "haystackd.toml already exists");
     assert_eq!(fs::read_to_string(dir.path().join("haystackd.toml")).unwrap(), config);
 
     fs::remove_file(dir.path().join("haystackd.toml")).unwrap();
     refused(&["10.0.0.1"], "cluster.key already exists");
+
+    let other = dir.path().join("other");
+    assert!(ctl(&["init", "--dir", other.to_str().unwrap(), "--in-memory", "127.0.0.1"]).status.success());
+    let config = fs::read_to_string(other.join("haystackd.toml")).unwrap();
+    assert!(!config.lines().any(|line| line.starts_with("durable")), "{config}");
 }
 
 #[test]

@@ -17,6 +17,9 @@ pub(crate) struct Init {
     /// Create the config for a node that joins an existing cluster; requires that cluster's `cluster.key`
     #[structopt(long)]
     pub(crate) join: bool,
+    /// Keep data in memory only, instead of writing `durable = true`. A restart then discards the node's replicas
+    #[structopt(long)]
+    pub(crate) in_memory: bool,
     /// Output directory
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,

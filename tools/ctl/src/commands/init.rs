@@ -118,6 +118,12 @@ fn config(asked: &Init) -> Result<String, Failure> {
         Some(port) if !asked.join && port != DEFAULT_PORT => format!("[::]:{port}"),
         _ => "[::]".to_owned(),
     };
+    // Without the key, the file also suits the first release.
+    let storage = if asked.in_memory {
+        "# Data is kept in memory only. Set `durable = true` to keep it on disk.\n"
+    } else {
+        "# Keep data on disk, so that acknowledged writes survive a power cut of all hosts.\ndurable = true\n"
+    };
     Ok(format!(
         "# Configuration of haystackd. The manual page haystackd(8) explains all keys.\n\n\
          # {what}\n\
@@ -125,6 +131,7 @@ fn config(asked: &Init) -> Result<String, Failure> {
          # Listen on all addresses of this host.\n\
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
+         {storage}\n\
          # Prometheus metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
          metrics = \"127.0.0.1:9742\"\n",
         list.join(", ")
