@@ -24,7 +24,7 @@ use haystack_wire::ids::{Ballot, ClusterId, LinkEnd, NodeId};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{Endpoint, LinkId, Transmit};
 use haystack_wire::message::admin::Status;
-use haystack_wire::message::client::{Refusal, Request};
+use haystack_wire::message::client::Request;
 use haystack_wire::message::directory::{PartitionMap, Standing};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
@@ -396,19 +396,15 @@ impl Node {
         }
         let decoded = batch::read(bytes, |message| {
             match message {
-                ClientMessage::Request(request)
-                    if self
-                        .worker
-                        .mode()
-                        .restore
-                        .is_some_and(|restore| self.transport.id_of(link) != Some(restore.client)) =>
-                {
-                    self.worker.refuse(Requester::Client(link).reply_to(now), request, Refusal::NotReady);
-                    self.drain_worker(now);
-                }
                 ClientMessage::Request(request) => {
                     self.router.count_request();
-                    self.on_request(now, Requester::Client(link), rights, request);
+                    match self.worker.restore_refusal(|| self.transport.id_of(link)) {
+                        None => self.on_request(now, Requester::Client(link), rights, request),
+                        Some(refusal) => {
+                            self.worker.refuse(Requester::Client(link).reply_to(now), request, refusal);
+                            self.drain_worker(now);
+                        }
+                    }
                 }
                 _ if is_batch => return Err(DecodeError::Invalid("batch")),
                 _ if !self.router.admits_query(&mut self.transport, link, rights, message) => {}

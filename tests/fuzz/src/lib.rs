@@ -1,6 +1,7 @@
 //! What the fuzz targets do with their input. No libFuzzer here: the workspace's tests include these modules and
 //! run the seeds through them.
 
+pub mod backup_file;
 pub mod config_file;
 pub mod core;
 pub mod link;
@@ -22,8 +23,9 @@ mod haystackd {
 #[allow(dead_code, reason = "the targets need a part of it")]
 #[path = "../../../tools/ctl/src"]
 mod haystackctl {
+    pub(crate) mod archive;
     pub(crate) mod lines;
 }
 
-use haystackctl::lines;
+use haystackctl::{archive, lines};
 use haystackd::{background, config, error, life, logging, random};

@@ -220,9 +220,9 @@ impl fmt::Display for Reason<'_> {
             }
             Refusal::Overloaded => f.write_str("the partition is overloaded; try again later"),
             Refusal::Full => f.write_str(
-                "the memory limit is reached on a node that holds this partition (`haystackctl status` shows \
-                 which): delete keys, add nodes, or raise `memory_limit` on that node. Keys, values, sessions and \
-                 cached replies count towards it",
+                "the memory limit is reached or the disk is full on a node that holds this partition (`haystackctl \
+                 status` shows which): delete keys, add nodes, or raise `memory_limit` or free disk space on that \
+                 node. Keys, values, sessions and cached replies count towards the memory limit",
             ),
             Refusal::TooLarge { limit } => write!(
                 f,
@@ -230,7 +230,7 @@ impl fmt::Display for Reason<'_> {
                  configuration"
             ),
             Refusal::OutOfWindow => f.write_str("the operation's sequence number is outside its session's window"),
-            Refusal::NotReady => f.write_str("the cluster is not ready; see `haystackctl status`"),
+            Refusal::NotReady => f.write_str("the cluster is not ready: the partition has no leader yet, or a restore is unfinished; see `haystackctl status`"),
             Refusal::Forbidden => f.write_str("permission denied: the key file does not allow this operation"),
             Refusal::HistoryForked { history } => write!(f, "the partition was recovered (history {history})"),
             Refusal::TooFewReplicas { answer, needed } => write!(

@@ -1,6 +1,7 @@
 //! The command line.
 
 mod admin;
+mod backup;
 mod init;
 mod key;
 mod load;
@@ -25,6 +26,7 @@ pub(crate) use admin::{
     Abort, Config, ConfigCommand, How, Keep, Leave, Plans, Rebalance, Recover, Remove, Replace, RollingCheck,
     Set, SetCommand, Split, TransferLeader, Upgrade,
 };
+pub(crate) use backup::{Backup, Restore};
 pub(crate) use init::Init;
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
 pub(crate) use load::{Format, Load};
@@ -60,7 +62,7 @@ pub(crate) struct Options {
     /// Cluster name [default: haystack]
     #[structopt(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Timeout, such as 500ms or 2min; per operation for `load` and `dump` [default: 10s; with `--wait`, only for the
+    /// Timeout, such as 500ms or 2min; per operation for `load`, `dump`, `backup` and `restore` [default: 10s; with `--wait`, only for the
     /// first response]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = timeout), allow_hyphen_values = true)]
     pub(crate) timeout: Option<Duration>,
@@ -103,6 +105,10 @@ pub(crate) enum Command {
     Load(Load),
     /// Export all keys and values in a format that `load` reads
     Dump(Plain),
+    /// Write all keys and values to a checksummed file, or verify such a file
+    Backup(Backup),
+    /// Fill a new, empty cluster from a backup; run it again to resume
+    Restore(Restore),
     /// Move all replicas off a node so that it can be retired
     Drain(Leave),
     /// Cancel the drain of a node
@@ -135,7 +141,7 @@ pub(crate) enum Command {
     Init(Init),
     /// Create and rotate encryption keys
     Key(Key),
-    /// Bootstrap a new, empty cluster after all nodes were lost
+    /// Bootstrap a new, empty cluster after the data of all nodes was lost
     Found(Found),
 }
 
@@ -369,7 +375,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// What may be meant by what starts with a dash.
-const FLAGS: [&str; 29] = [
+const FLAGS: [&str; 31] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -395,14 +401,16 @@ const FLAGS: [&str; 29] = [
     "--accept-empty",
     "--join",
     "--dir",
+    "--in-memory",
     "--format",
     "--delimiter",
     "--header",
     "--no-header",
+    "--verify",
 ];
 
 /// The names of the commands.
-const COMMANDS: [&str; 30] = [
+const COMMANDS: [&str; 32] = [
     "get",
     "put",
     "delete",
@@ -416,6 +424,8 @@ const COMMANDS: [&str; 30] = [
     "wait",
     "load",
     "dump",
+    "backup",
+    "restore",
     "drain",
     "keep",
     "remove",
@@ -438,7 +448,7 @@ const COMMANDS: [&str; 30] = [
 impl Command {
     /// Whether it is done here, and no daemon is asked.
     pub(crate) const fn is_local(&self) -> bool {
-        matches!(self, Self::Init(_) | Self::Key(_))
+        matches!(self, Self::Init(_) | Self::Key(_) | Self::Backup(Backup { verify: true, .. }))
     }
 
     /// The options after the command's name. clap hands global options down, and never up.
@@ -457,6 +467,8 @@ impl Command {
             | Self::Dump(Plain { options })
             | Self::Wait(Wait { options, .. })
             | Self::Load(Load { options, .. })
+            | Self::Backup(Backup { options, .. })
+            | Self::Restore(Restore { options, .. })
             | Self::Drain(Leave { options, .. })
             | Self::Keep(Keep { options, .. })
             | Self::Remove(Remove { options, .. })

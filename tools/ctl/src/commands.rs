@@ -1,6 +1,7 @@
 //! The commands.
 
 mod ask;
+mod backup;
 mod config;
 mod coordinator;
 mod dump;
@@ -13,15 +14,18 @@ mod key;
 mod load;
 mod locate;
 mod members;
+mod meter;
 mod node;
 mod orders;
 mod partitions;
 mod plans;
 mod recover;
+mod restore;
 mod rolling;
 mod status;
 mod until;
 mod upgrade;
+mod walk;
 mod write;
 
 use crate::cli::Command;
@@ -47,6 +51,8 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Wait(_) => status::wait_ready(context),
         Command::Load(asked) => load::load(asked, context),
         Command::Dump(_) => dump::dump(context),
+        Command::Backup(asked) => backup::backup(asked, context),
+        Command::Restore(asked) => restore::restore(asked, context),
         Command::Drain(asked) => orders::drain(asked, context),
         Command::Keep(asked) => orders::keep(asked, context),
         Command::Remove(asked) => orders::remove(asked, context),

@@ -101,9 +101,13 @@ impl Failure {
         let asked = || format!("(contacted {}, timeout {:?})", how.addresses.join(", "), how.timeout);
         let message = match error {
             Error::Unreachable(Wait::Connection) => nobody(how),
-            Error::Refused(Refusal::NotLeader | Refusal::NotReady) => {
+            Error::Refused(Refusal::NotLeader) => {
                 format!("no leader of the partition answered in time {}; {STATUS_TELLS}", asked())
             }
+            Error::Refused(Refusal::NotReady) => format!(
+                "no leader of the partition answered in time, or a restore is unfinished {}; {STATUS_TELLS}",
+                asked()
+            ),
             Error::Unreachable(_) | Error::Timeout(_) => format!("{error} {}; {STATUS_TELLS}", asked()),
             Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. }) => {
                 format!("refused: {error}")

@@ -3,6 +3,7 @@
 //! Data goes to standard output, words for people to standard error. The commands, the JSON shapes and the exit
 //! statuses are described in `docs/reference/json.md` and `docs/reference/errors.md`.
 
+mod archive;
 mod cli;
 mod clock;
 mod commands;
@@ -10,6 +11,10 @@ mod context;
 mod failure;
 mod lines;
 mod output;
+#[cfg(test)]
+#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
+#[path = "../../../tests/fuzz/src/seeds.rs"]
+mod seeds;
 mod units;
 
 use std::process::ExitCode;

@@ -40,7 +40,7 @@ pub enum Maintenance {
 pub struct Restore {
     /// Identifies the backup.
     pub backup: u64,
-    /// The highest history of the cluster that the backup was taken from.
+    /// The highest history of the backup's cluster, and of this one when the restore began.
     pub history: HistoryId,
     /// The only client that is served.
     pub client: NodeId,

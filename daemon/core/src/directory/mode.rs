@@ -46,6 +46,8 @@ pub fn next_mode(
                 return Err("the restore of another backup is unfinished: complete it, or use a new cluster"
                     .to_owned());
             }
+            // Only partitions that this restore has found empty may be above its history.
+            let history = mode.restore.map_or(history.max(map.newest_history()), |restore| restore.history);
             if history > HISTORY_MAX {
                 return Err(format!("the backup's history {history} is above the limit of {HISTORY_MAX}"));
             }

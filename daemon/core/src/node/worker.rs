@@ -8,6 +8,7 @@ mod integrity;
 mod memory;
 mod reconfiguration;
 mod recovery;
+mod restore;
 mod snapshots;
 mod timers;
 
@@ -64,6 +65,8 @@ pub(super) struct Worker {
     tombstones: BTreeMap<GroupId, (HistoryId, ViewId)>,
     /// Published by control.
     mode: ClusterMode,
+    /// The latest clients whose restore was taken over, oldest first.
+    superseded: Vec<NodeId>,
     /// `None` in memory mode.
     journal: Option<Box<Journal>>,
     durability: Durability,
@@ -92,6 +95,7 @@ impl Worker {
             remote_views: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             mode: ClusterMode::default(),
+            superseded: Vec::new(),
             journal: None,
             durability: Durability::default(),
             integrity: Integrity::default(),
@@ -317,10 +321,6 @@ impl Worker {
         self.schedule_memory_review();
         self.check_integrity(now);
         self.check_storage(now);
-    }
-
-    pub(super) const fn set_mode(&mut self, mode: ClusterMode) {
-        self.mode = mode;
     }
 
     pub(super) const fn mode(&self) -> &ClusterMode {

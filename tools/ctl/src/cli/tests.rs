@@ -196,7 +196,7 @@ fn the_commands_that_administrators_are_told_exist() {
     assert!(lines.len() > 20);
     for line in lines {
         // What the shell does with the output is not ours.
-        asked(line.split(" >").next().unwrap());
+        asked(line.split(['>', '|']).next().unwrap().trim_end());
     }
 }
 

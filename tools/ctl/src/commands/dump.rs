@@ -1,23 +1,17 @@
 //! `dump`: writes all keys and values as `load` reads them.
 //!
-//! Partition after partition, and within one in the order of keys. Each page is one linearizable read; pages of one
-//! partition are read one after the other, so that a key that is written meanwhile appears with its value at the time
-//! of its page. A partition that becomes two in the meantime is read on as two, from the same key: so each key is there
-//! once.
+//! Partition after partition, and within one in the order of keys.
 
 use std::io::{self, IsTerminal as _, Write};
 
-use bytes::Bytes;
-use haystack_client::{Error, Page, SlotRange, Usage};
+use haystack_client::{Error, SlotRange};
 use indicatif::ProgressBar;
 
+use super::walk::{Order, Pages, Walk, slots_of};
 use crate::clock::now;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::{lines, output};
-
-/// Bytes of keys and values of a page, about: 256 KiB, a few milliseconds of a daemon's time.
-const PAGE_BYTES: u32 = 256 * 1024;
 
 /// Writes all keys and values.
 ///
@@ -27,18 +21,11 @@ pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
     let start = now();
     let mut connection = context.open()?;
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
-    let parts: Vec<SlotRange> = map.partitions.iter().map(|partition| partition.slots()).collect();
     let bar = progress();
     let mut tally = Tally::default();
     let ended = write_all(
-        &parts,
-        |asked| match asked {
-            Asked::Page(slots, after) => connection.scan(slots, after, PAGE_BYTES).map(Told::Page),
-            Asked::Partitions => {
-                let map = connection.map()?;
-                Ok(Told::Partitions(map.partitions.iter().map(|partition| partition.slots()).collect()))
-            }
-        },
+        &slots_of(&map),
+        &mut connection,
         context.json,
         &mut io::stdout().lock(),
         &mut tally,
@@ -100,22 +87,6 @@ enum Ended {
     Cluster(SlotRange, Error),
 }
 
-/// What the cluster is asked.
-#[derive(Debug)]
-enum Asked {
-    /// The next page of a partition, after a key.
-    Page(SlotRange, Option<Bytes>),
-    /// The slots of all partitions, by the newest map.
-    Partitions,
-}
-
-/// What it says.
-#[derive(Debug)]
-enum Told {
-    Page(Page),
-    Partitions(Vec<SlotRange>),
-}
-
 impl From<io::Error> for Ended {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe { Self::PipeClosed } else { Self::Output(error) }
@@ -125,7 +96,7 @@ impl From<io::Error> for Ended {
 /// Writes the pages of all partitions.
 fn write_all(
     parts: &[SlotRange],
-    mut ask: impl FnMut(Asked) -> Result<Told, Error>,
+    pages: &mut impl Pages,
     json: bool,
     out: &mut impl Write,
     tally: &mut Tally,
@@ -133,23 +104,8 @@ fn write_all(
 ) -> Result<(), Ended> {
     let mut text = Vec::new();
     let mut writer = lines::DumpWriter::default();
-    // What is left, the next one last, and after which key.
-    let mut left: Vec<(SlotRange, Option<Bytes>)> = parts.iter().rev().map(|part| (*part, None)).collect();
-    while let Some((part, after)) = left.pop() {
-        let failed = |error| Ended::Cluster(part, error);
-        let page = match ask(Asked::Page(part, after.clone())) {
-            Ok(Told::Page(page)) => page,
-            Err(Error::Usage(Usage::NoPartition { .. })) => {
-                let Told::Partitions(now) = ask(Asked::Partitions).map_err(failed)? else {
-                    return Err(failed(no_answer()));
-                };
-                let halves = halves(part, &now).ok_or_else(|| failed(grown()))?;
-                left.extend(halves.into_iter().rev().map(|half| (half, after.clone())));
-                continue;
-            }
-            Ok(Told::Partitions(_)) => return Err(failed(no_answer())),
-            Err(error) => return Err(failed(error)),
-        };
+    let mut walk = Walk::new(parts, Order::Sequential);
+    while let Some((_, page)) = walk.next(pages).map_err(|(slots, error)| Ended::Cluster(slots, error))? {
         text.clear();
         for pair in &page.pairs {
             if json {
@@ -161,38 +117,10 @@ fn write_all(
         }
         out.write_all(&text)?;
         tally.keys += page.pairs.len() as u64;
-        if page.more {
-            // Without a pair the same page would be asked for for ever, and to stop here would leave the rest out.
-            let last = page.pairs.last().ok_or_else(|| failed(empty_page()))?;
-            left.push((part, Some(last.key.clone())));
-        } else {
-            tally.parts += 1;
-        }
+        tally.parts += usize::from(!page.more);
         progress(tally);
     }
     Ok(out.flush()?)
-}
-
-/// The partitions that have the slots of an earlier one now; none if one of them has others as well.
-fn halves(part: SlotRange, now: &[SlotRange]) -> Option<Vec<SlotRange>> {
-    let halves: Vec<SlotRange> =
-        now.iter().copied().filter(|half| half.first <= part.last && part.first <= half.last).collect();
-    let fit = halves.first()?.first == part.first && halves.last()?.last == part.last;
-    fit.then_some(halves)
-}
-
-fn grown() -> Error {
-    Error::Protocol("a recovery merged its slots into a larger partition: run the dump again".into())
-}
-
-fn no_answer() -> Error {
-    Error::Protocol("the response does not match the request".into())
-}
-
-fn empty_page() -> Error {
-    Error::Protocol(
-        "empty page before the end of the scan; check that haystackd and haystackctl versions match".into(),
-    )
 }
 
 #[cfg(test)]

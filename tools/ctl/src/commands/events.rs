@@ -18,6 +18,7 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use follow::{Follower, Source, Told};
+pub(crate) use show::time;
 
 /// Time between two questions while events are followed (judgement: below what people notice).
 const PERIOD: Duration = Duration::from_millis(200);
@@ -65,7 +66,7 @@ pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
 fn tell(told: &Told, follower: &Follower, as_json: bool) -> Result<(), Failure> {
     match told {
         Told::Event { seen_by, record } => {
-            let time = show::time(wall(), record.age_ms);
+            let time = time(wall(), record.age_ms);
             if as_json {
                 output::json(&show::json(record, &time, seen_by, follower.names()))
             } else {

@@ -1,4 +1,4 @@
-//! `found --abandon-old-data`: after all daemons of a cluster were lost at once, the new processes find in their life
+//! `found --abandon-old-data`: after all daemons of a cluster in memory mode were lost at once, the new processes find in their life
 //! files that they belonged to a cluster, and wait for it. This tells every one of them to give it up.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};

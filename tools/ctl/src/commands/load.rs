@@ -21,8 +21,10 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use detect::Parser;
-use engine::Engine;
+pub(super) use engine::{Engine, Watcher};
+pub(super) use input::{Batch, Content, Line};
 use progress::Progress;
+pub(super) use report::Report;
 
 /// Puts every record of a file, and says what it did.
 ///

@@ -54,6 +54,12 @@ pub(crate) fn remove(asked: &Remove, context: &Context) -> Result<Exit, Failure>
     let desk = Desk::open(context)?;
     let node = find_silent_node(&desk.view, &asked.node)?;
     let goal = desk.without(node);
+    if status::can_return(&desk.view, node) {
+        say(&format!(
+            "{} is durable: if it is started after its removal, it sets its data aside and joins as a new, empty node",
+            desk.view.name_of(node)
+        ));
+    }
     let order = Order::Remove { node, accept_data_loss: asked.accept_data_loss };
     desk.order(order, asked.how, &goal)
 }

@@ -10,7 +10,7 @@ use haystack_wire::message::admin::{NodeStatus, ReplicaReport};
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
-use super::status::{View, look};
+use super::status::{View, can_return, look};
 use crate::cli::Recover;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -64,6 +64,9 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
             None => "the directory and every partition have a majority of their replicas".to_owned(),
         };
         return Err(Failure::new(Exit::Refused, format!("{what}: there is nothing to recover")));
+    }
+    if asked.apply || context.json {
+        durable_warning(&view, &lost).iter().for_each(|warning| say(warning));
     }
     if !asked.apply {
         if context.json {
@@ -195,16 +198,39 @@ fn silent(view: &View, group: &GroupStatus) -> Vec<String> {
     silent.map(called).collect()
 }
 
+/// The warning about missing nodes that have their replicas on disk, if there are any.
+fn durable_warning(view: &View, lost: &[Lost<'_>]) -> Option<String> {
+    let absent = lost.iter().flat_map(|lost| &lost.group.replicas).filter(|replica| replica.report.is_none());
+    let stopped = absent.filter(|replica| can_return(view, replica.node));
+    let names: BTreeSet<String> = stopped.map(|replica| view.name_of(replica.node)).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "warning: these nodes are durable, so starting them instead loses nothing: {}. After a recovery, an old \
+             majority that boots without reaching the recovered nodes can still take writes, which are discarded \
+             later. Keep them stopped until they can reach this cluster, or empty their state directories",
+            Vec::from_iter(names).join(", ")
+        )
+    })
+}
+
 /// What it means, and what to do.
 fn explain(view: &View, lost: &[Lost<'_>], asked: Option<GroupId>) {
     let missing: BTreeSet<String> = lost.iter().flat_map(|lost| silent(view, lost.group)).collect();
     let missing = missing.into_iter().collect::<Vec<_>>().join(", ");
     let groups = count(lost.len() as u64, "group");
     say(&format!("{groups} without a majority: writes fail, and only `get --stale` can read"));
+    let absent =
+        || lost.iter().flat_map(|lost| &lost.group.replicas).filter(|replica| replica.report.is_none());
+    let memory = if absent().all(|replica| replica.node.is_durable()) {
+        ""
+    } else {
+        " A daemon in memory mode that exited or was restarted has lost its data."
+    };
     say(&format!(
-        "Missing replicas: {missing}. A daemon that exited or was restarted has lost its data. If any are only \
-         disconnected or paused, bring them back first: with a majority, no recovery is needed"
+        "Missing replicas: {missing}.{memory} If any are only disconnected or paused, bring them back first: with a \
+         majority, no recovery is needed"
     ));
+    durable_warning(view, lost).iter().for_each(|warning| say(warning));
     let which = asked.map_or(String::new(), |group| match group {
         GroupId::DIRECTORY => " directory".to_owned(),
         group => format!(" {group}"),
@@ -295,7 +321,8 @@ mod tests {
     use haystack_wire::ids::ViewId;
     use haystack_wire::message::admin::ReplicaStatus;
 
-    use super::super::status::tests::{node, status_of, view_of};
+    use super::super::status::durable;
+    use super::super::status::tests::{node, status_of, view_of, without};
     use super::*;
 
     /// A view of a partition that nobody leads, with replicas by their numbers and the views that they report.
@@ -316,6 +343,17 @@ mod tests {
 
     fn heir(view: &View) -> Option<NodeId> {
         judge(view, &view.groups[1]).map(|lost| lost.heir)
+    }
+
+    #[test]
+    fn stopped_durable_nodes_are_named_in_a_warning() {
+        let warning = |numbers| {
+            let view = view_of([durable(without(without(status_of(1), 2), 3), numbers)]);
+            durable_warning(&view, &lost(&view, None))
+        };
+        assert_eq!(warning(&[1]), None);
+        let warning = warning(&[1, 2, 3]).unwrap();
+        assert!(warning.contains("loses nothing: n2, n3.") && warning.contains("can still take writes"));
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub(crate) fn rolling_check(asked: &RollingCheck, context: &Context) -> Result<E
     let waited = if asked.wait {
         wait(&Goal::Restart, &mut connection, context)?
     } else {
-        match Watch::default().look(&Goal::Restart, &mut connection, context) {
+        match Watch::look_twice(&Goal::Restart, &mut connection, context) {
             Seen::Reached => Waited::Reached,
             Seen::Left(left, plans, _) => Waited::Open(left.missing(&plans)),
             Seen::Revoked(why) | Seen::Nothing(why) => Waited::Open(vec![why]),

@@ -4,9 +4,10 @@
 mod goal;
 mod progress;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use haystack_client::{Connection, NodeId};
+use haystack_client::{Connection, GroupId, LogIndex, NodeId};
 use haystack_wire::ids::{ClusterId, Epoch};
 use haystack_wire::message::plan::{Order, Plans};
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use super::status::{View, look};
 use crate::clock::{Limit, now, pause};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
+use crate::output::count;
 use crate::units;
 pub(crate) use goal::{Goal, Left};
 use progress::Progress;
@@ -123,6 +125,8 @@ pub(crate) struct Watch {
     was_in_force: bool,
     /// How many looks in a row have shown that it is dropped.
     dropped: usize,
+    /// Each group's decided index at the previous look.
+    decided: BTreeMap<GroupId, LogIndex>,
 }
 
 impl Watch {
@@ -167,6 +171,7 @@ impl Watch {
             return Seen::Revoked(goal.revoked());
         }
         self.was_in_force = is_in_force;
+        let behind = if *goal == Goal::Restart { self.behind(view) } else { Vec::new() };
         match goal.left(view, &plans) {
             Some(left) => {
                 let bytes = super::plans::sum(view, &plans);
@@ -176,7 +181,40 @@ impl Watch {
                 let left = Left { steps: 1, what: vec!["leaders are being rebalanced".to_owned()] };
                 Seen::Left(left, plans, (0, 0))
             }
+            None if !behind.is_empty() => {
+                Seen::Left(Left { steps: behind.len(), what: behind }, plans, (0, 0))
+            }
             None => Seen::Reached,
+        }
+    }
+
+    /// The nodes that have not caught up. A restarted durable node keeps its id and reports its replicas at once, however
+    /// old they are. Under load every replica lags a little, so it need only have what was decided at the previous look.
+    fn behind(&mut self, view: &View) -> Vec<String> {
+        let mut nodes = BTreeMap::<NodeId, u64>::new();
+        for group in &view.groups {
+            let reports =
+                || group.replicas.iter().filter_map(|replica| Some((replica.node, replica.report?)));
+            let Some(decided) = reports().map(|(_, report)| report.decided).max() else { continue };
+            let target = self.decided.insert(group.group, decided).unwrap_or(decided).min(decided);
+            for (node, _) in reports().filter(|(_, report)| report.applied < target) {
+                *nodes.entry(node).or_default() += 1;
+            }
+        }
+        let describe =
+            |(node, groups)| format!("{} is catching up in {}", view.name_of(node), count(groups, "group"));
+        nodes.into_iter().map(describe).collect()
+    }
+
+    /// Looks at the cluster for a single verdict. A lag at the first look may only be the current load, so it looks again.
+    pub(crate) fn look_twice(goal: &Goal, connection: &mut Connection, context: &Context) -> Seen {
+        let mut watch = Self::default();
+        match watch.look(goal, connection, context) {
+            Seen::Left(..) => {
+                pause(PERIOD);
+                watch.look(goal, connection, context)
+            }
+            seen => seen,
         }
     }
 

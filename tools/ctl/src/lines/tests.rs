@@ -1,10 +1,8 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::seeds;
 
-#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
-#[path = "../../../../tests/fuzz/src/seeds.rs"]
-mod seeds;
 #[allow(unreachable_pub, reason = "a library for the fuzz targets")]
 #[path = "../../../../tests/fuzz/src/load_file.rs"]
 mod target;

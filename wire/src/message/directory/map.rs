@@ -6,10 +6,15 @@ use super::{
     GROUPS_LIMIT, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, Partition, PartitionMap, REPLICAS_LIMIT,
 };
 use crate::codec::DecodeError;
-use crate::ids::{GroupId, NodeId, Slot};
+use crate::ids::{GroupId, HistoryId, NodeId, Slot};
 use crate::slot::SLOTS;
 
 impl PartitionMap {
+    /// The highest history of any partition.
+    pub fn newest_history(&self) -> HistoryId {
+        self.partitions.iter().map(|partition| partition.history).max().unwrap_or(HistoryId(0))
+    }
+
     /// The partition that a slot belongs to: always there in a valid map. Takes O(log partitions).
     pub fn partition_of(&self, slot: Slot) -> Option<&Partition> {
         let after = self.partitions.partition_point(|partition| partition.first <= slot);

@@ -126,6 +126,9 @@ impl StatusCollector {
         reports: &Reports,
     ) {
         let mut status = assemble(cx.now, cx.transport, cx.worker, cluster, reports);
+        status.counters.push(("limits.value_bytes".to_owned(), cluster.config().value_limit as u64));
+        let restore = cx.worker.mode().restore;
+        status.counters.extend(restore.map(|restore| ("restore.history".to_owned(), restore.history.0)));
         // A long list is truncated, so nodes in trouble come first.
         let condition = |node: &NodeId| Some((*node, cluster.profiles().condition_of(cx.worker, *node)?));
         let (healthy, troubled): (Vec<_>, Vec<_>) =

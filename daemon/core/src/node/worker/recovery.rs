@@ -63,34 +63,6 @@ impl Worker {
         Ok(format!("continues alone {source}. New replicas are added once there is a coordinator"))
     }
 
-    /// For a restore: moves an empty partition that this node leads to a history above `floor`. Returns false if it must be
-    /// asked again, here or at another leader.
-    ///
-    /// # Errors
-    /// If the partition has data.
-    pub(in crate::node) fn begin_history(
-        &mut self,
-        now: Instant,
-        id: GroupId,
-        floor: HistoryId,
-    ) -> Result<bool, String> {
-        if self.newest_view(id).is_some_and(|view| view.history > floor) {
-            return Ok(true);
-        }
-        let is_settled = |group: &&mut Group| {
-            group.leads() && !group.broadcast().stopped() && group.broadcast().unapplied_bytes() == 0
-        };
-        let Some(group) = self.groups.get_mut(&id).filter(is_settled) else { return Ok(false) };
-        if !group.store().is_some_and(Store::is_empty) {
-            return Err(format!("partition {id} is not empty"));
-        }
-        let next = alone_after(ViewStart { history: floor, ..group.began() }, self.me, &mut self.rng);
-        group.recover(now, next, &[], &mut self.outputs);
-        self.dirty.insert(id);
-        self.withhold_recovery(id);
-        Ok(true)
-    }
-
     /// The newest view of a group known from the map, from peers or from the local replica.
     pub(in crate::node) fn newest_view(&self, id: GroupId) -> Option<ViewStart> {
         let views =

@@ -1,11 +1,34 @@
 use std::collections::BTreeMap;
 
-use haystack_client::{GroupId, LogIndex, Pair, Version, Wait};
+use bytes::Bytes;
+use haystack_client::{GroupId, LogIndex, Page, Pair, Usage, Version, Wait};
 use haystack_wire::ids::Slot;
 use haystack_wire::slot::{SLOTS, even_partitions, slot_of};
 
 use super::*;
 use crate::lines::{Record, parse};
+
+enum Asked {
+    Page(SlotRange, Option<Bytes>),
+    Partitions,
+}
+
+enum Told {
+    Page(Page),
+    Partitions(Vec<SlotRange>),
+}
+
+impl<F: FnMut(Asked) -> Result<Told, Error>> Pages for F {
+    fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error> {
+        let Told::Page(page) = self(Asked::Page(slots, after))? else { panic!("not a page") };
+        Ok(page)
+    }
+
+    fn partitions(&mut self) -> Result<Vec<SlotRange>, Error> {
+        let Told::Partitions(parts) = self(Asked::Partitions)? else { panic!("not partitions") };
+        Ok(parts)
+    }
+}
 
 /// A cluster of some partitions, all in one place.
 struct Store {
@@ -66,7 +89,8 @@ fn all_pages_of_all_partitions_are_written() {
     let store = store(4);
     for json in [false, true] {
         let (mut out, mut tally) = (Vec::new(), Tally::default());
-        write_all(&store.parts, |asked| store.answer(asked), json, &mut out, &mut tally, |_| {}).unwrap();
+        write_all(&store.parts, &mut |asked| store.answer(asked), json, &mut out, &mut tally, |_| {})
+            .unwrap();
         assert_eq!(records(&out), all(&store));
         assert_eq!((tally.parts, tally.keys), (4, 600));
     }
@@ -77,7 +101,7 @@ fn no_key_is_left_out_or_doubled_when_partitions_become_two_in_the_middle() {
     let mut store = store(2);
     let parts = store.parts.clone();
     let (mut out, mut tally, mut asked) = (Vec::new(), Tally::default(), 0);
-    let ask = |question| {
+    let mut ask = |question| {
         asked += 1;
         match asked {
             // Before the first page, in the middle of a partition, twice of the same one, and of a half that waits.
@@ -92,9 +116,29 @@ fn no_key_is_left_out_or_doubled_when_partitions_become_two_in_the_middle() {
         }
         store.answer(question)
     };
-    write_all(&parts, ask, false, &mut out, &mut tally, |_| {}).unwrap();
+    write_all(&parts, &mut ask, false, &mut out, &mut tally, |_| {}).unwrap();
     assert_eq!(records(&out), all(&store));
     assert_eq!((tally.parts, tally.keys), (7, 600));
+}
+
+#[test]
+fn an_interleaved_walk_reads_every_key_and_slot_once_across_splits() {
+    let mut store = store(2);
+    let mut walk = Walk::new(&store.parts, Order::Interleaved);
+    let (mut keys, mut pages, mut scanned) = (Vec::new(), Vec::new(), Vec::new());
+    while let Some((slots, page)) = walk.next(&mut |asked| store.answer(asked)).unwrap() {
+        pages.push(slots);
+        keys.extend(page.pairs.into_iter().map(|pair| pair.key));
+        scanned.extend((!page.more).then_some(slots));
+        if [10, 31, 32].contains(&pages.len()) {
+            store.split(Slot(400 * pages.len() as u16));
+        }
+    }
+    assert!(pages[0] != pages[1] && pages[0] == pages[2], "{pages:?}");
+    keys.sort();
+    assert!(keys.iter().eq(store.data.keys()));
+    scanned.sort_by_key(|slots| slots.first);
+    assert_eq!((scanned.len(), scanned), (5, store.parts));
 }
 
 #[test]
@@ -102,8 +146,8 @@ fn a_partition_that_has_others_slots_as_well_is_not_read_twice() {
     let mut store = store(2);
     let parts = store.parts.clone();
     store.parts = vec![SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }];
-    let ask = |asked| store.answer(asked);
-    let ended = write_all(&parts, ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});
+    let mut ask = |asked| store.answer(asked);
+    let ended = write_all(&parts, &mut ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});
     assert!(matches!(ended, Err(Ended::Cluster(part, Error::Protocol(_))) if part == parts[0]), "{ended:?}");
 }
 
@@ -111,11 +155,11 @@ fn a_partition_that_has_others_slots_as_well_is_not_read_twice() {
 fn a_dump_that_breaks_off_says_where() {
     let store = store(3);
     let (mut out, mut tally) = (Vec::new(), Tally::default());
-    let ask = |asked| match asked {
+    let mut ask = |asked| match asked {
         Asked::Page(slots, _) if slots == store.parts[1] => Err(Error::Timeout(Wait::Answer(GroupId(2)))),
         asked => store.answer(asked),
     };
-    let ended = write_all(&store.parts, ask, false, &mut out, &mut tally, |_| {}).unwrap_err();
+    let ended = write_all(&store.parts, &mut ask, false, &mut out, &mut tally, |_| {}).unwrap_err();
     assert!(matches!(ended, Ended::Cluster(part, Error::Timeout(_)) if part == store.parts[1]), "{ended:?}");
     assert_eq!(tally.parts, 1);
 }
@@ -133,8 +177,9 @@ fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
     }
     let store = store(1);
     let end = |kind| {
-        let ask = |asked| store.answer(asked);
-        write_all(&store.parts, ask, false, &mut Broken(kind), &mut Tally::default(), |_| {}).unwrap_err()
+        let mut ask = |asked| store.answer(asked);
+        write_all(&store.parts, &mut ask, false, &mut Broken(kind), &mut Tally::default(), |_| {})
+            .unwrap_err()
     };
     assert!(matches!(end(io::ErrorKind::BrokenPipe), Ended::PipeClosed));
     assert!(matches!(end(io::ErrorKind::StorageFull), Ended::Output(_)));
@@ -142,8 +187,8 @@ fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
 
 #[test]
 fn a_page_that_leaves_keys_out_does_not_pass_for_the_end() {
-    let ask = |_| Ok(Told::Page(Page { at: LogIndex(9), pairs: Vec::new(), more: true }));
+    let mut ask = |_| Ok(Told::Page(Page { at: LogIndex(9), pairs: Vec::new(), more: true }));
     let parts = store(1).parts;
-    let ended = write_all(&parts, ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});
+    let ended = write_all(&parts, &mut ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});
     assert!(matches!(ended, Err(Ended::Cluster(_, Error::Protocol(_)))), "{ended:?}");
 }

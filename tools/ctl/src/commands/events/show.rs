@@ -14,7 +14,7 @@ use super::super::status::{group_name, state_word};
 use super::follow::Told;
 
 /// When something happened that is so old: in UTC, to the millisecond, `2026-01-31T12:34:56.789Z`.
-pub(super) fn time(wall: SystemTime, age_ms: u64) -> String {
+pub(crate) fn time(wall: SystemTime, age_ms: u64) -> String {
     let since = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let since = since.saturating_sub(Duration::from_millis(age_ms));
     let at =

@@ -99,6 +99,9 @@ impl<'a> Sample<'a> {
 /// # Errors
 /// What the input looks like, and the flag or conversion that loads it.
 pub(super) fn parser(sample: &Sample<'_>, args: &Load) -> Result<Parser, String> {
+    if sample.bytes.starts_with(crate::archive::MAGIC) {
+        return Err("it is a backup; use `haystackctl restore`".to_owned());
+    }
     if args.format != Format::Dump {
         binary::reject(sample.bytes)?;
     }

@@ -9,6 +9,7 @@ use haystack_wire::message::plan::Plans;
 
 use super::super::plans::newcomers;
 use super::roster::{Row, rows};
+use super::storage;
 use super::view::View;
 use crate::output::count;
 
@@ -57,6 +58,8 @@ pub(crate) fn judge(view: &View) -> Report {
     problems.extend(strangers(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(to_settle(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(super::memory::problems(view).map(|problem| (Health::Degraded, problem)));
+    problems.extend(storage::problems(view, |_| true).map(|problem| (Health::Degraded, problem)));
+    problems.extend(restore(view).map(|problem| (Health::Unavailable, problem)));
     problems.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
     let health = problems.first().map_or(Health::Ok, |(health, _)| *health);
     Report { health, problems: problems.into_iter().map(|(_, problem)| problem).collect() }
@@ -74,7 +77,12 @@ pub(crate) fn missing(view: &View) -> Vec<String> {
     let short =
         names(view.groups.iter().filter(|group| group.leader.is_some() && awaits_replica(view, group)));
     missing.extend(short.map(|names| format!("{names}: under-replicated")));
+    missing.extend(restore(view));
     missing
+}
+
+fn restore(view: &View) -> Option<String> {
+    (storage::is_restoring(view) == Some(true)).then(|| storage::RESTORING.to_owned())
 }
 
 /// Whether a group lacks a replica that a running node can take, or has lost so many that it cannot lose another.
@@ -104,10 +112,15 @@ pub(crate) fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
         let facts = view.facts(group);
         group.leader.is_some() && !facts.is_worn() && facts.is_last_majority()
     };
-    let thin = names(view.groups.iter().filter(is_thin));
-    missing.extend(thin.map(|names| {
-        format!("{names}: too few replicas to tolerate a restart, which discards the node's data")
-    }));
+    for (durable, harm) in
+        [(false, "discards the node's data"), (true, "interrupts service but loses no data")]
+    {
+        let thin = view.groups.iter().filter(is_thin).filter(|group| storage::is_durable(group) == durable);
+        missing.extend(
+            names(thin).map(|names| format!("{names}: too few replicas to tolerate a restart, which {harm}")),
+        );
+    }
+    missing.extend(storage::problems(view, |condition| !storage::can_vote(condition)));
     missing.extend(view.nodes.iter().filter_map(|node| match node.state {
         _ if view.is_superseded(node) => None,
         Some(NodeState::Gone) => None,
@@ -197,8 +210,13 @@ fn of_groups(view: &View) -> Vec<(Health, String)> {
     let is_worn = |group: &GroupStatus| is_served(group) && view.facts(group).is_worn();
     let is_last = |group: &GroupStatus| view.facts(group).is_last_majority();
     tell(Health::Unavailable, "no majority of replicas; unavailable, see `haystackctl recover`", &|group| {
-        !has_majority(group)
+        !has_majority(group) && !storage::awaits_start(view, group)
     });
+    tell(
+        Health::Unavailable,
+        "no majority of replicas; unavailable until the stopped nodes are started",
+        &|group| !has_majority(group) && storage::awaits_start(view, group),
+    );
     tell(Health::Unavailable, "no leader; unavailable", &|group| {
         has_majority(group) && group.leader.is_none()
     });
@@ -206,8 +224,11 @@ fn of_groups(view: &View) -> Vec<(Health, String)> {
         |group: &GroupStatus| view.plan_of(group.group).is_some_and(|plan| newcomers(plan).next().is_some());
     for (said, repaired) in [("under-replicated", false), ("under-replicated, being repaired", true)] {
         let is_such = |group: &GroupStatus| is_worn(group) && is_repaired(group) == repaired;
-        let last = format!("{said}; one more node failure would lose data");
-        tell(Health::Degraded, &last, &|group| is_such(group) && is_last(group));
+        for (durable, harm) in [(false, "lose data"), (true, "interrupt service")] {
+            tell(Health::Degraded, &format!("{said}; one more node failure would {harm}"), &|group| {
+                is_such(group) && is_last(group) && storage::is_durable(group) == durable
+            });
+        }
         tell(Health::Degraded, said, &|group| is_such(group) && !is_last(group));
     }
     problems
@@ -221,7 +242,13 @@ fn of_nodes(view: &View) -> impl Iterator<Item = String> {
 /// What is wrong with a node, if anything.
 pub(super) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
     let conflict = row.conflict(view).map(|conflict| format!("{} {conflict}", who(row.current)));
-    conflict.or_else(|| of_node(view, row.current))
+    let holds_replicas =
+        |node| view.groups.iter().flat_map(|group| &group.replicas).any(|held| held.node == node);
+    let is_stopped =
+        |node| storage::can_return(view, node) && holds_replicas(node) && !view.answered(Some(node));
+    let advice =
+        if row.current.node.is_some_and(is_stopped) { "; its data is on its disk: start it" } else { "" };
+    conflict.or_else(|| of_node(view, row.current).map(|problem| problem + advice))
 }
 
 fn of_node(view: &View, node: &NodeStatus) -> Option<String> {

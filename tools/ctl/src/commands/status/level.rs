@@ -1,6 +1,7 @@
 //! The cluster's feature level, and how far its nodes would let it be raised.
 
 use haystack_client::Status;
+use serde_json::{Value, json};
 
 use super::view::{View, counter};
 
@@ -32,4 +33,32 @@ impl Levels {
     pub(crate) fn current(status: &Status) -> Option<u32> {
         u32::try_from(counter(status, "cluster.feature_level")?).ok()
     }
+}
+
+/// The level that `upgrade finalize` would raise the cluster to, if all members are known to allow it.
+fn raisable(view: &View, levels: Levels) -> Option<u32> {
+    let all_known = view.members().all(|row| view.condition(row.node).is_some());
+    (all_known && levels.common > levels.current).then_some(levels.common)
+}
+
+/// The level, and how to raise it.
+pub(super) fn line(view: &View) -> Option<String> {
+    let levels = Levels::of(view).filter(|_| !view.groups.is_empty())?;
+    let advice = match raisable(view, levels) {
+        Some(level) => format!("; all nodes support {level}: run `haystackctl upgrade finalize`"),
+        None if levels.newest > levels.current => {
+            format!("; not all nodes are known to support {}", levels.newest)
+        }
+        None => String::new(),
+    };
+    Some(format!("feature level: {}{advice}", levels.current))
+}
+
+/// The `feature_level` field.
+pub(super) fn json(view: &View) -> Value {
+    let levels = Levels::of(view).filter(|_| !view.groups.is_empty());
+    levels.map_or(
+        Value::Null,
+        |levels| json!({"current": levels.current, "can_raise_to": raisable(view, levels)}),
+    )
 }

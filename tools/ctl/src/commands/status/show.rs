@@ -8,12 +8,11 @@ use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use serde_json::{Map, Value, json};
 
-use super::changes;
 use super::facts::{Deficit, lag};
 use super::health::{Health, Report, cause};
-use super::memory;
 use super::roster::{Row, rows};
 use super::view::View;
+use super::{changes, level, memory, storage};
 use crate::failure::Failure;
 use crate::output::{self, Column};
 
@@ -28,7 +27,7 @@ pub(crate) fn text(view: &View, report: &Report, all_groups: bool) -> String {
     if !view.groups.is_empty() {
         text.push_str(&format!("{}\n", groups_in_short(view)));
     }
-    for line in changes::lines(view) {
+    for line in storage::line(view).into_iter().chain(level::line(view)).chain(changes::lines(view)) {
         text.push_str(&format!("{line}\n"));
     }
     for (names, waits_for) in waits(view) {
@@ -37,7 +36,7 @@ pub(crate) fn text(view: &View, report: &Report, all_groups: bool) -> String {
     if report.health != Health::Ok && !view.silent.is_empty() {
         text.push_str(&format!("no answer from {}\n", view.silent.join(", ")));
     }
-    for warning in memory::warnings(view) {
+    for warning in warnings(view) {
         text.push_str(&format!("warning: {warning}\n"));
     }
     for problem in &report.problems {
@@ -47,6 +46,10 @@ pub(crate) fn text(view: &View, report: &Report, all_groups: bool) -> String {
         text.push_str(&format!("{deficit}\n"));
     }
     text + &summary(view, report)
+}
+
+fn warnings(view: &View) -> Vec<String> {
+    memory::warnings(view).into_iter().chain(storage::warnings(view)).collect()
 }
 
 fn headline(view: &View) -> String {
@@ -95,13 +98,8 @@ fn summary(view: &View, report: &Report) -> String {
         rows.iter().filter(|row| row.is_up(view)).count(),
         rows.len(),
         view.partitions().count(),
-        output::count(keys(view), "key")
+        output::count(view.keys(), "key")
     )
-}
-
-fn keys(view: &View) -> u64 {
-    let best = view.partitions().filter_map(|group| view.facts(group).best);
-    best.map(|report| report.keys).sum()
 }
 
 /// What is missing, in numbers; none if nothing is.
@@ -293,12 +291,15 @@ pub(crate) fn json(view: &View, report: &Report) -> Value {
     json!({
         "health": report.health.word(),
         "problems": report.problems,
-        "warnings": memory::warnings(view),
+        "warnings": warnings(view),
         "ready": view.is_ready(),
         "cluster": base.cluster.map(|cluster| cluster.to_string()),
         "history": base.history.0,
         "epoch": base.epoch.0,
         "degree": base.degree,
+        "storage": storage::json(view),
+        "feature_level": level::json(view),
+        "restoring": storage::is_restoring(view),
         "coordinator": coordinator_json(view),
         "plans": changes::json(view),
         "deficit": deficit_json(&Deficit::of(&view.groups, base.degree)),
@@ -374,6 +375,8 @@ fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
         "reported_replicas": load.reported,
         "leads": load.leads,
         "memory": memory::json(view, node),
+        "durable": node.node.map(|node| node.is_durable()),
+        "condition": storage::condition_json(view, node),
         "rtt_us": node.rtt_us,
         "loss_ppm": node.loss_ppm,
         "answered": view.answered(node.node),

@@ -10,6 +10,7 @@ use haystack_wire::message::plan::{PlanStatus, Plans};
 
 use super::facts::Facts;
 use super::health::founding;
+use super::storage::is_restoring;
 use super::survey::Survey;
 use crate::failure::{Exit, Failure};
 
@@ -129,6 +130,11 @@ impl View {
         self.groups.iter().filter(|group| group.group != GroupId::DIRECTORY)
     }
 
+    /// The number of keys in all partitions that report.
+    pub(crate) fn keys(&self) -> u64 {
+        self.partitions().filter_map(|group| self.facts(group).best).map(|report| report.keys).sum()
+    }
+
     /// The open plan of a group.
     pub(crate) fn plan_of(&self, group: GroupId) -> Option<&PlanStatus> {
         self.plans.as_ref()?.plans.iter().find(|status| status.plan.group == group)
@@ -157,10 +163,11 @@ impl View {
         founding(self).map_or(Ok(()), |why| Err(Failure::new(Exit::Unreachable, why)))
     }
 
-    /// Whether the system is founded and every group has a leader.
+    /// Whether the system is founded, every group has a leader, and no restore is unfinished.
     pub(crate) fn is_ready(&self) -> bool {
         self.base.standing == Standing::Member
             && !self.groups.is_empty()
+            && is_restoring(self) != Some(true)
             && self.groups.iter().all(|group| group.leader.is_some())
     }
 }

@@ -1,4 +1,3 @@
-use haystack_client::GroupId;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Purpose;
 
@@ -134,6 +133,29 @@ fn a_restart_waits_for_nodes_replicas_and_plans_and_for_one_to_spare() {
     assert_eq!(missing(gone), "", "nobody waits for who is gone");
     let open = plans([plan(1, 1, &[2, 1, 3], Purpose::Balance)]);
     assert_eq!(left(&Goal::Restart, &view_of([status_of(1)]), &open), (1, "1 plan open".into()));
+}
+
+#[test]
+fn a_restart_waits_until_replicas_have_what_was_decided_at_the_previous_look() {
+    let mut watch = Watch::default();
+    let mut see = |decided, applied| {
+        let mut status = status_of(1);
+        for (replica, index) in status.groups[1].replicas.iter_mut().zip([decided, decided, applied]) {
+            let report = replica.report.as_mut().unwrap();
+            (report.decided, report.applied) = (LogIndex(index), LogIndex(index));
+        }
+        match watch.judge(&Goal::Restart, &view_of([status]), Plans::default()) {
+            Seen::Left(left, ..) => left.what,
+            seen => {
+                assert_eq!(seen, Seen::Reached);
+                Vec::new()
+            }
+        }
+    };
+    assert_eq!(see(1000, 10), ["n3 is catching up in 1 group"]);
+    assert_eq!(see(2000, 999).len(), 1);
+    assert_eq!(see(3000, 1999).len(), 1);
+    assert_eq!(see(4000, 3990), [""; 0]);
 }
 
 #[test]

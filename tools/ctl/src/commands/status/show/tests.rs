@@ -114,8 +114,8 @@ fn the_status_has_the_documented_shape() {
     let view = view_of([without(status, 1)]);
     let json = json_of(&view);
     let names = |value: &Value| -> Vec<String> { value.as_object().unwrap().keys().cloned().collect() };
-    let top = "answers cluster coordinator deficit degree epoch founders groups health history nodes plans problems \
-               ready seen_by silent waits_for warnings";
+    let top = "answers cluster coordinator deficit degree epoch feature_level founders groups health history nodes plans \
+               problems ready restoring seen_by silent storage waits_for warnings";
     assert_eq!(names(&json).join(" "), top);
     assert_eq!(
         json["nodes"][1],
@@ -123,7 +123,7 @@ fn the_status_has_the_documented_shape() {
             "id": "02020202020202020202020202020202", "name": "n2", "address": "127.0.0.2:7400", "up": true,
             "standing": "member", "state": "up", "member": "alive", "zone": "", "host": "", "replicas": 2,
             "reported_replicas": 2, "leads": 1, "rtt_us": 250, "loss_ppm": 1000, "answered": false,
-            "cause": null, "other_processes": [], "memory": null
+            "cause": null, "other_processes": [], "memory": null, "durable": false, "condition": null
         })
     );
     let reports = |number: u8, lag: u64| {

@@ -1,0 +1,52 @@
+//! The target of backup files. `crate` is `haystackctl` here: its tests, or the modules that this library includes.
+
+use haystack_client::SlotRange;
+use haystack_wire::ids::Slot;
+use haystack_wire::slot::SLOTS;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::archive::{Defect, Item, Reader, Summary, Writer};
+use crate::lines::Record;
+
+/// Reads the input as it is, and again with valid checksums, which a fuzzer cannot guess. An accepted backup can be
+/// written again with the same contents.
+pub fn backup(data: &[u8]) {
+    for file in [data.to_vec(), with_checksums(data)] {
+        let Ok((records, summary)) = read(&file) else { continue };
+        assert_eq!(summary.file_bytes, file.len() as u64, "a part was not read");
+        let mut copy = Vec::new();
+        let mut writer = Writer::new(&mut copy, summary.header).expect("memory can be written");
+        for record in &records {
+            writer.add(&record.key, &record.value).expect("memory can be written");
+        }
+        let all = SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
+        let written = writer.finish(vec![all]).expect("all slots are covered");
+        assert_eq!((written.header, written.totals), (summary.header, summary.totals));
+        assert_eq!(read(&copy).expect("the copy is valid"), (records, written));
+    }
+}
+
+/// All records of a backup.
+pub(crate) fn read(file: &[u8]) -> Result<(Vec<Record>, Summary), Defect> {
+    let (mut reader, mut all) = (Reader::new(file)?, Vec::new());
+    loop {
+        match reader.next()? {
+            Item::Records(records) => all.extend(records),
+            Item::End(summary) => return Ok((all, summary)),
+        }
+    }
+}
+
+/// Recomputes the checksums of the preamble and of every whole block, as the format's documentation describes them.
+pub(crate) fn with_checksums(data: &[u8]) -> Vec<u8> {
+    let mut file = data.to_vec();
+    let (mut start, mut end, mut checksum) = (0, 20, 0);
+    while end + 8 <= file.len() {
+        checksum = xxh3_64_with_seed(&file[start..end], checksum);
+        file[end..end + 8].copy_from_slice(&checksum.to_le_bytes());
+        start = end + 8;
+        let Some(&[_, a, b, c, d]) = file.get(start..start + 5) else { break };
+        end = start + 5 + u32::from_le_bytes([a, b, c, d]) as usize;
+    }
+    file
+}

@@ -1,0 +1,340 @@
+//! The format of backup files: see `docs/reference/backup-format.md`.
+
+use std::io::{self, Read, Write};
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use haystack_client::{ClusterId, SlotRange};
+use haystack_wire::ids::{HistoryId, Slot};
+use haystack_wire::slot::SLOTS;
+use thiserror::Error;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use crate::lines::Record;
+
+/// The first bytes of every backup. The first is not ASCII, so no text starts like this.
+pub(crate) const MAGIC: &[u8; 16] = b"\x89HAYSTACK-BACKUP";
+/// The format version that this release writes, and the highest that it reads.
+const VERSION: u32 = 1;
+/// The magic and the version. Their checksum follows.
+const PREAMBLE_BYTES: usize = MAGIC.len() + 4;
+/// A block of records is closed at this size.
+const BLOCK_BYTES: usize = 256 << 10;
+/// The largest payload: a block that is almost full, and the largest record.
+const PAYLOAD_MAX: usize = 4 << 20;
+
+const HEADER: u8 = 1;
+const RECORDS: u8 = 2;
+const TRAILER: u8 = 3;
+
+/// Where and when a backup was taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Header {
+    pub(crate) cluster: ClusterId,
+    /// The highest history of any partition. All versions that the cluster has issued lie below the next one.
+    pub(crate) history: HistoryId,
+    /// When the backup began, in milliseconds since 1970.
+    pub(crate) created_ms: u64,
+}
+
+/// The number of records, and the bytes of their keys and values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Totals {
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Totals {
+    pub(crate) const fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.records += 1;
+        self.bytes += (key.len() + value.len()) as u64;
+    }
+}
+
+/// A complete backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Summary {
+    pub(crate) header: Header,
+    pub(crate) totals: Totals,
+    /// The last checksum, which depends on every byte and so identifies the backup.
+    pub(crate) id: u64,
+    /// The size of the file.
+    pub(crate) file_bytes: u64,
+}
+
+/// Why a file is not a usable backup.
+#[derive(Debug, Error)]
+pub(crate) enum Defect {
+    #[error("{0}")]
+    Unreadable(#[from] io::Error),
+    #[error("it is empty. Use another backup")]
+    Empty,
+    #[error(
+        "it is not a backup. Use `haystackctl load` for a dump or other records, and decompress a compressed backup first"
+    )]
+    Foreign,
+    #[error(
+        "it is truncated after {0} bytes, or a length in it is damaged. Copy it again, or use another backup"
+    )]
+    Truncated(u64),
+    #[error("it is damaged at byte {0}: {1}. Copy it again, or use another backup")]
+    Damaged(u64, &'static str),
+    #[error("it was written by a newer release ({0} {1}). Upgrade haystackctl")]
+    Newer(&'static str, u32),
+}
+
+/// Writes a backup. It is complete only after [`Self::finish`].
+pub(crate) struct Writer<W> {
+    out: W,
+    header: Header,
+    checksum: u64,
+    file_bytes: u64,
+    totals: Totals,
+    /// Records that wait for their block.
+    pending: Vec<u8>,
+}
+
+impl<W: Write> Writer<W> {
+    /// Writes the start of a backup.
+    pub(crate) fn new(mut out: W, header: Header) -> io::Result<Self> {
+        let mut preamble = MAGIC.to_vec();
+        preamble.put_u32_le(VERSION);
+        let checksum = xxh3_64(&preamble);
+        preamble.put_u64_le(checksum);
+        out.write_all(&preamble)?;
+        let file_bytes = preamble.len() as u64;
+        let mut writer =
+            Self { out, header, checksum, file_bytes, totals: Totals::default(), pending: Vec::new() };
+        writer.pending.put_slice(&header.cluster.0);
+        writer.pending.put_u64_le(header.history.0);
+        writer.pending.put_u64_le(header.created_ms);
+        writer.write_block(HEADER)?;
+        Ok(writer)
+    }
+
+    /// Adds a record, which is within the store's limits.
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        // The flags announce further fields. None is defined yet.
+        self.pending.put_u8(0);
+        self.pending.put_u32_le(key.len() as u32);
+        self.pending.put_u32_le(value.len() as u32);
+        self.pending.put_slice(key);
+        self.pending.put_slice(value);
+        self.totals.add(key, value);
+        if self.pending.len() >= BLOCK_BYTES { self.write_block(RECORDS) } else { Ok(()) }
+    }
+
+    pub(crate) const fn totals(&self) -> Totals {
+        self.totals
+    }
+
+    /// Writes the trailer and flushes. `scanned` are the slot ranges that were read to their end, in any order.
+    pub(crate) fn finish(mut self, mut scanned: Vec<SlotRange>) -> io::Result<Summary> {
+        scanned.sort_by_key(|range| range.first);
+        if !covers_all_slots(&scanned) {
+            return Err(io::Error::other("the scans did not cover every slot exactly once"));
+        }
+        if !self.pending.is_empty() {
+            self.write_block(RECORDS)?;
+        }
+        self.pending.put_u64_le(self.totals.records);
+        self.pending.put_u64_le(self.totals.bytes);
+        for range in scanned {
+            self.pending.put_u16_le(range.first.0);
+            self.pending.put_u16_le(range.last.0);
+        }
+        self.write_block(TRAILER)?;
+        self.out.flush()?;
+        let Self { header, totals, checksum: id, file_bytes, .. } = self;
+        Ok(Summary { header, totals, id, file_bytes })
+    }
+
+    fn write_block(&mut self, kind: u8) -> io::Result<()> {
+        let mut prefix = [kind; 5];
+        prefix[1..].copy_from_slice(&(self.pending.len() as u32).to_le_bytes());
+        self.checksum = chain(self.checksum, &prefix, &self.pending);
+        self.pending.put_u64_le(self.checksum);
+        self.out.write_all(&prefix)?;
+        self.out.write_all(&self.pending)?;
+        self.file_bytes += (prefix.len() + self.pending.len()) as u64;
+        self.pending.clear();
+        Ok(())
+    }
+}
+
+/// What a [`Reader`] found next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Item {
+    /// The records of a block with a valid checksum. They share its memory.
+    Records(Vec<Record>),
+    /// The end of a complete, intact backup.
+    End(Summary),
+}
+
+/// Reads and verifies a backup, one block at a time.
+pub(crate) struct Reader<R> {
+    blocks: Blocks<R>,
+    header: Header,
+    totals: Totals,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the start of a backup.
+    pub(crate) fn new(input: R) -> Result<Self, Defect> {
+        let mut blocks = Blocks::new(input)?;
+        let start = blocks.offset;
+        let header = match blocks.next()? {
+            (HEADER, payload) => decode_header(payload),
+            _ => None,
+        };
+        let header = header.ok_or(Defect::Damaged(start, "the header is invalid"))?;
+        Ok(Self { blocks, header, totals: Totals::default() })
+    }
+
+    /// Reads the next block. Must not be called after the end or an error.
+    pub(crate) fn next(&mut self) -> Result<Item, Defect> {
+        let start = self.blocks.offset;
+        match self.blocks.next()? {
+            (RECORDS, mut payload) => {
+                let mut records = Vec::new();
+                while let Ok(flags) = payload.try_get_u8() {
+                    if flags != 0 {
+                        return Err(Defect::Newer("record flags", flags.into()));
+                    }
+                    let record =
+                        decode_record(&mut payload).ok_or(Defect::Damaged(start, "a record is invalid"))?;
+                    self.totals.add(&record.key, &record.value);
+                    records.push(record);
+                }
+                Ok(Item::Records(records))
+            }
+            (TRAILER, payload) => self.end(start, payload).map(Item::End),
+            (HEADER, _) => Err(Defect::Damaged(start, "there is a second header")),
+            (kind, _) => Err(Defect::Newer("block type", kind.into())),
+        }
+    }
+
+    fn end(&mut self, start: u64, trailer: Bytes) -> Result<Summary, Defect> {
+        let (totals, scanned) =
+            decode_trailer(trailer).ok_or(Defect::Damaged(start, "the trailer is invalid"))?;
+        if totals != self.totals {
+            return Err(Defect::Damaged(start, "the trailer's counts do not match the records"));
+        }
+        if !covers_all_slots(&scanned) {
+            return Err(Defect::Damaged(start, "the trailer does not cover every slot exactly once"));
+        }
+        let file_bytes = self.blocks.offset;
+        if !self.blocks.read_up_to(1)?.is_empty() {
+            return Err(Defect::Damaged(file_bytes, "data follows the end of the backup"));
+        }
+        Ok(Summary { header: self.header, totals, id: self.blocks.checksum, file_bytes })
+    }
+}
+
+/// The framing of a backup.
+struct Blocks<R> {
+    input: R,
+    offset: u64,
+    checksum: u64,
+}
+
+impl<R: Read> Blocks<R> {
+    fn new(input: R) -> Result<Self, Defect> {
+        let mut blocks = Self { input, offset: 0, checksum: 0 };
+        let mut preamble = blocks.read_up_to(MAGIC.len())?;
+        if preamble.is_empty() {
+            return Err(Defect::Empty);
+        }
+        if !MAGIC.starts_with(&preamble) {
+            return Err(Defect::Foreign);
+        }
+        preamble.extend(blocks.read(PREAMBLE_BYTES - preamble.len())?);
+        blocks.checksum = xxh3_64(&preamble);
+        blocks.check(0)?;
+        match (&preamble[MAGIC.len()..]).get_u32_le() {
+            VERSION => Ok(blocks),
+            version => Err(Defect::Newer("format version", version)),
+        }
+    }
+
+    /// The type and payload of the next block.
+    fn next(&mut self) -> Result<(u8, Bytes), Defect> {
+        let start = self.offset;
+        let prefix = self.read(5)?;
+        let len = (&prefix[1..]).get_u32_le() as usize;
+        if len > PAYLOAD_MAX {
+            return Err(Defect::Damaged(start, "a block is too long"));
+        }
+        let payload = self.read(len)?;
+        self.checksum = chain(self.checksum, &prefix, &payload);
+        self.check(start)?;
+        Ok((prefix[0], payload))
+    }
+
+    /// Reads the checksum of what began at `start`.
+    fn check(&mut self, start: u64) -> Result<(), Defect> {
+        let stored = self.read(8)?.get_u64_le();
+        if stored == self.checksum {
+            Ok(())
+        } else {
+            Err(Defect::Damaged(start, "a checksum does not match"))
+        }
+    }
+
+    fn read(&mut self, len: usize) -> Result<Bytes, Defect> {
+        let bytes = self.read_up_to(len)?;
+        if bytes.len() == len { Ok(bytes.into()) } else { Err(Defect::Truncated(self.offset)) }
+    }
+
+    /// Memory grows with the input, as `len` is not verified yet.
+    fn read_up_to(&mut self, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(len.min(2 * BLOCK_BYTES));
+        self.offset += (&mut self.input).take(len as u64).read_to_end(&mut bytes)? as u64;
+        Ok(bytes)
+    }
+}
+
+/// A block's checksum is seeded with the previous one, which exposes missing, repeated and reordered blocks.
+fn chain(previous: u64, prefix: &[u8], payload: &[u8]) -> u64 {
+    let mut hasher = Xxh3::with_seed(previous);
+    hasher.update(prefix);
+    hasher.update(payload);
+    hasher.digest()
+}
+
+fn decode_header(mut payload: Bytes) -> Option<Header> {
+    let mut cluster = ClusterId([0; 16]);
+    payload.try_copy_to_slice(&mut cluster.0).ok()?;
+    let history = HistoryId(payload.try_get_u64_le().ok()?);
+    let created_ms = payload.try_get_u64_le().ok()?;
+    // A higher number could not be sent to a cluster.
+    let is_valid = payload.is_empty() && history.0 <= haystack_wire::codec::VARINT_MAX;
+    is_valid.then_some(Header { cluster, history, created_ms })
+}
+
+fn decode_record(payload: &mut Bytes) -> Option<Record> {
+    let key_len = payload.try_get_u32_le().ok()?;
+    let value_len = payload.try_get_u32_le().ok()?;
+    let mut take = |len: u32| (len as usize <= payload.len()).then(|| payload.split_to(len as usize));
+    Some(Record { key: take(key_len)?, value: take(value_len)? })
+}
+
+fn decode_trailer(mut payload: Bytes) -> Option<(Totals, Vec<SlotRange>)> {
+    let totals = Totals { records: payload.try_get_u64_le().ok()?, bytes: payload.try_get_u64_le().ok()? };
+    let mut scanned = Vec::new();
+    while !payload.is_empty() {
+        let (first, last) = (payload.try_get_u16_le().ok()?, payload.try_get_u16_le().ok()?);
+        scanned.push(SlotRange { first: Slot(first), last: Slot(last) });
+    }
+    Some((totals, scanned))
+}
+
+/// Whether each range starts where the previous one ended, from the first slot to the last.
+fn covers_all_slots(ranges: &[SlotRange]) -> bool {
+    let follow = |next: u32, range: &SlotRange| {
+        (u32::from(range.first.0) == next && range.first <= range.last).then(|| u32::from(range.last.0) + 1)
+    };
+    ranges.iter().try_fold(0, follow) == Some(SLOTS.into())
+}
+
+#[cfg(test)]
+mod tests;

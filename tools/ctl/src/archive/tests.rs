@@ -1,0 +1,131 @@
+use haystack_wire::slot::even_partitions;
+use proptest::prelude::*;
+
+use super::*;
+use target::{read, with_checksums};
+
+#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
+#[path = "../../../../tests/fuzz/src/backup_file.rs"]
+mod target;
+
+/// A file of format 1, which every later release must read. It is also the seed of the fuzz target.
+const GOLDEN: &[u8] = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1");
+const GOLDEN_HEADER: Header =
+    Header { cluster: ClusterId([7; 16]), history: HistoryId(0x20_0001), created_ms: 1_790_000_000_000 };
+/// The offsets of the golden file's blocks after the header.
+const RECORDS_AT: usize = 73;
+const TRAILER_AT: usize = 131;
+
+fn record(key: &[u8], value: &[u8]) -> Record {
+    Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) }
+}
+
+fn golden_records() -> Vec<Record> {
+    vec![record(b"greeting", b"hello"), record(b"", b"\0\xff"), record(b"key", b"")]
+}
+
+fn ranges(partitions: u32) -> Vec<SlotRange> {
+    even_partitions(partitions).into_iter().map(|(first, last)| SlotRange { first, last }).collect()
+}
+
+fn write(records: &[Record], scanned: Vec<SlotRange>) -> io::Result<(Vec<u8>, Summary)> {
+    let mut file = Vec::new();
+    let mut writer = Writer::new(&mut file, GOLDEN_HEADER)?;
+    records.iter().try_for_each(|record| writer.add(&record.key, &record.value))?;
+    let summary = writer.finish(scanned)?;
+    Ok((file, summary))
+}
+
+/// The defect of the golden file with one byte changed and valid checksums.
+fn defect_with(offset: usize, byte: u8) -> String {
+    let mut file = GOLDEN.to_vec();
+    file[offset] = byte;
+    read(&with_checksums(&file)).unwrap_err().to_string()
+}
+
+#[test]
+fn the_golden_file_is_written_and_read() {
+    let (file, summary) = write(&golden_records(), ranges(2)).unwrap();
+    assert_eq!(file, GOLDEN);
+    assert_eq!(summary.totals, Totals { records: 3, bytes: 18 });
+    assert_eq!(read(GOLDEN).unwrap(), (golden_records(), summary));
+}
+
+#[test]
+fn seeds_of_the_fuzz_target_survive() {
+    crate::seeds::run("backup", target::backup);
+}
+
+#[test]
+fn every_truncation_is_detected() {
+    assert!(matches!(read(&[]), Err(Defect::Empty)));
+    for len in 1..GOLDEN.len() {
+        let defect = read(&GOLDEN[..len]).unwrap_err();
+        assert!(matches!(defect, Defect::Truncated(at) if at == len as u64), "{len}: {defect}");
+    }
+}
+
+#[test]
+fn every_bit_flip_is_detected_and_never_taken_for_a_newer_release() {
+    for bit in 0..GOLDEN.len() * 8 {
+        let mut file = GOLDEN.to_vec();
+        file[bit / 8] ^= 1 << (bit % 8);
+        match read(&file) {
+            Err(Defect::Foreign) if bit / 8 < MAGIC.len() => {}
+            Err(Defect::Damaged(..) | Defect::Truncated(_)) => {}
+            other => panic!("bit {bit}: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn missing_repeated_and_trailing_blocks_are_detected() {
+    let (start, records, trailer) =
+        (&GOLDEN[..RECORDS_AT], &GOLDEN[RECORDS_AT..TRAILER_AT], &GOLDEN[TRAILER_AT..]);
+    for file in [[start, trailer].concat(), [start, records, records, trailer].concat(), GOLDEN.repeat(2)] {
+        assert!(matches!(read(&file), Err(Defect::Damaged(..))));
+        assert!(matches!(read(&with_checksums(&file)), Err(Defect::Damaged(..))));
+    }
+}
+
+#[test]
+fn extensions_of_a_newer_release_are_refused_by_name() {
+    assert!(defect_with(MAGIC.len(), 2).contains("newer release (format version 2)"));
+    assert!(defect_with(RECORDS_AT, 9).contains("newer release (block type 9)"));
+    assert!(defect_with(RECORDS_AT + 5, 1).contains("newer release (record flags 1)"));
+}
+
+#[test]
+fn slots_must_be_covered_exactly_once() {
+    let all = ranges(3);
+    for scanned in [vec![], all[..2].to_vec(), vec![all[0], all[2]], [&all[..], &all[1..2]].concat()] {
+        assert!(write(&[], scanned).is_err());
+    }
+    assert!(write(&[], vec![all[2], all[0], all[1]]).is_ok());
+    assert!(defect_with(TRAILER_AT + 5 + 16, 1).contains("does not cover every slot"));
+}
+
+#[test]
+fn the_largest_records_fit_behind_an_almost_full_block() {
+    use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
+    let largest = record(&vec![1; KEY_LIMIT], &vec![2; VALUE_LIMIT]);
+    let records = [record(b"", &vec![0; BLOCK_BYTES - 10]), largest.clone(), largest];
+    let (file, summary) = write(&records, ranges(1024)).unwrap();
+    assert!(read(&file).unwrap() == (records.to_vec(), summary));
+}
+
+proptest! {
+    #[test]
+    fn records_round_trip(pairs in prop::collection::vec(any::<(Vec<u8>, Vec<u8>)>(), 0..20), partitions in 1..9_u32) {
+        let records: Vec<Record> = pairs.iter().map(|(key, value)| record(key, value)).collect();
+        let (file, summary) = write(&records, ranges(partitions)).unwrap();
+        prop_assert_eq!(read(&file).unwrap(), (records, summary));
+    }
+
+    #[test]
+    fn no_input_with_valid_checksums_panics(edits in prop::collection::vec((0..GOLDEN.len(), any::<u8>()), 1..4)) {
+        let mut file = GOLDEN.to_vec();
+        edits.into_iter().for_each(|(offset, byte)| file[offset] = byte);
+        target::backup(&file);
+    }
+}

@@ -1,0 +1,30 @@
+//! Arguments of `backup` and `restore`.
+
+use std::path::PathBuf;
+
+use structopt::StructOpt;
+
+use super::Options;
+
+/// Arguments of `backup`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Backup {
+    /// Backup file, or `-` for standard output (with --verify, standard input)
+    #[structopt(value_name = "FILE", parse(from_os_str))]
+    pub(crate) file: PathBuf,
+    /// Check an existing backup instead; needs no cluster
+    #[structopt(long)]
+    pub(crate) verify: bool,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `restore`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Restore {
+    /// Backup file, or `-` for standard input
+    #[structopt(value_name = "FILE", parse(from_os_str))]
+    pub(crate) file: PathBuf,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}

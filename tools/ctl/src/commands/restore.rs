@@ -1,0 +1,76 @@
+//! `restore`: fills an empty cluster from a backup.
+//!
+//! 1. Verify the whole file, and check that the cluster is healthy, empty and large enough.
+//! 2. `BeginRestore` makes the daemons refuse all other clients. Wait until each of them has it.
+//! 3. `NewHistory` moves each partition above the restore's *floor*, the highest history of the backup and of this cluster.
+//!    A leader refuses it if the partition has data. This is the emptiness check that counts.
+//! 4. Once all partitions are above the floor and replicated, write the records.
+//! 5. Compare the number of keys, and `EndRestore`.
+//!
+//! A partition above the floor therefore holds only records of this backup, and repeating all steps resumes a restore. While
+//! any partition is not above it, no record has been written, so a failure may unblock the cluster.
+
+mod checks;
+mod feed;
+mod target;
+
+use super::backup::source::Source;
+use super::backup::{describe, shape};
+use crate::cli::Restore;
+use crate::clock::now;
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+use crate::output;
+use checks::Sizes;
+use target::Target;
+
+/// Restores a backup.
+///
+/// # Errors
+/// If the file or the cluster is unsuitable, or the restore is left unfinished. The message says which.
+pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failure> {
+    let start = now();
+    let mut source = Source::open(&asked.file)?.rewindable()?;
+    let mut sizes = Sizes::new();
+    let summary = source.verify(|record| sizes.add(record))?;
+    let name = source.name();
+    let not_begun = |failure: Failure| Failure {
+        message: format!("cannot restore {name}: {}", failure.message),
+        ..failure
+    };
+    let unfinished = |failure: Failure| Failure {
+        // Statuses 3 and 5 would promise that nothing has changed.
+        exit: if matches!(failure.exit, Exit::No | Exit::Usage) { failure.exit } else { Exit::Unknown },
+        message: format!(
+            "the restore of {name} is NOT complete: {}\nThe cluster refuses other clients until it is. Run the same \
+             command again to resume",
+            failure.message
+        ),
+        ticket: None,
+    };
+
+    let mut target = Target::connect(context).map_err(not_begun)?;
+    let resumed = target.check(&sizes).map_err(not_begun)?;
+    say(&format!(
+        "{} {}",
+        if resumed { "resuming the restore of" } else { "restoring" },
+        describe(summary.totals)
+    ));
+    match target.begin(&summary) {
+        Err(failure) if failure.exit == Exit::Refused => Err(not_begun(failure)),
+        begun => begun
+            .and_then(|()| target.renew_histories())
+            .map_err(|failure| if target.release() { not_begun(failure) } else { unfinished(failure) }),
+    }?;
+    target.write(&source, &summary).map_err(unfinished)?;
+    target.end(summary.totals.records).map_err(unfinished)?;
+
+    let elapsed = now() - start;
+    say(&format!("restored {} from {name} in {:.2} s", describe(summary.totals), elapsed.as_secs_f64()));
+    if context.json {
+        let mut shape = shape(&summary, elapsed);
+        shape["resumed"] = resumed.into();
+        output::json(&shape)?;
+    }
+    Ok(Exit::Done)
+}

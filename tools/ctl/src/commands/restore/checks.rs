@@ -1,0 +1,101 @@
+//! Whether a backup fits into a cluster.
+
+use haystack_client::Status;
+use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::slot::{SLOTS, slot_of};
+
+use super::super::status::{View, counter};
+use crate::archive::Totals;
+use crate::lines::Record;
+use crate::{output, units};
+
+/// What each record counts towards the memory limit besides its key and value: see `docs/reference/limits.md`.
+const RECORD_OVERHEAD: u64 = 34;
+
+/// The sizes of a backup's records.
+pub(super) struct Sizes {
+    slots: Vec<Totals>,
+    /// The length and key of the longest value.
+    longest: (u64, Vec<u8>),
+}
+
+impl Sizes {
+    pub(super) fn new() -> Self {
+        Self { slots: vec![Totals::default(); SLOTS.into()], longest: (0, Vec::new()) }
+    }
+
+    pub(super) fn add(&mut self, Record { key, value }: &Record) {
+        self.slots[usize::from(slot_of(key).0)].add(key, value);
+        if value.len() as u64 > self.longest.0 {
+            self.longest = (value.len() as u64, key.to_vec());
+        }
+    }
+
+    /// Why the daemon that sent `status` cannot hold its share, if it cannot. A resumed restore has used some disk space.
+    pub(super) fn misfit(&self, view: &View, status: &Status, resumed: bool) -> Option<String> {
+        let name = &status.name;
+        let (longest, key) = &self.longest;
+        if let Some(limit) = counter(status, "limits.value_bytes").filter(|limit| longest > limit) {
+            return Some(format!(
+                "the value of {} has {longest} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes",
+                output::quoted(key)
+            ));
+        }
+        let held =
+            view.partitions().filter(|group| group.replicas.iter().any(|held| held.node == status.node));
+        let slots = held
+            .filter_map(|group| group.slots)
+            .filter_map(|slots| self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)))
+            .flatten();
+        let (records, bytes) = slots.fold((0, 0), |sum, slot| (sum.0 + slot.records, sum.1 + slot.bytes));
+        let memory = bytes + records * RECORD_OVERHEAD;
+        if let Some(usage) =
+            MemoryUsage::from_status(status, status.node).filter(|usage| memory > usage.limit)
+        {
+            return Some(format!(
+                "{name} would hold {}, and its memory limit is {}. Raise `memory_limit`, or add nodes",
+                units::about(memory),
+                units::about(usage.limit)
+            ));
+        }
+        let disk = bytes + counter(status, "storage.needed_bytes").unwrap_or(0);
+        let free = counter(status, "storage.free_bytes").filter(|free| !resumed && disk > *free)?;
+        Some(format!(
+            "{name} needs at least {} of disk space, and has {}. Free some in its `state_dir`, or add nodes",
+            units::about(disk),
+            units::about(free)
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::status::tests::{node, status_of, view_of};
+    use super::*;
+
+    #[test]
+    fn each_limit_is_checked_against_the_share_of_the_node() {
+        let mut sizes = Sizes::new();
+        (0..100)
+            .for_each(|n| sizes.add(&Record { key: format!("k{n:02}").into(), value: vec![0; 63].into() }));
+        let status = |value, memory, free| {
+            let mut status = status_of(1);
+            status.counters.extend(MemoryUsage { used: 0, limit: memory }.to_counters(node(1)));
+            status
+                .counters
+                .extend([("limits.value_bytes".into(), value), ("storage.free_bytes".into(), free)]);
+            status
+        };
+        let view = view_of([status_of(1)]);
+        let misfit = |status| sizes.misfit(&view, &status, false).unwrap_or_default();
+        assert_eq!(misfit(status(63, 10_000, 6600)), "");
+        assert!(misfit(status(62, 10_000, 6600)).contains("`k00` has 63 bytes, and n1 allows 62"));
+        assert!(misfit(status(63, 9_999, 6600)).contains("`memory_limit`"));
+        assert!(misfit(status(63, 10_000, 6599)).contains("disk space"));
+        assert_eq!(sizes.misfit(&view, &status(63, 10_000, 0), true), None);
+
+        let mut half = status_of(1);
+        half.groups[2].replicas.remove(0);
+        assert_eq!(sizes.misfit(&view_of([half]), &status(63, 7_000, 6600), false), None);
+    }
+}

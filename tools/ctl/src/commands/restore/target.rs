@@ -1,0 +1,251 @@
+//! The cluster's side of a restore. All steps use one connection, as the daemons serve only its client id.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use haystack_client::{AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, Status};
+use haystack_wire::ids::HistoryId;
+use haystack_wire::message::directory::{NodeState, Standing};
+use haystack_wire::message::maintenance::LEVEL_RESTORE;
+
+use super::super::ask::{self, Denial};
+use super::super::backup::source::Source;
+use super::super::events::on_interrupt;
+use super::super::meter::Meter;
+use super::super::status::{Levels, View, counter, look, names, who};
+use super::super::upgrade::too_old;
+use super::checks::Sizes;
+use super::feed;
+use crate::archive::Summary;
+use crate::clock::{Limit, pause};
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+use crate::output::count;
+
+/// Time between two looks at the cluster.
+const PERIOD: Duration = Duration::from_millis(100);
+/// Without `--timeout`, how long the partitions may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a step still waits for, if anything.
+type Pending = Option<String>;
+
+pub(super) struct Target<'a> {
+    context: &'a Context,
+    connection: Connection,
+    interrupted: Arc<AtomicBool>,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn connect(context: &'a Context) -> Result<Self, Failure> {
+        Ok(Self { context, connection: context.open()?, interrupted: on_interrupt()? })
+    }
+
+    /// Checks the cluster without changing it. Returns whether a restore is unfinished.
+    pub(super) fn check(&mut self, sizes: &Sizes) -> Result<bool, Failure> {
+        let view = self.look()?;
+        match Levels::current(&view.base) {
+            None => return Err(too_old(&view, &mut self.connection, self.context)),
+            Some(_) => view.founded()?,
+        }
+        let mut resumed = false;
+        self.wait(self.context.timeout, |target, view| {
+            resumed = floor(&view.base).is_some();
+            if !resumed && view.keys() > 0 {
+                return Err(not_empty(&format!("the cluster has {}", count(view.keys(), "key"))));
+            }
+            let statuses = match target.ask_all(view) {
+                Ok(statuses) => statuses,
+                Err(pending) => return Ok(Some(pending)),
+            };
+            if statuses.iter().all(|status| Levels::current(status) < Some(LEVEL_RESTORE)) {
+                return Err(refused(
+                    "the cluster's feature level is too low. Run `haystackctl upgrade finalize`",
+                ));
+            }
+            match statuses.iter().find_map(|status| sizes.misfit(view, status, resumed)) {
+                Some(reason) => Err(refused(&reason)),
+                None => Ok(unreplicated(view)),
+            }
+        })?;
+        Ok(resumed)
+    }
+
+    /// Blocks the cluster for other clients, or takes over its unfinished restore.
+    pub(super) fn begin(&mut self, summary: &Summary) -> Result<(), Failure> {
+        let adviser = self.look()?.adviser();
+        let request = Maintenance::BeginRestore { backup: summary.id, history: summary.header.history };
+        let begun = ask::maintain(&mut self.connection, adviser, request);
+        begun.map(drop).map_err(|denial| denial.failure_of_order(self.context))
+    }
+
+    /// Moves every partition above the floor, and waits for all its replicas.
+    pub(super) fn renew_histories(&mut self) -> Result<(), Failure> {
+        let mut agreed = HistoryId(0);
+        self.wait(self.context.timeout, |target, view| {
+            let Some(own) = floor(&view.base) else { return Ok(Some(unaware(&view.base))) };
+            agreed = own;
+            Ok(target.ask_all(view).map_or_else(Some, |statuses| {
+                statuses.iter().find(|status| floor(status) != Some(own)).map(unaware)
+            }))
+        })?;
+        self.wait(self.stall_timeout(), |target, view| {
+            let old = || view.partitions().filter(|group| group.history <= agreed);
+            old().try_for_each(|group| target.renew_history(group))?;
+            Ok(names(old())
+                .map(|names| format!("{names}: not in a new history"))
+                .or_else(|| unreplicated(view)))
+        })
+    }
+
+    fn renew_history(&mut self, group: &GroupStatus) -> Result<(), Failure> {
+        let Some(leader) = group.leader else { return Ok(()) };
+        self.check_interrupt()?;
+        let request = Maintenance::NewHistory { group: group.group };
+        match self.connection.maintain(AdminTarget::Node(leader.node), request) {
+            Ok(AdminReply::Refused(reason)) => Err(not_empty(&reason)),
+            // The next look shows whether it must be sent again.
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.context.failure(&error, false)),
+        }
+    }
+
+    /// After a failure: serves other clients again, unless records may have been written. Returns whether it did.
+    pub(super) fn release(&mut self) -> bool {
+        let Ok(view) = self.look() else { return false };
+        let is_old = |group: &GroupStatus| {
+            let history = view.facts(group).best.filter(|_| group.leader.is_some()).map(|led| led.history);
+            history.zip(floor(&view.base)).is_some_and(|(history, floor)| history <= floor)
+        };
+        view.partitions().any(is_old)
+            && ask::maintain(&mut self.connection, view.adviser(), Maintenance::EndRestore).is_ok()
+    }
+
+    pub(super) fn write(&mut self, source: &Source, summary: &Summary) -> Result<(), Failure> {
+        feed::write_all(&mut self.connection, source, summary, &self.interrupted, self.context)
+    }
+
+    /// Waits until all replicas have all `records`, and serves other clients again.
+    pub(super) fn end(&mut self, records: u64) -> Result<(), Failure> {
+        self.wait(self.stall_timeout(), |_, view| {
+            let lagging = names(view.partitions().filter(|group| {
+                let keys = view.facts(group).best.map(|led| led.keys);
+                group.replicas.iter().any(|replica| replica.report.map(|report| report.keys) != keys)
+            }));
+            let miscounted = (view.keys() != records)
+                .then(|| format!("the cluster has {}, and the backup {records}", count(view.keys(), "key")));
+            Ok(unreplicated(view).or(lagging.map(|names| format!("{names}: a replica lags"))).or(miscounted))
+        })?;
+        // Unlike `BeginRestore`, this is safe to repeat.
+        self.wait(self.stall_timeout(), |target, view| {
+            match ask::maintain(&mut target.connection, view.adviser(), Maintenance::EndRestore) {
+                Ok(_) => Ok(None),
+                Err(denial @ Denial::Refused(_)) => Err(denial.failure(target.context)),
+                Err(_) => Ok(Some("the coordinator has not confirmed the end of the restore".to_owned())),
+            }
+        })?;
+        // The restore is complete either way. This only keeps the next command from meeting a daemon that lags.
+        let _ = self.wait(self.context.timeout, |target, view| {
+            let statuses = target.ask_all(view).unwrap_or_default();
+            let blocked = statuses.iter().find(|status| floor(status).is_some());
+            Ok(blocked.map(|status| format!("{} still refuses other clients", status.name)))
+        });
+        Ok(())
+    }
+
+    /// Runs `step` on fresh views until nothing is pending. Fails if no new state appears for `timeout`.
+    fn wait(
+        &mut self,
+        timeout: Duration,
+        mut step: impl FnMut(&mut Self, &View) -> Result<Pending, Failure>,
+    ) -> Result<(), Failure> {
+        let (mut seen, mut limit, mut meter) = (BTreeSet::new(), Limit::of(timeout), Meter::new());
+        loop {
+            self.check_interrupt()?;
+            let pending = match self.look().and_then(|view| view.founded().map(|()| view)) {
+                Ok(view) => step(self, &view)?,
+                Err(failure) => Some(failure.message),
+            };
+            let Some(pending) = pending else { return Ok(()) };
+            meter.show(|| format!("waiting: {pending}"));
+            if seen.insert(pending.clone()) {
+                limit = Limit::of(timeout);
+            } else if limit.left().is_zero() {
+                let message = format!("no progress for {timeout:?}: {pending}; see `haystackctl status`");
+                return Err(Failure::new(Exit::Unreachable, message));
+            }
+            pause(PERIOD);
+        }
+    }
+
+    /// The status of every daemon that may serve clients, from that daemon. Otherwise, which one is missing.
+    fn ask_all(&mut self, view: &View) -> Result<Vec<Status>, String> {
+        if let Some(down) = view.members().find(|row| !row.up && !view.is_superseded(row)) {
+            return Err(format!(
+                "{} does not answer: start it, or remove it with `haystackctl remove`",
+                who(down)
+            ));
+        }
+        let ask = |row: &NodeStatus| {
+            // The client finds a node by its id only in the map.
+            let mapped = row.node.filter(|_| row.state.is_some());
+            let status =
+                self.connection.status_of(mapped.map_or(AdminTarget::Address(row.addr), AdminTarget::Node));
+            status
+                .map_err(|_| format!("{} does not answer this client, which must reach every node", who(row)))
+        };
+        view.nodes.iter().filter(|row| row.up && row.standing != Some(Standing::Standby)).map(ask).collect()
+    }
+
+    fn look(&mut self) -> Result<View, Failure> {
+        let view = look(&mut self.connection, self.context.timeout);
+        self.connection.set_timeout(self.context.timeout);
+        view.map_err(|error| self.context.failure(&error, false))
+    }
+
+    fn stall_timeout(&self) -> Duration {
+        self.context.limit.unwrap_or(STALL_TIMEOUT)
+    }
+
+    fn check_interrupt(&self) -> Result<(), Failure> {
+        if self.interrupted.load(Ordering::Relaxed) {
+            Err(Failure::new(Exit::No, "interrupted"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// The floor of the restore that a daemon knows to be in progress.
+fn floor(status: &Status) -> Option<HistoryId> {
+    counter(status, "restore.history").map(HistoryId)
+}
+
+/// The partitions that lack a leader, or a replica that the cluster has a node for.
+fn unreplicated(view: &View) -> Pending {
+    let nodes = view.members().filter(|row| row.up && row.state != Some(NodeState::Draining)).count();
+    let missing = |group: &GroupStatus| {
+        let facts = view.facts(group);
+        facts.wanted.min(nodes).max(facts.replicas).saturating_sub(facts.there())
+    };
+    let names = names(view.partitions().filter(|group| group.leader.is_none() || missing(group) > 0))?;
+    let missing: usize = view.partitions().map(missing).sum();
+    Some(format!(
+        "{names}: no leader, or not fully replicated ({} missing)",
+        count(missing as u64, "replica")
+    ))
+}
+
+fn unaware(status: &Status) -> String {
+    format!("{} has not learned of the restore", status.name)
+}
+
+fn not_empty(evidence: &str) -> Failure {
+    refused(&format!("{evidence}. A restore needs a new, empty cluster; no key was changed"))
+}
+
+fn refused(reason: &str) -> Failure {
+    Failure::new(Exit::Refused, reason)
+}

@@ -1,0 +1,178 @@
+//! Durability and disks in `status`.
+
+use std::collections::BTreeSet;
+
+use haystack_client::{GroupStatus, NodeId, NodeStatus};
+use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::maintenance::{Condition, DiskState};
+use serde_json::{Value, json};
+
+use super::health::who;
+use super::view::{View, counter};
+use crate::output::count;
+
+/// The problem while a restore is unfinished.
+pub(super) const RESTORING: &str = "a restore is unfinished, so other clients are refused: wait for it, or resume it with \
+     `haystackctl restore` and the same file";
+
+/// Which guarantee the voters give together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Guarantee {
+    Durable,
+    Memory,
+    /// With the names of the voters that are still to be converted.
+    Mixed(Vec<String>),
+}
+
+impl Guarantee {
+    /// `None` before there are groups.
+    fn of(view: &View) -> Option<Self> {
+        let (durable, memory): (Vec<NodeId>, Vec<NodeId>) = voters(view).partition(NodeId::is_durable);
+        match (durable.is_empty(), memory.is_empty()) {
+            (true, true) => None,
+            (true, false) => Some(Self::Memory),
+            (false, true) => Some(Self::Durable),
+            (false, false) => {
+                // A node that was just converted votes under its old id until its replicas are rebuilt.
+                let converted =
+                    view.nodes.iter().filter(|row| row.up && row.node.is_some_and(|node| node.is_durable()));
+                let mut names: BTreeSet<String> = memory.into_iter().map(|node| view.name_of(node)).collect();
+                for row in converted {
+                    names.remove(&row.name);
+                }
+                Some(Self::Mixed(Vec::from_iter(names)))
+            }
+        }
+    }
+}
+
+fn voters(view: &View) -> impl Iterator<Item = NodeId> {
+    view.groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node)
+}
+
+/// The guarantee that holds now.
+pub(super) fn line(view: &View) -> Option<String> {
+    Some(match Guarantee::of(view)? {
+        Guarantee::Durable => {
+            "storage: durable; acknowledged writes survive a power cut of all hosts".to_owned()
+        }
+        Guarantee::Memory => {
+            "storage: memory; a partition is lost if most of its nodes stop at once".to_owned()
+        }
+        Guarantee::Mixed(names) if names.is_empty() => {
+            "storage: mixed; a power cut can still lose data until the converted nodes have their replicas"
+                .to_owned()
+        }
+        Guarantee::Mixed(names) => format!(
+            "storage: mixed; a power cut can still lose data. To convert with `durable = true`: {}",
+            names.join(", ")
+        ),
+    })
+}
+
+/// The `storage` field.
+pub(super) fn json(view: &View) -> Value {
+    let (mode, to_convert) = match Guarantee::of(view) {
+        None => return Value::Null,
+        Some(Guarantee::Durable) => ("durable", Vec::new()),
+        Some(Guarantee::Memory) => ("memory", Vec::new()),
+        Some(Guarantee::Mixed(names)) => ("mixed", names),
+    };
+    json!({"mode": mode, "to_convert": to_convert})
+}
+
+/// Nodes in memory mode that would end the guarantee of a durable cluster.
+pub(super) fn warnings(view: &View) -> impl Iterator<Item = String> {
+    let is_durable = Guarantee::of(view) == Some(Guarantee::Durable);
+    let may_vote = |row: &&NodeStatus| row.up && row.state != Some(NodeState::Draining);
+    let in_memory = move |row: &&NodeStatus| is_durable && row.node.is_some_and(|node| !node.is_durable());
+    view.members().filter(may_vote).filter(in_memory).map(|row| {
+        format!(
+            "{} runs in memory mode, so the cluster stops being durable if it gets a replica: restart it with \
+             `durable = true`",
+            who(row)
+        )
+    })
+}
+
+/// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
+pub(super) fn is_restoring(view: &View) -> Option<bool> {
+    counter(&view.base, "cluster.restoring").map(|restoring| restoring > 0)
+}
+
+/// Whether a node that does not answer still has its replicas, and votes again once it is started.
+pub(crate) fn can_return(view: &View, node: NodeId) -> bool {
+    let Some(row) = view.row(node) else { return false };
+    let is_replaced =
+        view.nodes.iter().any(|other| other.up && other.name == row.name && other.node != row.node);
+    node.is_durable() && !row.up && row.state != Some(NodeState::Gone) && !is_replaced
+}
+
+/// Whether starting its stopped durable nodes would give a group its majority back.
+pub(super) fn awaits_start(view: &View, group: &GroupStatus) -> bool {
+    let facts = view.facts(group);
+    let stopped =
+        group.replicas.iter().filter(|replica| replica.report.is_none() && can_return(view, replica.node));
+    let stopped = stopped.count();
+    stopped > 0 && facts.reporting + stopped >= facts.majority
+}
+
+/// Whether all replicas of a group are on disk.
+pub(super) fn is_durable(group: &GroupStatus) -> bool {
+    group.replicas.iter().all(|replica| replica.node.is_durable())
+}
+
+/// What is wrong with the disks and replicas of the nodes whose condition is `wanted`.
+pub(super) fn problems(view: &View, wanted: fn(&Condition) -> bool) -> impl Iterator<Item = String> {
+    view.nodes.iter().flat_map(move |node| {
+        let troubles = view.condition(node.node).filter(wanted).into_iter().flat_map(troubles);
+        troubles.map(move |trouble| format!("{}: {trouble}", who(node)))
+    })
+}
+
+/// Whether all of a node's replicas can vote.
+pub(super) fn can_vote(condition: &Condition) -> bool {
+    matches!(condition.disk, DiskState::Healthy | DiskState::Low)
+        && condition.halted == 0
+        && condition.vacant == 0
+}
+
+fn troubles(Condition { disk, halted, vacant, .. }: Condition) -> impl Iterator<Item = String> {
+    let disk = match disk {
+        DiskState::Healthy => None,
+        DiskState::Low => Some(
+            "disk space is low, so it accepts neither new replicas nor writes that add data: free space in its \
+             `state_dir`, or delete keys",
+        ),
+        DiskState::Full => Some("the disk is full, so it accepts no writes: free space in its `state_dir`"),
+        DiskState::Stalled => Some("a disk sync is taking seconds: check the disk and what else uses it"),
+    };
+    let replicas = |number: u32| (number > 0).then(|| count(number.into(), "replica"));
+    let halted = replicas(halted).map(|replicas| {
+        format!("{replicas} halted on a command of a newer release: upgrade this node before any other")
+    });
+    let vacant = replicas(vacant).map(|replicas| {
+        format!("{replicas} damaged or diverged, to be rebuilt from peers: see its log, and check its disk and memory")
+    });
+    disk.map(str::to_owned).into_iter().chain(halted).chain(vacant)
+}
+
+/// The `condition` field of a node.
+pub(super) fn condition_json(view: &View, node: &NodeStatus) -> Value {
+    let Some(condition) = view.condition(node.node) else { return Value::Null };
+    let disk = match condition.disk {
+        DiskState::Healthy => "ok",
+        DiskState::Low => "low",
+        DiskState::Full => "full",
+        DiskState::Stalled => "stalled",
+    };
+    json!({
+        "feature_level_max": condition.supported,
+        "disk": node.node.is_some_and(|node| node.is_durable()).then_some(disk),
+        "halted_replicas": condition.halted,
+        "rebuilding_replicas": condition.vacant,
+    })
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,114 @@
+use haystack_client::Status;
+use haystack_wire::message::plan::Plans;
+
+use super::super::health::{Health, before_restart, judge, missing};
+use super::super::show;
+use super::super::tests::{node, status_of, text_of, view_of, without};
+use super::*;
+
+/// The same status with durable ids for these nodes.
+pub(crate) fn durable(mut status: Status, numbers: &[u8]) -> Status {
+    let convert = |id: &mut NodeId| *id = NodeId::new(id.0, numbers.contains(&id.0[0]));
+    convert(&mut status.node);
+    status.coordinator.iter_mut().for_each(|ballot| convert(&mut ballot.node));
+    status.nodes.iter_mut().flat_map(|row| &mut row.node).for_each(convert);
+    for group in &mut status.groups {
+        group.leader.iter_mut().for_each(|ballot| convert(&mut ballot.node));
+        for replica in &mut group.replicas {
+            convert(&mut replica.node);
+            replica
+                .report
+                .iter_mut()
+                .flat_map(|report| &mut report.leader)
+                .for_each(|ballot| convert(&mut ballot.node));
+        }
+    }
+    status
+}
+
+/// A cluster at `level` whose nodes are in these conditions.
+fn with(level: u64, conditions: &[Condition]) -> View {
+    let mut status = status_of(1);
+    status.counters.push(("cluster.feature_level".to_owned(), level));
+    for (condition, number) in conditions.iter().zip(1..) {
+        status.counters.extend(condition.to_counters(node(number)));
+    }
+    view_of([status])
+}
+
+#[test]
+fn the_cluster_is_durable_only_when_all_voters_are() {
+    let storage = |status| json(&view_of([status]));
+    assert_eq!(storage(status_of(1)), json!({"mode": "memory", "to_convert": []}));
+    assert_eq!(storage(durable(status_of(1), &[1, 2, 3])), json!({"mode": "durable", "to_convert": []}));
+    let mixed = durable(without(status_of(1), 3), &[1, 2]);
+    assert_eq!(storage(mixed.clone()), json!({"mode": "mixed", "to_convert": ["n3"]}));
+    assert!(
+        text_of(&view_of([mixed])).contains("can still lose data. To convert with `durable = true`: n3\n")
+    );
+
+    let mut spare = durable(status_of(1), &[1, 2, 3]);
+    spare.nodes.push(NodeStatus { node: Some(node(4)), name: "n4".to_owned(), ..spare.nodes[0].clone() });
+    let text = text_of(&view_of([spare]));
+    assert!(text.contains("storage: durable") && text.contains("warning: n4"), "{text}");
+}
+
+#[test]
+fn a_stopped_durable_node_is_to_be_started_and_not_recovered() {
+    let problems = |status| judge(&view_of([status])).problems.join("\n");
+    let one = problems(durable(without(status_of(1), 3), &[1, 2, 3]));
+    assert!(one.contains("its data is on its disk: start it") && !one.contains("lose data"), "{one}");
+    let two = || without(without(status_of(1), 3), 2);
+    let stopped = problems(durable(two(), &[1, 2, 3]));
+    assert!(
+        stopped.contains("until the stopped nodes are started") && !stopped.contains("recover"),
+        "{stopped}"
+    );
+    assert!(problems(durable(two(), &[1])).contains("haystackctl recover"));
+    let mut removed = durable(two(), &[1, 2, 3]);
+    removed.nodes[1..].iter_mut().for_each(|row| row.state = Some(NodeState::Gone));
+    assert!(problems(removed).contains("haystackctl recover"));
+}
+
+#[test]
+fn troubled_disks_and_replicas_degrade_the_cluster_and_lost_votes_block_a_restart() {
+    let healthy = Condition::healthy(2);
+    for (condition, said, blocks) in [
+        (Condition { disk: DiskState::Low, ..healthy }, "disk space is low", false),
+        (Condition { disk: DiskState::Full, ..healthy }, "the disk is full", true),
+        (Condition { disk: DiskState::Stalled, ..healthy }, "a disk sync", true),
+        (Condition { halted: 1, ..healthy }, "1 replica halted", true),
+        (Condition { vacant: 2, ..healthy }, "2 replicas damaged", true),
+    ] {
+        let view = with(2, &[healthy, condition, healthy]);
+        let report = judge(&view);
+        assert_eq!((report.health, report.problems.len()), (Health::Degraded, 1));
+        assert!(report.problems[0].starts_with(&format!("n2 (127.0.0.2:7400): {said}")), "{report:?}");
+        assert_eq!(before_restart(&view, &Plans::default()).len(), usize::from(blocks), "{said}");
+    }
+}
+
+#[test]
+fn finalizing_is_suggested_only_when_all_nodes_are_known_to_allow_it() {
+    let (old, new) = (Condition::healthy(1), Condition::healthy(2));
+    let suggests = |view: View| {
+        let field = &show::json(&view, &judge(&view))["feature_level"];
+        assert_eq!(field["can_raise_to"] == 2, text_of(&view).contains("`haystackctl upgrade finalize`"));
+        !field["can_raise_to"].is_null()
+    };
+    assert!(suggests(with(1, &[new, new, new])));
+    assert!(!suggests(with(2, &[new, new, new])));
+    assert!(!suggests(with(1, &[new, old, new])));
+    assert!(!suggests(with(1, &[new, new])));
+    assert!(!suggests(view_of([status_of(1)])));
+}
+
+#[test]
+fn an_unfinished_restore_is_unavailable_and_not_ready() {
+    let mut status = status_of(1);
+    status.counters.push(("cluster.restoring".to_owned(), 1));
+    let view = view_of([status]);
+    assert_eq!(judge(&view).health, Health::Unavailable);
+    assert_eq!(missing(&view), [RESTORING]);
+    assert!(!view.is_ready());
+}

@@ -1,0 +1,110 @@
+//! Reads every key once, page by page, for `dump` and `backup`.
+//!
+//! Each page is one linearizable read, so a key appears with its value at the time of its page. If a partition splits,
+//! both halves continue from the same key.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use haystack_client::{Connection, Error, Page, PartitionMap, SlotRange, Usage};
+
+/// Bytes of keys and values of a page, about: 256 KiB, a few milliseconds of a daemon's time.
+const PAGE_BYTES: u32 = 256 * 1024;
+
+/// What is read: a cluster, or a test.
+pub(super) trait Pages {
+    /// The next page of a partition.
+    fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error>;
+    /// The slots of all partitions, by the newest map.
+    fn partitions(&mut self) -> Result<Vec<SlotRange>, Error>;
+}
+
+impl Pages for Connection {
+    fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error> {
+        self.scan(slots, after, PAGE_BYTES)
+    }
+
+    fn partitions(&mut self) -> Result<Vec<SlotRange>, Error> {
+        Ok(slots_of(&self.map()?))
+    }
+}
+
+/// The slots of each partition.
+pub(super) fn slots_of(map: &PartitionMap) -> Vec<SlotRange> {
+    map.partitions.iter().map(|partition| partition.slots()).collect()
+}
+
+/// The order of the pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    /// One partition after the other.
+    Sequential,
+    /// One page of each partition in turn.
+    Interleaved,
+}
+
+/// What remains to be read.
+pub(super) struct Walk {
+    /// Slots, and the last key read from them.
+    left: VecDeque<(SlotRange, Option<Bytes>)>,
+    order: Order,
+}
+
+impl Walk {
+    pub(super) fn new(partitions: &[SlotRange], order: Order) -> Self {
+        Self { left: partitions.iter().map(|slots| (*slots, None)).collect(), order }
+    }
+
+    /// The next page and its partition, which is complete unless the page has `more`.
+    ///
+    /// # Errors
+    /// The partition that cannot be read, and why.
+    pub(super) fn next(
+        &mut self,
+        pages: &mut impl Pages,
+    ) -> Result<Option<(SlotRange, Page)>, (SlotRange, Error)> {
+        while let Some((slots, after)) = self.left.pop_front() {
+            let failed = |error| (slots, error);
+            let page = match pages.page(slots, after.clone()) {
+                Err(Error::Usage(Usage::NoPartition { .. })) => {
+                    let now = pages.partitions().map_err(failed)?;
+                    for half in halves(slots, &now).ok_or_else(|| failed(grown()))?.into_iter().rev() {
+                        self.left.push_front((half, after.clone()));
+                    }
+                    continue;
+                }
+                result => result.map_err(failed)?,
+            };
+            if page.more {
+                // Without a pair the same page would be asked for for ever, and to stop here would leave the rest out.
+                let last = page.pairs.last().ok_or_else(|| failed(empty_page()))?;
+                // A copy, or the key would keep its whole page in memory.
+                let rest = (slots, Some(Bytes::copy_from_slice(&last.key)));
+                match self.order {
+                    Order::Sequential => self.left.push_front(rest),
+                    Order::Interleaved => self.left.push_back(rest),
+                }
+            }
+            return Ok(Some((slots, page)));
+        }
+        Ok(None)
+    }
+}
+
+/// The partitions that have the slots of an earlier one now; none if one of them has others as well.
+fn halves(part: SlotRange, now: &[SlotRange]) -> Option<Vec<SlotRange>> {
+    let halves: Vec<SlotRange> =
+        now.iter().copied().filter(|half| half.first <= part.last && part.first <= half.last).collect();
+    let fit = halves.first()?.first == part.first && halves.last()?.last == part.last;
+    fit.then_some(halves)
+}
+
+fn grown() -> Error {
+    Error::Protocol("a recovery merged its slots into a larger partition: run the command again".into())
+}
+
+fn empty_page() -> Error {
+    Error::Protocol(
+        "empty page before the end of the scan; check that haystackd and haystackctl versions match".into(),
+    )
+}
