@@ -272,8 +272,12 @@ impl Opener<'_> {
         if self.exists(DATA)? {
             // Whatever else has that name belongs to no lineage, and is never deleted.
             let cluster = life.grant.cluster().filter(|_| has_data(self.disk) == Ok(true));
+            // The identity file learns of the first cluster a moment before the manifest does.
             let lineage = manifest::read(self.disk, DATA)
-                .map_or_else(|_| layout::lineage(cluster, None), |old| old.lineage);
+                .map(|old| old.lineage)
+                .ok()
+                .filter(|lineage| *lineage != layout::lineage(None, None))
+                .unwrap_or_else(|| layout::lineage(cluster, None));
             self.quarantine(DATA, lineage)?;
         }
         self.disk.rename(DATA_NEXT, DATA).map_err(Error::io("rename", DATA_NEXT))?;
