@@ -33,6 +33,39 @@ pub(crate) enum Cli {
         #[structopt(value_name = "FILE", parse(from_os_str))]
         file: PathBuf,
     },
+    /// Inspect, salvage or claim the files of a stopped durable node
+    Storage(Storage),
+}
+
+// A doc comment would replace the description above in `storage --help`.
+#[derive(Debug, StructOpt)]
+pub(crate) enum Storage {
+    /// Verify stored data and list its replicas, without changing anything. Exits with 65 if it is damaged
+    Inspect {
+        /// State directories (with their quarantine), quarantined directories or checkpoint files
+        #[structopt(value_name = "PATH", required = true, parse(from_os_str))]
+        paths: Vec<PathBuf>,
+    },
+    /// Print the newest readable records for `haystackctl load`. Exits with 65 if they are incomplete
+    Salvage {
+        /// State directories (with their quarantine), quarantined directories or checkpoint files, of any nodes of one
+        /// cluster
+        #[structopt(value_name = "PATH", required = true, parse(from_os_str))]
+        paths: Vec<PathBuf>,
+    },
+    /// Allow a node to start on a state directory that was copied or moved to another file system
+    #[structopt(usage = "haystackd storage claim (--moved | --copy) DIR")]
+    Claim {
+        /// It is the node's latest state, and the original will never run again. The node keeps its id and its data
+        #[structopt(long, required_unless = "copy", conflicts_with = "copy")]
+        moved: bool,
+        /// It is a duplicate or out of date. The node joins under a new id, and copies the data from its peers
+        #[structopt(long)]
+        copy: bool,
+        /// State directory
+        #[structopt(value_name = "DIR", parse(from_os_str))]
+        dir: PathBuf,
+    },
 }
 
 /// Options of `run`.

@@ -153,6 +153,15 @@ pub(crate) enum Failure {
         /// The state directory.
         dir: PathBuf,
     },
+    /// `haystackd storage` has found damage.
+    #[error("{0}")]
+    Damaged(String),
+    /// `haystackd storage` was given the state directory of a running daemon.
+    #[error("a running haystackd uses {}: stop it first", .dir.display())]
+    InUse {
+        /// The state directory.
+        dir: PathBuf,
+    },
     /// The directory of `haystackd dev` cannot be used.
     #[error("cannot use {}: {source}. Correct that, or use another --data-dir", .path.display())]
     DataDir {
@@ -182,11 +191,11 @@ impl Failure {
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::LifeDamaged { .. } | Self::Rejoins { .. } => 65,
+            Self::LifeDamaged { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
             Self::Storage { error, .. } => storage::exit_code(error),
             Self::Listen { .. } | Self::Metrics { .. } | Self::Dev(_) => 69,
             Self::System { .. } => 71,
-            Self::Locked { .. } | Self::StateDir { .. } | Self::DataDir { .. } => 73,
+            Self::Locked { .. } | Self::StateDir { .. } | Self::DataDir { .. } | Self::InUse { .. } => 73,
             Self::LifeWrite { .. } | Self::Stalled { .. } => 74,
             Self::Unresolved(_) => 75,
             Self::Config(_) | Self::NotDurable { .. } => 78,

@@ -68,6 +68,7 @@ fn start(asked: Asked) -> Result<(), Failure> {
     match command {
         Cli::Run(options) => run::run(*options),
         Cli::Dev(options) => dev::dev(&options),
+        Cli::Storage(command) => storage::offline::run(command),
         Cli::CheckConfig { file } => run::check_config(&file),
     }
 }

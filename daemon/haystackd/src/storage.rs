@@ -3,6 +3,7 @@
 mod advice;
 mod disk;
 mod lanes;
+pub(crate) mod offline;
 mod start;
 
 pub(crate) use advice::{exit_code, explain};

@@ -177,6 +177,52 @@ impl Cluster {
         self.daemons.get_mut(name).unwrap().flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
     }
 
+    /// Replaces the flags that only this daemon gets.
+    ///
+    /// # Panics
+    /// If there is no such daemon.
+    pub fn set_flags(&mut self, name: &str, flags: &[&str]) {
+        self.daemons.get_mut(name).unwrap().flags.clear();
+        self.add_flags(name, flags);
+    }
+
+    /// Runs every later start of a daemon through this command, which must end by executing its remaining arguments.
+    ///
+    /// # Panics
+    /// If there is no such daemon.
+    pub fn wrap(&mut self, name: &str, command: &[&str]) {
+        self.daemons.get_mut(name).unwrap().place.within =
+            command.iter().map(|word| (*word).to_owned()).collect();
+    }
+
+    /// The process of a daemon.
+    ///
+    /// # Panics
+    /// If it does not run.
+    pub fn pid(&self, name: &str) -> u32 {
+        self.daemons[name].process.as_ref().unwrap().id()
+    }
+
+    /// Waits until a daemon exits by itself, and returns its exit status and its last line.
+    ///
+    /// # Panics
+    /// If that takes a minute.
+    pub fn until_exit(&mut self, name: &str) -> (Option<i32>, String) {
+        let process = &mut self.daemons.get_mut(name).unwrap().process;
+        let status = poll(&format!("{name} to exit"), || process.as_mut().unwrap().try_wait().unwrap());
+        *process = None;
+        (status.code(), self.log(name).lines().last().unwrap_or_default().to_owned())
+    }
+
+    /// Waits until a daemon has logged a line that contains `text`, and returns the last such line.
+    ///
+    /// # Panics
+    /// If that takes a minute.
+    pub fn until_logged(&self, name: &str, text: &str) -> String {
+        let last = || self.log(name).lines().rfind(|line| line.contains(text)).map(str::to_owned);
+        poll(&format!("{name} to log `{text}`"), last)
+    }
+
     /// Takes a daemon's state directory away while it runs, as a broken disk does.
     ///
     /// # Panics
@@ -241,7 +287,7 @@ impl Cluster {
     /// # Panics
     /// If it does not run.
     pub fn signal(&self, name: &str, signal: &str) {
-        crate::signal(self.daemons[name].process.as_ref().unwrap().id(), signal);
+        crate::signal(self.pid(name), signal);
     }
 
     /// The daemons that run.
@@ -383,6 +429,22 @@ pub fn is_whole(status: &Value) -> bool {
 
 /// What takes longer than this has failed; a busy machine is given time.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Polls for something that sends no event.
+///
+/// # Panics
+/// If it has not happened after a minute.
+#[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
+pub fn poll<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(found) = check() {
+            return found;
+        }
+        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
 
 impl Drop for Cluster {
     fn drop(&mut self) {

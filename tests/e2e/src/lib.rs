@@ -13,7 +13,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 
-pub use cluster::{Cluster, Place, is_whole};
+pub use cluster::{Cluster, Place, is_whole, poll};
 
 /// The directory of the checkout.
 pub fn root() -> PathBuf {

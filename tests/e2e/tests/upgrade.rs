@@ -176,3 +176,51 @@ fn a_rolling_upgrade_under_load_keeps_every_key() {
     new.assert_data(&records);
     assert_eq!(old.json("get data-initial-0"), versioned);
 }
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn a_memory_cluster_converted_under_load_survives_the_death_of_all_nodes() {
+    let mut cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 3, FLAGS);
+    let old = &Ctl::new(old_binary("haystackctl"), &cluster);
+    let new = &Ctl::new(binary("haystackctl"), &cluster);
+    let mut records = old.load("initial", 10_000);
+    let versioned = old.json("get data-initial-0");
+    let keys: Vec<String> = (0..8).map(|number| format!("register-{number}")).collect();
+    let load = Load::start(3, &cluster.client(), &keys);
+
+    cluster.use_haystackd(binary("haystackd"));
+    thread::scope(|scope| {
+        let (stop, stopped) = mpsc::channel();
+        let writer = scope.spawn(move || write_until(old, &stopped));
+        new.ok("rolling-check --wait");
+        for name in ["n1", "n2", "n3"] {
+            cluster.stop(name);
+            cluster.add_flags(name, &["--durable=true"]);
+            cluster.start(name);
+            new.ok("rolling-check --wait");
+        }
+        new.ok("upgrade finalize");
+        cluster.kill_all();
+        cluster.start_all();
+        check_data_commands(old);
+        drop(stop);
+        records.extend(writer.join().unwrap());
+    });
+
+    let seen = load.stop();
+    assert!(seen.failures.is_empty(), "{:#?}", seen.failures);
+    for key in &keys {
+        linear::check(&seen.keys[key]).unwrap_or_else(|why| panic!("{key}: {why}"));
+    }
+    new.assert_data(&records);
+    assert_eq!(old.json("get data-initial-0"), versioned);
+
+    // The old release would ignore the data.
+    cluster.stop("n1");
+    let mut downgraded = Command::new(old_binary("haystackd"));
+    let addr = cluster.address("n1");
+    downgraded
+        .args(["run", "--listen", &addr, "--founders", &addr, "--state-dir"])
+        .arg(cluster.state_dir("n1"));
+    assert_eq!(downgraded.output().unwrap().status.code(), Some(65));
+}

@@ -101,6 +101,30 @@ fn a_stalled_disk_at_start_up_is_logged_and_does_not_prevent_a_stop() {
 }
 
 #[test]
+fn a_slow_replay_extends_the_start_timeout_and_can_be_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = dir.path().join("state");
+    let mut flags = alone(free_port(), &state);
+    flags.push("--durable=true".to_owned());
+    let first = Daemon::start(&mut haystackd(&args(&flags)));
+    first.logs_until("ready: ");
+    assert_stops(first);
+
+    // The identity file is written again after the log has been read.
+    stall_disk(&state);
+    let mut command = haystackd(&args(&flags));
+    let systemd = notify_socket(&mut command, dir.path());
+    let daemon = Daemon::start(&mut command);
+    let mut message = [0; 64];
+    while !message.starts_with(b"EXTEND_TIMEOUT_USEC=") {
+        systemd.recv(&mut message).unwrap();
+        assert!(!message.starts_with(b"READY=1"));
+    }
+    daemon.logs_until("replaying the state directory");
+    assert_stops(daemon);
+}
+
+#[test]
 fn a_stalled_disk_does_not_stall_the_event_loop() {
     let dir = tempfile::tempdir().unwrap();
     let addrs = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));

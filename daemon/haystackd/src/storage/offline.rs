@@ -1,0 +1,89 @@
+//! `haystackd storage`: commands on the files of a node that does not run.
+
+mod salvage;
+mod source;
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use haystack_core::storage::{self, Claim, DATA};
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+
+use super::disk::FileDisk;
+use crate::cli::Storage;
+use crate::error::Failure;
+use crate::{life, report};
+use source::Source;
+
+pub(crate) fn run(command: Storage) -> Result<(), Failure> {
+    match command {
+        Storage::Inspect { paths } => inspect(&paths),
+        Storage::Salvage { paths } => salvage::salvage(&paths),
+        Storage::Claim { moved, copy, dir } => {
+            claim(&dir, if moved && !copy { Claim::Moved } else { Claim::Copy })
+        }
+    }
+}
+
+fn inspect(paths: &[PathBuf]) -> Result<(), Failure> {
+    let mut damaged = Vec::new();
+    source::read_all(paths, &mut |source: Source| {
+        if !source.damage.is_empty() {
+            damaged.push(source.path.display().to_string());
+        }
+        report::try_print(&source).map_err(Failure::system("write to standard output"))
+    })?;
+    if damaged.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Damaged(format!(
+        "found damage in {}. A node repairs itself from its peers when it starts; if no majority is intact, extract \
+         the readable records with `haystackd storage salvage`",
+        damaged.join(", ")
+    )))
+}
+
+fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
+    let mut disk = FileDisk::new(dir);
+    if !storage::has_data(&mut disk).map_err(Failure::storage(dir))? {
+        return Err(Failure::Usage(format!("{}: not the state directory of a durable node", dir.display())));
+    }
+    let _lock = lock(dir)?;
+    become_owner(&dir.join(DATA)).map_err(Failure::system("switch to the owner of the state directory"))?;
+    storage::claim(&mut disk, claim).map_err(|error| match error {
+        storage::Error::Damaged { .. } => Failure::Damaged(format!(
+            "{}. Copy the directory again, or start the daemon to have its peers repair it",
+            super::advice::locate(dir, &error)
+        )),
+        error => Failure::storage(dir)(error),
+    })?;
+    let outcome = match claim {
+        Claim::Moved => "keeps its id and its data. Never start a daemon on the original again",
+        Claim::Copy => "moves this data into quarantine at its next start, and joins under a new id",
+    };
+    report::print(format_args!("the node in {} {outcome}", dir.display()));
+    Ok(())
+}
+
+/// Keeps a daemon from changing the files of an existing state directory.
+fn lock(dir: &Path) -> Result<File, Failure> {
+    life::lock(dir).map_err(|failure| match failure {
+        Failure::Locked { dir, .. } => Failure::InUse { dir },
+        other => other,
+    })
+}
+
+/// The daemon could not read a manifest that belongs to root.
+fn become_owner(path: &Path) -> io::Result<()> {
+    let metadata = path.metadata()?;
+    if geteuid().is_root() && metadata.uid() != 0 {
+        let (user, group) = (Uid::from_raw(metadata.uid()), Gid::from_raw(metadata.gid()));
+        set_thread_groups(&[])?;
+        set_thread_res_gid(group, group, group)?;
+        set_thread_res_uid(user, user, user)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! Writes the newest stored state of every slot as JSON lines for `haystackctl load`.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufWriter, Write};
+use std::path::PathBuf;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use haystack_wire::slot::{SLOTS, slot_of};
+
+use super::source::{self, Replica};
+use crate::error::Failure;
+
+/// The best replicas for one slot, as indexes.
+#[derive(Clone, Copy, Default)]
+struct Candidates {
+    /// The log that a new leader would adopt.
+    voter: Option<usize>,
+    /// The longest state that has only decided entries.
+    decided: Option<usize>,
+}
+
+/// The replicas that are the best for some slot.
+struct Selection {
+    /// A replica is freed once it is the best for none.
+    replicas: Vec<Option<Replica>>,
+    slots: Vec<Candidates>,
+}
+
+impl Selection {
+    fn new() -> Self {
+        Self { replicas: Vec::new(), slots: vec![Candidates::default(); SLOTS.into()] }
+    }
+
+    fn add(&mut self, replica: Replica) {
+        let rank = |replica: &Replica| (replica.round, replica.position, replica.is_latest);
+        let (range, index) = (replica.store.slots(), self.replicas.len());
+        for slot in &mut self.slots[range.first.0.into()..=range.last.0.into()] {
+            let best = if replica.round.is_some() { &mut slot.voter } else { &mut slot.decided };
+            if best.and_then(|at| self.replicas[at].as_ref()).is_none_or(|best| rank(best) < rank(&replica)) {
+                *best = Some(index);
+            }
+        }
+        self.replicas.push(Some(replica));
+    }
+
+    fn prune(&mut self) {
+        let used: BTreeSet<usize> =
+            self.slots.iter().flat_map(|slot| [slot.voter, slot.decided]).flatten().collect();
+        for (index, replica) in self.replicas.iter_mut().enumerate() {
+            replica.take_if(|_| !used.contains(&index));
+        }
+    }
+
+    fn best(&self, slot: usize) -> Option<(usize, &Replica)> {
+        let Candidates { voter, decided } = self.slots[slot];
+        let both =
+            [voter, decided].into_iter().flatten().filter_map(|at| Some((at, self.replicas[at].as_ref()?)));
+        both.max_by_key(|(_, replica)| (replica.position, replica.is_latest))
+    }
+
+    /// Returns the number of records.
+    fn write(&self, out: &mut impl Write) -> io::Result<u64> {
+        let mut count = 0;
+        for (index, replica) in self.replicas.iter().enumerate() {
+            let Some(Replica { store, .. }) = replica else { continue };
+            let (mut page, mut more) = store.scan(None, usize::MAX);
+            while let Some(last) = page.last() {
+                for pair in &page {
+                    if self.best(slot_of(&pair.key).0.into()).is_some_and(|(best, _)| best == index) {
+                        write_record(out, &pair.key, &pair.value)?;
+                        count += 1;
+                    }
+                }
+                (page, more) =
+                    if more { store.scan(Some(&last.key), usize::MAX) } else { (Vec::new(), false) };
+            }
+        }
+        out.flush().map(|()| count)
+    }
+}
+
+pub(super) fn salvage(paths: &[PathBuf]) -> Result<(), Failure> {
+    let (mut selection, mut first) = (Selection::new(), None);
+    source::read_all(paths, &mut |source| {
+        if let Some(cluster) = source.cluster
+            && let (other, path) = first.get_or_insert_with(|| (cluster, source.path.clone()))
+            && *other != cluster
+        {
+            return Err(Failure::Usage(format!(
+                "{} and {} belong to different clusters: salvage them separately",
+                path.display(),
+                source.path.display()
+            )));
+        }
+        source.damage.iter().for_each(note);
+        source.replicas.into_iter().for_each(|replica| selection.add(replica));
+        selection.prune();
+        Ok(())
+    })?;
+    let written = selection.write(&mut BufWriter::new(io::stdout().lock()));
+    let count = written.map_err(Failure::system("write to standard output"))?;
+    let best = || (0..SLOTS.into()).map(|slot| selection.best(slot));
+    let missing = best().filter(Option::is_none).count();
+    let outdated = best().flatten().filter(|(_, replica)| !replica.is_latest).count();
+    if missing + outdated > 0 {
+        return Err(Failure::Damaged(format!(
+            "salvaged {count} records, but of {SLOTS} slots {missing} are missing and {outdated} may lack later writes. \
+             Add the state directories of other nodes, or load the output as it is"
+        )));
+    }
+    note(format_args!("salvaged {count} records from all {SLOTS} slots"));
+    Ok(())
+}
+
+fn note(text: impl std::fmt::Display) {
+    let _ = writeln!(io::stderr(), "haystackd: {text}");
+}
+
+fn write_record(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> {
+    for (name, bytes) in [("{\"key", key), (",\"value", value)] {
+        match str::from_utf8(bytes) {
+            Ok(text) => {
+                write!(out, "{name}\":")?;
+                serde_json::to_writer(&mut *out, text)?;
+            }
+            Err(_) => write!(out, "{name}_b64\":\"{}\"", STANDARD.encode(bytes))?,
+        }
+    }
+    out.write_all(b"}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_core::store::{Limits, Store};
+    use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, Slot};
+
+    use super::*;
+
+    fn replica(last: u16, ballot: Option<u64>, position: u64) -> Replica {
+        Replica {
+            label: String::new(),
+            store: Store::new(GroupId(1), Slot(0), Slot(last), Limits::default()),
+            position: LogIndex(position),
+            round: ballot.map(|n| (HistoryId(0), LogIndex(0), Ballot { n, ..Ballot::default() })),
+            is_latest: ballot.is_some(),
+        }
+    }
+
+    #[test]
+    fn each_slot_comes_from_the_highest_round_unless_a_checkpoint_is_ahead() {
+        let mut selection = Selection::new();
+        // A deposed leader's long tail loses where there is a later round.
+        for replica in
+            [replica(2, Some(1), 90), replica(1, Some(2), 50), replica(1, None, 40), replica(0, None, 60)]
+        {
+            selection.add(replica);
+            selection.prune();
+        }
+        let best = [0, 1, 2, 3].map(|slot| selection.best(slot).map(|(index, _)| index));
+        assert_eq!(best, [Some(3), Some(1), Some(0), None]);
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads what is readable of data directories and checkpoint files.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+use haystack_core::config::Config;
+use haystack_core::group::{Image, Machine};
+use haystack_core::storage::{self, Contents, DATA, Disk as _, Error};
+use haystack_core::store::Store;
+use haystack_wire::ids::{Ballot, ClusterId, HistoryId, LogIndex, NodeId};
+use haystack_wire::message::client::VALUE_LIMIT;
+
+use crate::error::Failure;
+use crate::storage::advice::locate;
+use crate::storage::disk::FileDisk;
+
+/// A data directory or a checkpoint file.
+#[derive(Default)]
+pub(super) struct Source {
+    pub(super) path: PathBuf,
+    node: Option<NodeId>,
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) replicas: Vec<Replica>,
+    pub(super) damage: Vec<Error>,
+}
+
+/// A stored state of a partition.
+pub(super) struct Replica {
+    /// The group or the file that it is from.
+    pub(super) label: String,
+    pub(super) store: Store,
+    /// The length of the log that `store` reflects.
+    pub(super) position: LogIndex,
+    /// A voter's history, the start of its view and its accepted round, which say whose undecided entries prevail. `None` for
+    /// a state that has only decided entries.
+    pub(super) round: Option<(HistoryId, LogIndex, Ballot)>,
+    /// Whether its node is known to have stored nothing later.
+    pub(super) is_latest: bool,
+}
+
+/// Reads state directories, data directories and checkpoint files, one source at a time.
+pub(super) fn read_all(
+    paths: &[PathBuf],
+    take: &mut dyn FnMut(Source) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    for given in paths {
+        let unusable = |problem: &dyn fmt::Display| {
+            Failure::Usage(format!(
+                "{}: {problem}. Name a durable node's state directory, a quarantined directory or a checkpoint file",
+                given.display()
+            ))
+        };
+        let path = given.canonicalize().map_err(|error| unusable(&error))?;
+        let list = || FileDisk::new(&path).list("").map_err(|error| unusable(&error));
+        let names = if path.is_dir() { list()? } else { Vec::new() };
+        let is_data = |name: &String| name == "manifest" || name.starts_with("wal-") || is_checkpoint(name);
+        let (dir, names) = match (path.parent(), path.file_name()) {
+            (Some(dir), Some(name)) if path.is_file() || names.iter().any(is_data) => {
+                (dir, vec![name.to_string_lossy().into_owned()])
+            }
+            _ => (
+                &*path,
+                names.into_iter().filter(|name| name == DATA || name.starts_with("quarantine-")).collect(),
+            ),
+        };
+        if names.is_empty() {
+            return Err(unusable(&"it holds no stored data"));
+        }
+        // A running daemon does not write to its quarantine.
+        let _lock = names.iter().any(|name| name == DATA).then(|| super::lock(dir)).transpose()?;
+        for name in names {
+            take(Source::read(dir, &name).map_err(Failure::storage(dir))?)?;
+        }
+    }
+    Ok(())
+}
+
+fn is_checkpoint(name: &str) -> bool {
+    name.starts_with("checkpoint-")
+}
+
+impl Source {
+    fn read(dir: &Path, name: &str) -> Result<Self, Error> {
+        let mut source = Self { path: dir.join(name), ..Self::default() };
+        let disk = &mut FileDisk::new(dir);
+        let config = Config {
+            value_limit: VALUE_LIMIT,
+            ..Config::new("", (Ipv4Addr::LOCALHOST, 0).into(), Vec::new())
+        };
+        if source.path.is_file() {
+            source.add_checkpoint(disk, name, &config)?;
+        } else {
+            if let Some(contents) = source.unless_damaged(storage::inspect(disk, name, &config))? {
+                source.add_contents(contents);
+            }
+            if !source.damage.is_empty() {
+                // Checkpoints may be newer than the readable part of the log.
+                for file in disk.list(name).unwrap_or_default().iter().filter(|file| is_checkpoint(file)) {
+                    source.add_checkpoint(disk, &format!("{name}/{file}"), &config)?;
+                }
+            }
+        }
+        source.damage.iter_mut().for_each(|error| *error = locate(dir, error));
+        Ok(source)
+    }
+
+    fn add_contents(&mut self, Contents { manifest, metadata, replicas, lost, damage }: Contents) {
+        (self.node, self.cluster) = (Some(manifest.node), metadata.map.map(|map| map.cluster));
+        for mut image in replicas {
+            image.apply_all();
+            let Image { view, log, machine: Machine::Data(store) } = image else { continue };
+            let vote = log.vote();
+            let is_voter = view.replicas.contains(&manifest.node) && vote.len >= view.start;
+            self.replicas.push(Replica {
+                label: format!("partition {}", view.group),
+                store,
+                position: vote.len,
+                round: is_voter.then_some((view.history, view.start, vote.accepted_round)),
+                is_latest: is_voter && damage.is_none(),
+            });
+        }
+        damage
+            .into_iter()
+            .chain(lost.into_iter().map(|(_, error)| error))
+            .for_each(|error| self.add_damage(error));
+    }
+
+    fn add_checkpoint(&mut self, disk: &mut FileDisk, path: &str, config: &Config) -> Result<(), Error> {
+        let read = storage::read_checkpoint(disk, path, config.store_limits());
+        if let Some((snapshot, Machine::Data(store))) = self.unless_damaged(read)? {
+            let label = path.rsplit('/').next().unwrap_or(path).to_owned();
+            self.replicas.push(Replica {
+                label,
+                store,
+                position: snapshot.index,
+                round: None,
+                is_latest: false,
+            });
+        }
+        Ok(())
+    }
+
+    fn unless_damaged<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            Err(error @ Error::Damaged { .. }) => {
+                self.add_damage(error);
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    fn add_damage(&mut self, error: Error) {
+        if !self.damage.contains(&error) {
+            self.damage.push(error);
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.path.display(), if self.damage.is_empty() { "intact" } else { "DAMAGED" })?;
+        if let Some(node) = self.node {
+            write!(f, ", node {}", node.short())?;
+        }
+        if let Some(cluster) = self.cluster {
+            write!(f, ", cluster {}", cluster.short())?;
+        }
+        write!(f, ", {} replicas of partitions", self.replicas.len())?;
+        self.damage.iter().try_for_each(|error| write!(f, "\n  {error}"))?;
+        self.replicas.iter().try_for_each(|Replica { label, store, position, .. }| {
+            let (slots, keys, bytes) = (store.slots(), store.len(), store.record_bytes());
+            write!(
+                f,
+                "\n  {label}: slots {}-{}, position {position}, {keys} keys, {bytes} bytes",
+                slots.first, slots.last
+            )
+        })
+    }
+}

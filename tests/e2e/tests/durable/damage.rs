@@ -1,0 +1,192 @@
+//! State directories that were damaged, copied or rolled back while their node was down.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use haystack_e2e::{Cluster, feed, poll, text};
+
+use crate::{
+    FIRST_SEGMENT, FLAGS, assert_holds, assert_refuses, files, load, node_id, storage, until_repaired,
+};
+
+fn flip_bit(path: &Path, offset: u64) {
+    let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
+}
+
+fn truncate(path: &Path) {
+    File::options().write(true).open(path).unwrap().set_len(path.metadata().unwrap().len() / 2).unwrap();
+}
+
+fn remove(path: &Path) {
+    fs::remove_file(path).unwrap();
+}
+
+/// Copies a directory's contents. An existing target keeps its inode, as in a rollback of the whole disk.
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+}
+
+/// Damages a file of a killed daemon, and returns the line in which it reports that on its way back.
+fn damage(cluster: &mut Cluster, name: &str, path: &Path, how: fn(&Path)) -> String {
+    cluster.kill(name);
+    how(path);
+    cluster.start(name);
+    let line = cluster.until_logged(name, &format!("{} is damaged", path.display()));
+    until_repaired(cluster, name);
+    line
+}
+
+#[test]
+fn a_damaged_log_on_one_node_at_a_time_heals() {
+    let mut cluster = Cluster::durable(3, FLAGS);
+    let mut records = load(&cluster, "initial", 500);
+    // Every node is rebuilt, so the data at the end has passed through all repairs.
+    for (name, how, cause) in [
+        ("n1", (|path| flip_bit(path, 100)) as fn(&Path), "fails its checksum"),
+        ("n2", truncate, "truncated"),
+        ("n3", remove, "missing"),
+    ] {
+        let (dir, id) = (cluster.state_dir(name), node_id(&cluster, name));
+        let line = damage(&mut cluster, name, &dir.join(FIRST_SEGMENT), how);
+        assert!(line.contains(cause) && line.contains("rejoining under a new id"), "{line}");
+        assert_ne!(node_id(&cluster, name), id);
+        poll("the quarantine to be deleted", || files(&dir, "quarantine-").is_empty().then_some(()));
+        records.extend(load(&cluster, name, 50));
+    }
+    cluster.kill_all();
+    cluster.start_all();
+    assert_holds(&cluster, &records);
+}
+
+#[test]
+fn damaged_checkpoints_and_a_lost_identity_file_heal_under_the_same_id() {
+    let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
+    let records = load(&cluster, "a", 20_000);
+    // A node that is rebuilt receives a snapshot, and stores it as a checkpoint.
+    let dir = cluster.state_dir("n1");
+    damage(&mut cluster, "n1", &dir.join("data/manifest"), remove);
+    let id = node_id(&cluster, "n1");
+    for how in [(|path| flip_bit(path, 50_000)) as fn(&Path), truncate] {
+        let largest = || {
+            files(&dir.join("data"), "checkpoint-")
+                .into_iter()
+                .max_by_key(|path| fs::metadata(path).map_or(0, |file| file.len()))
+        };
+        let line = damage(&mut cluster, "n1", &poll("a checkpoint", largest), how);
+        assert!(line.contains("a stored replica is damaged"), "{line}");
+    }
+    damage(&mut cluster, "n1", &dir.join("life"), remove);
+    assert_eq!(node_id(&cluster, "n1"), id);
+    cluster.stop("n1");
+    assert_eq!(text(&storage(&["salvage"], &[dir], 0).stdout).lines().count(), records.len());
+    cluster.start("n1");
+    cluster.kill("n2");
+    assert_holds(&cluster, &records);
+}
+
+#[test]
+fn a_copied_directory_needs_a_claim() {
+    let mut cluster = Cluster::durable(3, FLAGS);
+    let (records, dir, id) = (load(&cluster, "a", 100), cluster.state_dir("n1"), node_id(&cluster, "n1"));
+    let paths = [dir.clone()];
+    storage(&["claim", "--moved"], &paths, 73);
+    for (claim, keeps_id) in [("--moved", true), ("--copy", false)] {
+        cluster.stop("n1");
+        let original = dir.with_extension(claim);
+        fs::rename(&dir, &original).unwrap();
+        copy(&original, &dir);
+        assert_refuses(
+            &mut cluster,
+            "n1",
+            65,
+            &[&format!("haystackd storage claim {claim} {}", dir.display())],
+        );
+        storage(&["claim"], &paths, 2);
+        storage(&["claim", claim], &paths, 0);
+        cluster.start("n1");
+        until_repaired(&cluster, "n1");
+        assert_eq!(node_id(&cluster, "n1") == id, keeps_id);
+    }
+    cluster.kill("n2");
+    assert_holds(&cluster, &records);
+}
+
+#[test]
+fn a_rolled_back_directory_loses_its_vote_and_heals() {
+    let mut cluster = Cluster::durable(3, FLAGS);
+    let (mut records, dir) = (load(&cluster, "before", 100), cluster.state_dir("n1"));
+    let (image, id) = (dir.with_extension("image"), node_id(&cluster, "n1"));
+    cluster.stop("n1");
+    copy(&dir, &image);
+    cluster.start("n1");
+    until_repaired(&cluster, "n1");
+    records.extend(load(&cluster, "after", 100));
+    cluster.stop("n1");
+    copy(&image, &dir);
+    cluster.start("n1");
+    cluster.until_logged("n1", "was rolled back");
+    until_repaired(&cluster, "n1");
+    assert_ne!(node_id(&cluster, "n1"), id);
+    cluster.kill("n2");
+    assert_holds(&cluster, &records);
+}
+
+#[test]
+fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
+    let mut cluster = Cluster::durable(1, FLAGS);
+    let (records, dir) = (load(&cluster, "a", 100), cluster.state_dir("n1"));
+    cluster.stop("n1");
+
+    let manifest = dir.join("data/manifest");
+    let intact = fs::read(&manifest).unwrap();
+    let mut newer = intact[..intact.len() - 4].to_vec();
+    newer[b"haystack-mani-".len()] = b'9';
+    newer.extend(crc32fast::hash(&newer).to_be_bytes());
+    fs::write(&manifest, &newer).unwrap();
+    assert_refuses(&mut cluster, "n1", 65, &[manifest.to_str().unwrap(), "newer release"]);
+    assert_eq!(fs::read(&manifest).unwrap(), newer);
+    fs::write(&manifest, intact).unwrap();
+
+    let segment = dir.join(FIRST_SEGMENT);
+    flip_bit(&segment, 100);
+    assert_refuses(&mut cluster, "n1", 65, &[segment.to_str().unwrap(), "haystackd storage salvage"]);
+    let paths = [dir];
+    assert!(text(&storage(&["inspect"], &paths, 65).stdout).contains("wal-0000000001 is damaged"));
+    assert!(text(&storage(&["salvage"], &paths, 65).stderr).contains("16384 are missing"));
+    flip_bit(&segment, 100);
+
+    // Without its capabilities, root is subject to file modes too.
+    assert!(Command::new("chmod").arg("0").arg(&segment).status().unwrap().success());
+    cluster.wrap("n1", &["unshare", "--user"]);
+    assert_refuses(&mut cluster, "n1", 77, &[segment.to_str().unwrap(), "chown"]);
+    assert!(Command::new("chmod").arg("600").arg(&segment).status().unwrap().success());
+
+    cluster.start_all();
+    assert_holds(&cluster, &records);
+}
+
+#[test]
+fn salvage_takes_the_newest_records_of_several_nodes() {
+    let mut cluster = Cluster::durable(3, FLAGS);
+    let mut records = load(&cluster, "early", 200);
+    cluster.order(&["put", "data-deleted", "x"]);
+    cluster.stop("n1");
+    cluster.order(&["--timeout", "60", "delete", "data-deleted"]);
+    cluster.order(&["split", "1", "--wait", "--timeout", "60"]);
+    records.extend(load(&cluster, "late", 200));
+    let binary_record = r#"{"key_b64":"/wA=","value_b64":"/gk="}"#;
+    assert!(feed(&mut cluster.ctl_command(&["load", "-"]), binary_record.as_bytes()).status.success());
+    cluster.kill_all();
+    let dirs = ["n1", "n2", "n3"].map(|name| cluster.state_dir(name));
+    flip_bit(&dirs[2].join(FIRST_SEGMENT), 20_000);
+    let salvaged = storage(&["salvage"], &dirs, 0).stdout;
+
+    let target = Cluster::found(1, FLAGS);
+    assert!(feed(&mut target.ctl_command(&["load", "-"]), &salvaged).status.success());
+    assert_holds(&target, &records);
+    assert!(target.order(&["dump"]).contains(binary_record));
+}
