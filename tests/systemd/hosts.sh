@@ -1,6 +1,7 @@
 # Hosts with a real systemd as their first process, in namespaces of this machine's kernel. To be sourced, as root.
 #
 #   boot_host NAME      starts a host, and waits until it is up
+#   cut_power NAME...   kills all processes of these hosts; boot_host starts one again with its files
 #   on NAME COMMAND...  runs a command there
 #   within SECONDS COMMAND...  waits until a command succeeds
 #
@@ -10,6 +11,7 @@ here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 declare -A init
 scratch=$(mktemp -d)
 cgroups=
+disks=()
 
 end_hosts() {
   local pid
@@ -17,6 +19,7 @@ end_hosts() {
   # The kernel ends all processes of a host with its first one. The shell would tell of each.
   wait 2>/dev/null
   [ -z "$cgroups" ] || find "$cgroups" -depth -type d -exec rmdir {} +
+  [ "${#disks[@]}" -eq 0 ] || umount --lazy "${disks[@]}"
   rm -rf "$scratch"
 }
 trap end_hosts EXIT
@@ -68,7 +71,12 @@ has_child() {
 
 boot_host() {
   local host=$1 parent
-  mkdir "$scratch/$host" "$cgroups/$host"
+  mkdir "$cgroups/$host"
+  if [ ! -d "$scratch/$host" ]; then
+    mkdir "$scratch/$host"
+    mount -t tmpfs -o mode=755 tmpfs "$scratch/$host"
+    disks+=("$scratch/$host")
+  fi
   (
     echo "$BASHPID" > "$cgroups/$host/cgroup.procs"
     exec unshare --mount --uts --ipc --net --pid --cgroup --fork --kill-child "$here/boot" "$scratch/$host" "$host"
@@ -77,4 +85,25 @@ boot_host() {
   within 10 has_child "$parent"
   init[$host]=$(tr -d ' ' < "/proc/$parent/task/$parent/children")
   within 60 is_up "$host"
+}
+
+remove_cgroup() {
+  find "$cgroups/$1" -depth -type d -exec rmdir {} +
+}
+
+cut_power() {
+  local host
+  for host in "$@"; do kill -KILL "${init[$host]}"; done
+  for host in "$@"; do
+    unset "init[$host]"
+    within 20 remove_cgroup "$host"
+  done
+}
+
+# Hosts boot only to basic.target, which leaves this out.
+start_enabled_daemons() {
+  on "$1" find /etc/systemd/system -name 'haystackd*.service' -type l -printf '%f\n' > "$scratch/enabled"
+  local units
+  mapfile -t units < "$scratch/enabled"
+  [ "${#units[@]}" -eq 0 ] || on "$1" systemctl start "${units[@]}"
 }
