@@ -57,7 +57,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
         describe(summary.totals)
     ));
     match target.begin(&summary) {
-        Err(failure) if failure.exit == Exit::Refused => Err(not_begun(failure)),
+        Err(failure) if matches!(failure.exit, Exit::Refused | Exit::Unreachable) => Err(not_begun(failure)),
         begun => begun
             .and_then(|()| target.renew_histories())
             .map_err(|failure| if target.release() { not_begun(failure) } else { unfinished(failure) }),

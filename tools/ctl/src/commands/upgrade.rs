@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use haystack_client::{AdminTarget, Connection, Maintenance};
+use haystack_client::{AdminTarget, Connection, Maintenance, NodeStatus};
 use serde_json::json;
 
 use super::ask;
@@ -24,8 +24,10 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
     view.founded()?;
     let Some(levels) = Levels::of(&view) else { return Err(too_old(&view, &mut connection, context)) };
-    // If there is nothing to gain, asking for more makes the coordinator name the nodes that are behind.
-    let level = if levels.common > levels.current { levels.common } else { levels.newest };
+    let level = levels.common.max(levels.current);
+    if level == levels.current && levels.newest > level {
+        return Err(behind(&view, levels));
+    }
     connection.set_timeout(context.timeout);
     let message = ask::maintain(&mut connection, view.adviser(), Maintenance::RaiseLevel { level })
         .map_err(|denial| denial.failure_of_order(context))?;
@@ -35,6 +37,15 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
         output::line(&message)?;
     }
     Ok(Exit::Done)
+}
+
+/// The refusal when only some nodes support a higher level. An old coordinator could not name them.
+fn behind(view: &View, levels: Levels) -> Failure {
+    let is_behind =
+        |row: &&NodeStatus| view.condition(row.node).is_some_and(|node| node.supported <= levels.current);
+    let names: Vec<&str> = view.members().filter(is_behind).map(|row| row.name.as_str()).collect();
+    let reason = format!("feature level {} is not supported by {}", levels.current + 1, names.join(", "));
+    Failure::new(Exit::Refused, format!("refused: {reason}: upgrade all nodes first"))
 }
 
 /// The refusal when the answering daemon runs the first release. It would drop a maintenance request without a reply.

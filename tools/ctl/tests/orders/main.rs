@@ -13,6 +13,7 @@ use cluster::{Cluster, node};
 use daemon::Daemon;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::directory::{NodeState, Standing};
+use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{Order, PlanId, Settings};
 use serde_json::{Value, json};
 
@@ -365,4 +366,21 @@ fn status_and_partitions_tell_what_is_being_changed() {
     assert_eq!((status, &shape["plans"][0]), (0, &plan));
     let (_, shape) = json(&daemon, "partitions");
     assert_eq!((&shape["groups"][0]["plan"], &shape["groups"][2]["plan"]), (&Value::Null, &2.into()));
+}
+
+/// The scripted daemon drops maintenance requests, as the first release does, so sending one would end with status 4.
+#[test]
+fn finalizing_an_upgrade_is_refused_with_the_nodes_that_are_behind() {
+    let daemon = cluster();
+    let (status, _, said) = ctl(&daemon, "upgrade finalize");
+    assert!(status == 3 && said.contains("n1 runs a release without feature levels"), "{status}: {said}");
+    daemon.script(|cluster| {
+        let counters = &mut cluster.status.counters;
+        counters.push(("cluster.feature_level".to_owned(), 1));
+        for (number, level) in [(1, 2), (2, 1), (3, 2), (4, 1)] {
+            counters.extend(Condition::healthy(level).to_counters(node(number)));
+        }
+    });
+    let (status, _, said) = ctl(&daemon, "upgrade finalize");
+    assert!(status == 3 && said.contains("level 2 is not supported by n2, n4:"), "{status}: {said}");
 }
