@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread;
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminTarget, Connection, Error, Maintenance, Options, Refusal};
+use haystack_client::{AdminReply, AdminTarget, Connection, Error, GroupId, Maintenance, Options, Refusal};
 use haystack_e2e::{Cluster, feed, is_whole, json, text};
 use haystack_wire::ids::HistoryId;
 use tempfile::TempDir;
@@ -157,6 +157,35 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     target.start_all();
     assert!(contents(&target) == expected);
     assert_eq!(target.ask(&["status"])["storage"]["mode"], "durable");
+}
+
+#[test]
+fn a_restore_resumes_after_a_new_history_was_lost_with_its_only_replica() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = path(&dir, "backup");
+    let source = Cluster::found(1, &["--partitions=1"]);
+    fill(&source, 10);
+    source.order(&["backup", &file]);
+
+    let mut target = Cluster::found(3, &["--partitions=1"]);
+    let mut restore = begin_restore(&target, &file);
+    let leader = loop {
+        let status = target.ask_until(&["status"], is_whole);
+        let leader = status["groups"][1]["leader"]["name"].as_str().unwrap().to_owned();
+        let at = AdminTarget::Address(target.address(&leader).parse().unwrap());
+        if let Ok(AdminReply::Done(_)) = restore.maintain(at, Maintenance::NewHistory { group: GroupId(1) }) {
+            break leader;
+        }
+    };
+    // The new history has no leader for its first second, so it is normally neither copied nor in the map yet.
+    target.kill(&leader);
+    target.start(&leader);
+    target.ask_until(&["status"], |status| {
+        target.ctl(&["recover", "1", "--apply", "--accept-data-loss", "--accept-empty"]);
+        is_whole(status)
+    });
+    target.order(&["restore", &file, "--timeout", "60"]);
+    assert_eq!(contents(&target), contents(&source));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use haystack_wire::message::admin::{NodeStatus, ReplicaReport};
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
-use super::status::{View, can_return, look};
+use super::status::{View, can_return, is_restoring, look};
 use crate::cli::Recover;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -133,7 +133,17 @@ fn judge<'a>(view: &View, group: &'a GroupStatus) -> Option<Lost<'a>> {
     // Who is not admitted yet could be sent away again.
     let admitted =
         |row: &&NodeStatus| row.reported && row.state.is_some_and(|state| state != NodeState::Gone);
-    let any = || view.nodes.iter().filter(admitted).filter_map(|row| row.node).min();
+    // Only its former replicas know of a history that a restore began and the map never recorded.
+    let knows_less = |node: &NodeId| {
+        is_restoring(view) == Some(true) && group.replicas.iter().all(|replica| replica.node != *node)
+    };
+    let any = || {
+        view.nodes
+            .iter()
+            .filter(admitted)
+            .filter_map(|row| row.node)
+            .min_by_key(|node| (knows_less(node), *node))
+    };
     let heir = left.first().map(|(node, _)| *node).or_else(any).unwrap_or(view.base.node);
     Some(Lost { group, left, heir })
 }

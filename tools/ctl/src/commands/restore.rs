@@ -42,8 +42,8 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
         // Statuses 3 and 5 would promise that nothing has changed.
         exit: if matches!(failure.exit, Exit::No | Exit::Usage) { failure.exit } else { Exit::Unknown },
         message: format!(
-            "the restore of {name} is NOT complete: {}\nThe cluster refuses other clients until it is. Run the same \
-             command again to resume",
+            "the restore of {name} is NOT complete: {}\nRun the same command again to resume. An unfinished \
+             restore blocks all other clients",
             failure.message
         ),
         ticket: None,

@@ -28,9 +28,9 @@ pub(crate) use facts::lag;
 pub(crate) use health::{before_restart, group_name, names, who};
 pub(crate) use level::Levels;
 pub(crate) use show::{coordinator_json, group_json, member_word, standing_word, state_word};
-pub(crate) use storage::can_return;
 #[cfg(test)]
 pub(crate) use storage::tests::durable;
+pub(crate) use storage::{can_return, is_restoring};
 pub(crate) use view::{View, counter};
 
 /// Time between two looks at a cluster that is waited for (judgement: below what people notice).

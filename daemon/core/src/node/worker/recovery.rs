@@ -33,7 +33,13 @@ impl Worker {
             let all: Vec<String> = map.partitions.iter().map(|part| part.group.to_string()).collect();
             return Err(format!("there is no partition {id}; the partitions are {}", all.join(", ")));
         };
-        if old.history != history {
+        // A restore's new history can be lost with its only replica before the map records it. It held no data.
+        let is_renewed = self
+            .mode
+            .restore
+            .is_some_and(|restore| history <= restore.history && restore.history < old.history)
+            && self.mapped_view(id).is_some_and(|mapped| mapped.history == history);
+        if old.history != history && !is_renewed {
             return Err("this group has already been recovered; check `haystackctl status`".to_owned());
         }
         self.check_lost(&map, &old, responds)?;

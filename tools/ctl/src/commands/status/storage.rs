@@ -96,7 +96,7 @@ pub(super) fn warnings(view: &View) -> impl Iterator<Item = String> {
 }
 
 /// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
-pub(super) fn is_restoring(view: &View) -> Option<bool> {
+pub(crate) fn is_restoring(view: &View) -> Option<bool> {
     counter(&view.base, "cluster.restoring").map(|restoring| restoring > 0)
 }
 
