@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use haystack_input::args::{self, Checked};
 use structopt::StructOpt;
-use structopt::clap::{AppSettings, ErrorKind};
+use structopt::clap::{AppSettings, ArgGroup, ErrorKind};
 
 use crate::config::{Settings, values};
 use crate::error::{EXIT_CODES, Failure};
@@ -54,13 +54,13 @@ pub(crate) enum Storage {
         paths: Vec<PathBuf>,
     },
     /// Allow a node to start on a state directory that was copied or moved to another file system
-    #[structopt(usage = "haystackd storage claim (--moved | --copy) DIR")]
+    #[structopt(group = ArgGroup::with_name("claim").required(true))]
     Claim {
         /// It is the node's latest state, and the original will never run again. The node keeps its id and its data
-        #[structopt(long, required_unless = "copy", conflicts_with = "copy")]
+        #[structopt(long, group = "claim")]
         moved: bool,
         /// It is a duplicate or out of date. The node joins under a new id, and copies the data from its peers
-        #[structopt(long)]
+        #[structopt(long, group = "claim")]
         copy: bool,
         /// State directory
         #[structopt(value_name = "DIR", parse(from_os_str))]

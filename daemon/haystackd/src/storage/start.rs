@@ -18,6 +18,8 @@ use crate::life::interruptible_with;
 use crate::random;
 use crate::report::Reporter;
 
+/// The types of tmpfs and ramfs (statfs(2)).
+const VOLATILE: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 /// The time between two log lines about a replay.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -59,6 +61,10 @@ pub(crate) fn open(
         }
     };
     let Some(opened) = interruptible_with(signals, on_wait, open)? else { return Ok(None) };
+    if rustix::fs::statfs(dir).is_ok_and(|stats| VOLATILE.contains(&(stats.f_type as u32))) {
+        warn!(log, "the state directory is on a memory file system, so its data will not survive a reboot; move it to a disk";
+            "dir" => %dir.display());
+    }
     opened.notices.iter().for_each(|notice| advice::log_notice(log, dir, notice));
     info!(log, "state directory opened"; "id" => opened.node.short(), "replicas" => opened.stored.replicas.len(),
         "read_bytes" => bytes_read.load(Ordering::Relaxed),

@@ -5,10 +5,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use haystack_e2e::{Cluster, feed, poll, text};
+use haystack_e2e::{Cluster, binary, feed, poll, text};
 
 use crate::{
-    FIRST_SEGMENT, FLAGS, assert_holds, assert_refuses, files, load, node_id, storage, until_repaired,
+    FIRST_SEGMENT, FLAGS, Records, assert_holds, assert_refuses, files, load, node_id, storage,
+    until_repaired,
 };
 
 fn flip_bit(path: &Path, offset: u64) {
@@ -189,4 +190,24 @@ fn salvage_takes_the_newest_records_of_several_nodes() {
     assert!(feed(&mut target.ctl_command(&["load", "-"]), &salvaged).status.success());
     assert_holds(&target, &records);
     assert!(target.order(&["dump"]).contains(binary_record));
+}
+
+#[test]
+fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
+    let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
+    cluster.stop("n1");
+    let discarded = load(&cluster, "a", 100);
+    cluster.kill_all();
+    cluster.start("n1");
+    cluster.ask_until(&["status"], |status| status.to_string().contains("no majority"));
+    cluster.order(&["recover", "--apply", "--accept-data-loss"]);
+    cluster.start_all();
+    until_repaired(&cluster, "n2");
+    assert_holds(&cluster, &Records::new());
+
+    poll("the records in quarantine", || {
+        let mut salvage = Command::new(binary("haystackd"));
+        salvage.args(["storage", "salvage"]).args(files(&cluster.state_dir("n2"), "quarantine-"));
+        (text(&salvage.output().unwrap().stdout).lines().count() == discarded.len()).then_some(())
+    });
 }

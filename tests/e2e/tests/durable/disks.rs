@@ -71,6 +71,7 @@ fn a_full_disk_refuses_new_data_and_recovers_by_itself() {
     use_tmpfs(&mut cluster, "100m");
     let metrics = enable_metrics(&mut cluster);
     cluster.start_all();
+    cluster.until_logged("n1", "will not survive a reboot");
     let mut records = load(&cluster, "before", 100);
     let ballast = PathBuf::from(format!(
         "/proc/{}/root{}/ballast",

@@ -52,6 +52,10 @@ pub(super) fn read_all(
             ))
         };
         let path = given.canonicalize().map_err(|error| unusable(&error))?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !path.is_dir() && !is_checkpoint(&name) && !is_quarantined(&name) {
+            return Err(unusable(&"not a checkpoint file"));
+        }
         let list = || FileDisk::new(&path).list("").map_err(|error| unusable(&error));
         let names = if path.is_dir() { list()? } else { Vec::new() };
         let is_data = |name: &String| name == "manifest" || name.starts_with("wal-") || is_checkpoint(name);
@@ -59,10 +63,7 @@ pub(super) fn read_all(
             (Some(dir), Some(name)) if path.is_file() || names.iter().any(is_data) => {
                 (dir, vec![name.to_string_lossy().into_owned()])
             }
-            _ => (
-                &*path,
-                names.into_iter().filter(|name| name == DATA || name.starts_with("quarantine-")).collect(),
-            ),
+            _ => (&*path, names.into_iter().filter(|name| name == DATA || is_quarantined(name)).collect()),
         };
         if names.is_empty() {
             return Err(unusable(&"it holds no stored data"));
@@ -74,6 +75,10 @@ pub(super) fn read_all(
         }
     }
     Ok(())
+}
+
+fn is_quarantined(name: &str) -> bool {
+    name.starts_with("quarantine-")
 }
 
 fn is_checkpoint(name: &str) -> bool {
