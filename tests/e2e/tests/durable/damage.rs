@@ -195,7 +195,14 @@ fn salvage_takes_the_newest_records_of_several_nodes() {
 #[test]
 fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
-    cluster.stop("n1");
+    // A recovery needs the partition map, which is stored a moment after the bootstrap.
+    poll("a stored map", || {
+        cluster.start_all();
+        cluster.stop("n1");
+        text(&storage(&["inspect"], &[cluster.state_dir("n1")], 0).stdout)
+            .contains(", cluster ")
+            .then_some(())
+    });
     let discarded = load(&cluster, "a", 100);
     cluster.kill_all();
     cluster.start("n1");
