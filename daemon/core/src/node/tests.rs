@@ -20,6 +20,7 @@ use probe::Probe;
 mod batches;
 mod cuts;
 mod endings;
+mod integrity;
 mod leaving;
 mod links;
 mod memory;

@@ -137,6 +137,8 @@ struct Opener<'a> {
 
 impl Opener<'_> {
     fn open(mut self) -> Result<Opened, Error> {
+        // A killed process may have left renames in the cache, and their names are about to be used again.
+        sync_dir(self.disk, "")?;
         let life = self.read_identity();
         if let Ok(life) = &life
             && self.exists(DATA_NEXT)?
@@ -268,7 +270,6 @@ impl Opener<'_> {
 
     /// Puts the new data directory in the place of the old one, which goes into quarantine.
     fn switch_directory(&mut self, life: &Life) -> Result<(), Error> {
-        sync_dir(self.disk, "")?;
         if self.exists(DATA)? {
             // Whatever else has that name belongs to no lineage, and is never deleted.
             let cluster = life.grant.cluster().filter(|_| has_data(self.disk) == Ok(true));

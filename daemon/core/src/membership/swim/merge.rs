@@ -93,7 +93,10 @@ impl Swim {
         if whom.boot > self.me.boot {
             self.later_boot = self.later_boot.max(Some(whom.boot));
             let addr = elsewhere.unwrap_or(self.me.addr);
-            self.report(Conflict::Identity { node: whom.node, addr });
+            // At the same address, it was this durable node before its disk was rolled back.
+            if elsewhere.is_some() || !whom.node.is_durable() {
+                self.report(Conflict::Identity { node: whom.node, addr });
+            }
             return;
         }
         if whom.boot < self.me.boot || self.leaving.is_some() {
