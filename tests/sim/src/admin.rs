@@ -33,6 +33,8 @@ pub(crate) struct Habits {
     pub(crate) deeds: [u32; Deed::ALL.len()],
     /// Share of orders of which only the plans are asked for.
     pub(crate) dry: Ppm,
+    /// Whether a scenario sends their requests and reads the replies instead.
+    pub(crate) is_scripted: bool,
 }
 
 /// What an administrator may want.
@@ -123,7 +125,7 @@ impl Administrator {
 
     /// When it does something next, if nothing happens before.
     pub(crate) const fn wakes(&self) -> u64 {
-        if self.active && self.asked.is_none() { self.wakes } else { u64::MAX }
+        if self.active && self.asked.is_none() && !self.habits.is_scripted { self.wakes } else { u64::MAX }
     }
 
     /// It orders something at once, unless it waits for an answer.
@@ -195,7 +197,9 @@ impl Administrator {
 
     /// Takes what it is told.
     pub(crate) fn end(&mut self, who: &str, record: &mut Record) -> Check {
-        while let Some(completion) = self.core.poll_completion() {
+        while !self.habits.is_scripted
+            && let Some(completion) = self.core.poll_completion()
+        {
             let Some(asked) = self.asked.take_if(|asked| asked.id == completion.op) else {
                 ensure!(false, Integrity, "{who} got an answer that it did not wait for, or got twice");
                 return Ok(());

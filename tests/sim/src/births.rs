@@ -10,6 +10,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
 use haystack_wire::link::Features;
+use haystack_wire::message::maintenance::LEVEL_MIN;
 use haystack_wire::rng::Rng;
 
 use crate::actor::Actor;
@@ -115,6 +116,9 @@ impl Cluster {
         config.session_ttl = self.scenario.session_ttl;
         if let Some(limit) = self.scenario.memory_limit {
             config.memory_limit = limit << (host % 3);
+        }
+        if self.scenario.first_release.contains(&host) {
+            config.feature_level = LEVEL_MIN;
         }
         config.observe = true;
         config.mutations = self.mutations;

@@ -10,6 +10,7 @@ mod stage;
 use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
+use crate::durable::schedules as durable;
 
 /// A schedule with a name.
 #[derive(Clone, Copy)]
@@ -29,7 +30,7 @@ impl std::fmt::Debug for Schedule {
 
 impl Schedule {
     /// All of them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 25] = [
         Self::new("decided_before_the_sync", Mutation::DecideUnsynced, schedules::decided_before_the_sync),
         Self::new(
             "a_long_tail_of_an_old_leader",
@@ -74,6 +75,33 @@ impl Schedule {
             Mutation::LeaseCheckedEarly,
             leases::a_read_after_standing_still,
         ),
+        Self::new("a_disk_that_is_rolled_back", Mutation::WitnessIgnored, |mutations| {
+            over_seeds(durable::a_disk_that_is_rolled_back, mutations)
+        }),
+        Self::new("a_flip_at_the_end_of_the_log", Mutation::DamageCutAsTorn, |mutations| {
+            over_seeds(durable::a_flip_at_the_end_of_the_log, mutations)
+        }),
+        Self::new("a_recovery_that_loses_power", Mutation::RecoveryUnsynced, |mutations| {
+            over_seeds(durable::a_recovery_that_loses_power, mutations)
+        }),
+        Self::new("a_split_that_loses_power", Mutation::SplitUnlogged, |mutations| {
+            over_seeds(durable::a_split_that_loses_power, mutations)
+        }),
+        Self::new("a_child_that_outlives_its_parent", Mutation::ParentUnpinned, |mutations| {
+            over_seeds(durable::a_child_that_outlives_its_parent, mutations)
+        }),
+        Self::new("a_move_that_loses_power", Mutation::LearnerUnsynced, |mutations| {
+            over_seeds(durable::a_move_that_loses_power, mutations)
+        }),
+        Self::new("a_view_that_waits_for_its_leader", Mutation::OwnCopyUnsynced, |mutations| {
+            over_seeds(durable::a_view_that_waits_for_its_leader, mutations)
+        }),
+        Self::new("a_lease_across_a_restart", Mutation::NoLeaseWait, |mutations| {
+            over_seeds(durable::a_lease_across_a_restart, mutations)
+        }),
+        Self::new("a_level_that_waits_for_all", Mutation::LevelRaisedEarly, |mutations| {
+            over_seeds(durable::a_level_that_waits_for_all, mutations)
+        }),
     ];
 
     const fn new(name: &'static str, shows: Mutation, play: fn(Mutations) -> Check) -> Self {
@@ -89,4 +117,14 @@ impl Schedule {
     pub fn play(&self, mutations: Mutations) -> Option<Violation> {
         crate::run::guarded(self.name, || (self.play)(mutations))
     }
+}
+
+/// Plays a schedule of whole clusters with several timings.
+fn over_seeds(play: fn(u64, Mutations) -> Check, mutations: Mutations) -> Check {
+    (0..8).try_for_each(|seed| {
+        play(seed, mutations).map_err(|violation| Violation {
+            what: format!("with timing {seed}, {}", violation.what),
+            ..violation
+        })
+    })
 }

@@ -1,6 +1,8 @@
 //! Durable daemons: their start, their disk jobs, and the checks on their media.
 
+mod lab;
 mod scenario;
+pub(crate) mod schedules;
 #[cfg(test)]
 mod tests;
 
@@ -36,7 +38,7 @@ impl Cluster {
         let dir = &mut self.disks[at];
         let opened =
             storage::open(&mut Files(&mut dir.files), &config, unix_millis, Rng::from_u64(self.dice.u64()));
-        let was_cut = dir.files.fuse.take().is_some();
+        let was_cut = dir.files.fuse.take_if(|fuse| *fuse == 0).is_some();
         let opened = match opened {
             Ok(opened) => opened,
             Err(storage::Error::Relocated { .. }) => {
@@ -53,6 +55,15 @@ impl Cluster {
                 self.coverage.add("storage", "start_failed", 1);
                 let delay = self.dice.magnitude(MILLIS, 200 * MILLIS);
                 self.start_at(at, now + delay);
+                return Ok(None);
+            }
+            Err(storage::Error::Damaged { .. })
+                if dir.ledger.as_ref().is_some_and(|ledger| ledger.is_damaged) =>
+            {
+                // Neither the identity file nor the log says which cluster this is. The message asks the operator to do this.
+                self.wipe(at);
+                self.coverage.add("storage", "wiped_by_operator", 1);
+                self.start_at(at, now + MILLIS);
                 return Ok(None);
             }
             Err(error) => {
@@ -124,6 +135,9 @@ impl Cluster {
                 "two jobs on lane {lane:?}"
             );
             let host = &mut self.hosts[at];
+            if lane == Lane::Background && host.stalls_background {
+                continue;
+            }
             host.suffered.slow_writes += u64::from(host.disk_slowness > 1);
             let takes = self.dice.range(self.scenario.disk.0, self.scenario.disk.1) * host.disk_slowness;
             self.queue
@@ -154,6 +168,9 @@ impl Cluster {
         let Some(daemon) = self.hosts[at].daemon_mut() else { return Ok(()) };
         let Some(job) = daemon.jobs[lane as usize].take() else { return Ok(()) };
         daemon.completions.push(job.run(&mut Files(&mut self.disks[at].files)));
+        if self.disks[at].files.fuse == Some(0) {
+            self.cut_power(&[at]);
+        }
         self.schedule_turn(at);
         self.touch(at);
         let is_watched = self.disks[at].ledger.as_ref().is_some_and(Ledger::is_watching);
@@ -168,7 +185,7 @@ impl Cluster {
     pub(crate) fn end_durable(&mut self, at: usize, daemon: &mut Daemon) {
         let dir = &mut self.disks[at];
         for job in daemon.jobs.iter_mut().filter_map(Option::take) {
-            dir.files.fuse = Some(self.dice.below(JOB_CALLS));
+            dir.files.fuse = Some(self.dice.below(JOB_CALLS).min(dir.files.fuse.unwrap_or(u64::MAX)));
             job.run(&mut Files(&mut dir.files));
         }
         dir.files.fuse = None;
@@ -297,7 +314,7 @@ impl Cluster {
         let now = self.queue.now();
         for at in self.daemons() {
             let files = &mut self.disks[at].files;
-            (files.capacity, files.fails_sync) = (u64::MAX / 2, false);
+            (files.capacity, files.fails_sync, files.fuse) = (u64::MAX / 2, false, None);
             if self.is_returning(at) {
                 self.start_at(at, now);
             }

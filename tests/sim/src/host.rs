@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 
+use haystack_client::core::Client;
 use haystack_wire::Instant;
 
 use crate::actor::Actor;
@@ -150,6 +151,8 @@ pub(crate) struct Host {
     pub(crate) slowness: u64,
     /// How many times slower the disk is.
     pub(crate) disk_slowness: u64,
+    /// Whether checkpoints and other background jobs hang.
+    pub(crate) stalls_background: bool,
     /// Turns in a row that did nothing.
     pub(crate) idle_turns: u32,
     /// Until when the disk is busy.
@@ -177,6 +180,7 @@ impl Host {
             pauses: 0,
             slowness: 1,
             disk_slowness: 1,
+            stalls_background: false,
             idle_turns: 0,
             disk_free_at: 0,
         }
@@ -211,6 +215,15 @@ impl Host {
         match &mut self.process {
             Process::Client(actor) => Some(actor),
             _ => None,
+        }
+    }
+
+    /// The library instance of the client or administrator on it.
+    pub(crate) fn client_mut(&mut self) -> Option<&mut Client> {
+        match &mut self.process {
+            Process::Client(actor) => Some(&mut actor.core),
+            Process::Admin(admin) => Some(&mut admin.core),
+            Process::None | Process::Daemon(_) => None,
         }
     }
 

@@ -17,6 +17,9 @@ const SEEDS: u64 = 20;
 /// Seeds that changing views may take for each of their mistakes: a thousand take some seconds.
 const VIEWS: &str = "20000";
 
+/// Seeds that durable clusters may take for each of their mutations. Most show in the first few.
+const DURABLE: &str = "100";
+
 /// Why no seed of whole clusters can show a mistake, if that is so: then only schedules are played.
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
@@ -81,6 +84,24 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
         Some(_) => None,
         None if of_views(mutation) => {
             run(&name, &["--views", "--from", &from, "--seeds", VIEWS, "--jobs", "1"])
+        }
+        None if Mutation::DURABILITY.contains(&mutation) && by_schedule.is_some() => None,
+        None if Mutation::DURABILITY.contains(&mutation) => {
+            let search = |kind: &[&str]| {
+                run(
+                    &name,
+                    &[kind, &["--durable", "--from", &from, "--seeds", DURABLE, "--jobs", "1"]].concat(),
+                )
+            };
+            let of_views = matches!(mutation, Mutation::ViewUnlogged | Mutation::TombstoneUnlogged);
+            let (kind, flags): (_, &[&str]) = match mutation {
+                _ if of_views => ("churn", &["--churn"]),
+                Mutation::SyncNotAtomic | Mutation::SnapshotUnsynced | Mutation::StaleCompletion => {
+                    ("storm", &["--storms"])
+                }
+                _ => ("durable", &[]),
+            };
+            search(flags).map(|found| Report { subject: format!("{kind} {}", found.subject), ..found })
         }
         // Storms first: most of these are mistakes of agreement.
         None => run(&name, &["--storms", "--from", &from, "--seeds", &storms, "--jobs", "1"])

@@ -140,20 +140,20 @@ impl Cluster {
     }
 
     /// Asks something of a client, and waits for what it is told.
-    fn ask(
+    pub(crate) fn ask(
         &mut self,
         at: usize,
         ask: impl FnOnce(&mut Client, Instant, Instant) -> Result<OpId, Error>,
     ) -> Result<Completion, Violation> {
         let (now, clock) = (self.queue.now(), self.hosts[at].clock);
         let asked = self.hosts[at]
-            .actor_mut()
-            .and_then(|actor| ask(&mut actor.core, clock.at(now), clock.at(now + PATIENCE)).ok());
+            .client_mut()
+            .and_then(|core| ask(core, clock.at(now), clock.at(now + PATIENCE)).ok());
         self.schedule_turn(at);
         while self.queue.now() <= now + PATIENCE + SECONDS {
             self.run(self.queue.now() + STEP)?;
-            let Some(actor) = self.hosts[at].actor_mut() else { continue };
-            while let Some(told) = actor.core.poll_completion() {
+            let Some(core) = self.hosts[at].client_mut() else { continue };
+            while let Some(told) = core.poll_completion() {
                 if Some(told.op) == asked {
                     return Ok(told);
                 }

@@ -163,6 +163,8 @@ pub(crate) struct Scenario {
     pub(crate) lease: Duration,
     /// Share of daemons' processes that are of a later release, which speaks one wire version more.
     pub(crate) later: Ppm,
+    /// Hosts whose daemons support only the first feature level.
+    pub(crate) first_release: Vec<usize>,
     /// Share of daemons' turns with a call for timers that are not due.
     pub(crate) early_wakeups: Ppm,
     /// Nanoseconds that a write to disk takes.
@@ -233,6 +235,7 @@ impl Scenario {
             early_wakeups: if dice.chance(200_000) && enabled("early_wakeups") { 100_000 } else { 0 },
             disk: (50 * MICROS, dice.magnitude(100 * MICROS, 30 * MILLIS)),
             storage: None,
+            first_release: Vec::new(),
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),
         };

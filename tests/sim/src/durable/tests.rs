@@ -1,1 +1,175 @@
+use haystack_core::storage::IDENTITY;
+use haystack_kit::Rot;
 
+use super::lab::{self, SEGMENT, scenario};
+use super::*;
+use crate::history::Status;
+use crate::scenario::{SECONDS, Scenario};
+
+fn start(seed: u64, scenario: Scenario) -> Cluster {
+    lab::start(seed, scenario, Mutations::none()).unwrap()
+}
+
+impl Cluster {
+    /// Waits until a write that begins from now on succeeds, and returns how long that took.
+    fn await_write(&mut self) -> Result<u64, Violation> {
+        let (since, first) = (self.queue.now(), self.record.history.ops.len());
+        self.await_state("a write succeeds", |sim| {
+            sim.record.history.ops[first..]
+                .iter()
+                .any(|op| op.session.is_some() && matches!(op.status, Status::Done(_)))
+        })?;
+        Ok(self.queue.now() - since)
+    }
+}
+
+fn gauge(sim: &Cluster, at: usize, name: &str) -> u64 {
+    let metrics = sim.hosts[at].daemon().unwrap().node.metrics(sim.hosts[at].clock.at(sim.queue.now()));
+    metrics.gauges.iter().chain(&metrics.counters).find(|of| of.counter.name == name).unwrap().counter.count
+}
+
+/// These steps cover the first start, the bootstrap, the first checkpoints and a recycled segment.
+#[test]
+fn a_single_node_survives_a_power_cut_at_every_step() {
+    let mut checkpoints = 0;
+    for step in 0..220 {
+        let mut sim = lab::new(step, scenario(1, 1), Mutations::none());
+        sim.disks[0].files.fuse = Some(step);
+        sim.await_state("the power is cut", |sim| sim.disks[0].files.fuse.is_none()).unwrap();
+        checkpoints += sim.coverage.get("storage", "checkpoints");
+        sim.await_write()
+            .and_then(|_| sim.finish())
+            .unwrap_or_else(|violation| panic!("step {step}: {violation}"));
+    }
+    assert!(checkpoints > 0);
+}
+
+#[test]
+fn any_damage_to_any_file_of_one_node_heals() {
+    for (seed, rot) in (0..).zip(Rot::ALL) {
+        for kind in [IDENTITY, "manifest", "checkpoint", "wal"] {
+            let mut sim = start(seed, scenario(3, 1));
+            let old = sim.id_at(0);
+            sim.cut_power(&[0]);
+            sim.write_off(0);
+            let files = [sim.data_files(0), vec![IDENTITY.to_owned()]].concat();
+            for path in files.iter().filter(|path| path.contains(kind)) {
+                let offset = if kind == "wal" { SEGMENT / 2 } else { 30 };
+                sim.disks[0].files.rot(path, rot, offset).unwrap();
+            }
+            sim.finish().unwrap_or_else(|violation| panic!("{rot:?} in {kind}: {violation}"));
+            // A file of one sector cannot be misdirected.
+            if rot != Rot::Misdirect {
+                assert_eq!(
+                    sim.id_at(0) == old,
+                    [IDENTITY, "checkpoint"].contains(&kind),
+                    "{rot:?} in {kind}"
+                );
+            }
+            sim.await_state("the quarantine is purged", |sim| {
+                sim.disks[0].files.list("").unwrap().len() <= 2
+            })
+            .unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_node_that_was_removed_while_down_joins_again() {
+    let mut sim = start(1, scenario(3, 2));
+    let node = sim.id_at(0).unwrap();
+    sim.kill(0);
+    sim.expendable.insert(node);
+    sim.pass(30 * SECONDS).unwrap();
+    sim.order(&haystack_wire::message::plan::Order::Remove { node, accept_data_loss: false }).unwrap();
+    sim.start_at(0, sim.queue.now());
+    sim.await_state("it has a new id", |sim| sim.id_at(0).is_some_and(|new| new != node)).unwrap();
+    sim.finish().unwrap();
+}
+
+#[test]
+fn a_restarted_node_catches_up_without_a_snapshot() {
+    let mut scenario = scenario(3, 1);
+    (scenario.limits.tail_min, scenario.limits.tail_lagging) = (256, 256);
+    let mut sim = start(1, scenario);
+    let at = (sim.leading_host() + 1) % 3;
+    sim.kill(at);
+    sim.pass(8 * SECONDS).unwrap();
+    sim.finish().unwrap();
+    assert_eq!(gauge(&sim, at, "synced_snapshot"), 0);
+}
+
+#[test]
+fn a_stalled_leader_hands_over_and_exits() {
+    let mut sim = start(1, scenario(3, 1));
+    let at = sim.leading_host();
+    sim.hosts[at].disk_slowness = 10_000_000;
+    assert!(sim.await_write().unwrap() < SECONDS, "the followers are a majority");
+    sim.pass(4 * SECONDS).unwrap();
+    assert_ne!(sim.leading_host(), at);
+    sim.await_state("it exits", |sim| sim.coverage.get("storage", "exit_stalled") == 1).unwrap();
+    sim.finish().unwrap();
+}
+
+/// Keys are added until the disks are full.
+fn growing() -> Scenario {
+    let mut scenario = scenario(3, 2);
+    let load = &mut scenario.load;
+    (load.keys, load.small, load.mix, load.think) = (1_500, (1_000, 1_000), [0, 1, 0, 0, 0, 0], 20 * MILLIS);
+    scenario.storage.iter_mut().for_each(|storage| storage.limits.piece = 16 << 10);
+    scenario
+}
+
+#[test]
+fn full_disks_refuse_writes_until_there_is_space() {
+    let mut sim = start(1, growing());
+    sim.daemons().for_each(|at| sim.disks[at].files.capacity = 1 << 20);
+    let refused =
+        |sim: &Cluster| sim.record.history.ops.iter().filter(|op| op.status == Status::Failed).count();
+    sim.await_state("writes are refused", |sim| refused(sim) > 100).unwrap();
+    assert!(sim.daemons().any(|at| gauge(&sim, at, "disk_low") == 1));
+    sim.black_out();
+    sim.await_state("the cluster serves", Cluster::serves).unwrap();
+    sim.await_write().unwrap();
+    sim.finish().unwrap();
+    assert_eq!(sim.coverage.get("storage", "exit_failed"), 0);
+}
+
+#[test]
+fn one_full_disk_stops_nothing_and_catches_up() {
+    let mut sim = start(1, growing());
+    let at = sim.leading_host();
+    sim.disks[at].files.capacity = sim.disks[at].files.used_bytes();
+    sim.pass(3 * SECONDS).unwrap();
+    let first = sim.record.history.ops.len();
+    sim.pass(3 * SECONDS).unwrap();
+    assert!(
+        sim.record.history.ops[first..]
+            .iter()
+            .all(|op| matches!(op.status, Status::Done(_) | Status::Pending))
+    );
+    assert_ne!(sim.leading_host(), at);
+    sim.finish().unwrap();
+}
+
+#[test]
+fn disk_use_and_writes_are_bounded_with_1024_groups() {
+    let mut scenario = growing();
+    (scenario.shape.founders, scenario.shape.degree, scenario.shape.partitions) = (1, 1, 1_024);
+    (scenario.load.depth, scenario.load.think, scenario.disk) = ((64, 64), 40 * MILLIS, (50_000, 100_000));
+    scenario.storage.iter_mut().for_each(|storage| (storage.replays, storage.limits.batch) = (0, SEGMENT));
+    scenario.cpu.turn = MILLIS;
+    let mut sim = start(1, scenario);
+    let (mut peak, mut state) = (0, 0);
+    while sim.record.history.ops.len() < 5 * 1_500 {
+        sim.pass(10 * MILLIS).unwrap();
+        peak = peak.max(sim.disks[0].files.used_bytes());
+        state = sim.nodes().flat_map(|(_, node)| node.groups()).map(|group| group.stored_bytes()).sum();
+    }
+    assert!(state > 1_000_000 && peak <= 3 * state + 4 * SEGMENT, "{peak} bytes on disk for {state}");
+    let (log, checkpoints) =
+        (gauge(&sim, 0, "wal_written_bytes"), gauge(&sim, 0, "checkpoint_written_bytes"));
+    assert!(checkpoints > 0 && checkpoints < 4 * log, "{checkpoints} bytes of checkpoints for {log} of log");
+    sim.black_out();
+    sim.finish().unwrap();
+}

@@ -80,7 +80,7 @@ impl Cluster {
         self.disks[at].files = Disk::new(self.nemesis.dice.fork());
     }
 
-    /// May interrupt the start that follows.
+    /// May interrupt the start that follows, or one of the first jobs.
     pub(crate) fn aim_at_start(&mut self, at: usize) {
         if self.seizes_moment(Fault::AimedCut) {
             self.disks[at].files.fuse = Some(self.nemesis.dice.below(START_CALLS));
