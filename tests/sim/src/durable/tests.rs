@@ -166,7 +166,7 @@ fn disk_use_and_writes_are_bounded_with_1024_groups() {
         peak = peak.max(sim.disks[0].files.used_bytes());
         state = sim.nodes().flat_map(|(_, node)| node.groups()).map(|group| group.stored_bytes()).sum();
     }
-    assert!(state > 1_000_000 && peak <= 3 * state + 4 * SEGMENT, "{peak} bytes on disk for {state}");
+    assert!(state > 1_000_000 && peak <= 3 * state + 1_024 * 8_192, "{peak} bytes on disk for {state}");
     let (log, checkpoints) =
         (gauge(&sim, 0, "wal_written_bytes"), gauge(&sim, 0, "checkpoint_written_bytes"));
     assert!(checkpoints > 0 && checkpoints < 4 * log, "{checkpoints} bytes of checkpoints for {log} of log");
