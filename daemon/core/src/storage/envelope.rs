@@ -42,6 +42,10 @@ pub(super) fn read<T: Decode>(
     if frame[..KIND_BYTES] != magic[..KIND_BYTES] || end > MESSAGE_LIMIT {
         return Err(Error::damaged(path, format_args!("invalid header at byte {offset}")));
     }
+    // A damaged length must not cause an allocation.
+    if disk.size(path).map_err(Error::reading(path))? < *offset + (end + CRC_BYTES) as u64 {
+        return Err(Error::damaged(path, "it is truncated"));
+    }
     frame.resize(end + CRC_BYTES, 0);
     disk.read(path, *offset + HEAD_BYTES as u64, &mut frame[HEAD_BYTES..]).map_err(Error::reading(path))?;
     if crc32fast::hash(&frame[..end]) != BigEndian::read_u32(&frame[end..]) {

@@ -34,12 +34,16 @@ impl Log<'_> {
     /// Visits the records of all whole transactions, in order.
     pub(super) fn scan(self, disk: &mut dyn Disk, visit: &mut Visitor<'_>) -> Result<Tail, Error> {
         let extents = &self.manifest.extents;
-        let mut bytes = vec![0; self.manifest.segment_bytes as usize];
+        let mut bytes = Vec::new();
         let mut transaction: Option<(u64, Vec<u8>)> = None;
         let mut tail = Tail::default();
         for (at, extent) in extents.iter().enumerate() {
             let path = layout::segment(self.dir, extent.file);
             if at == 0 || extents[at - 1].file != extent.file {
+                if disk.size(&path).map_err(Error::reading(&path))? < self.manifest.segment_bytes {
+                    return Err(Error::damaged(&path, "it is truncated"));
+                }
+                bytes.resize(self.manifest.segment_bytes as usize, 0);
                 disk.read(&path, 0, &mut bytes).map_err(Error::reading(&path))?;
             }
             let segment = Segment { bytes: &bytes, extent };
