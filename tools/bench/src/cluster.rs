@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -18,6 +19,16 @@ pub(crate) struct Parts {
     pub(crate) parts: Vec<(String, f64)>,
 }
 
+/// The daemon beside this program.
+pub(crate) fn haystackd() -> Result<PathBuf, String> {
+    let mut daemon = std::env::current_exe().map_err(|error| error.to_string())?;
+    daemon.set_file_name("haystackd");
+    if !daemon.is_file() {
+        return Err(format!("{} does not exist; build it first", daemon.display()));
+    }
+    Ok(daemon)
+}
+
 /// A local cluster, which ends when this is dropped.
 pub(crate) struct Cluster {
     addresses: Vec<SocketAddr>,
@@ -31,11 +42,7 @@ impl Cluster {
     /// # Errors
     /// If it is not built, or does not become ready.
     pub(crate) fn start(flags: &[&str]) -> Result<Self, String> {
-        let mut daemon = std::env::current_exe().map_err(|error| error.to_string())?;
-        daemon.set_file_name("haystackd");
-        if !daemon.is_file() {
-            return Err(format!("{} does not exist; build it first", daemon.display()));
-        }
+        let daemon = haystackd()?;
         let started = Process::start(&daemon, |command| {
             command.args(["dev", "--port", "0"]).args(flags).stdout(Stdio::piped());
             // Otherwise only root may read the memory maps of the daemons.

@@ -9,9 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use haystack_client::core::Config;
-use haystack_wire::rng::Rng;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::cluster::{Cluster, Parts};
 use crate::floor::{self, Relay};
@@ -19,6 +17,7 @@ use crate::load::{self, Load};
 use crate::others::{Operation, Other, Running, Shape};
 use crate::report::Measured;
 use crate::stream;
+use crate::turns::{self, Run, WARM_UP, exactly};
 
 /// Bytes of each value.
 const VALUE: usize = 100;
@@ -39,13 +38,6 @@ const BUSY_POLL: &str = "100";
 const READ_LEASE: &str = "500";
 /// Partitions where they are several: as many as `tools/dev` has. Else there is one, with one leader, as others have it.
 const PARTITIONS: &str = "8";
-/// Each measurement is made in so many parts at least, in turns with those that it is compared with.
-const TURNS: u32 = 20;
-/// A longer one has more parts and not longer ones: only so do ratios become steadier.
-const TURN: Duration = Duration::from_millis(100);
-/// Each part runs for so long before it counts. Systems put work off, etcd its commits for 100 ms: without this they would do it
-/// in the time of the next one.
-const WARM_UP: Duration = Duration::from_millis(100);
 /// Those of what goes one way begin with new processes, which takes a while.
 const BULK_TURNS: u32 = 3;
 /// Most cores that are measured on.
@@ -108,9 +100,6 @@ struct Bench {
     failed: Cell<u64>,
 }
 
-/// Something to measure, for as long as is said.
-type Run<'a> = Box<dyn Fn(Duration) -> Result<Measured, String> + 'a>;
-
 /// What can be measured like any other.
 trait System {
     fn load(&self, what: &str, shape: &Shape, over: &AtomicBool) -> Result<Measured, String>;
@@ -145,7 +134,7 @@ fn ours(cluster: &Cluster, what: &str, shape: &Shape, mix: (u32, u32, u32)) -> L
         outstanding: shape.outstanding,
         value: shape.value,
         keys: shape.keys,
-        random: false,
+        random: shape.random,
         operations: shape.operations,
         mix,
         duration: shape.duration,
@@ -159,11 +148,7 @@ fn ours(cluster: &Cluster, what: &str, shape: &Shape, mix: (u32, u32, u32)) -> L
 /// # Errors
 /// If the cluster, the floor or a system that is installed cannot be run, or a signal ends it.
 pub(crate) fn run(port: u16, seconds: f64) -> Result<(), String> {
-    let over = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        // Every measurement looks at this, so that what runs is ended in order.
-        signal_hook::flag::register(signal, Arc::clone(&over)).map_err(|error| error.to_string())?;
-    }
+    let over = turns::catch_signals()?;
     let bench = Bench { port, duration: Duration::from_secs_f64(seconds), over, failed: Cell::new(0) };
     let allowed =
         sched_getaffinity(None).map_err(|error| format!("cannot read the CPU affinity: {error}"))?;
@@ -279,25 +264,8 @@ impl Bench {
         Other::ALL.into_iter().zip(ports).map(|(other, port)| Ok((other, other.start(port)?))).collect()
     }
 
-    /// Measures all in turns, each a little at a time: hosts that others use too are now fast and now slow, and this meets
-    /// all alike.
     fn in_turns(&self, runs: &[Run<'_>]) -> Result<Vec<Measured>, String> {
-        let mut all: Vec<Option<Measured>> = runs.iter().map(|_| None).collect();
-        let (mut order, mut rng) = ((0..runs.len()).collect::<Vec<_>>(), Rng::from_u64(0));
-        let turns = TURNS.max(self.duration.div_duration_f64(TURN) as u32);
-        for _ in 0..turns {
-            // Drawn anew, so that none always comes after the same one.
-            rng.shuffle(&mut order);
-            for at in order.iter().copied() {
-                let measured = self.whole(runs[at](self.duration / turns))?;
-                match &mut all[at] {
-                    Some(sum) => sum.add(&measured),
-                    none => *none = Some(measured),
-                }
-            }
-        }
-        let all: Vec<Measured> = all.into_iter().flatten().collect();
-        all.iter().for_each(|measured| eprintln!("{}", measured.line()));
+        let all = turns::alternate(runs, self.duration, &self.over)?;
         self.failed.set(self.failed.get() + all.iter().map(|measured| measured.failed).sum::<u64>());
         Ok(all)
     }
@@ -362,6 +330,7 @@ impl Bench {
             operation,
             value: VALUE,
             keys: KEYS,
+            random: false,
             operations,
             duration,
             warm_up: WARM_UP,
@@ -387,11 +356,6 @@ impl Bench {
 
     /// A measurement, unless it was cut short.
     fn whole(&self, measured: Result<Measured, String>) -> Result<Measured, String> {
-        if self.over.load(Ordering::Relaxed) { Err("interrupted".to_owned()) } else { measured }
+        turns::check(&self.over).and(measured)
     }
-}
-
-/// As many measurements as are wanted.
-fn exactly<const N: usize>(measured: Vec<Measured>) -> Result<[Measured; N], String> {
-    measured.try_into().map_err(|_| "a measurement is missing".to_owned())
 }

@@ -223,13 +223,22 @@ pub(crate) fn run(load: &Load) -> Result<Measured, String> {
 ///
 /// # Errors
 /// As [`run`].
-#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run_until(load: &Load, over: &AtomicBool) -> Result<Measured, String> {
+    run_observed(load, over, |_| {})
+}
+
+/// Like [`run_until`], and passes the results so far to `observe` after each loop iteration.
+#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
+pub(crate) fn run_observed(
+    load: &Load,
+    over: &AtomicBool,
+    observe: impl FnMut(&mut Measured),
+) -> Result<Measured, String> {
     let origin = Wall::now();
     let now = || Instant::from_nanos(u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX));
     let mut fleet = Fleet::new(load, now())?;
     fleet.connect(over, &now)?;
-    let measured = fleet.measure(load, over, &now);
+    let measured = fleet.measure(load, over, &now, observe);
     fleet.leave(now());
     measured
 }
@@ -360,6 +369,7 @@ impl Fleet {
         load: &Load,
         over: &AtomicBool,
         now: &dyn Fn() -> Instant,
+        mut observe: impl FnMut(&mut Measured),
     ) -> Result<Measured, String> {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
@@ -376,6 +386,7 @@ impl Fleet {
             && !over.load(Ordering::Relaxed)
         {
             self.turn(now, |member, at| member.go_on(&mut source, &mut measured, at))?;
+            observe(&mut measured);
             if live && shown.elapsed() >= LIVE {
                 shown = Wall::now();
                 measured.took = watch.read(&mut measured);

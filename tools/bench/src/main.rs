@@ -5,6 +5,8 @@
 mod bottleneck;
 mod cluster;
 mod compare;
+mod daemons;
+mod durable;
 mod floor;
 mod links;
 mod load;
@@ -14,9 +16,11 @@ mod path;
 mod process;
 mod relay;
 mod report;
+mod restart;
 mod scale;
 mod stream;
 mod transfer;
+mod turns;
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -42,6 +46,10 @@ enum Command {
     /// Compare with the raw UDP baseline, and with Redis and etcd if installed, on one and two cores. Run it under
     /// `chrt -r 5` to reduce noise
     Compare(CompareOptions),
+    /// Compare durable mode with memory mode and a bare sync, and with Redis and etcd on the same disk if installed
+    Durable(DurableOptions),
+    /// Measure how long a durable cluster takes to restart, and its disk use while the data is overwritten
+    Restart(RestartOptions),
     /// Measure the baseline: a raw UDP relay with the message pattern of a replicated write
     Floor(FloorOptions),
     /// Compare a snapshot transfer with a plain TCP transfer, and measure its effect on client latency
@@ -128,6 +136,32 @@ struct CompareOptions {
 }
 
 #[derive(StructOpt)]
+struct DurableOptions {
+    /// Directory on the disk to measure; needs 3 GB
+    #[structopt(long, default_value = "/var/tmp")]
+    dir: PathBuf,
+    /// First of nine TCP ports on 127.0.0.1, for the other systems
+    #[structopt(long, default_value = "7480")]
+    port: u16,
+    /// Seconds per measurement
+    #[structopt(long, default_value = "3")]
+    duration: f64,
+}
+
+#[derive(StructOpt)]
+struct RestartOptions {
+    /// Directory on the disk to measure; needs 10 GB for 10 million records
+    #[structopt(long, default_value = "/var/tmp")]
+    dir: PathBuf,
+    /// Numbers of 100-byte records to restart with, each up to 100,000,000
+    #[structopt(long, default_value = "1000000,10000000", use_delimiter = true)]
+    records: Vec<u64>,
+    /// How often to overwrite the records of the first size; 0 skips the measurement of disk use
+    #[structopt(long, default_value = "20")]
+    overwrites: u64,
+}
+
+#[derive(StructOpt)]
 struct TransferOptions {
     /// Total size of keys and values in MiB
     #[structopt(long, default_value = "1024")]
@@ -209,6 +243,10 @@ fn main() -> ExitCode {
     let result = match Command::from_args() {
         Command::Load(options) => load(&options),
         Command::Compare(options) => compare::run(options.port, options.duration),
+        Command::Durable(options) => {
+            durable::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
+        }
+        Command::Restart(options) => restart::run(&options.dir, &options.records, options.overwrites),
         Command::Floor(options) => floor(&options),
         Command::Transfer(options) => transfer::run(&transfer::Transfer {
             bytes: options.mib << 20,

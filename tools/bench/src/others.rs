@@ -1,11 +1,12 @@
-//! Other systems, as Debian packages them, with their data in memory: what ours is compared with.
+//! Other systems, as Debian packages them: what ours is compared with.
 
 mod drive;
 mod etcd;
 mod redis;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -44,21 +45,35 @@ impl Other {
         }
     }
 
-    /// Starts it on loopback, with ports from `port` on. None if it is not installed.
+    /// Starts it on loopback, with its data in memory and ports from `port` on. None if it is not installed.
     ///
     /// # Errors
     /// If it is, and does not serve.
     pub(crate) fn start(self, port: u16) -> Result<Option<Running>, String> {
+        self.start_in(Path::new(MEMORY), port, false)
+    }
+
+    /// Like [`Self::start`], but it syncs every write to files in `parent`.
+    pub(crate) fn start_durable(self, parent: &Path, port: u16) -> Result<Option<Running>, String> {
+        self.start_in(parent, port, true)
+    }
+
+    fn start_in(self, parent: &Path, port: u16, durable: bool) -> Result<Option<Running>, String> {
         let program = if self == Self::Etcd { "etcd" } else { "redis-server" };
         let Some(program) = installed(program) else { return Ok(None) };
-        let directory = tempfile::Builder::new().prefix("haystack-bench-").tempdir_in(MEMORY);
-        let directory = directory.map_err(|error| format!("{MEMORY}: {error}"))?;
+        let directory = tempfile::Builder::new().prefix("haystack-bench-").tempdir_in(parent);
+        let directory = directory.map_err(|error| format!("{}: {error}", parent.display()))?;
+        let version = Command::new(&program).arg("--version").output().map_err(|error| error.to_string())?;
+        let version = String::from_utf8_lossy(&version.stdout);
+        // "etcd Version: 3.4.23" or "Redis server v=7.0.15 sha=...".
+        let version =
+            version.split_whitespace().nth(2).unwrap_or_default().trim_start_matches("v=").to_owned();
         let processes = match self {
-            Self::Redis => redis::start(&program, port, 0, directory.path()),
-            Self::RedisWait => redis::start(&program, port, 2, directory.path()),
+            Self::Redis => redis::start(&program, port, 0, directory.path(), durable),
+            Self::RedisWait => redis::start(&program, port, 2, directory.path(), durable),
             Self::Etcd => etcd::start(&program, port, directory.path()),
         };
-        Ok(Some(Running { system: self, port, processes: processes?, _directory: directory }))
+        Ok(Some(Running { system: self, version, port, processes: processes?, _directory: directory }))
     }
 }
 
@@ -76,6 +91,7 @@ fn addr(port: u16) -> SocketAddr {
 #[derive(Debug)]
 pub(crate) struct Running {
     system: Other,
+    pub(crate) version: String,
     port: u16,
     processes: Vec<Process>,
     _directory: TempDir,

@@ -1,5 +1,6 @@
 //! Latencies and throughput of one run, and how they are printed.
 
+use std::fs;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -74,6 +75,12 @@ impl Measured {
         let _ = self.latency.add(&part.latency);
     }
 
+    /// Forgets everything that was measured.
+    pub(crate) fn clear(&mut self) {
+        (self.done, self.failed, self.took) = (0, 0, Duration::ZERO);
+        self.latency.reset();
+    }
+
     /// Operations per second.
     pub(crate) fn rate(&self) -> f64 {
         self.done as f64 / self.took.as_secs_f64().max(1e-9)
@@ -97,6 +104,15 @@ impl Measured {
             self.failed
         )
     }
+}
+
+/// The processor and the kernel.
+pub(crate) fn machine() -> String {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let cpu = read("/proc/cpuinfo");
+    let model = cpu.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or_default();
+    let kernel = read("/proc/sys/kernel/osrelease");
+    format!("{}, Linux {}", model.trim_start_matches([' ', '\t', ':']), kernel.trim())
 }
 
 #[cfg(test)]

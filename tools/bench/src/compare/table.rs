@@ -1,10 +1,8 @@
 //! How the figures are printed: a table in Markdown, with ratios.
 
-use std::fs;
-
 use super::{Figures, Regime};
 use crate::others::Other;
-use crate::report::Measured;
+use crate::report::{Measured, machine};
 
 /// What a number counts.
 #[derive(Clone, Copy)]
@@ -144,13 +142,4 @@ fn parts(regimes: &[Regime]) {
         let share = 100.0 * sum / of.resident;
         println!("| {what} | {:.1} | {} | {share:.0} % |", of.resident, cells.join(" | "));
     }
-}
-
-/// The processor and the kernel.
-fn machine() -> String {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let cpu = read("/proc/cpuinfo");
-    let model = cpu.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or_default();
-    let kernel = read("/proc/sys/kernel/osrelease");
-    format!("{}, Linux {}", model.trim_start_matches([' ', '\t', ':']), kernel.trim())
 }

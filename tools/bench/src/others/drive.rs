@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use haystack_wire::rng::Rng;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
@@ -55,6 +56,8 @@ pub(crate) struct Shape {
     pub(crate) value: usize,
     /// Different keys.
     pub(crate) keys: u64,
+    /// Whether they are drawn at random, or come in order.
+    pub(crate) random: bool,
     /// Operations after which it ends, even before its time.
     pub(crate) operations: u64,
     /// How long.
@@ -76,9 +79,8 @@ struct Connection<D> {
 }
 
 impl<D: Dialect> Connection<D> {
-    fn ask(&mut self, now: Instant, shape: &Shape, counter: &mut u64, value: &[u8]) {
-        *counter += 1;
-        let key = numbered(*counter % shape.keys.max(1));
+    fn ask(&mut self, now: Instant, shape: &Shape, next_key: &mut impl FnMut() -> u64, value: &[u8]) {
+        let key = numbered(next_key());
         self.sent.push_back((self.asked, now));
         self.asked += 1;
         self.dialect.ask(shape.operation, &key, value, &mut self.out);
@@ -133,6 +135,11 @@ pub(crate) fn run<D: Dialect>(
     let told = |error: io::Error| format!("{name}: {error}");
     let mut poll = Poll::new().map_err(told)?;
     let (mut counter, value) = (0, vec![b'v'; shape.value]);
+    let mut rng = Rng::from_u64(getrandom::u64().map_err(|error| format!("generating a seed: {error}"))?);
+    let mut next_key = || {
+        counter += 1;
+        (if shape.random { rng.u64() } else { counter }) % shape.keys.max(1)
+    };
     let mut all = Vec::with_capacity(shape.connections);
     for token in 0..shape.connections {
         let stream = std::net::TcpStream::connect(addr).map_err(told)?;
@@ -155,7 +162,7 @@ pub(crate) fn run<D: Dialect>(
     // What it takes to connect is no part of it: it begins when each connection has had an answer.
     let (mut strangers, mut watch) = (all.len(), Stopwatch::start(shape.warm_up));
     for connection in &mut all {
-        (0..shape.outstanding).for_each(|_| connection.ask(Instant::now(), shape, &mut counter, &value));
+        (0..shape.outstanding).for_each(|_| connection.ask(Instant::now(), shape, &mut next_key, &value));
         connection.flush().map_err(told)?;
     }
     let (mut events, mut piece, mut done) = (Events::with_capacity(1_024), vec![0; PIECE], Vec::new());
@@ -186,7 +193,7 @@ pub(crate) fn run<D: Dialect>(
                     continue;
                 }
                 measured.record(now - sent);
-                connection.ask(now, shape, &mut counter, &value);
+                connection.ask(now, shape, &mut next_key, &value);
                 if !std::mem::replace(&mut connection.heard, true) {
                     strangers -= 1;
                     if strangers == 0 {

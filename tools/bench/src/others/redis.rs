@@ -92,7 +92,7 @@ fn command(words: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
-/// A primary at the first port, and so many replicas after it, all in memory.
+/// A primary at the first port, and so many replicas after it. If they are `durable`, each syncs every write.
 ///
 /// # Errors
 /// If they do not run within a while.
@@ -101,6 +101,7 @@ pub(super) fn start(
     port: u16,
     replicas: u16,
     directory: &Path,
+    durable: bool,
 ) -> Result<Vec<Process>, String> {
     let primary = addr(port);
     let mut processes = Vec::new();
@@ -109,7 +110,8 @@ pub(super) fn start(
         fs::create_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
         let started = Process::start(program, |command| {
             command.args(["--bind", "127.0.0.1", "--port", &(port + at).to_string(), "--save", ""]);
-            command.args(["--appendonly", "no", "--repl-diskless-sync-delay", "0", "--dir"]).arg(directory);
+            command.args(["--appendonly", if durable { "yes" } else { "no" }, "--appendfsync", "always"]);
+            command.args(["--repl-diskless-sync-delay", "0", "--dir"]).arg(directory);
             if at > 0 {
                 command.args(["--replicaof", "127.0.0.1", &port.to_string()]);
             }

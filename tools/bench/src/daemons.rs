@@ -1,0 +1,170 @@
+//! Three daemons with the default configuration: 64 partitions, encrypted. They can be killed and started again.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, UdpSocket};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use haystack_client::core::Config;
+use haystack_client::{AdminTarget, Connection, KeyRing, Operation, Options, Status};
+use haystack_wire::keys::new_cluster_key;
+use haystack_wire::slot::slot_of;
+use tempfile::TempDir;
+
+use crate::cluster::haystackd;
+use crate::load::{self, Load};
+use crate::process::{Process, serve};
+use crate::report::Measured;
+use crate::turns;
+
+/// Bytes of each value.
+pub(crate) const VALUE: usize = 100;
+/// Connections, and operations in flight on each, when only throughput matters.
+pub(crate) const BULK: (usize, usize) = (4, 512);
+/// The longest that a start or a load may take.
+const PATIENCE: Duration = Duration::from_secs(1800);
+/// The timeout of one attempt to read every partition. A new connection each time keeps backoff out of the measurement.
+const ATTEMPT: Duration = Duration::from_millis(100);
+const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// The processes end before their directory is removed.
+pub(crate) struct Daemons {
+    processes: Vec<Process>,
+    addresses: Vec<SocketAddr>,
+    keys: KeyRing,
+    dir: TempDir,
+}
+
+impl Daemons {
+    /// Bootstraps a cluster with its state directories in `parent`.
+    pub(crate) fn bootstrap(parent: &Path, durable: bool, over: &AtomicBool) -> Result<Self, String> {
+        let mut daemons =
+            Self::configure(parent, durable).map_err(|error| format!("{}: {error}", parent.display()))?;
+        daemons.start(over)?;
+        Ok(daemons)
+    }
+
+    fn configure(parent: &Path, durable: bool) -> io::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("haystack-bench-").tempdir_in(parent.canonicalize()?)?;
+        // All ports are held until all are known, so that they differ.
+        let sockets = NAMES.iter().map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
+        let addresses = sockets.iter().map(UdpSocket::local_addr).collect::<io::Result<Vec<_>>>()?;
+        let mut secret = [0; 32];
+        getrandom::fill(&mut secret)?;
+        let key = new_cluster_key(secret);
+        let mut file =
+            File::options().write(true).create_new(true).mode(0o600).open(dir.path().join("cluster.key"))?;
+        file.write_all(key.as_bytes())?;
+        let founders: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        let config = format!(
+            "founders = {founders:?}\nkey_file = \"cluster.key\"\ndurable = {durable}\nlog_level = \"warning\"\n"
+        );
+        fs::write(dir.path().join("haystackd.toml"), config)?;
+        let keys = KeyRing::from_file_text(&key).map_err(io::Error::other)?;
+        Ok(Self { processes: Vec::new(), addresses, keys, dir })
+    }
+
+    /// Starts all daemons, and returns once every partition has served a linearizable read.
+    pub(crate) fn start(&mut self, over: &AtomicBool) -> Result<(), String> {
+        let program = haystackd()?;
+        for ((name, address), state_dir) in NAMES.iter().zip(&self.addresses).zip(self.state_dirs()) {
+            let started = Process::start(&program, |command| {
+                command.args(["run", "--name", name, "--listen", &address.to_string()]);
+                command
+                    .arg("--state-dir")
+                    .arg(state_dir)
+                    .arg("--config")
+                    .arg(self.dir.path().join("haystackd.toml"));
+            });
+            self.processes.push(started.map_err(|error| format!("{}: {error}", program.display()))?);
+        }
+        let options = self.options().timeout(ATTEMPT);
+        let serves =
+            serve(&mut self.processes, PATIENCE, || turns::check(over).is_err() || reads_all(&options));
+        turns::check(over)?;
+        if serves { Ok(()) } else { Err("the cluster did not start; see its log above".to_owned()) }
+    }
+
+    /// Ends all daemons with SIGKILL.
+    pub(crate) fn kill(&mut self) -> Result<(), String> {
+        let killed = self.processes.iter_mut().try_for_each(|process| process.0.kill());
+        self.processes.clear();
+        killed.map_err(|error| format!("killing a daemon: {error}"))
+    }
+
+    pub(crate) fn state_dirs(&self) -> [PathBuf; 3] {
+        NAMES.map(|name| self.dir.path().join(name))
+    }
+
+    /// PUTs to random keys, without a limit or a warm-up.
+    pub(crate) fn puts(&self, name: &str, (connections, outstanding): (usize, usize), keys: u64) -> Load {
+        Load {
+            name: name.to_owned(),
+            connections,
+            outstanding,
+            value: VALUE,
+            keys,
+            random: true,
+            operations: u64::MAX,
+            mix: (0, 1, 0),
+            duration: PATIENCE,
+            warm_up: Duration::ZERO,
+            client: Config { keys: self.keys.clone(), ..Config::new(self.addresses.clone()) },
+        }
+    }
+
+    /// Writes each of this many keys.
+    pub(crate) fn fill(&self, keys: u64, over: &AtomicBool) -> Result<Measured, String> {
+        let operations = keys + (BULK.0 * BULK.1) as u64;
+        let load = Load { random: false, operations, ..self.puts(&format!("{keys} records"), BULK, keys) };
+        let measured = load::run_until(&load, over)?;
+        eprintln!("{}", measured.line());
+        turns::check(over).and(Ok(measured))
+    }
+
+    /// Returns a function that asks every daemon for its status.
+    pub(crate) fn observer(
+        &self,
+    ) -> Result<impl FnMut() -> Result<Vec<Status>, String> + Send + use<>, String> {
+        let mut connection = Connection::connect(self.options()).map_err(|error| error.to_string())?;
+        let addresses = self.addresses.clone();
+        Ok(move || {
+            let statuses =
+                addresses.iter().map(|address| connection.status_of(AdminTarget::Address(*address)));
+            statuses.collect::<Result<_, _>>().map_err(|error| format!("asking for the status: {error}"))
+        })
+    }
+
+    fn options(&self) -> Options {
+        Options::new(self.addresses.iter().map(ToString::to_string)).keys(self.keys.clone())
+    }
+}
+
+impl Drop for Daemons {
+    fn drop(&mut self) {
+        // A graceful stop of all nodes would print warnings about the data.
+        let _ = self.kill();
+    }
+}
+
+fn reads_all(options: &Options) -> bool {
+    let Ok(mut connection) = Connection::open(options.clone()) else { return false };
+    let Ok(map) = connection.map() else { return false };
+    let (mut keys, mut number) = (BTreeMap::new(), 0);
+    while keys.len() < map.partitions.len() {
+        let key = load::numbered(number);
+        keys.insert(map.group_of(slot_of(&key)), key.to_vec());
+        number += 1;
+    }
+    connection.pipeline(keys.into_values().map(Operation::get)).is_ok_and(|all| all.iter().all(Result::is_ok))
+}
+
+/// The sum of a counter over these daemons.
+pub(crate) fn counter(statuses: &[Status], name: &str) -> u64 {
+    let counters = statuses.iter().flat_map(|status| &status.counters);
+    counters.filter(|(found, _)| found == name).map(|(_, count)| count).sum()
+}
