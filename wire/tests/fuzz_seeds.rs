@@ -33,6 +33,11 @@ fn commands_survive() {
 }
 
 #[test]
+fn stored_values_survive() {
+    run("stored", wire::stored);
+}
+
+#[test]
 fn frames_survive() {
     run("frames", wire::frames);
 }

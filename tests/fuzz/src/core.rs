@@ -17,14 +17,15 @@ const LAST: Slot = Slot(12_000);
 /// Snapshots at most in one input: they take longer than everything else together.
 const COPIES_MAX: usize = 3;
 
-/// The life file, as it is and with a good checksum: what is read is written back the same.
+/// The life file, as it is and in each version with a good checksum: what is read is written back the same.
 pub fn life(data: &[u8]) {
     let _ = Life::decode(data);
-    let mut file = b"haystack-life-1\n".to_vec();
-    file.extend_from_slice(data);
-    file.extend_from_slice(&xxh3_64(&file).to_be_bytes());
-    if let Ok(life) = Life::decode(&file) {
-        assert_eq!(Life::decode(&life.encode()), Ok(life));
+    for magic in [b"haystack-life-1\n", b"haystack-life-2\n"] {
+        let mut file = [magic, data].concat();
+        file.extend_from_slice(&xxh3_64(&file).to_be_bytes());
+        if let Ok(life) = Life::decode(&file) {
+            assert_eq!(Life::decode(&life.encode()), Ok(life));
+        }
     }
 }
 

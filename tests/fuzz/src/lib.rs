@@ -4,9 +4,11 @@
 pub mod backup_file;
 pub mod config_file;
 pub mod core;
+pub mod disk;
 pub mod link;
 pub mod load_file;
 pub mod node;
+pub mod state_dir;
 pub mod wire;
 
 // What programs read is in no library. Their modules find each other at the root.
@@ -19,6 +21,15 @@ mod haystackd {
     pub(crate) mod life;
     pub(crate) mod logging;
     pub(crate) mod random;
+    /// Only what `error` and `life` name. The rest would bring in the whole daemon.
+    pub(crate) mod storage {
+        mod advice;
+        pub(crate) use advice::{exit_code, explain};
+
+        pub(crate) fn refuse_durable_data(_: &std::path::Path) -> Result<(), crate::error::Failure> {
+            unreachable!("no target starts a daemon")
+        }
+    }
 }
 #[allow(dead_code, reason = "the targets need a part of it")]
 #[path = "../../../tools/ctl/src"]
@@ -28,4 +39,4 @@ mod haystackctl {
 }
 
 use haystackctl::{archive, lines};
-use haystackd::{background, config, error, life, logging, random};
+use haystackd::{background, config, error, life, logging, random, storage};

@@ -14,6 +14,7 @@ use haystack_wire::keys::{KeyId, KeyRing, Rights, Role, new_cluster_key};
 use haystack_wire::message::client::Command;
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 use haystack_wire::seal::{Association, Envelope, LongSealer, Sealer};
+use haystack_wire::storage::{CheckpointFrame, Manifest, Record};
 
 /// What one daemon reads from another.
 pub fn peer(data: &[u8]) {
@@ -33,6 +34,13 @@ pub fn server(data: &[u8]) {
 /// What a group reads from its log.
 pub fn command(data: &[u8]) {
     decodes::<Command>(data);
+}
+
+/// What a durable node reads from its files.
+pub fn stored(data: &[u8]) {
+    decodes::<Record>(data);
+    decodes::<Manifest>(data);
+    decodes::<CheckpointFrame>(data);
 }
 
 /// As [`decodes`] for what may come in batches: these end, and a message means in one what it means alone.

@@ -1,0 +1,91 @@
+//! The files of a durable node: a golden state directory, and the seeds of the fuzz targets that change it.
+//!
+//! Every later release must open `golden/format-1`, so never regenerate it; a new format gets a new directory. It is the disk
+//! of one of three nodes. The cluster had two partitions and wrote `key-0` to `key-39`. The node was killed twice; then the
+//! changes in [`expected`] were made, and partition 1 was split. Those changes and the split are only in the log.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
+#[path = "../../../tests/fuzz/src/disk.rs"]
+mod disk;
+#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
+#[path = "../../../tests/fuzz/src/seeds.rs"]
+mod seeds;
+#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
+#[path = "../../../tests/fuzz/src/state_dir.rs"]
+mod targets;
+
+use std::collections::BTreeMap;
+
+use disk::MemoryDisk;
+use haystack_core::directory::life::Life;
+use haystack_core::storage::IDENTITY;
+
+fn expected() -> BTreeMap<String, String> {
+    let value = |number| match number {
+        0..10 | 15 => Some(format!("new-{number}")),
+        10..15 => None,
+        _ => Some(format!("old-{number}")),
+    };
+    (0..40).filter_map(|number| Some((format!("key-{number}"), value(number)?))).collect()
+}
+
+#[test]
+fn the_golden_directory_opens_whole() {
+    let mut disk = MemoryDisk::golden();
+    let life = Life::decode(&disk.files[IDENTITY]).unwrap();
+    // The second time, the directory is as this release has left it.
+    for seed in 0..2 {
+        let opened = targets::open(&mut disk, seed).unwrap();
+        assert_eq!(opened.notices, []);
+        assert_eq!((Some(opened.node), &opened.life), (life.durable_node(), &life));
+        let metadata = opened.stored.metadata();
+        assert_eq!(metadata.map.as_ref().map(|map| map.cluster), life.grant.cluster());
+        assert_eq!((metadata.peers.mode.level, metadata.peers.witnesses.len()), (2, 2));
+
+        let (mut replicas, mut records) = (Vec::new(), BTreeMap::new());
+        for mut image in opened.stored.replicas {
+            image.apply_all();
+            let (vote, store) = (image.log.vote(), image.machine.store());
+            replicas.push((
+                image.view.group.0,
+                image.view.view.0,
+                vote.len.0,
+                vote.promised.n,
+                image.machine.digest(),
+            ));
+            let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+            let pairs = store.into_iter().flat_map(|store| store.scan(None, usize::MAX).0);
+            records.extend(pairs.map(|pair| (text(&pair.key), text(&pair.value))));
+        }
+        assert_eq!(records, expected());
+        // Group, view, length of the log, promised ballot, and the digest, which covers versions and sessions too.
+        let golden = [
+            (0, 0, 2, 1, 0x8d7bbd21d33e7bd7ad4d837de7de6aba),
+            (1, 1, 456, 0, 0xbacb4ccb279e2cbb76733fdcda3163be),
+            (2, 0, 372, 1, 0x42e1a79c402f46f1528dc3f1b93d6e52),
+            (3, 0, 456, 0, 0x04076a72ea72530b1278305da5037513),
+        ];
+        assert_eq!(replicas, golden);
+    }
+}
+
+#[test]
+fn manifests_survive() {
+    seeds::run("manifest", targets::manifest);
+}
+
+#[test]
+fn checkpoints_survive() {
+    seeds::run("checkpoint", targets::checkpoint);
+}
+
+#[test]
+fn logs_survive() {
+    seeds::run("log", targets::log);
+}
+
+#[test]
+fn directories_survive() {
+    seeds::run("directory", targets::directory);
+}
