@@ -20,6 +20,8 @@ pub struct Image {
     pub log: StoredLog,
     /// Its applied state.
     pub machine: Machine,
+    /// The size that the state had in its checkpoint, or 0 without one.
+    pub checkpointed_bytes: u64,
 }
 
 impl Image {

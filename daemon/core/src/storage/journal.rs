@@ -32,6 +32,7 @@ use crate::config::{Config, StorageLimits};
 use crate::group::{Group, Image};
 use crate::mutation::{Mutations, mutated};
 use crate::stats::{Durations, counters};
+use crate::store::Remains;
 use checkpointer::Checkpointer;
 use recorder::{Effects, LoggedVote, Recorder};
 use space::Space;
@@ -285,17 +286,17 @@ impl Journal {
         }
         if now >= self.next_survey {
             self.next_survey = now + SURVEY_PERIOD;
-            self.survey = Some(Work::Survey {
-                purge: (self.quarantined > 0 && is_repaired()).then_some(self.wal.manifest().lineage),
-            });
+            // During an export, the manifest still names the lineage from before the recovery.
+            let is_redundant = self.quarantined > 0 && !self.checkpointer.has_exports() && is_repaired();
+            self.survey = Some(Work::Survey { purge: is_redundant.then_some(self.wal.manifest().lineage) });
             self.space.allow_retry();
         }
         if now >= self.next_refresh && self.wal.rotate() {
             self.next_refresh = now + self.limits.refresh;
             self.checkpointer.refresh(self.wal.next_batch());
         }
-        self.space
-            .measure(groups.values().map(|group| (group, self.recorder.checkpointed_bytes(group.id()))));
+        let replicas = groups.values().map(|group| (group, self.recorder.checkpointed_bytes(group.id())));
+        self.space.measure(replicas, self.checkpointer.export_bytes());
         self.review(before);
     }
 
@@ -333,6 +334,11 @@ impl Journal {
     /// When [`Self::poll_job`] has work that no input announces.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.checkpointer.poll_timeout().filter(|_| self.background.is_none() && !self.is_closed)
+    }
+
+    /// Exported states, which are too large to be freed at once.
+    pub(crate) fn take_remains(&mut self) -> Vec<Remains> {
+        self.checkpointer.take_remains()
     }
 
     pub(crate) fn poll_exit(&mut self) -> Option<Exit> {
@@ -453,11 +459,14 @@ impl Journal {
     }
 
     fn poll_background(&mut self, now: Instant, groups: &mut Groups) -> Option<Work> {
-        if self.background.is_some()
-            || self.is_closed
-            || !self.may_have_work && !self.checkpointer.is_running()
-        {
+        if self.background.is_some() || !self.may_have_work && !self.checkpointer.is_running() {
             return None;
+        }
+        if self.is_closed {
+            // The last manifest may need the space.
+            let path = self.garbage.pop_front()?;
+            self.background = Some(Background::Other);
+            return Some(Work::Remove(path));
         }
         self.may_have_work = false;
         if self.space.has_surplus(&self.wal) {

@@ -5,7 +5,7 @@ use std::io;
 
 use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::maintenance::{LEVEL_MAX, SyncMark};
+use haystack_wire::message::maintenance::{LEVEL_MAX, LEVEL_MIN, SyncMark};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::rng::Rng;
 use haystack_wire::storage::{Extent, Manifest, Revocation};
@@ -64,7 +64,7 @@ impl Stored {
 pub enum Notice {
     /// The identity file was rebuilt from the log.
     IdentityRebuilt(Error),
-    /// The node has a new id, because its log or manifest is damaged.
+    /// The node has a new id, because of damage that cannot be repaired replica by replica.
     Damaged(Error),
     /// The node has a new id, because it had given up the previous one.
     Revoked(Revocation),
@@ -194,6 +194,15 @@ impl Opener<'_> {
         if let Some((_, error)) = data.contents.lost.first().filter(|_| is_alone) {
             return Err(error.clone());
         }
+        // A leader of the first release starts no view for a vacant seat, but it does replace a whole node.
+        let may_be_old = |view: &ViewStart| {
+            data.contents.metadata.peers.mode.level == LEVEL_MIN
+                && !view.replicas.iter().all(NodeId::is_durable)
+        };
+        if let Some((_, error)) = data.contents.lost.iter().find(|(view, _)| may_be_old(view)) {
+            self.notices.push(Notice::Damaged(error.clone()));
+            return self.renew(life, false);
+        }
         self.resume(life, data)
     }
 
@@ -308,8 +317,18 @@ impl Opener<'_> {
             tail,
             overruled,
         } = data;
-        self.run(DATA, Work::Manifest(manifest.clone()))?;
-        self.write_identity(&life)?;
+        let rewrite = |this: &mut Self| {
+            this.run(DATA, Work::Manifest(manifest.clone())).and_then(|()| this.write_identity(&life))
+        };
+        match rewrite(&mut self) {
+            Err(error) if error.is_full() => {
+                // Spare segments make room, once the manifest that does not list them is durable.
+                sync_dir(self.disk, DATA)?;
+                self.remove_unused(&manifest, None)?;
+                rewrite(&mut self)?;
+            }
+            result => result?,
+        }
 
         let file = manifest.extents.last().map_or(0, |extent| extent.file);
         let mut extent = Extent {

@@ -155,7 +155,15 @@ impl Replay<'_> {
             Record::Begin { stream, base, origin, view, snapshot } if self.bases.remove(&base) => {
                 let image = match self.load(disk, origin, &view, snapshot) {
                     Ok(machine) => {
-                        Ok(Image { view, log: StoredLog::new(snapshot.index, snapshot.chain), machine })
+                        let checkpoint =
+                            machine.store().filter(|_| matches!(origin, Origin::Checkpoint { .. }));
+                        let checkpointed_bytes = checkpoint.map_or(0, Store::bytes);
+                        Ok(Image {
+                            view,
+                            log: StoredLog::new(snapshot.index, snapshot.chain),
+                            machine,
+                            checkpointed_bytes,
+                        })
                     }
                     Err(error @ Error::Damaged { .. }) => Err((view, error)),
                     Err(error) => return Err(error),

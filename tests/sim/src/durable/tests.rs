@@ -1,5 +1,8 @@
+use haystack_client::core::AdminTarget;
 use haystack_core::storage::IDENTITY;
 use haystack_kit::Rot;
+use haystack_wire::message::admin::AdminRequest;
+use haystack_wire::message::plan::Order;
 
 use super::lab::{self, SEGMENT, scenario};
 use super::*;
@@ -81,7 +84,7 @@ fn a_node_that_was_removed_while_down_joins_again() {
     sim.kill(0);
     sim.expendable.insert(node);
     sim.pass(30 * SECONDS).unwrap();
-    sim.order(&haystack_wire::message::plan::Order::Remove { node, accept_data_loss: false }).unwrap();
+    sim.order(&Order::Remove { node, accept_data_loss: false }).unwrap();
     sim.start_at(0, sim.queue.now());
     sim.await_state("it has a new id", |sim| sim.id_at(0).is_some_and(|new| new != node)).unwrap();
     sim.finish().unwrap();
@@ -172,4 +175,64 @@ fn disk_use_and_writes_are_bounded_with_1024_groups() {
     assert!(checkpoints > 0 && checkpoints < 4 * log, "{checkpoints} bytes of checkpoints for {log} of log");
     sim.black_out();
     sim.finish().unwrap();
+}
+
+#[test]
+fn a_node_starts_on_a_disk_that_others_have_filled() {
+    let mut sim = start(1, scenario(1, 1));
+    sim.cut_power(&[0]);
+    sim.disks[0].files.remove("data/manifest.next").unwrap();
+    sim.disks[0].files.capacity = sim.disks[0].files.used_bytes();
+    sim.await_state("the cluster serves", Cluster::serves).unwrap();
+    sim.finish().unwrap();
+}
+
+#[test]
+fn a_removed_node_gives_up_its_id_on_a_full_disk() {
+    let mut sim = start(1, scenario(3, 1));
+    let node = sim.id_at(0).unwrap();
+    sim.expendable.insert(node);
+    (1..3).for_each(|at| sim.net.cut_both(0, at));
+    sim.pass(40 * SECONDS).unwrap();
+    let target = AdminTarget::Node(sim.id_at(1).unwrap());
+    let request = AdminRequest::Order { order: Order::Remove { node, accept_data_loss: false }, dry: false };
+    assert!(sim.administer(|core, now, due| core.submit_admin(now, target, request.clone(), due)).unwrap());
+    sim.disks[0].files.capacity = sim.disks[0].files.used_bytes();
+    sim.heal(|_| true);
+    sim.await_state("it exits", |sim| sim.coverage.get("storage", "exit_removed") == 1).unwrap();
+    sim.finish().unwrap();
+}
+
+#[test]
+fn the_reserve_for_checkpoints_survives_a_restart() {
+    let mut scenario = growing();
+    (scenario.shape.founders, scenario.shape.degree, scenario.shape.partitions) = (1, 1, 16);
+    scenario.storage.iter_mut().for_each(|storage| storage.limits.log_min = 2 << 20);
+    let mut sim = start(1, scenario);
+    sim.await_state("all have checkpoints", |sim| gauge(sim, 0, "checkpoints") >= 16).unwrap();
+    sim.pass(SECONDS).unwrap();
+    sim.clients().for_each(|at| sim.hosts[at].actor_mut().into_iter().for_each(|actor| actor.active = false));
+    sim.pass(SECONDS).unwrap();
+    let before = gauge(&sim, 0, "needed_bytes");
+    sim.restart(0);
+    sim.pass(3 * SECONDS).unwrap();
+    assert_eq!(gauge(&sim, 0, "needed_bytes"), before);
+}
+
+#[test]
+fn beside_the_first_release_a_damaged_checkpoint_replaces_the_node() {
+    let mut scenario = scenario(3, 1);
+    scenario.first_release = vec![1, 2];
+    scenario.storage.iter_mut().for_each(|storage| storage.conversion = 0);
+    let mut sim = lab::new(1, scenario, Mutations::none());
+    sim.disks[0].is_durable = true;
+    sim.pass(5 * SECONDS).unwrap();
+    let old = sim.id_at(0);
+    sim.cut_power(&[0]);
+    sim.write_off(0);
+    for path in sim.data_files(0).iter().filter(|path| path.contains("checkpoint")) {
+        sim.disks[0].files.rot(path, Rot::Flip, 30).unwrap();
+    }
+    sim.finish().unwrap();
+    assert_ne!(sim.id_at(0), old);
 }

@@ -92,6 +92,10 @@ impl Worker {
                 self.dirty.insert(logged.group);
             }
         }
+        let remains = journal.take_remains();
+        if !remains.is_empty() {
+            self.snapshots.discard(now, remains);
+        }
         if self
             .durability
             .recovering

@@ -72,6 +72,10 @@ impl Worker {
         {
             directory.set_initial_map(recovered_map(PartitionMap::clone(map), &directory.began()), self.mode);
         }
+        // Later maps are stored on ticks. Without any, a restarted node could not be recovered.
+        if let Some(journal) = self.journal.as_mut().filter(|journal| journal.metadata().map.is_none()) {
+            journal.store_map(map);
+        }
         self.map = Some(Arc::clone(map));
         self.groups.values_mut().for_each(|group| group.on_map(map, &mut self.outputs));
     }

@@ -20,7 +20,7 @@ use crate::mutation::{Mutations, mutated};
 use crate::storage::envelope;
 use crate::storage::job::Work;
 use crate::storage::layout::{self, DATA, QUARANTINE};
-use crate::store::Store;
+use crate::store::{Remains, Store};
 
 /// The pause between pieces, which leaves the processor and the disk to clients.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -62,6 +62,7 @@ struct Running {
 pub(super) struct Checkpointer {
     running: Option<Running>,
     exports: VecDeque<Export>,
+    remains: Vec<Remains>,
     /// Replicas that need a batch below this get a new base.
     horizon: u64,
     /// Below this, even an unchanged replica is written again.
@@ -84,6 +85,7 @@ impl Checkpointer {
         Self {
             running: None,
             exports,
+            remains: Vec::new(),
             horizon: 0,
             refresh_horizon: 0,
             piece: config.storage.piece,
@@ -160,10 +162,12 @@ impl Checkpointer {
                 group.machine_mut().end_checkpoint();
                 recorder.commit(group, base, Some(bytes));
             }
-            Source::Export => self
-                .exports
-                .drain(..1)
-                .for_each(|export| recorder.push(Record::Exported { stream: export.stream })),
+            Source::Export => {
+                for Export { stream, machine, .. } in self.exports.drain(..1) {
+                    recorder.push(Record::Exported { stream });
+                    self.remains.extend(machine.into_remains());
+                }
+            }
         }
         true
     }
@@ -204,6 +208,14 @@ impl Checkpointer {
 
     pub(super) fn has_exports(&self) -> bool {
         !self.exports.is_empty()
+    }
+
+    pub(super) fn export_bytes(&self) -> u64 {
+        self.exports.iter().filter_map(|export| export.machine.store()).map(Store::bytes).sum()
+    }
+
+    pub(super) fn take_remains(&mut self) -> Vec<Remains> {
+        std::mem::take(&mut self.remains)
     }
 
     fn is_urgent(&self, groups: &Groups, recorder: &Recorder, space: &Space) -> bool {
@@ -260,8 +272,10 @@ impl Checkpointer {
 
     /// The next replica whose checkpoint would free old segments. Unchanged ones only get a new base on their old file.
     fn next_changed(&self, groups: &mut Groups, recorder: &mut Recorder) -> Option<GroupId> {
+        let mut from = GroupId::DIRECTORY;
         loop {
-            let (id, base) = recorder.next_pinning(self.horizon)?;
+            let (id, base) = recorder.next_pinning(from, self.horizon)?;
+            from = id;
             let group = groups.get_mut(&id)?;
             if group.position() != base.snapshot || base.pin < self.refresh_horizon {
                 return Some(id);

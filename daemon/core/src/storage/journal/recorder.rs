@@ -15,7 +15,6 @@ use crate::broadcast::Vote;
 use crate::group::{Group, Image};
 use crate::mutation::{Mutations, mutated};
 use crate::storage::catalog::{Base, Catalog};
-use crate::store::Store;
 
 /// A replica's vote at the end of a transaction.
 #[derive(Clone, Copy, Debug)]
@@ -69,13 +68,10 @@ pub(super) struct Recorder {
 impl Recorder {
     pub(super) fn new(catalog: Catalog, images: &[Image], batch: u64, mutations: Mutations) -> Self {
         let (mut replicas, mut baseless) = (BTreeMap::new(), BTreeSet::new());
-        for Image { view, log, machine } in images {
-            let stream = catalog.current[&view.group];
-            let mut checkpointed_bytes = 0;
-            match catalog.bases[&stream].origin {
-                Origin::Empty => {}
-                Origin::Checkpoint { .. } => checkpointed_bytes = machine.store().map_or(0, Store::bytes),
-                Origin::Split { .. } => baseless.extend([view.group]),
+        for Image { view, log, checkpointed_bytes, .. } in images {
+            let (stream, checkpointed_bytes) = (catalog.current[&view.group], *checkpointed_bytes);
+            if matches!(catalog.bases[&stream].origin, Origin::Split { .. }) {
+                baseless.insert(view.group);
             }
             replicas.insert(
                 view.group,
@@ -278,14 +274,14 @@ impl Recorder {
         self.baseless.get(&GroupId::DIRECTORY).or(self.baseless.last()).copied()
     }
 
-    /// A replica that needs a batch below `horizon`.
-    pub(super) fn next_pinning(&self, horizon: u64) -> Option<(GroupId, Base)> {
+    /// The first replica from this group on that needs a batch below `horizon`.
+    pub(super) fn next_pinning(&self, from: GroupId, horizon: u64) -> Option<(GroupId, Base)> {
         if self.base_pin >= horizon {
             return None;
         }
         self.replicas
-            .keys()
-            .filter_map(|group| Some((*group, *self.base(*group)?)))
+            .range(from..)
+            .filter_map(|(group, _)| Some((*group, *self.base(*group)?)))
             .find(|(_, base)| base.pin < horizon)
     }
 

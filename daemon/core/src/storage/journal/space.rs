@@ -44,9 +44,9 @@ impl Space {
         }
     }
 
-    /// Takes each replica with its size at its last checkpoint.
-    pub(super) fn measure<'a>(&mut self, groups: impl Iterator<Item = (&'a Group, u64)>) {
-        let (mut total, mut growth, mut replaced) = (0, 0, 0);
+    /// Takes each replica with its size at its last checkpoint, and the size of the states that wait to be exported.
+    pub(super) fn measure<'a>(&mut self, groups: impl Iterator<Item = (&'a Group, u64)>, exports: u64) {
+        let (mut total, mut growth, mut replaced) = (0, exports, 0);
         for (group, checkpointed) in groups {
             // A checkpoint logs the unapplied entries again, so they must not trigger the next one.
             total += group.stored_bytes() + 4 * group.broadcast().unapplied_bytes();

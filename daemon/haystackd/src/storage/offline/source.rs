@@ -114,7 +114,7 @@ impl Source {
         (self.node, self.cluster) = (Some(manifest.node), metadata.map.map(|map| map.cluster));
         for mut image in replicas {
             image.apply_all();
-            let Image { view, log, machine: Machine::Data(store) } = image else { continue };
+            let Image { view, log, machine: Machine::Data(store), .. } = image else { continue };
             let vote = log.vote();
             let is_voter = view.replicas.contains(&manifest.node) && vote.len >= view.start;
             self.replicas.push(Replica {
