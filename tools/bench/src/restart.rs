@@ -109,7 +109,7 @@ fn overwrite(daemons: &Daemons, records: u64, times: u64, over: &AtomicBool) -> 
     Ok(format!("| {} | {cells} | {verdict} | {} |", measured.done, measured.failed))
 }
 
-/// Each partition's number of keys, and its bytes of keys and values.
+/// Each partition's number of keys, and its size.
 fn partitions(daemons: &Daemons) -> Result<Vec<(u64, u64)>, String> {
     let status = daemons.observer()?()?.swap_remove(0);
     let partitions = status.groups.iter().filter(|group| group.slots.is_some());
