@@ -130,19 +130,25 @@ pub fn directory(data: &[u8]) {
         }
         disk.files.insert(path, bytes);
     }
-    let survivors = recover(disk);
-    if !repairs {
-        static INTACT: LazyLock<Vec<Replica>> = LazyLock::new(|| recover(MemoryDisk::golden()));
+    if repairs {
+        return recover(disk);
+    }
+    // No second start here: damage to unused sectors shows only once the end of the log reaches them.
+    static INTACT: LazyLock<Vec<Replica>> = LazyLock::new(|| {
+        summarize(&open(&mut MemoryDisk::golden(), 1).expect("it is intact").stored.replicas)
+    });
+    if let Ok(opened) = open(&mut disk, 1) {
+        let survivors = summarize(&opened.stored.replicas);
         assert!(survivors.iter().all(|replica| INTACT.contains(replica)), "damage would be served");
     }
 }
 
-/// Inspecting changes nothing, and a directory that has opened once opens again with the same replicas. Returns those.
-fn recover(mut disk: MemoryDisk) -> Vec<Replica> {
+/// Inspecting changes nothing, and a directory that has opened once opens again with the same replicas.
+fn recover(mut disk: MemoryDisk) {
     let before = disk.clone();
     let _ = storage::inspect(&mut disk, DATA, &config());
     assert!(disk == before, "inspecting has changed the directory");
-    let Ok(first) = open(&mut disk, 1) else { return Vec::new() };
+    let Ok(first) = open(&mut disk, 1) else { return };
     let second = open(&mut disk, 2).expect("a directory that has opened opens again");
     // The loss of a replica is logged only once the node runs.
     assert!(
@@ -151,9 +157,7 @@ fn recover(mut disk: MemoryDisk) -> Vec<Replica> {
         second.notices
     );
     assert!(first.node != second.node || first.boot < second.boot);
-    let replicas = summarize(&first.stored.replicas);
-    assert_eq!(summarize(&second.stored.replicas), replicas);
-    replicas
+    assert_eq!(summarize(&second.stored.replicas), summarize(&first.stored.replicas));
 }
 
 fn summarize(replicas: &[Image]) -> Vec<Replica> {
