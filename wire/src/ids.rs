@@ -47,7 +47,23 @@ id16! {
 /// The last bytes of a durable node's id.
 const DURABLE_SUFFIX: [u8; 4] = *b"disk";
 
+/// The last bytes of the id of a client that restores a backup.
+const RESTORER_SUFFIX: [u8; 8] = *b"restores";
+
 impl NodeId {
+    /// The id of a client that is served only while it owns a restore. Daemons then need no list of the clients whose restore
+    /// was taken over, and whose late writes would overwrite newer ones.
+    pub fn restorer(random: [u8; 16]) -> Self {
+        let mut id = Self(random);
+        id.0[8..].copy_from_slice(&RESTORER_SUFFIX);
+        id
+    }
+
+    /// Whether this is such an id.
+    pub fn is_restorer(&self) -> bool {
+        self.0.ends_with(&RESTORER_SUFFIX)
+    }
+
     /// An id from random bytes. Changing the storage mode always makes a new node, so the id can carry the mode: whoever has
     /// the partition map knows which voters are durable, even while they are down.
     pub fn new(random: [u8; 16], durable: bool) -> Self {

@@ -97,6 +97,8 @@ pub struct Config {
     pub feature_level: u32,
     /// Sizes and periods of durable storage.
     pub storage: StorageLimits,
+    /// Whether a durable node's files are on a memory file system. This is only reported.
+    pub volatile_disk: bool,
     /// Bytes that all replicas on this node may store together before growing writes are refused.
     pub memory_limit: u64,
     /// Largest value in bytes, up to 1.5 MiB.
@@ -176,6 +178,7 @@ impl Config {
             repair_after_durable: Duration::from_secs(300),
             feature_level: LEVEL_MAX,
             storage: StorageLimits::default(),
+            volatile_disk: false,
             memory_limit: 4 << 30,
             value_limit: 1 << 20,
             round: Duration::from_millis(100),

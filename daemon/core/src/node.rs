@@ -394,14 +394,19 @@ impl Node {
         if is_batch && !self.router.admits_batch(bytes.len()) {
             return;
         }
+        let refusal = self.transport.id_of(link).and_then(|client| self.worker.restore_refusal(client));
         let decoded = batch::read(bytes, |message| {
             match message {
                 ClientMessage::Request(request) => {
                     self.router.count_request();
-                    match self.worker.restore_refusal(|| self.transport.id_of(link)) {
+                    match &refusal {
                         None => self.on_request(now, Requester::Client(link), rights, request),
                         Some(refusal) => {
-                            self.worker.refuse(Requester::Client(link).reply_to(now), request, refusal);
+                            self.worker.refuse(
+                                Requester::Client(link).reply_to(now),
+                                request,
+                                refusal.clone(),
+                            );
                             self.drain_worker(now);
                         }
                     }

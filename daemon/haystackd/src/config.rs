@@ -85,7 +85,7 @@ pub(crate) struct Settings {
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
     /// Sync writes to `state_dir` before acknowledging them, so that they survive a restart of all nodes: true or false
-    /// [default: false]
+    /// [default: false]. To convert a running cluster, restart one node at a time
     #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
     #[serde(deserialize_with = "values::de_boolean")]
     pub(crate) durable: Option<bool>,

@@ -127,7 +127,8 @@ impl Cluster {
                     false => "Data is kept in memory and discarded on exit.".to_owned(),
                 };
                 print(format_args!(
-                    "starting {count} daemons with {} partitions. {ends}",
+                    "starting {count} daemon{} with {} partitions. {ends}",
+                    if count == 1 { "" } else { "s" },
                     self.layout.partitions
                 ));
             }

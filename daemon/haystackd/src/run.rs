@@ -68,7 +68,7 @@ fn load_interruptibly(source: &Source) -> Result<Resolved, Failure> {
 
 /// Serves, and says why it ended.
 fn serve(
-    resolved: Resolved,
+    mut resolved: Resolved,
     source: Source,
     mut signals: Signals,
     child_of_dev: bool,
@@ -97,6 +97,7 @@ fn serve(
         // address would push out the process that the cluster still counts on.
         bind_with_fallback(addr, TcpListener::bind).map_err(|source| Failure::Metrics { addr, source })?;
     }
+    resolved.node.volatile_disk = durable && storage::is_volatile(life.dir());
     let (life, reporter) = (Arc::new(life), Reporter { to_dev: child_of_dev });
     let (config, rng, clock) = (resolved.node.clone(), Rng::from_seed(random::bytes()?), Clock::start());
     let node = if let Some(before) = before {
@@ -184,11 +185,17 @@ fn remove_state(state_dir: &Path) {
 pub(crate) fn check_config(file: &Path) -> Result<(), Failure> {
     let resolved = config::load(Some(file), config::Settings::default())?;
     let largest = config::Size(config::memory::largest_limit(config::memory::available()));
-    let warning = if resolved.node.memory_limit > largest.0 {
+    let mut warning = if resolved.node.memory_limit > largest.0 {
         format!("\n# warning: memory_limit does not fit into the RAM or cgroup limit; lower it to {largest}")
     } else {
         String::new()
     };
+    // Other errors may only mean that this user cannot read the state directory.
+    if !resolved.durable
+        && let Err(failure @ Failure::NotDurable { .. }) = storage::refuse_durable_data(&resolved.state_dir)
+    {
+        warning += &format!("\n# warning: the daemon will not start: {failure}");
+    }
     crate::report::try_print(format_args!(
         "{}: valid. Effective settings on this host:\n{resolved}{warning}",
         file.display()

@@ -8,4 +8,4 @@ mod start;
 
 pub(crate) use advice::{exit_code, explain};
 pub(crate) use lanes::Lanes;
-pub(crate) use start::{open, refuse_durable_data};
+pub(crate) use start::{is_volatile, open, refuse_durable_data};

@@ -59,7 +59,8 @@ fn write_until(options: Options, acknowledged: &Sender<u64>, stop: &Receiver<()>
 fn begin_restore(cluster: &Cluster, file: &str) -> Connection {
     let backup = cluster.ask(&["backup", "--verify", file]);
     let backup = u64::from_str_radix(backup["id"].as_str().unwrap(), 16).unwrap();
-    let mut connection = connect(cluster.client());
+    let mut connection =
+        Connection::open_for_restore(cluster.client().timeout(Duration::from_secs(60))).unwrap();
     loop {
         match connection
             .maintain(AdminTarget::Any, Maintenance::BeginRestore { backup, history: HistoryId(0) })
@@ -135,6 +136,11 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     fs::write(&config, "memory_limit = '2MiB'").unwrap();
     let mut target = Cluster::durable(3, &["--partitions=4", "--config", &config]);
     let restore = ["restore", &file, "--timeout", "60"];
+    assert_fails(&target.ctl(&["backup", &file]), 2, &[&file, "another cluster", "--force"]);
+    assert_fails(&target.ctl(&["backup", &config]), 2, &[&config, "not a readable backup", "--force"]);
+    let link = path(&dir, "link");
+    std::os::unix::fs::symlink(path(&dir, "unmounted"), &link).unwrap();
+    assert_fails(&target.ctl(&["backup", &link]), 2, &[&link, "symbolic link"]);
     assert_fails(&target.ctl(&restore), 4, &[&file, "NOT complete", "memory limit", "again to resume"]);
     target.kill_all();
     fs::write(&config, "memory_limit = '64MiB'").unwrap();
@@ -155,8 +161,11 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     assert_eq!(suspended.put("00000000", "late"), Err(Error::Refused(Refusal::Forbidden)));
     target.kill_all();
     target.start_all();
+    assert!(suspended.put("00000000", "late").is_err());
     assert!(contents(&target) == expected);
     assert_eq!(target.ask(&["status"])["storage"]["mode"], "durable");
+    target.order(&["backup", "--force", &other]);
+    target.order(&["backup", &other]);
 }
 
 #[test]

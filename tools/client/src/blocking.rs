@@ -111,9 +111,21 @@ impl Connection {
     /// [`Error::Io`] if no name resolves or a socket or thread cannot be created, [`Error::Usage`] if no address was
     /// given.
     pub fn open(options: Options) -> Result<Self, Error> {
+        Self::with_id(NodeId, options)
+    }
+
+    /// Like [`Self::open`], for a client that restores a backup. It may read and write only while it owns the restore.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_for_restore(options: Options) -> Result<Self, Error> {
+        Self::with_id(NodeId::restorer, options)
+    }
+
+    fn with_id(id: fn([u8; 16]) -> NodeId, options: Options) -> Result<Self, Error> {
         let send_errors = options.send_errors.clone();
         let (timeout, config, names) = options.resolve()?;
-        Self::start(Driver::new(config, timeout, names, send_errors)?)
+        Self::start(Driver::new(id, config, timeout, names, send_errors)?)
     }
 
     fn start(driver: Driver) -> Result<Self, Error> {

@@ -114,12 +114,22 @@ impl Client {
     ///
     /// # Errors
     /// If there is no address.
-    pub fn new(mut config: Config, now: Instant, mut rng: Rng) -> Result<Self, Error> {
+    pub fn new(config: Config, now: Instant, rng: Rng) -> Result<Self, Error> {
+        Self::with_id(NodeId, config, now, rng)
+    }
+
+    /// The same, with `id` making the client's id from random bytes.
+    pub(crate) fn with_id(
+        id: fn([u8; 16]) -> NodeId,
+        mut config: Config,
+        now: Instant,
+        mut rng: Rng,
+    ) -> Result<Self, Error> {
         if config.addresses.is_empty() {
             return Err(Usage::NoAddress.into());
         }
         config.limits.operations = config.limits.operations.clamp(1, OPERATIONS_LIMIT);
-        let node = NodeId(rng.bytes());
+        let node = id(rng.bytes());
         let limits = haystack_wire::link::Limits::default();
         let message_bytes = limits.classes[Class::Client.index()].message_bytes.min(COMMAND_LIMIT);
         let endpoint = EndpointConfig {

@@ -173,7 +173,7 @@ pub(crate) enum Item {
 /// Reads and verifies a backup, one block at a time.
 pub(crate) struct Reader<R> {
     blocks: Blocks<R>,
-    header: Header,
+    pub(crate) header: Header,
     totals: Totals,
 }
 

@@ -84,6 +84,15 @@ impl Context {
         Connection::open(options).map_err(|error| self.failure(&error, false))
     }
 
+    /// The same, to restore a backup.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub(crate) fn open_for_restore(&self) -> Result<Connection, Failure> {
+        Connection::open_for_restore(self.options(&self.addresses))
+            .map_err(|error| self.failure(&error, false))
+    }
+
     /// A client's error in words, and as an exit status.
     pub(crate) fn failure(&self, error: &Error, is_write: bool) -> Failure {
         let circumstance = Circumstance {

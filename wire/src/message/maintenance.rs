@@ -1,7 +1,7 @@
 //! Feature levels, restores, and what nodes tell each other about their disks.
 
 use super::admin::Status;
-use super::format::{Amount, Counter, Fixed, Maybe, Plain, record, tagged};
+use super::format::{Amount, Counter, Fixed, Flag, Maybe, Plain, record, tagged};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 
 /// The feature level of the first release, which knows nothing of levels.
@@ -97,10 +97,14 @@ pub struct Profile {
     pub mode: ClusterMode,
     /// The sender's disk.
     pub disk: DiskState,
+    /// Whether its state directory is on a memory file system.
+    pub volatile: bool,
     /// How many of the sender's replicas have halted on a command of a newer release.
     pub halted: u32,
     /// How many of the sender's replicas were discarded and wait to be rebuilt.
     pub vacant: u32,
+    /// How many files and directories the sender has in quarantine.
+    pub quarantined: u32,
     /// The sender's own mark. It is sent only after the receiver's `witnessed` was checked.
     pub synced: Option<SyncMark>,
     /// The receiver's mark as the sender knew it when the link came up.
@@ -114,16 +118,20 @@ pub struct Condition {
     pub supported: u32,
     /// Its disk.
     pub disk: DiskState,
+    /// Whether its state directory is on a memory file system.
+    pub volatile: bool,
     /// Its replicas that have halted on a command of a newer release.
     pub halted: u32,
     /// Its replicas that wait to be rebuilt.
     pub vacant: u32,
+    /// Its files and directories in quarantine.
+    pub quarantined: u32,
 }
 
 impl Condition {
     /// A node without trouble.
     pub const fn healthy(supported: u32) -> Self {
-        Self { supported, disk: DiskState::Healthy, halted: 0, vacant: 0 }
+        Self { supported, disk: DiskState::Healthy, volatile: false, halted: 0, vacant: 0, quarantined: 0 }
     }
 
     /// Whether the disk and all replicas work.
@@ -139,8 +147,10 @@ impl Condition {
             ("disk_low", is(DiskState::Low)),
             ("disk_full", is(DiskState::Full)),
             ("disk_stalled", is(DiskState::Stalled)),
+            ("volatile", self.volatile.into()),
             ("halted", self.halted),
             ("vacant", self.vacant),
+            ("quarantined", self.quarantined),
         ];
         let nonzero = counts.into_iter().filter(|(_, count)| *count > 0);
         nonzero.map(move |(field, count)| (format!("condition.{node}.{field}"), count.into()))
@@ -163,8 +173,10 @@ impl Condition {
         Some(Self {
             supported,
             disk: disk.unwrap_or_default(),
+            volatile: count("volatile").is_some(),
             halted: count("halted").unwrap_or(0),
             vacant: count("vacant").unwrap_or(0),
+            quarantined: count("quarantined").unwrap_or(0),
         })
     }
 }
@@ -185,8 +197,10 @@ record!(Profile {
     epoch: Plain,
     mode: Plain,
     disk: Plain,
+    volatile: Flag,
     halted: Amount,
     vacant: Amount,
+    quarantined: Amount,
     synced: Maybe(Plain),
     witnessed: Maybe(Plain)
 });

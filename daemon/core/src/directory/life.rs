@@ -126,6 +126,11 @@ impl Life {
         self.nodes.last().copied().filter(NodeId::is_durable)
     }
 
+    /// Whether the cluster has never had another node.
+    pub fn is_alone(&self) -> bool {
+        matches!(&self.grant, Grant::Founded { list } if list.founders.len() == 1) && self.members.is_empty()
+    }
+
     /// Whether `node` lives or lived here.
     pub fn knows(&self, node: NodeId) -> bool {
         self.nodes.contains(&node)

@@ -41,6 +41,9 @@ pub fn next_mode(
             "a restore needs feature level {LEVEL_RESTORE}, and the cluster is at {}: run `haystackctl upgrade finalize`",
             mode.level
         )),
+        Maintenance::BeginRestore { .. } if !client.is_restorer() => {
+            Err("this connection was not opened for a restore: use `haystackctl restore`".to_owned())
+        }
         Maintenance::BeginRestore { backup, history } => {
             if mode.restore.is_some_and(|restore| restore.backup != backup) {
                 return Err("the restore of another backup is unfinished: complete it, or use a new cluster"

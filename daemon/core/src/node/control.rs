@@ -355,7 +355,12 @@ impl Control {
 
     /// A finished status, which lacks only the node's counters.
     pub(super) fn poll_status(&mut self) -> Option<StatusReply> {
-        self.status.poll_reply()
+        let mut reply = self.status.poll_reply()?;
+        // A durable node stops without leaving, and the failure detector has yet to notice.
+        for row in reply.status.nodes.iter_mut().filter(|row| !row.reported) {
+            row.up &= !row.node.is_some_and(|node| self.shutdown.is_exiting(node));
+        }
+        Some(reply)
     }
 
     pub(super) const fn poll_timeout(&self) -> Instant {

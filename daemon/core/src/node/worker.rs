@@ -65,8 +65,6 @@ pub(super) struct Worker {
     tombstones: BTreeMap<GroupId, (HistoryId, ViewId)>,
     /// Published by control.
     mode: ClusterMode,
-    /// The latest clients whose restore was taken over, oldest first.
-    superseded: Vec<NodeId>,
     /// `None` in memory mode.
     journal: Option<Box<Journal>>,
     durability: Durability,
@@ -95,7 +93,7 @@ impl Worker {
             remote_views: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             mode: ClusterMode::default(),
-            superseded: Vec::new(),
+
             journal: None,
             durability: Durability::default(),
             integrity: Integrity::default(),

@@ -83,16 +83,17 @@ pub enum Claim {
     Copy,
 }
 
-/// Records an operator's statement.
+/// Records an operator's statement, which replaces an earlier one. Returns whether the node keeps its id.
 ///
 /// # Errors
 /// If the manifest cannot be read or replaced.
-pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<(), Error> {
+pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<bool, Error> {
     let mut contents = manifest::read(disk, DATA)?;
     contents.inode = disk.inode(DATA).map_err(Error::reading(DATA))?;
-    if claim == Claim::Copy {
-        contents.revoked = Some(Revocation::Copied);
-    }
+    contents.revoked = match claim {
+        Claim::Copy => Some(Revocation::Copied),
+        Claim::Moved => contents.revoked.filter(|reason| *reason != Revocation::Copied),
+    };
     // A fresh copy may exist only in the page cache.
     for name in
         disk.list(DATA).map_err(Error::io("list", DATA))?.iter().filter(|name| layout::is_numbered(name))
@@ -101,7 +102,8 @@ pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<(), Error> {
         disk.sync(&path).map_err(Error::io("sync", &path))?;
     }
     manifest::write(disk, DATA, &contents)?;
-    sync_dir(disk, DATA)
+    sync_dir(disk, DATA)?;
+    Ok(contents.revoked.is_none())
 }
 
 /// Whether the state directory holds a durable node's files.
@@ -169,8 +171,7 @@ impl Opener<'_> {
                 "it belongs to another node than the identity file",
             )),
         });
-        let is_alone = matches!(&life.grant, Grant::Founded { list } if list.founders.len() == 1)
-            && life.members.is_empty();
+        let is_alone = life.is_alone();
         let data = match data {
             Ok(data) => data,
             Err(error @ Error::Damaged { .. }) if !is_alone => {

@@ -114,6 +114,9 @@ pub(crate) fn parse(path: &Path, text: &str) -> Result<(Settings, Places), Probl
 fn quoting_hint(line: &str) -> Option<String> {
     let (key, value) = line.split('#').next()?.split_once('=')?;
     let (key, value) = (key.trim(), value.trim());
+    if ["true", "false"].contains(&&*value.to_lowercase()) {
+        return DeValue::parse(value).is_err().then(|| format!(". Write {key} = {}", value.to_lowercase()));
+    }
     let is_unquoted =
         value.starts_with(|c: char| c.is_ascii_alphanumeric()) && DeValue::parse(value).is_err();
     (is_unquoted && !LISTS.contains(&key)).then(|| format!(". Text and units need quotes: {key} = {value:?}"))
@@ -130,7 +133,10 @@ fn wrong_type(key: &str, value: &DeValue<'_>, said: &str) -> String {
 /// The key that an unknown one was probably meant to be.
 fn meant(name: &str) -> Option<&'static str> {
     // Flags are spelled with dashes, keys with underscores.
-    near_match(&name.replace('-', "_").to_ascii_lowercase(), KEYS)
+    match name.replace('-', "_").to_ascii_lowercase().as_str() {
+        "appendonly" | "appendfsync" | "fsync" | "persistence" | "persistent" => Some("durable"),
+        name => near_match(name, KEYS),
+    }
 }
 
 /// What to say about a key that does not exist.

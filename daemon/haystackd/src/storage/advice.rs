@@ -41,8 +41,10 @@ pub(crate) fn explain(dir: &Path, error: &Error) -> String {
         Error::Newer { .. } => "Install that release again; this one has left the data as it is".to_owned(),
         Error::Relocated { .. } => format!(
             "An outdated or duplicated node could lose acknowledged writes. If this is the node's latest state and the \
-             original will never run again, run `haystackd storage claim --moved {shown}`. Otherwise run `haystackd \
-             storage claim --copy {shown}`, and the node rejoins under a new id"
+             original will never run again, run `haystackd storage claim --moved {shown}`. The same goes for each node if the \
+             whole cluster was copied while stopped, and cannot reach the original. Otherwise run `haystackd storage \
+             claim --copy {shown}`: the node sets this data aside and rejoins under a new id, so a majority of the \
+             other nodes must still have theirs"
         ),
     };
     format!("{}. {remedy}", locate(dir, error))

@@ -8,7 +8,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use haystack_core::storage::{self, Claim, DATA};
+use haystack_core::directory::life::Life;
+use haystack_core::storage::{self, Claim, DATA, IDENTITY};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
@@ -53,7 +54,14 @@ fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
     }
     let _lock = lock(dir)?;
     become_owner(&dir.join(DATA)).map_err(Failure::system("switch to the owner of the state directory"))?;
-    storage::claim(&mut disk, claim).map_err(|error| match error {
+    let life = std::fs::read(dir.join(IDENTITY)).ok().and_then(|bytes| Life::decode(&bytes).ok());
+    if claim == Claim::Copy && life.is_some_and(|life| life.is_alone()) {
+        return Err(Failure::Usage(format!(
+            "{}: this is the only node of its cluster, so under a new id it would have no data. Use --moved",
+            dir.display()
+        )));
+    }
+    let keeps_id = storage::claim(&mut disk, claim).map_err(|error| match error {
         storage::Error::Damaged { .. } => Failure::Damaged(format!(
             "{}. Copy the directory again, or start the daemon to have its peers repair it",
             super::advice::locate(dir, &error)
@@ -61,6 +69,9 @@ fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
         error => Failure::storage(dir)(error),
     })?;
     let outcome = match claim {
+        Claim::Moved if !keeps_id => {
+            "had already given up its id: it moves this data into quarantine, and joins under a new one"
+        }
         Claim::Moved => "keeps its id and its data. Never start a daemon on the original again",
         Claim::Copy => "moves this data into quarantine at its next start, and joins under a new id",
     };

@@ -61,7 +61,7 @@ pub(crate) fn open(
         }
     };
     let Some(opened) = interruptible_with(signals, on_wait, open)? else { return Ok(None) };
-    if rustix::fs::statfs(dir).is_ok_and(|stats| VOLATILE.contains(&(stats.f_type as u32))) {
+    if is_volatile(dir) {
         warn!(log, "the state directory is on a memory file system, so its data will not survive a reboot; move it to a disk";
             "dir" => %dir.display());
     }
@@ -70,6 +70,11 @@ pub(crate) fn open(
         "read_bytes" => bytes_read.load(Ordering::Relaxed),
         "took_ms" => clock.now().saturating_since(began).as_millis() as u64);
     Ok(Some(opened))
+}
+
+/// Whether a directory is on a memory file system.
+pub(crate) fn is_volatile(dir: &Path) -> bool {
+    rustix::fs::statfs(dir).is_ok_and(|stats| VOLATILE.contains(&(stats.f_type as u32)))
 }
 
 /// Keeps a node in memory mode from ignoring a durable node's data.

@@ -107,6 +107,8 @@ fn a_copied_directory_needs_a_claim() {
             &[&format!("haystackd storage claim {claim} {}", dir.display())],
         );
         storage(&["claim"], &paths, 2);
+        // The last statement counts.
+        storage(&["claim", "--copy"], &paths, 0);
         storage(&["claim", claim], &paths, 0);
         cluster.start("n1");
         until_repaired(&cluster, "n1");

@@ -54,6 +54,7 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(
+        id: fn([u8; 16]) -> crate::NodeId,
         config: Config,
         timeout: Duration,
         names: Names,
@@ -66,7 +67,7 @@ impl Driver {
         let most = config.limits.operations;
         Ok(Self {
             sockets: Sockets::new(send_errors)?,
-            client: Client::new(config, clock.now(), Rng::from_seed(seed))?,
+            client: Client::with_id(id, config, clock.now(), Rng::from_seed(seed))?,
             clock,
             names,
             timeout,

@@ -139,7 +139,7 @@ fn daemons_that_have_all_moved_are_found_by_their_name() {
     let options = Options::new(["store.example"]).cluster("test").timeout(Duration::from_secs(20));
     let (timeout, config, names) = options.resolve_by(|_| Ok(PLACE.lock().unwrap().clone())).unwrap();
     let mut connection =
-        Connection::start(Driver::new(config, timeout, names, crate::SendErrors::default()).unwrap())
+        Connection::start(Driver::new(NodeId, config, timeout, names, crate::SendErrors::default()).unwrap())
             .unwrap();
     assert_eq!(connection.get("a"), Ok(None));
     drop(first);

@@ -15,6 +15,9 @@ pub(crate) struct Backup {
     /// Check an existing backup instead; needs no cluster
     #[structopt(long)]
     pub(crate) verify: bool,
+    /// Replace FILE even if it is not an earlier backup of this cluster
+    #[structopt(long, conflicts_with = "verify")]
+    pub(crate) force: bool,
     #[structopt(flatten)]
     pub(super) options: Options,
 }

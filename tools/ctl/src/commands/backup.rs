@@ -3,18 +3,19 @@
 mod destination;
 pub(super) mod source;
 
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use haystack_client::{Connection, PartitionMap, SlotRange};
+use haystack_client::{ClusterId, Connection, PartitionMap, SlotRange};
 use serde_json::{Value, json};
 
 use super::events::{on_interrupt, time};
 use super::meter::Meter;
 use super::walk::{Order, Walk, slots_of};
-use crate::archive::{Header, Summary, Totals, Writer};
+use crate::archive::{Header, Reader, Summary, Totals, Writer};
 use crate::cli::Backup;
 use crate::clock::{now, wall};
 use crate::context::{Context, say};
@@ -36,7 +37,7 @@ pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure>
         let origin = format!("taken from cluster {cluster} at {}", created(&summary));
         (summary, format!("{name} is intact: {}, {origin}", describe(summary.totals)))
     } else {
-        let (summary, name) = take(&asked.file, context)?;
+        let (summary, name) = take(asked, context)?;
         let seconds = (now() - start).as_secs_f64();
         (summary, format!("backed up {} to {name} in {seconds:.2} s", describe(summary.totals)))
     };
@@ -48,16 +49,35 @@ pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure>
 }
 
 /// Returns the backup and the name of its destination.
-fn take(file: &Path, context: &Context) -> Result<(Summary, String), Failure> {
+fn take(Backup { file, force, .. }: &Backup, context: &Context) -> Result<(Summary, String), Failure> {
     let interrupted = on_interrupt()?;
     let mut destination = Destination::create(file, context.json)?;
     let name = destination.name().to_owned();
-    let summary = context
-        .open()
-        .and_then(|mut connection| copy(&mut connection, destination.writer(), &interrupted, context));
+    let summary = context.open().and_then(|mut connection| {
+        if !force && file.as_os_str() != "-" {
+            check_replaceable(
+                file,
+                connection.map().map_err(|error| context.failure(&error, false))?.cluster,
+            )?;
+        }
+        copy(&mut connection, destination.writer(), &interrupted, context)
+    });
     let summary = summary.map_err(|failure| destination.abandoned(failure))?;
     destination.commit()?;
     Ok((summary, name))
+}
+
+/// Typing `backup` for `restore` must not replace the only copy of the data with an empty cluster's.
+fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
+    if !file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
+        return Ok(());
+    }
+    let what = match File::open(file).ok().and_then(|file| Reader::new(file).ok()) {
+        Some(old) if old.header.cluster == cluster => return Ok(()),
+        Some(old) => format!("it holds a backup of another cluster, {}", old.header.cluster.short()),
+        None => "it exists, and is not a readable backup".to_owned(),
+    };
+    Err(Failure::usage(format!("{what}. Choose another name, or pass --force to replace it")))
 }
 
 fn copy(

@@ -74,6 +74,12 @@ fn newest(connection: &mut Connection, context: &Context) -> Result<(Settings, A
 
 /// The setting of this name.
 fn known(key: &str) -> Result<&'static str, Failure> {
+    if key == "durable" {
+        return Err(Failure::usage(
+            "`durable` is set in each daemon's config file. Restart one node at a time with `durable = true`, and run \
+             `haystackctl rolling-check --wait` before each",
+        ));
+    }
     KEYS.into_iter().find(|known| *known == key).ok_or_else(|| {
         let near = did_you_mean(key, KEYS);
         Failure::usage(format!("unknown setting `{key}`{near}\nThe settings are {}", KEYS.join(", ")))

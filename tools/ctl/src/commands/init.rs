@@ -89,7 +89,9 @@ fn check(hosts: &[String], join: bool) -> Result<(), Failure> {
             && addr.ip().is_loopback()
             && (join || hosts.len() > 1)
         {
-            return Err(Failure::usage(format!("no other host can reach `{host}`")));
+            return Err(Failure::usage(format!(
+                "no other host can reach `{host}`. For a cluster on this host alone, run `haystackd dev --data-dir DIR`"
+            )));
         }
         if !seen.insert(address.to_string()) {
             return Err(Failure::usage(format!(

@@ -51,6 +51,12 @@ impl Bootstrap {
                     cluster.short()
                 )
             }
+            Phase::Standby { cluster } if self.me.node.is_durable() => format!(
+                "standby: this host was part of cluster {} under another id, but no member answers. Start the other \
+                 nodes. If none of them has kept its data, save what `haystackd storage salvage` finds in their state \
+                 directories, run `haystackctl found --abandon-old-data`, and load that or restore a backup",
+                cluster.short()
+            ),
             Phase::Standby { cluster } => format!(
                 "standby: this host was part of cluster {}, but no member answers. Check that the remaining members are \
                  reachable. If all daemons were restarted, the in-memory data is lost: run \

@@ -75,6 +75,11 @@ impl Shutdown {
         }
     }
 
+    /// Whether a peer has announced that it is about to exit.
+    pub(super) fn is_exiting(&self, peer: NodeId) -> bool {
+        self.stopping_peers.get(&peer) == Some(&PeerState::Exiting)
+    }
+
     pub(super) fn forget_peer(&mut self, peer: NodeId) {
         self.stopping_peers.remove(&peer);
     }

@@ -152,7 +152,8 @@ pub(super) fn replica_reports(worker: &Worker, peers: Liveness<'_>) -> Vec<Repli
         live: group.live() as u32,
         len: group.broadcast().len(),
         decided: group.broadcast().decided(),
-        applied: group.broadcast().applied(),
+        // A replica that has installed a snapshot casts no vote until that is on disk, so it has not caught up.
+        applied: if group.broadcast().is_backed() { group.broadcast().applied() } else { LogIndex::ZERO },
         keys: group.store().map_or(0, Store::len),
         bytes: group.stored_bytes(),
         sessions: group.store().map_or(0, Store::sessions),

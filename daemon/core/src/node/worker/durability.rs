@@ -116,6 +116,10 @@ impl Worker {
         self.journal.as_deref_mut()
     }
 
+    pub(in crate::node) const fn is_volatile(&self) -> bool {
+        self.config.volatile_disk
+    }
+
     /// Whether the node started with replicas from its disk.
     pub(in crate::node) const fn has_resumed(&self) -> bool {
         self.durability.resumed

@@ -11,38 +11,19 @@ use crate::group::Group;
 use crate::group::recover::alone_after;
 use crate::store::Store;
 
-/// How many superseded restoring clients are remembered.
-const SUPERSEDED_MAX: usize = 16;
-
 impl Worker {
-    pub(in crate::node) fn set_mode(&mut self, mode: ClusterMode) {
-        if let (Some(old), Some(new)) = (self.mode.restore, mode.restore)
-            && old.client != new.client
-        {
-            self.superseded.retain(|client| *client != new.client);
-            if self.superseded.len() == SUPERSEDED_MAX {
-                self.superseded.remove(0);
-            }
-            self.superseded.push(old.client);
-        }
+    pub(in crate::node) const fn set_mode(&mut self, mode: ClusterMode) {
         self.mode = mode;
     }
 
-    /// Why a restore keeps this node from serving a client, if it does. A client whose restore was taken over is never served
-    /// again: after the restore, its records would overwrite newer ones.
-    #[inline]
-    pub(in crate::node) fn restore_refusal(
-        &self,
-        client: impl FnOnce() -> Option<NodeId>,
-    ) -> Option<Refusal> {
-        if self.mode.restore.is_none() && self.superseded.is_empty() {
-            return None;
+    /// Why a restore, or the lack of one, keeps this node from serving a client.
+    pub(in crate::node) fn restore_refusal(&self, client: NodeId) -> Option<Refusal> {
+        match self.mode.restore {
+            Some(restore) if restore.client == client => None,
+            None if !client.is_restorer() => None,
+            _ if client.is_restorer() && self.map.is_some() => Some(Refusal::Forbidden),
+            _ => Some(Refusal::NotReady),
         }
-        let client = client();
-        if client.is_some_and(|client| self.superseded.contains(&client)) {
-            return Some(Refusal::Forbidden);
-        }
-        self.mode.restore.filter(|restore| client != Some(restore.client)).map(|_| Refusal::NotReady)
     }
 
     /// Moves an empty partition that this node leads to a history above `floor`. Returns false if it must be

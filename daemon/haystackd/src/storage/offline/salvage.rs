@@ -105,8 +105,9 @@ pub(super) fn salvage(paths: &[PathBuf]) -> Result<(), Failure> {
     let outdated = best().flatten().filter(|(_, replica)| !replica.is_latest).count();
     if missing + outdated > 0 {
         return Err(Failure::Damaged(format!(
-            "salvaged {count} records, but of {SLOTS} slots {missing} are missing and {outdated} may lack later writes. \
-             Add the state directories of other nodes, or load the output as it is"
+            "salvaged {count} records, which is incomplete: of {SLOTS} slots, {missing} have no replica here and {outdated} may \
+             lack later writes, as a damaged log is read only up to the damage. Add the state directories of other nodes, \
+             or use a backup"
         )));
     }
     note(format_args!("salvaged {count} records from all {SLOTS} slots"));

@@ -78,6 +78,10 @@ fn open(path: &Path) -> io::Result<Kind> {
         // A symbolic link keeps pointing to the backup.
         Ok(metadata) if metadata.is_file() => path.canonicalize()?,
         Ok(_) => return Ok(Kind::Stream(Box::new(File::options().write(true).open(path)?))),
+        // Its target may be on a disk that is not mounted.
+        Err(_) if path.is_symlink() => {
+            return Err(io::Error::other("it is a symbolic link whose target does not exist"));
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound && !path.to_string_lossy().ends_with('/') => {
             std::path::absolute(path)?
         }

@@ -40,7 +40,7 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     pub(super) fn connect(context: &'a Context) -> Result<Self, Failure> {
-        Ok(Self { context, connection: context.open()?, interrupted: on_interrupt()? })
+        Ok(Self { context, connection: context.open_for_restore()?, interrupted: on_interrupt()? })
     }
 
     /// Checks the cluster without changing it. Returns whether a restore is unfinished.

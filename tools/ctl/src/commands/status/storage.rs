@@ -19,6 +19,8 @@ pub(super) const RESTORING: &str = "a restore is unfinished, so other clients ar
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Guarantee {
     Durable,
+    /// With the names of the durable voters whose files are on a memory file system.
+    Volatile(Vec<String>),
     Memory,
     /// With the names of the voters that are still to be converted.
     Mixed(Vec<String>),
@@ -31,7 +33,16 @@ impl Guarantee {
         match (durable.is_empty(), memory.is_empty()) {
             (true, true) => None,
             (true, false) => Some(Self::Memory),
-            (false, true) => Some(Self::Durable),
+            (false, true) => {
+                let is_volatile =
+                    |node: &NodeId| view.condition(Some(*node)).is_some_and(|condition| condition.volatile);
+                let names: BTreeSet<String> = BTreeSet::from_iter(durable)
+                    .into_iter()
+                    .filter(is_volatile)
+                    .map(|node| view.name_of(node))
+                    .collect();
+                Some(if names.is_empty() { Self::Durable } else { Self::Volatile(Vec::from_iter(names)) })
+            }
             (false, false) => {
                 // A node that was just converted votes under its old id until its replicas are rebuilt.
                 let converted =
@@ -56,8 +67,13 @@ pub(super) fn line(view: &View) -> Option<String> {
         Guarantee::Durable => {
             "storage: durable; acknowledged writes survive a power cut of all hosts".to_owned()
         }
+        Guarantee::Volatile(names) => format!(
+            "storage: volatile; a power cut can lose data. To move from a memory file system to a disk: {}",
+            names.join(", ")
+        ),
         Guarantee::Memory => {
-            "storage: memory; a partition is lost if most of its nodes stop at once".to_owned()
+            "storage: memory; a partition is lost if most of its nodes stop at once. To convert, restart one node at a \
+             time with `durable = true`".to_owned()
         }
         Guarantee::Mixed(names) if names.is_empty() => {
             "storage: mixed; a power cut can still lose data until the converted nodes have their replicas"
@@ -75,24 +91,31 @@ pub(super) fn json(view: &View) -> Value {
     let (mode, to_convert) = match Guarantee::of(view) {
         None => return Value::Null,
         Some(Guarantee::Durable) => ("durable", Vec::new()),
+        Some(Guarantee::Volatile(names)) => ("volatile", names),
         Some(Guarantee::Memory) => ("memory", Vec::new()),
         Some(Guarantee::Mixed(names)) => ("mixed", names),
     };
     json!({"mode": mode, "to_convert": to_convert})
 }
 
-/// Nodes in memory mode that would end the guarantee of a durable cluster.
+/// Nodes with files in quarantine, and nodes in memory mode that would end the guarantee of a durable cluster.
 pub(super) fn warnings(view: &View) -> impl Iterator<Item = String> {
     let is_durable = Guarantee::of(view) == Some(Guarantee::Durable);
     let may_vote = |row: &&NodeStatus| row.up && row.state != Some(NodeState::Draining);
     let in_memory = move |row: &&NodeStatus| is_durable && row.node.is_some_and(|node| !node.is_durable());
-    view.members().filter(may_vote).filter(in_memory).map(|row| {
+    let has_quarantine =
+        |row: &&NodeStatus| view.condition(row.node).is_some_and(|condition| condition.quarantined > 0);
+    let quarantines = view.nodes.iter().filter(has_quarantine).map(|row| format!(
+"{} has moved damaged or outdated files to `quarantine-*` in its `state_dir`: see its log, and check its \
+             disk. Salvage or delete what remains after the repair", who(row)));
+    let memory = view.members().filter(may_vote).filter(in_memory).map(|row| {
         format!(
             "{} runs in memory mode, so the cluster stops being durable if it gets a replica: restart it with \
              `durable = true`",
             who(row)
         )
-    })
+    });
+    quarantines.chain(memory)
 }
 
 /// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
@@ -171,6 +194,7 @@ pub(super) fn condition_json(view: &View, node: &NodeStatus) -> Value {
         "disk": node.node.is_some_and(|node| node.is_durable()).then_some(disk),
         "halted_replicas": condition.halted,
         "rebuilding_replicas": condition.vacant,
+        "quarantined": condition.quarantined,
     })
 }
 

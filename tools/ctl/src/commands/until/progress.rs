@@ -87,6 +87,9 @@ impl Tally {
     }
 }
 
+/// A repair is blocked for a moment whenever a node restarts. The advice for a lasting block would be wrong then.
+const BLOCKED_GRACE: Duration = Duration::from_secs(5);
+
 /// How a change goes on.
 pub(super) struct Progress {
     bar: Option<ProgressBar>,
@@ -94,13 +97,22 @@ pub(super) struct Progress {
     told: Option<Instant>,
     noted: String,
     held_up: String,
+    /// When nothing was blocked last.
+    unblocked: Instant,
 }
 
 impl Progress {
     /// The progress of a wait that begins now.
     pub(super) fn new(start: Instant) -> Self {
         let bar = io::stderr().is_terminal().then(bar);
-        Self { bar, tally: Tally::new(start), told: None, noted: String::new(), held_up: String::new() }
+        Self {
+            bar,
+            tally: Tally::new(start),
+            told: None,
+            noted: String::new(),
+            held_up: String::new(),
+            unblocked: start,
+        }
     }
 
     /// Shows how far it is.
@@ -115,7 +127,12 @@ impl Progress {
             self.told = Some(now);
             say(&format!("waiting: {line}"));
         }
-        if self.held_up != plans.held_up {
+        if plans.held_up.is_empty() {
+            self.unblocked = now;
+        }
+        let is_brief =
+            self.held_up.is_empty() && now.saturating_duration_since(self.unblocked) < BLOCKED_GRACE;
+        if self.held_up != plans.held_up && !is_brief {
             plans.held_up.clone_into(&mut self.held_up);
             self.say_held_up();
         }

@@ -28,19 +28,40 @@ pub(super) fn sync_mark() -> impl Strategy<Value = SyncMark> {
 fn profile() -> impl Strategy<Value = Profile> {
     let disk = select(vec![DiskState::Healthy, DiskState::Low, DiskState::Full, DiskState::Stalled]);
     let marks = (option::of(sync_mark()), option::of(sync_mark()));
-    (amount32(), option::of(cluster()), epoch(), mode(), disk, [amount32(), amount32()], marks).prop_map(
-        |(supported, cluster, epoch, mode, disk, [halted, vacant], (synced, witnessed))| Profile {
-            supported,
-            cluster,
-            epoch,
-            mode,
-            disk,
-            halted,
-            vacant,
-            synced,
-            witnessed,
-        },
+    (
+        amount32(),
+        option::of(cluster()),
+        epoch(),
+        mode(),
+        (disk, any::<bool>()),
+        [amount32(), amount32(), amount32()],
+        marks,
     )
+        .prop_map(
+            |(
+                supported,
+                cluster,
+                epoch,
+                mode,
+                (disk, volatile),
+                [halted, vacant, quarantined],
+                (synced, witnessed),
+            )| {
+                Profile {
+                    supported,
+                    cluster,
+                    epoch,
+                    mode,
+                    disk,
+                    volatile,
+                    halted,
+                    vacant,
+                    quarantined,
+                    synced,
+                    witnessed,
+                }
+            },
+        )
 }
 
 pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {

@@ -39,8 +39,10 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         epoch: Epoch(0),
         mode: ClusterMode::default(),
         disk: DiskState::Healthy,
+        volatile: false,
         halted: 0,
         vacant: 0,
+        quarantined: 0,
         synced: None,
         witnessed: None,
     };
@@ -50,17 +52,19 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         epoch: Epoch(7),
         mode: RESTORING,
         disk: DiskState::Low,
+        volatile: true,
         halted: 5,
         vacant: 6,
+        quarantined: 8,
         synced: Some(MARK),
         witnessed: Some(SyncMark { boot: Boot(4), batches: 300 }),
     };
     let audit = |digest| PeerMessage::Audit { group: GROUP, view: VIEW, index: LogIndex(100), digest };
     let fixed = [
-        (PeerMessage::Profile(Box::new(first)), "13 02 00 00 01 00 01 00 00 00 00"),
+        (PeerMessage::Profile(Box::new(first)), "13 02 00 00 01 00 01 00 00 00 00 00 00"),
         (
             PeerMessage::Profile(Box::new(later)),
-            "13 03 01 cc*16 07 02 01 0102030405060708 03 bb*16 02 05 06 01 43e8 09 01 04 412c",
+            "13 03 01 cc*16 07 02 01 0102030405060708 03 bb*16 02 01 05 06 08 01 43e8 09 01 04 412c",
         ),
         (audit(None), "14 05 02 4064 00"),
         (audit(Some(SNAPSHOT.digest)), "14 05 02 4064 01 d1*16"),

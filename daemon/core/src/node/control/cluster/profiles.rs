@@ -131,8 +131,8 @@ impl Profiles {
             return Some(self.own_condition(worker));
         }
         Some(match self.peers.get(&node)?.received {
-            Some(Profile { supported, disk, halted, vacant, .. }) => {
-                Condition { supported, disk, halted, vacant }
+            Some(Profile { supported, disk, volatile, halted, vacant, quarantined, .. }) => {
+                Condition { supported, disk, volatile, halted, vacant, quarantined }
             }
             None => Condition::healthy(self.supported_by(node)),
         })
@@ -142,8 +142,10 @@ impl Profiles {
         Condition {
             supported: self.supported,
             disk: worker.disk_of(self.me),
+            volatile: worker.is_volatile(),
             halted: worker.groups().filter(|group| group.is_halted()).count() as u32,
             vacant: worker.vacancies().count() as u32,
+            quarantined: worker.journal().map_or(0, |journal| journal.metrics().quarantined as u32),
         }
     }
 
@@ -161,7 +163,8 @@ impl Profiles {
             return;
         }
         let Self { cluster, epoch, mode, .. } = *self;
-        let Condition { supported, disk, halted, vacant } = self.own_condition(cx.worker);
+        let Condition { supported, disk, volatile, halted, vacant, quarantined } =
+            self.own_condition(cx.worker);
         let synced = cx.worker.journal().filter(|journal| !journal.is_closed()).map(Journal::mark);
         for (node, peer) in &mut self.peers {
             let profile = Profile {
@@ -170,8 +173,10 @@ impl Profiles {
                 epoch,
                 mode,
                 disk,
+                volatile,
                 halted,
                 vacant,
+                quarantined,
                 synced: peer.received.and(synced),
                 witnessed: peer.witnessed,
             };

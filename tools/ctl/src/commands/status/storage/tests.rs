@@ -47,6 +47,15 @@ fn the_cluster_is_durable_only_when_all_voters_are() {
         text_of(&view_of([mixed])).contains("can still lose data. To convert with `durable = true`: n3\n")
     );
 
+    let mut on_tmpfs = durable(status_of(1), &[1, 2, 3]);
+    on_tmpfs
+        .counters
+        .extend(Condition { volatile: true, ..Condition::healthy(2) }.to_counters(on_tmpfs.node));
+    assert_eq!(storage(on_tmpfs), json!({"mode": "volatile", "to_convert": ["n1"]}));
+
+    let damaged = text_of(&with(2, &[Condition { quarantined: 1, ..Condition::healthy(2) }]));
+    assert!(damaged.contains("warning: n1") && damaged.contains("quarantine-*"), "{damaged}");
+
     let mut spare = durable(status_of(1), &[1, 2, 3]);
     spare.nodes.push(NodeStatus { node: Some(node(4)), name: "n4".to_owned(), ..spare.nodes[0].clone() });
     let text = text_of(&view_of([spare]));
