@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use haystack_core::storage::{DATA, Error as StorageError};
 
-use crate::storage;
+use crate::advice;
 
 /// Everything that is wrong with a configuration.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -111,7 +111,7 @@ pub(crate) enum Failure {
         source: io::Error,
     },
     /// A durable node's files cannot be read or written.
-    #[error("{}", storage::explain(.dir, .error))]
+    #[error("{}", advice::explain(.dir, .error))]
     Storage {
         /// The state directory.
         dir: PathBuf,
@@ -192,7 +192,7 @@ impl Failure {
         match self {
             Self::Usage(_) => 2,
             Self::LifeDamaged { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
-            Self::Storage { error, .. } => storage::exit_code(error),
+            Self::Storage { error, .. } => advice::exit_code(error),
             Self::Listen { .. } | Self::Metrics { .. } | Self::Dev(_) => 69,
             Self::System { .. } => 71,
             Self::Locked { .. } | Self::StateDir { .. } | Self::DataDir { .. } | Self::InUse { .. } => 73,

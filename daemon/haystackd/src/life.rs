@@ -16,7 +16,7 @@ use haystack_wire::ids::{Boot, NodeId};
 use rustix::fs::FlockOperation;
 
 use crate::error::Failure;
-use crate::{random, storage};
+use crate::random;
 pub(crate) use startup::{interruptible, interruptible_with};
 pub(crate) use writer::Writer;
 
@@ -52,10 +52,9 @@ impl LifeFile {
     /// fresh life under `name`.
     ///
     /// # Errors
-    /// As [`Self::lock`], if the file is damaged, or if the directory holds durable data.
+    /// As [`Self::lock`], or if the file is damaged.
     pub(crate) fn open(state_dir: &Path, name: &str) -> Result<(Self, Life), Failure> {
         let file = Self::lock(state_dir)?;
-        storage::refuse_durable_data(state_dir)?;
         let bytes =
             read(&file.path).map_err(|source| Failure::StateDir { dir: state_dir.to_owned(), source })?;
         let life = match bytes.as_deref().map(Life::decode) {

@@ -3,6 +3,7 @@
 //! All that decides anything is in `haystack-core`, which does no I/O. Here are the clock, the socket, the disk, the
 //! signals, and the words for people.
 
+mod advice;
 mod background;
 mod backlog;
 mod busy_poll;

@@ -84,7 +84,13 @@ fn serve(
     let durable = resolved.durable;
     let open = move || match durable {
         true => LifeFile::lock(&state_dir).map(|file| (file, None)),
-        false => LifeFile::open(&state_dir, &name).map(|(file, life)| (file, Some(life))),
+        false => match LifeFile::open(&state_dir, &name) {
+            Err(failure @ (Failure::Locked { .. } | Failure::StateDir { .. })) => Err(failure),
+            // Stored data matters more than a damaged identity file, whose remedy would discard it.
+            opened => {
+                storage::refuse_durable_data(&state_dir).and(opened).map(|(file, life)| (file, Some(life)))
+            }
+        },
     };
     let Some((life, before)) = interruptible(&mut signals, log, open)? else { return Ok(End::Stopped) };
     let mut socket = bind_with_fallback(resolved.listen, Socket::bind)

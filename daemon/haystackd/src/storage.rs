@@ -1,11 +1,9 @@
 //! Durable storage on a real file system. What is written, and when, is decided in `haystack_core::storage`.
 
-mod advice;
 mod disk;
 mod lanes;
 pub(crate) mod offline;
 mod start;
 
-pub(crate) use advice::{exit_code, explain};
 pub(crate) use lanes::Lanes;
 pub(crate) use start::{is_volatile, open, refuse_durable_data};

@@ -64,7 +64,7 @@ fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
     let keeps_id = storage::claim(&mut disk, claim).map_err(|error| match error {
         storage::Error::Damaged { .. } => Failure::Damaged(format!(
             "{}. Copy the directory again, or start the daemon to have its peers repair it",
-            super::advice::locate(dir, &error)
+            crate::advice::locate(dir, &error)
         )),
         error => Failure::storage(dir)(error),
     })?;

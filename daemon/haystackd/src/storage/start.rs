@@ -10,8 +10,8 @@ use haystack_wire::rng::Rng;
 use signal_hook_mio::v1_0::Signals;
 use slog::{Logger, info, warn};
 
-use super::advice;
 use super::disk::FileDisk;
+use crate::advice;
 use crate::clock::{self, Clock};
 use crate::error::Failure;
 use crate::life::interruptible_with;
@@ -43,7 +43,7 @@ pub(crate) fn open(
         storage::open(&mut disk, &config, clock::unix_millis(), rng).map_err(Failure::storage(&path))
     };
     let began = clock.now();
-    let (mut reported, mut next_log) = (0, began);
+    let (mut reported, mut logged, mut next_log) = (0, 0, began);
     let on_wait = || {
         let read = bytes_read.load(Ordering::Relaxed);
         let has_advanced = std::mem::replace(&mut reported, read) < read;
@@ -53,7 +53,7 @@ pub(crate) fn open(
         }
         if clock.now() >= next_log {
             next_log = clock.now() + LOG_INTERVAL;
-            if has_advanced {
+            if std::mem::replace(&mut logged, read) < read {
                 info!(log, "replaying the state directory"; "read_bytes" => read);
             } else {
                 warn!(log, "start-up is waiting for the state directory; check its disk");

@@ -159,7 +159,7 @@ fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
     assert_refuses(&mut cluster, "n1", 65, &[segment.to_str().unwrap(), "haystackd storage salvage"]);
     let paths = [dir];
     assert!(text(&storage(&["inspect"], &paths, 65).stdout).contains("wal-0000000001 is damaged"));
-    assert!(text(&storage(&["salvage"], &paths, 65).stderr).contains("16384 are missing"));
+    assert!(text(&storage(&["salvage"], &paths, 65).stderr).contains("16384 have no replica"));
     flip_bit(&segment, 100);
 
     // Without its capabilities, root is subject to file modes too.

@@ -11,8 +11,8 @@ use haystack_core::store::Store;
 use haystack_wire::ids::{Ballot, ClusterId, HistoryId, LogIndex, NodeId};
 use haystack_wire::message::client::VALUE_LIMIT;
 
+use crate::advice::locate;
 use crate::error::Failure;
-use crate::storage::advice::locate;
 use crate::storage::disk::FileDisk;
 
 /// A data directory or a checkpoint file.

@@ -8,7 +8,7 @@ use haystack_wire::storage::Revocation;
 use slog::{Logger, warn};
 
 /// The error with the file's full path.
-pub(super) fn locate(dir: &Path, error: &Error) -> Error {
+pub(crate) fn locate(dir: &Path, error: &Error) -> Error {
     let mut error = error.clone();
     let (Error::Io { path, .. }
     | Error::Damaged { path, .. }
@@ -59,7 +59,7 @@ pub(crate) const fn exit_code(error: &Error) -> u8 {
     }
 }
 
-pub(super) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
+pub(crate) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
     match notice {
         Notice::IdentityRebuilt(error) => {
             warn!(log, "rebuilt the identity file from the log; no data is affected, but check the disk";
