@@ -339,9 +339,10 @@ impl EventLoop {
             self.take_reload(now);
         }
         self.persist(now)?;
-        // Before sending, so that a leader's sync overlaps with its followers'.
-        self.drive_disk();
+        let jobs = self.poll_disk();
         self.transmit();
+        // The log's thread may take this core, and would hold up the Accepts that start the followers' syncs.
+        self.start_jobs(jobs);
         // After sending: nobody waits for what is told here.
         self.tell();
         let now = self.parts.clock.now();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use haystack_core::node::Node;
-use haystack_core::storage::Exit;
+use haystack_core::storage::{Exit, Job};
 use haystack_wire::rng::Rng;
 use slog::warn;
 
@@ -18,21 +18,28 @@ const REJOINS_MAX: usize = 5;
 const REJOIN_WINDOW: Duration = Duration::from_secs(600);
 
 impl EventLoop {
-    /// Reports finished jobs to the node, and starts its new ones.
-    pub(super) fn drive_disk(&mut self) {
-        let (Some(lanes), Parts { node, clock, .. }) = (&self.lanes, &mut self.parts) else { return };
+    /// Reports finished jobs to the node, and takes its new ones.
+    pub(super) fn poll_disk(&mut self) -> Vec<Job> {
+        let (Some(lanes), Parts { node, clock, .. }) = (&self.lanes, &mut self.parts) else {
+            return Vec::new();
+        };
         while let Some(completion) = lanes.poll() {
             node.handle_disk(clock.now(), completion);
         }
-        while let Some(job) = node.poll_disk(clock.now()) {
-            lanes.submit(job);
+        std::iter::from_fn(|| node.poll_disk(clock.now())).collect()
+    }
+
+    pub(super) fn start_jobs(&self, jobs: Vec<Job>) {
+        if let Some(lanes) = &self.lanes {
+            jobs.into_iter().for_each(|job| lanes.submit(job));
         }
     }
 
     pub(super) fn flush_disk(&mut self) {
         let limit = self.parts.clock.now() + FLUSH_MAX;
         loop {
-            self.drive_disk();
+            let jobs = self.poll_disk();
+            self.start_jobs(jobs);
             let (Some(lanes), Parts { node, clock, .. }) = (&self.lanes, &mut self.parts) else { return };
             if node.is_flushed() || clock.now() >= limit {
                 return;
