@@ -86,7 +86,10 @@ impl Endpoint {
                 return;
             }
         };
-        if opened.header.sender() == self.config.local {
+        // A durable node's datagrams may return to a later boot of it. Only a clone's gossip is news.
+        let (sender, local) = (opened.header.sender(), self.config.local);
+        if sender.node == local.node && (sender.boot <= local.boot || opened.header.kind != LongKind::Gossip)
+        {
             self.stats.drop_conflict += 1;
         } else if opened.header.kind != LongKind::Gossip && self.is_gone(opened.header.sender()) {
             // It gets no link. What it says outside of links may be answered: so it learns that it is gone.

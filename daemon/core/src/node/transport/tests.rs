@@ -1,5 +1,6 @@
 use haystack_wire::ids::{Ballot, Boot, LogIndex, ViewId};
 use haystack_wire::message::election::{HEARTBEAT_MOST, HeartbeatAck, HeartbeatBody};
+use haystack_wire::message::membership::{Beacon, GossipBody};
 
 use super::*;
 
@@ -115,4 +116,32 @@ fn blocked_groups_are_forgotten_with_their_link() {
     local.endpoint.gone(link);
     while local.poll_incoming().is_some() {}
     assert_eq!(local.take_blocked(PEER), BTreeSet::new());
+}
+
+#[test]
+fn a_node_ignores_replayed_datagrams_of_its_earlier_boots() {
+    let node = NodeId::new([1; 16], true);
+    let boot = |boot| {
+        Transport::new(
+            &Config::new("n", addr(1), Vec::new()),
+            LinkEnd { node, boot: Boot(boot) },
+            NOW,
+            Rng::from_u64(boot),
+        )
+    };
+    let heard = |sender, receiver| {
+        let (mut sender, mut receiver) = (boot(sender), boot(receiver));
+        let gossip = Gossip {
+            cluster: None,
+            from: node,
+            beacon: Beacon::default(),
+            body: GossipBody::Delta,
+            updates: Vec::new(),
+        };
+        sender.send_gossip(addr(2), None, &PeerMessage::Gossip(Box::new(gossip)));
+        deliver(&mut sender, &mut receiver);
+        receiver.poll_incoming().is_some()
+    };
+    assert!(!heard(1, 2));
+    assert!(heard(2, 1), "a later boot is a clone, which must be reported");
 }
