@@ -10,7 +10,7 @@ use structopt::clap::{AppSettings, ArgGroup, ErrorKind};
 use crate::config::{Settings, values};
 use crate::error::{EXIT_CODES, Failure};
 
-/// Node of a stormy-haystack cluster, a partitioned, replicated in-memory key-value store
+/// Node of a stormy-haystack cluster, a partitioned, replicated key-value store
 #[derive(Debug, StructOpt)]
 #[structopt(
     name = "haystackd",
