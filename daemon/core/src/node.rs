@@ -87,7 +87,7 @@ impl Node {
         Self::start(config, identity, None, now, rng, log)
     }
 
-    /// Starts a durable node from its [opened](crate::storage::open) state directory.
+    /// Starts a durable node from its [opened](crate::storage::open()) state directory.
     pub fn durable(config: Config, opened: Opened, now: Instant, rng: Rng, log: Logger) -> Self {
         let Opened { node, boot, life, stored, .. } = opened;
         Self::start(config, Identity { node, boot, life }, Some(stored), now, rng, log)
