@@ -15,21 +15,13 @@ pub mod wire;
 #[allow(dead_code, unused_imports, reason = "the targets need a part of it")]
 #[path = "../../../daemon/haystackd/src"]
 mod haystackd {
+    pub(crate) mod advice;
     pub(crate) mod background;
     pub(crate) mod config;
     pub(crate) mod error;
     pub(crate) mod life;
     pub(crate) mod logging;
     pub(crate) mod random;
-    /// Only what `error` and `life` name. The rest would bring in the whole daemon.
-    pub(crate) mod storage {
-        mod advice;
-        pub(crate) use advice::{exit_code, explain};
-
-        pub(crate) fn refuse_durable_data(_: &std::path::Path) -> Result<(), crate::error::Failure> {
-            unreachable!("no target starts a daemon")
-        }
-    }
 }
 #[allow(dead_code, reason = "the targets need a part of it")]
 #[path = "../../../tools/ctl/src"]
@@ -39,4 +31,4 @@ mod haystackctl {
 }
 
 use haystackctl::{archive, lines};
-use haystackd::{background, config, error, life, logging, random, storage};
+use haystackd::{advice, background, config, error, life, logging, random};
