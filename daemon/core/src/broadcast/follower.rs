@@ -388,8 +388,8 @@ impl Broadcast {
     /// Answers a leader's messages of this turn: one cumulative Accepted (rule 6), or how much of a Sync is staged.
     pub(super) fn flush_follower(&mut self) {
         let end = self.len();
-        let skips_disk =
-            self.votes && mutated!(self, AcceptUnsynced) || !self.votes && mutated!(self, LearnerUnsynced);
+        let (as_voter, as_learner) = (mutated!(self, AcceptUnsynced), mutated!(self, LearnerUnsynced));
+        let skips_disk = if self.votes { as_voter } else { as_learner };
         let on_disk = if skips_disk { Some(end) } else { self.synced_len() };
         let (len, is_whole) = (on_disk.unwrap_or_default(), on_disk == Some(end));
         let (ballot, synced) = (self.promised, self.accepted_round == self.promised);

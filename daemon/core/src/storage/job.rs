@@ -88,9 +88,10 @@ impl Job {
                 let path = layout::segment(dir, *file);
                 let sectors = sector::encode(batch, *file, *offset, sector::padded(batch.header.len));
                 disk.write(&path, *offset, &sectors).map_err(Error::io("write", &path))?;
-                if mutated!(self, TwoBatchesUnsynced) && !batch.header.ends
-                    || mutated!(self, SyncRetried) && disk.sync(&path).is_ok()
-                {
+                if mutated!(self, TwoBatchesUnsynced) && !batch.header.ends {
+                    return Ok(());
+                }
+                if mutated!(self, SyncRetried) && disk.sync(&path).is_ok() {
                     return Ok(());
                 }
                 disk.sync(&path).map_err(Error::io("sync", &path))
