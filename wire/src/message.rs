@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod broadcast;
 pub mod client;
+pub mod data;
 pub mod directory;
 pub mod election;
 pub(crate) mod format;

@@ -8,6 +8,8 @@ mod codec;
 use bytes::Bytes;
 
 use super::admin::SlotRange;
+use super::data::Response;
+use crate::codec::Encode as _;
 use crate::ids::{Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 pub use borrowed::{BorrowedChange, BorrowedExpect, BorrowedWrite};
 
@@ -257,6 +259,21 @@ pub enum Outcome {
     SessionExpired,
     /// Surely nothing was appended.
     Refused(Refusal),
+    /// A transaction was evaluated at `at`, now or when it was first tried.
+    Executed {
+        /// The version of the values that it set in its home partition.
+        at: Version,
+        /// An encoded [`Decision`](super::data::Decision), as its session remembers it.
+        decision: Bytes,
+    },
+    /// The answer to another call, or to a query.
+    Response(Box<Response>),
+}
+
+impl From<Response> for Outcome {
+    fn from(response: Response) -> Self {
+        Self::Response(Box::new(response))
+    }
 }
 
 impl Outcome {
@@ -267,6 +284,8 @@ impl Outcome {
                 found.as_ref().map_or(0, |found| found.value.len())
             }
             Self::Page { pairs, .. } => pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum(),
+            Self::Executed { decision, .. } => decision.len(),
+            Self::Response(response) => response.encoded_len(),
             _ => 0,
         }
     }

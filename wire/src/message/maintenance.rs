@@ -8,8 +8,10 @@ use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 pub const LEVEL_MIN: u32 = 1;
 /// The level that adds digest comparison and restores.
 pub const LEVEL_RESTORE: u32 = 2;
+/// The level that adds expiry, counters, transactions, prefixes and watches.
+pub const LEVEL_DATA: u32 = 3;
 /// The highest feature level that this release supports.
-pub const LEVEL_MAX: u32 = 2;
+pub const LEVEL_MAX: u32 = 3;
 
 /// An admin request that the first release does not know. `AdminRequest` is part of the client's interface and cannot grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

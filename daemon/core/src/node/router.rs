@@ -14,6 +14,7 @@ use haystack_wire::keys::Rights;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
+use haystack_wire::message::data::Response;
 use haystack_wire::message::{ClientMessage, ForwardToken, PeerMessage, ReplyMessage, ServerMessage};
 use haystack_wire::rng::Rng;
 
@@ -64,9 +65,19 @@ impl Latencies {
             Outcome::Read { .. } | Outcome::Page { .. } | Outcome::Stale { .. } => &mut self.reads,
             Outcome::Opened { .. }
             | Outcome::Applied { .. }
+            | Outcome::Executed { .. }
             | Outcome::NeverApplies
             | Outcome::SessionExpired => &mut self.writes,
             Outcome::Refused(_) => &mut self.refused,
+            Outcome::Response(response) => match **response {
+                Response::Items { .. } | Response::Page { .. } => &mut self.reads,
+                Response::Prepared(_) | Response::Finished { .. } | Response::Recovered { .. } => {
+                    &mut self.writes
+                }
+                Response::TooLarge | Response::HistoryLost | Response::TooManyWatchers => &mut self.refused,
+                // A watch waits on purpose.
+                Response::Changes { .. } => return,
+            },
         };
         kind.note(now.saturating_since(to.received));
     }

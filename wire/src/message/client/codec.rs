@@ -8,7 +8,8 @@ use super::{
 };
 use crate::codec::{Encode, encode_whole, put_varint, varint_len};
 use crate::message::MESSAGE_LIMIT;
-use crate::message::format::{Amount, Blob, Counter, Flag, Many, Mark, Maybe, Plain, record, tagged};
+use crate::message::data::TRANSACTION_BYTES_MAX;
+use crate::message::format::{Amount, Blob, Boxed, Counter, Flag, Many, Mark, Maybe, Plain, record, tagged};
 
 /// A key.
 const KEY: Blob = Blob(KEY_LIMIT);
@@ -104,6 +105,8 @@ tagged!(Outcome {
     6 => NeverApplies,
     7 => SessionExpired,
     8 => Refused(refusal: Plain),
+    9 => Executed { at: Plain, decision: Blob(TRANSACTION_BYTES_MAX) },
+    10 => Response(response: Boxed),
 });
 
 tagged!(Effect {

@@ -1,0 +1,313 @@
+//! The operations of feature level 3: expiry, counters, transactions, prefixes and watches (docs/internals/operations.md).
+//!
+//! A [`Call`] or a [`Query`] travels as the bytes of a [`RequestBody::Command`](super::client::RequestBody::Command), with tags
+//! that no [`Command`](super::client::Command) has. Every older release therefore refuses it as `Malformed`, as this one does
+//! below the feature level.
+
+mod codec;
+mod transaction;
+
+use bytes::Bytes;
+
+use super::admin::SlotRange;
+use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
+pub use codec::{Kind, stamp, unstamp};
+pub use transaction::{
+    Action, Change, Condition, Expiry, Failure, Op, OpResult, Test, Transaction, Verdict, parse_number,
+};
+
+/// Most conditions and operations of one transaction, both branches together.
+pub const OPERATIONS_MAX: usize = 1000;
+/// Most bytes of an encoded [`Call::Execute`], and of its encoded [`Decision`]: 3.5 MiB, which holds a CAS of the longest values.
+pub const TRANSACTION_BYTES_MAX: usize = 3584 * 1024;
+/// Longest time to live: 10 years.
+pub const TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
+/// Longest time for which a [`Call::Prepare`] may lock keys before their partition recovers the transaction.
+pub const PATIENCE_MAX_MS: u32 = 30_000;
+/// Longest time for which a leader holds a [`Query::Watch`] that has no changes to return.
+pub const WATCH_WAIT_MAX_MS: u32 = 10_000;
+/// Most watchers that wait at one partition's leader, and most distinct patterns that one partition records changes for.
+pub const WATCHERS_MAX: usize = 10_000;
+/// Most bytes of the distinct patterns of one partition.
+pub const PATTERN_BYTES_MAX: usize = 1024 * 1024;
+/// The version of a value that a transaction reads after writing it. No stored value has it.
+pub const UNCOMMITTED: Version = Version { group: GroupId::DIRECTORY, index: LogIndex::ZERO };
+
+/// A stored value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// The value; empty if it was not asked for.
+    pub value: Bytes,
+    /// Its version. Changing only the expiry keeps it.
+    pub version: Version,
+    /// The remaining time to live, rounded up; `None` if the key does not expire.
+    pub ttl_ms: Option<u64>,
+}
+
+/// Identifies a transaction across partitions by the number that its [`Call::Execute`] has, or will have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TransactionId {
+    /// A session of the home partition.
+    pub session: SessionId,
+    /// The sequence number in that session.
+    pub seq: u64,
+    /// The highest slot among the transaction's keys. The partition that owns it is the home, which decides.
+    pub home: Slot,
+}
+
+/// A key to lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    /// The key.
+    pub key: Bytes,
+    /// Whether the transaction reads its value.
+    pub needs_value: bool,
+}
+
+/// A key that another partition has locked for a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remote {
+    /// The key.
+    pub key: Bytes,
+    /// What the lock protects.
+    pub locked: Locked,
+}
+
+/// The state of a locked key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Locked {
+    /// The entry that took the lock. A delayed duplicate of a Prepare takes another lock, to which no update applies.
+    pub lock: Version,
+    /// What is stored.
+    pub item: Option<Item>,
+}
+
+/// A decided change to a locked key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Update {
+    /// The key.
+    pub key: Bytes,
+    /// As in [`Locked`].
+    pub lock: Version,
+    /// The change.
+    pub change: Change,
+}
+
+/// The result of a [`Call::Execute`], which its session remembers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decision {
+    /// What the other partitions must apply. The client may acknowledge the reply only after they have.
+    pub updates: Vec<Update>,
+    /// The transaction's result.
+    pub verdict: Verdict,
+}
+
+/// The keys that a watch covers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pattern {
+    /// One key.
+    Key(Bytes),
+    /// All keys that start with these bytes.
+    Prefix(Bytes),
+}
+
+impl Pattern {
+    /// The key or the prefix.
+    pub const fn bytes(&self) -> &Bytes {
+        let (Self::Key(bytes) | Self::Prefix(bytes)) = self;
+        bytes
+    }
+
+    /// Whether it covers a key.
+    pub fn matches(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Key(own) => own == key,
+            Self::Prefix(prefix) => key.starts_with(prefix),
+        }
+    }
+}
+
+/// A command for the log. The leader appends it [with a time stamp](stamp).
+///
+/// A call that meets a locked key waits briefly at the leader, and is then refused as `Overloaded`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Call {
+    /// Evaluates and applies a transaction, once per (session, seq). Answered by
+    /// [`Outcome::Executed`](super::client::Outcome::Executed), or like a write.
+    Execute {
+        /// A session of the partition that owns the transaction's highest slot.
+        session: SessionId,
+        /// As for a write.
+        seq: u64,
+        /// As for a write.
+        ack_below: u64,
+        /// The transaction.
+        transaction: Transaction,
+        /// Those of its keys that this partition does not own.
+        remote: Vec<Remote>,
+    },
+    /// Locks all of these keys or none. Idempotent while the locks are held. Answered by [`Response::Prepared`] or
+    /// [`Response::TooLarge`].
+    Prepare {
+        /// The transaction.
+        id: TransactionId,
+        /// After this time the partition asks the home for the decision, which aborts the transaction if there is none.
+        patience_ms: u32,
+        /// Bytes of the keys and values that the transaction may add here, for the memory limit.
+        growth: u32,
+        /// The keys.
+        keys: Vec<Wanted>,
+    },
+    /// Applies updates and releases locks. Idempotent. The partition must own all keys. Answered by [`Response::Finished`].
+    Finish {
+        /// The transaction.
+        id: TransactionId,
+        /// Keys to change and unlock.
+        updates: Vec<Update>,
+        /// Keys to unlock unchanged.
+        unchanged: Vec<Bytes>,
+    },
+    /// Asks the home for the decision, and aborts the transaction if there is none. Answered by [`Response::Recovered`].
+    Recover {
+        /// The transaction.
+        id: TransactionId,
+    },
+    /// Starts or continues recording changes. A leader makes it from a [`Query::Watch`], and it is answered like one.
+    Subscribe {
+        /// As in the query.
+        slots: SlotRange,
+        /// As in the query.
+        pattern: Pattern,
+        /// As in the query.
+        from: Option<LogIndex>,
+    },
+    /// Advances the partition's clock. Only leaders propose it.
+    Tick {
+        /// Most expired keys and outdated changes to free.
+        free: u32,
+    },
+    /// Ends an idle session whose decisions have reached all partitions. Only leaders propose it.
+    EndSession {
+        /// The session.
+        session: SessionId,
+        /// The session stays if it has a decision from this position on.
+        below: LogIndex,
+    },
+}
+
+/// A read. It needs the right to read, and no session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// Reads keys of one partition atomically. Answered by [`Response::Items`] or [`Response::TooLarge`].
+    Read {
+        /// The keys.
+        keys: Vec<Wanted>,
+    },
+    /// Reads a page of a partition's keys in order, atomically. Answered by [`Response::Page`].
+    List {
+        /// The partition's slots. If it has others, it refuses with `WrongGroup`.
+        slots: SlotRange,
+        /// Only keys that start with this.
+        prefix: Bytes,
+        /// Only keys after this one.
+        after: Option<Bytes>,
+        /// About how many bytes to return; at least one key is.
+        limit: u32,
+        /// Whether to return values.
+        values: bool,
+    },
+    /// Waits for changes. Answered by [`Response::Changes`], [`Response::HistoryLost`] or [`Response::TooManyWatchers`].
+    Watch {
+        /// The partition's slots. If it has others, it refuses with `WrongGroup`; `from` is then valid in each of its parts.
+        slots: SlotRange,
+        /// The history that `from` belongs to. In another one the answer is [`Response::HistoryLost`].
+        history: HistoryId,
+        /// The keys.
+        pattern: Pattern,
+        /// The `next` of the previous answer. `None` begins a watch, and is answered at once.
+        from: Option<LogIndex>,
+        /// How long the leader may hold the request.
+        wait_ms: u32,
+    },
+}
+
+/// A key of a page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// The key.
+    pub key: Bytes,
+    /// What is stored.
+    pub item: Item,
+}
+
+/// A change that a watcher sees.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// The key.
+    pub key: Bytes,
+    /// The entry that changed it. A key changes at most twice in one entry: it expires, and is then set.
+    pub version: Version,
+    /// What happened.
+    pub kind: EventKind,
+}
+
+/// What happened to a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EventKind {
+    /// It was set to this value.
+    Put(Bytes),
+    /// It was deleted.
+    Deleted,
+    /// Its time to live ended.
+    Expired,
+}
+
+/// The answer to a [`Query`], or to a [`Call`] other than `Execute`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Response {
+    /// The state of the keys, in the order of the request.
+    Items {
+        /// The read saw the state in which everything below this was applied.
+        at: LogIndex,
+        /// What is stored.
+        items: Vec<Option<Item>>,
+    },
+    /// The values together exceed [`TRANSACTION_BYTES_MAX`]. Nothing was locked.
+    TooLarge,
+    /// The keys are locked. In the order of the request.
+    Prepared(Vec<Locked>),
+    /// The transaction has no lock on the keys any more.
+    Finished {
+        /// The transaction.
+        id: TransactionId,
+        /// The slot of the first update, if there was one.
+        slot: Option<Slot>,
+    },
+    /// The final decision. There are no updates if the transaction was aborted, or is finished everywhere.
+    Recovered {
+        /// The transaction.
+        id: TransactionId,
+        /// The updates of all partitions.
+        updates: Vec<Update>,
+    },
+    /// A page.
+    Page {
+        /// As in [`Self::Items`].
+        at: LogIndex,
+        /// The keys, in order. Not empty if there are more.
+        entries: Vec<Listed>,
+        /// Whether more keys may follow.
+        more: bool,
+    },
+    /// All matching changes from the requested position up to `next`, in log order.
+    Changes {
+        /// Where to continue.
+        next: LogIndex,
+        /// The changes.
+        events: Vec<Event>,
+    },
+    /// Some changes from the requested position on are no longer recorded.
+    HistoryLost,
+    /// [`WATCHERS_MAX`] or [`PATTERN_BYTES_MAX`] is reached.
+    TooManyWatchers,
+}

@@ -1,0 +1,166 @@
+//! The encodings of calls, queries and responses, and the time stamp of a log entry.
+
+use bytes::{BufMut, Bytes};
+
+use super::{
+    Action, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Item, Listed, Locked,
+    OPERATIONS_MAX, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS, Test, Transaction,
+    TransactionId, Update, Verdict, Wanted,
+};
+use crate::codec::{DecodeError, Reader, put_varint};
+use crate::message::client::{KEY_LIMIT, VALUE_LIMIT};
+use crate::message::format::{Amount, Blob, Counter, Flag, Format, Many, Maybe, Plain, record, tagged};
+use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
+
+const KEY: Blob = Blob(KEY_LIMIT);
+const VALUE: Blob = Blob(VALUE_LIMIT);
+/// At most one element per operation of a transaction.
+const LIST: Many<Plain> = Many::of(OPERATIONS_MAX, 1, Plain);
+/// The elements of a page, which the message bounds.
+const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 4, 4, Plain);
+/// The first byte of a stamped entry.
+const STAMPED: u8 = 6;
+
+/// What the bytes of a command are, judged by their tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A [`Command`](crate::message::client::Command) of the first release, or nothing valid.
+    Command,
+    /// A [`Call`].
+    Call,
+    /// A [`Query`].
+    Query,
+}
+
+impl Kind {
+    /// The kind of these bytes.
+    pub const fn of(bytes: &[u8]) -> Self {
+        match bytes {
+            [16..32, ..] => Self::Call,
+            [32..48, ..] => Self::Query,
+            _ => Self::Command,
+        }
+    }
+}
+
+/// The log entry for a command or call that is appended at `time`, in microseconds on its partition's clock.
+pub fn stamp(time: u64, command: &[u8]) -> Vec<u8> {
+    let mut entry = Vec::with_capacity(9 + command.len());
+    entry.put_u8(STAMPED);
+    put_varint(&mut entry, time);
+    entry.extend_from_slice(command);
+    entry
+}
+
+/// The time and the command of a stamped entry.
+#[inline]
+pub fn unstamp(entry: &[u8]) -> Option<(u64, &[u8])> {
+    let mut reader = Reader::new(entry.strip_prefix(&[STAMPED])?);
+    let time = reader.varint("time").ok().filter(|time| (1..=COUNTER_LIMIT).contains(time))?;
+    Some((time, reader.rest()))
+}
+
+/// Eight bytes in two's complement.
+struct Signed;
+
+impl Format<i64> for Signed {
+    fn len(&self, _: &i64) -> usize {
+        8
+    }
+    fn put<B: BufMut>(&self, value: &i64, out: &mut B) {
+        out.put_i64(*value);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<i64, DecodeError> {
+        reader.array(field).map(i64::from_be_bytes)
+    }
+}
+
+/// A varint from 1 to [`TTL_MAX_MS`].
+struct Ttl;
+
+impl Format<u64> for Ttl {
+    fn len(&self, value: &u64) -> usize {
+        Amount.len(value)
+    }
+    fn put<B: BufMut>(&self, value: &u64, out: &mut B) {
+        Amount.put(value, out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u64, DecodeError> {
+        let ms = reader.varint(field)?;
+        if (1..=TTL_MAX_MS).contains(&ms) { Ok(ms) } else { Err(DecodeError::Invalid(field)) }
+    }
+}
+
+impl Decision {
+    /// Whether an encoded decision has updates for other partitions.
+    pub fn has_updates(encoded: &Bytes) -> bool {
+        encoded.first().is_some_and(|count| *count != 0)
+    }
+}
+
+tagged!(Call {
+    16 => Execute { session: Plain, seq: Counter, ack_below: Counter, transaction: Plain, remote: LIST },
+    17 => Prepare { id: Plain, patience_ms: Amount, growth: Amount, keys: LIST },
+    18 => Finish { id: Plain, updates: LIST, unchanged: Many::of(OPERATIONS_MAX, 1, KEY) },
+    19 => Recover { id: Plain },
+    20 => Subscribe { slots: Plain, pattern: Plain, from: Maybe(Plain) },
+    21 => Tick { free: Amount },
+    22 => EndSession { session: Plain, below: Plain },
+});
+
+tagged!(Query {
+    32 => Read { keys: LIST },
+    33 => List { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
+    34 => Watch { slots: Plain, history: Plain, pattern: Plain, from: Maybe(Plain), wait_ms: Amount },
+});
+
+tagged!(Response {
+    1 => Items { at: Plain, items: Many::of(OPERATIONS_MAX, 1, Maybe(Plain)) },
+    2 => TooLarge,
+    3 => Prepared(locked: LIST),
+    4 => Finished { id: Plain, slot: Maybe(Plain) },
+    5 => Recovered { id: Plain, updates: LIST },
+    6 => Page { at: Plain, entries: PAGE, more: Flag },
+    7 => Changes { next: Plain, events: PAGE },
+    8 => HistoryLost,
+    9 => TooManyWatchers,
+});
+
+tagged!(Test {
+    1 => Absent,
+    2 => Present,
+    3 => Value(value: VALUE),
+    4 => Version(version: Plain),
+    5 => AtLeast(bound: Signed),
+    6 => AtMost(bound: Signed),
+});
+
+tagged!(Action {
+    1 => Get,
+    2 => Inspect,
+    3 => Put { value: VALUE, expiry: Plain },
+    4 => Delete,
+    5 => Increment(by: Signed),
+    6 => Expire(expiry: Plain),
+});
+
+tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl) });
+tagged!(Change { 1 => Put { value: VALUE, expiry: Plain }, 2 => Expire(expiry: Plain), 3 => Delete });
+tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Signed) });
+tagged!(Verdict { 1 => Then(results: LIST), 2 => Otherwise(results: LIST), 3 => Failed(failure: Plain) });
+tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge });
+tagged!(Pattern { 1 => Key(key: KEY), 2 => Prefix(prefix: KEY) });
+tagged!(EventKind { 1 => Put(value: VALUE), 2 => Deleted, 3 => Expired });
+
+record!(Transaction { conditions: LIST, then: LIST, otherwise: LIST });
+record!(Condition { key: KEY, test: Plain });
+record!(Op { key: KEY, action: Plain });
+record!(Item { value: VALUE, version: Plain, ttl_ms: Maybe(Amount) });
+record!(TransactionId { session: Plain, seq: Counter, home: Plain });
+record!(Wanted { key: KEY, needs_value: Flag });
+record!(Locked { lock: Plain, item: Maybe(Plain) });
+record!(Remote { key: KEY, locked: Plain });
+record!(Update { key: KEY, lock: Plain, change: Plain });
+record!(Decision { updates: LIST, verdict: Plain });
+record!(Listed { key: KEY, item: Plain });
+record!(Event { key: KEY, version: Plain, kind: Plain });

@@ -1,0 +1,360 @@
+//! Transactions and their evaluation, which replicas and clients share.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Item, UNCOMMITTED};
+use crate::ids::{Slot, Version};
+use crate::slot::slot_of;
+
+/// Runs one of two lists of operations atomically. A counter or a write with a time to live is a transaction too.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transaction {
+    /// The conditions.
+    pub conditions: Vec<Condition>,
+    /// Runs if all conditions hold. Each operation sees the earlier ones.
+    pub then: Vec<Op>,
+    /// Runs otherwise.
+    pub otherwise: Vec<Op>,
+}
+
+/// A test of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// The key.
+    pub key: Bytes,
+    /// What must hold.
+    pub test: Test,
+}
+
+/// What a condition requires.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Test {
+    /// The key does not exist.
+    Absent,
+    /// The key exists.
+    Present,
+    /// It has this value.
+    Value(Bytes),
+    /// It has this version.
+    Version(Version),
+    /// It holds a [number](parse_number) that is at least this. An absent key counts as 0.
+    AtLeast(i64),
+    /// It holds a number that is at most this. An absent key counts as 0.
+    AtMost(i64),
+}
+
+/// An operation on one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Op {
+    /// The key.
+    pub key: Bytes,
+    /// What to do.
+    pub action: Action,
+}
+
+/// What an operation does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Reads the key. Yields [`OpResult::Got`].
+    Get,
+    /// Reads its version and time to live. Yields [`OpResult::Got`] with an empty value.
+    Inspect,
+    /// Sets the value. Yields [`OpResult::Done`].
+    Put {
+        /// The value.
+        value: Bytes,
+        /// When it expires.
+        expiry: Expiry,
+    },
+    /// Removes the key. Yields [`OpResult::Done`].
+    Delete,
+    /// Adds to the [number](parse_number) that the key holds, or to 0, and keeps its expiry. Yields [`OpResult::Number`].
+    Increment(i64),
+    /// Changes the expiry of the key, if it exists. Yields [`OpResult::Done`].
+    Expire(Expiry),
+}
+
+/// When a key expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// As before; never if the key is new.
+    Keep,
+    /// Never.
+    Never,
+    /// After this many milliseconds, from 1 to [`TTL_MAX_MS`](super::TTL_MAX_MS).
+    After(u64),
+}
+
+/// The net effect of a transaction on one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Sets the value.
+    Put {
+        /// The value.
+        value: Bytes,
+        /// When it expires.
+        expiry: Expiry,
+    },
+    /// Changes only the expiry of an existing key.
+    Expire(Expiry),
+    /// Removes the key.
+    Delete,
+}
+
+/// The result of one operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OpResult {
+    /// What is stored.
+    Got(Option<Item>),
+    /// The write was done.
+    Done {
+        /// The version of the key before it, if the key existed.
+        previous: Option<Version>,
+    },
+    /// The counter's new value.
+    Number(i64),
+}
+
+/// The result of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The conditions held. One result per operation.
+    Then(Vec<OpResult>),
+    /// They did not. One result per operation.
+    Otherwise(Vec<OpResult>),
+    /// Nothing was changed.
+    Failed(Failure),
+}
+
+/// Why a transaction changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// An increment found a value that is not a number under this key.
+    NotANumber(Bytes),
+    /// An increment of this key would leave the range of a signed 64-bit integer.
+    Overflow(Bytes),
+    /// What it reads and writes exceeds [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX).
+    TooLarge,
+}
+
+/// The signed 64-bit integer that a value spells in canonical decimal: no plus sign, leading zero or space.
+pub fn parse_number(value: &[u8]) -> Option<i64> {
+    if matches!(value, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..]) || value.len() > 20 {
+        return None;
+    }
+    str::from_utf8(value).ok()?.parse().ok()
+}
+
+/// The number in a key, where an absent key counts as 0.
+fn number_in(item: Option<&Item>) -> Option<i64> {
+    item.map_or(Some(0), |item| parse_number(&item.value))
+}
+
+impl Test {
+    const fn needs_value(&self) -> bool {
+        matches!(self, Self::Value(_) | Self::AtLeast(_) | Self::AtMost(_))
+    }
+
+    fn holds(&self, item: Option<&Item>) -> bool {
+        match self {
+            Self::Absent => item.is_none(),
+            Self::Present => item.is_some(),
+            Self::Value(value) => item.is_some_and(|item| item.value == value),
+            Self::Version(version) => item.is_some_and(|item| item.version == *version),
+            Self::AtLeast(bound) => number_in(item).is_some_and(|number| number >= *bound),
+            Self::AtMost(bound) => number_in(item).is_some_and(|number| number <= *bound),
+        }
+    }
+}
+
+impl Action {
+    const fn needs_value(&self) -> bool {
+        matches!(self, Self::Get | Self::Increment(_))
+    }
+
+    /// Whether it only reads.
+    pub const fn is_read(&self) -> bool {
+        matches!(self, Self::Get | Self::Inspect)
+    }
+}
+
+impl Expiry {
+    /// The time to live of a key that had `before`.
+    const fn ttl_ms(self, before: Option<u64>) -> Option<u64> {
+        match self {
+            Self::Keep => before,
+            Self::Never => None,
+            Self::After(ms) => Some(ms),
+        }
+    }
+
+    /// The combined effect of `earlier` and then this.
+    const fn after(self, earlier: Self) -> Self {
+        if matches!(self, Self::Keep) { earlier } else { self }
+    }
+}
+
+impl Change {
+    /// The item after this change.
+    fn applied_to(&self, item: Option<Item>) -> Option<Item> {
+        let before = item.as_ref().and_then(|item| item.ttl_ms);
+        match self {
+            Self::Put { value, expiry } => {
+                Some(Item { value: value.clone(), version: UNCOMMITTED, ttl_ms: expiry.ttl_ms(before) })
+            }
+            Self::Expire(expiry) => item.map(|item| Item { ttl_ms: expiry.ttl_ms(before), ..item }),
+            Self::Delete => None,
+        }
+    }
+
+    /// The combined effect of `earlier` and then this.
+    fn after(self, earlier: Self) -> Self {
+        match (earlier, self) {
+            (_, Self::Delete) | (Self::Delete, Self::Expire(_)) => Self::Delete,
+            (Self::Delete, Self::Put { value, expiry }) => {
+                Self::Put { value, expiry: expiry.after(Expiry::Never) }
+            }
+            (Self::Put { expiry: earlier, .. } | Self::Expire(earlier), Self::Put { value, expiry })
+            | (Self::Put { value, expiry: earlier }, Self::Expire(expiry)) => {
+                Self::Put { value, expiry: expiry.after(earlier) }
+            }
+            (Self::Expire(earlier), Self::Expire(expiry)) => Self::Expire(expiry.after(earlier)),
+        }
+    }
+}
+
+impl Transaction {
+    /// A transaction of one unconditional operation.
+    pub fn single(key: Bytes, action: Action) -> Self {
+        Self { then: vec![Op { key, action }], ..Self::default() }
+    }
+
+    /// The operations of both branches.
+    pub fn ops(&self) -> impl Iterator<Item = &Op> {
+        self.then.iter().chain(&self.otherwise)
+    }
+
+    /// Every mention of a key, and whether it needs the key's value.
+    pub fn keys(&self) -> impl Iterator<Item = (&Bytes, bool)> {
+        let tested = self.conditions.iter().map(|condition| (&condition.key, condition.test.needs_value()));
+        tested.chain(self.ops().map(|op| (&op.key, op.action.needs_value())))
+    }
+
+    /// A key with the highest slot, and that slot. The partition that owns it decides the transaction.
+    pub fn home(&self) -> Option<(&Bytes, Slot)> {
+        self.keys().map(|(key, _)| (key, slot_of(key))).max_by_key(|(_, slot)| *slot)
+    }
+
+    /// Whether neither branch writes.
+    pub fn is_read_only(&self) -> bool {
+        self.ops().all(|op| op.action.is_read())
+    }
+
+    /// The result and the changes, given the stored items. `read` may leave out the value unless its second argument is true.
+    pub fn evaluate(
+        &self,
+        mut read: impl FnMut(&Bytes, bool) -> Option<Item>,
+    ) -> (Verdict, BTreeMap<&Bytes, Change>) {
+        let holds = |Condition { key, test }: &Condition| test.holds(read(key, test.needs_value()).as_ref());
+        let succeeded = self.conditions.iter().all(holds);
+        let ops = if succeeded { &self.then } else { &self.otherwise };
+        let mut changes: BTreeMap<&Bytes, Change> = BTreeMap::new();
+        let mut results = Vec::with_capacity(ops.len());
+        for Op { key, action } in ops {
+            let stored = read(key, action.needs_value());
+            let item = match changes.get(key) {
+                Some(change) => change.applied_to(stored),
+                None => stored,
+            };
+            let (result, change) = match perform(key, action, item) {
+                Ok(effect) => effect,
+                Err(failure) => return (Verdict::Failed(failure), BTreeMap::new()),
+            };
+            results.push(result);
+            if let Some(change) = change {
+                let combined = match changes.remove(key) {
+                    Some(earlier) => change.after(earlier),
+                    None => change,
+                };
+                changes.insert(key, combined);
+            }
+        }
+        (if succeeded { Verdict::Then(results) } else { Verdict::Otherwise(results) }, changes)
+    }
+}
+
+fn perform(key: &Bytes, action: &Action, item: Option<Item>) -> Result<(OpResult, Option<Change>), Failure> {
+    let done = OpResult::Done { previous: item.as_ref().map(|item| item.version) };
+    Ok(match action {
+        Action::Get => (OpResult::Got(item), None),
+        Action::Inspect => (OpResult::Got(item.map(|item| Item { value: Bytes::new(), ..item })), None),
+        Action::Put { value, expiry } => (done, Some(Change::Put { value: value.clone(), expiry: *expiry })),
+        Action::Delete => (done, item.map(|_| Change::Delete)),
+        Action::Expire(expiry) => (done, item.map(|_| Change::Expire(*expiry))),
+        Action::Increment(by) => {
+            let old = number_in(item.as_ref()).ok_or_else(|| Failure::NotANumber(key.clone()))?;
+            let new = old.checked_add(*by).ok_or_else(|| Failure::Overflow(key.clone()))?;
+            (OpResult::Number(new), Some(Change::Put { value: new.to_string().into(), expiry: Expiry::Keep }))
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+
+    fn item(value: &'static str, ttl_ms: Option<u64>) -> Option<Item> {
+        Some(Item { value: value.into(), version: UNCOMMITTED, ttl_ms })
+    }
+
+    #[test]
+    fn only_canonical_decimals_are_numbers() {
+        for (text, number) in [("0", 0), ("-7", -7), ("10", 10), ("-9223372036854775808", i64::MIN)] {
+            assert_eq!(parse_number(text.as_bytes()), Some(number));
+        }
+        for text in ["", "-", "+1", "01", "-0", " 1", "1\n", "1.0", "9223372036854775808"] {
+            assert_eq!(parse_number(text.as_bytes()), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_failed_increment_discards_the_earlier_writes() {
+        for (stored, failure) in
+            [("x", Failure::NotANumber("n".into())), ("9223372036854775807", Failure::Overflow("n".into()))]
+        {
+            let mut transaction = Transaction::single("other".into(), Action::Delete);
+            transaction.then.push(Op { key: "n".into(), action: Action::Increment(1) });
+            assert_eq!(
+                transaction.evaluate(|_, _| item(stored, None)),
+                (Verdict::Failed(failure), BTreeMap::new())
+            );
+        }
+    }
+
+    #[test]
+    fn the_net_change_equals_the_operations_one_by_one() {
+        let mut rng = Rng::from_u64(1);
+        let key = Bytes::from("k");
+        for _ in 0..5000 {
+            let start = [None, item("1", None), item("1", Some(5))][rng.below(3) as usize].clone();
+            let mut draw = || {
+                let expiry =
+                    [Expiry::Keep, Expiry::Never, Expiry::After(1 + rng.below(9))][rng.below(3) as usize];
+                let put = Action::Put { value: "7".into(), expiry };
+                [put, Action::Delete, Action::Increment(2), Action::Expire(expiry)][rng.below(4) as usize]
+                    .clone()
+            };
+            let then: Vec<Op> = (0..4).map(|_| Op { key: key.clone(), action: draw() }).collect();
+            let run = |then: &[Op], item: Option<Item>| {
+                let transaction = Transaction { then: then.to_vec(), ..Transaction::default() };
+                let (_, changes) = transaction.evaluate(|_, _| item.clone());
+                changes.get(&key).map_or(item.clone(), |change| change.applied_to(item.clone()))
+            };
+            let stepwise = then.chunks(1).fold(start.clone(), |item, op| run(op, item));
+            assert_eq!(run(&then, start), stepwise, "{then:?}");
+        }
+    }
+}
