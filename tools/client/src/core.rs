@@ -5,6 +5,7 @@
 
 mod answers;
 mod config;
+pub mod data;
 mod dispatch;
 mod groups;
 mod operation;
@@ -216,6 +217,19 @@ impl Client {
         let completion = self.completions.pop_oldest()?;
         self.held -= 1;
         Some(completion)
+    }
+
+    /// Begins an operation of feature level 3. It ends in [`poll_data_completion`](Self::poll_data_completion).
+    ///
+    /// # Errors
+    /// As for [`submit`](Self::submit). Call [`data::check`] first for the precise reason why a transaction is invalid.
+    pub fn submit_data(&mut self, _: Instant, _: data::Request, _: Instant) -> Result<OpId, Error> {
+        Err(Error::Refused(haystack_wire::message::client::Refusal::Malformed))
+    }
+
+    /// Takes the end of an operation that [`submit_data`](Self::submit_data) began.
+    pub fn poll_data_completion(&mut self) -> Option<data::Completion> {
+        None
     }
 
     /// Takes a datagram that arrived. Its bytes are decrypted in place.

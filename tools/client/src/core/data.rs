@@ -1,0 +1,173 @@
+//! Expiry, transactions, prefixes, watches and named locks, without I/O (docs/internals/operations.md).
+//!
+//! [`Client::submit_data`](super::Client::submit_data) runs one [`Request`]. [`Lister`], [`Watcher`] and [`Lease`] are
+//! *tasks*: state machines that need many requests. A driver runs each of them in the same way:
+//!
+//! 1. Once the client has a map, call `poll_request` until it returns `None`. Submit each request with a deadline of the
+//!    usual timeout plus [`Request::wait`].
+//! 2. Pass each outcome to `handle_outcome` with the request's tag. An error from `submit_data` is an outcome too.
+//! 3. Take the task's output. Go back to step 1 after every outcome, after taking output, and at `poll_timeout`.
+
+mod lease;
+mod lister;
+mod task;
+mod token;
+mod watcher;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::{GroupId, SessionId, Version};
+use haystack_wire::message::data::{
+    Action, Expiry, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test, Transaction,
+    Verdict,
+};
+use thiserror::Error;
+
+use super::{Limits, OpId};
+use crate::error::{Error, Ticket, Usage};
+
+pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
+pub use lister::Lister;
+pub use task::{Tag, TaskError};
+pub use token::{InvalidToken, ResumeToken};
+pub use watcher::Watcher;
+
+/// Most bytes that an `Execute` adds to its transaction, without remote keys.
+const EXECUTE_OVERHEAD: usize = 64;
+
+/// An operation of feature level 3. A cluster below that level refuses it as `Malformed`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Request {
+    /// Runs a transaction at most once, in one partition or across several. Answered by [`Answer::Executed`].
+    Transaction(Transaction),
+    /// Settles a transaction or a plain write whose outcome is unknown. Answered by [`Answer::Executed`],
+    /// [`Answer::NeverApplies`] or [`Answer::Expired`].
+    ///
+    /// A plain write is reported like the equivalent transaction. A PUT or a successful CAS is `Then([Done])` without a
+    /// previous version, a DELETE is `Then([Done])`, and a failed CAS is `Otherwise([Got])`.
+    Resolve(Ticket),
+    /// Queries one partition. Answered by [`Answer::Response`]. It fails with [`Usage::NoPartition`] if no partition has
+    /// exactly the slots of a `List` or `Watch`, or all keys of a `Read`.
+    Query(Query),
+}
+
+impl Request {
+    /// How long the leader may hold the request. Its deadline should allow for this on top of the usual timeout.
+    pub fn wait(&self) -> Duration {
+        match self {
+            Self::Query(Query::Watch { wait_ms, .. }) => Duration::from_millis(u64::from(*wait_ms)),
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+/// The answer to a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Answer {
+    /// The transaction was evaluated.
+    Executed {
+        /// Its position in its home partition's log, which is the version of the values that it set there. One that was
+        /// only read saw everything below this position. One that never reached its home has
+        /// [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
+        at: Version,
+        /// Its result.
+        verdict: Verdict,
+    },
+    /// The answer to a query.
+    Response(Response),
+    /// A `Resolve` settled that the operation was never applied and never will be.
+    NeverApplies,
+    /// A `Resolve` came after the session expired. The operation may have been applied, and will not be any more.
+    Expired,
+}
+
+/// The end of a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Completion {
+    /// The request.
+    pub op: OpId,
+    /// How it ended.
+    pub outcome: Result<Answer, Error>,
+    /// The group that answered or was asked last; the home of a transaction.
+    pub group: GroupId,
+    /// The session and number of a transaction's last try, if it had them: for checkers of exactly-once.
+    pub session: Option<(SessionId, u64)>,
+}
+
+/// Why a transaction or a lock cannot be submitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum Invalid {
+    /// A key or a value is too long.
+    #[error(transparent)]
+    Usage(#[from] Usage),
+    /// It has too many conditions and operations.
+    #[error("the transaction has {count} conditions and operations; the maximum is {limit}")]
+    TooManyOperations {
+        /// Conditions and operations of both branches.
+        count: usize,
+        /// The maximum.
+        limit: usize,
+    },
+    /// Its keys and values are too large together.
+    #[error("the transaction has {bytes} bytes; the maximum is {limit}")]
+    TooLarge {
+        /// Its encoded length.
+        bytes: usize,
+        /// The maximum.
+        limit: usize,
+    },
+    /// A time to live is out of range.
+    #[error("the time to live is {ms} ms; it must be at least {min_ms} ms and at most 10 years")]
+    Ttl {
+        /// The time to live.
+        ms: u64,
+        /// The minimum.
+        min_ms: u64,
+    },
+}
+
+/// Checks a transaction against the limits that the client can know.
+///
+/// # Errors
+/// The first limit that it exceeds.
+pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> {
+    let count = transaction.conditions.len() + transaction.then.len() + transaction.otherwise.len();
+    if count > OPERATIONS_MAX {
+        return Err(Invalid::TooManyOperations { count, limit: OPERATIONS_MAX });
+    }
+    let check_value = |value: &Bytes| match value.len() {
+        bytes if bytes > limits.value => Err(Usage::ValueTooLong { bytes, limit: limits.value }),
+        _ => Ok(()),
+    };
+    transaction.keys().try_for_each(|(key, _)| check_key(key, limits))?;
+    for condition in &transaction.conditions {
+        if let Test::Value(value) = &condition.test {
+            check_value(value)?;
+        }
+    }
+    for op in transaction.ops() {
+        if let Action::Put { value, .. } = &op.action {
+            check_value(value)?;
+        }
+        if let Action::Put { expiry: Expiry::After(ms), .. } | Action::Expire(Expiry::After(ms)) = op.action
+            && !(1..=TTL_MAX_MS).contains(&ms)
+        {
+            return Err(Invalid::Ttl { ms, min_ms: 1 });
+        }
+    }
+    let (bytes, limit) = (transaction.encoded_len(), TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD);
+    if bytes > limit { Err(Invalid::TooLarge { bytes, limit }) } else { Ok(()) }
+}
+
+pub(super) fn check_key(key: &Bytes, limits: &Limits) -> Result<(), Usage> {
+    match key.len() {
+        bytes if bytes > limits.key => Err(Usage::KeyTooLong { bytes, limit: limits.key }),
+        _ => Ok(()),
+    }
+}

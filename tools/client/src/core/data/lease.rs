@@ -1,0 +1,319 @@
+//! A named lock: a key with a time to live (docs/internals/operations.md#named-locks).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::Version;
+use haystack_wire::message::data::{
+    Action, Condition, EventKind, Expiry, Item, Op, OpResult, Pattern, TTL_MAX_MS, Test, Transaction, Verdict,
+};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::time::earliest;
+
+use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient};
+use super::{Answer, Invalid, Request, Watcher};
+use crate::error::{Error, Ticket};
+
+/// The shortest time to live of a lock. One that is to survive a failover needs a few seconds.
+pub const LEASE_TTL_MIN: Duration = Duration::from_millis(100);
+/// The holder gives up this much earlier than the key expires, plus 1 % of the time to live for clock drift.
+const MARGIN: Duration = Duration::from_millis(2);
+
+/// Where a [`Lease`] stands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LeaseState {
+    /// It is trying to take the lock, or waiting for it.
+    Acquiring,
+    /// It holds the lock.
+    Held {
+        /// Greater than that of every earlier holder, unless a forced recovery lost data.
+        fencing_token: u64,
+        /// Nobody else holds the lock before this time. Renewals move it.
+        valid_until: Instant,
+    },
+    /// Another owner holds the lock, and this lease does not wait. Final.
+    Taken {
+        /// The other owner.
+        owner: Bytes,
+    },
+    /// The lock was not renewed in time, or its key was changed. It is never held again.
+    Lost,
+    /// It is releasing the lock.
+    Releasing,
+    /// It does not hold the lock. Final.
+    Released,
+    /// It could not acquire or release the lock. A key that it leaves behind expires. Final.
+    Failed(TaskError),
+}
+
+/// One acquisition of a named lock. See the [module](super) for how to drive it.
+///
+/// It retries transient errors without limit; a driver gives up with [`release`](Self::release).
+#[derive(Debug)]
+pub struct Lease {
+    name: Bytes,
+    owner: Bytes,
+    ttl: Duration,
+    waits: bool,
+    state: LeaseState,
+    /// The version of the key, once it is known to be this owner's.
+    version: Option<Version>,
+    /// An acquisition may have been applied.
+    may_own: bool,
+    /// An acquisition of unknown outcome. It is fenced before anything else, so that it cannot apply after the release.
+    unknown: Option<Ticket>,
+    in_flight: Option<InFlight>,
+    /// When the next request is due.
+    due: Option<Instant>,
+    watcher: Option<Watcher>,
+    /// The watcher's request: its tag here, and in the watcher.
+    watching: Option<(Tag, Tag)>,
+    next_tag: Tag,
+    last_error: Option<Error>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct InFlight {
+    tag: Tag,
+    step: Step,
+    sent: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Acquire,
+    Fence,
+    Renew,
+    Release,
+}
+
+impl Lease {
+    /// Starts to acquire the lock `name`. `owner` becomes the key's value, and **must be unique to this lease**: include
+    /// random bytes. Unless it `waits`, the lease ends as [`LeaseState::Taken`] if the lock is held.
+    ///
+    /// # Errors
+    /// If `ttl` is below [`LEASE_TTL_MIN`] or above 10 years.
+    pub fn new(name: Bytes, owner: Bytes, ttl: Duration, waits: bool) -> Result<Self, Invalid> {
+        let ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        if ttl < LEASE_TTL_MIN || ms > TTL_MAX_MS {
+            return Err(Invalid::Ttl { ms, min_ms: LEASE_TTL_MIN.as_millis() as u64 });
+        }
+        Ok(Self {
+            name,
+            owner,
+            ttl: Duration::from_millis(ms),
+            waits,
+            state: LeaseState::Acquiring,
+            version: None,
+            may_own: false,
+            unknown: None,
+            in_flight: None,
+            due: Some(Instant::ZERO),
+            watcher: None,
+            watching: None,
+            next_tag: 0,
+            last_error: None,
+        })
+    }
+
+    /// Where it stands at `now`.
+    pub fn state(&self, now: Instant) -> LeaseState {
+        if self.has_lapsed(now) { LeaseState::Lost } else { self.state.clone() }
+    }
+
+    /// The error of the latest acquisition or renewal, if it failed and is retried.
+    pub const fn last_error(&self) -> Option<&Error> {
+        self.last_error.as_ref()
+    }
+
+    /// Stops acquiring or holding the lock, and deletes the key if it is this owner's. The lease is to be driven until it
+    /// is [`Released`](LeaseState::Released) or [`Failed`](LeaseState::Failed).
+    pub fn release(&mut self) {
+        if !matches!(self.state, LeaseState::Acquiring | LeaseState::Held { .. } | LeaseState::Lost) {
+            return;
+        }
+        // A late renewal does no harm, but an acquisition must be awaited.
+        self.in_flight = self.in_flight.filter(|request| request.step != Step::Renew);
+        let is_clean = !self.may_own && self.in_flight.is_none();
+        self.enter(if is_clean { LeaseState::Released } else { LeaseState::Releasing });
+        self.due = (!is_clean).then_some(Instant::ZERO);
+    }
+
+    /// Takes the next request to submit.
+    pub fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
+        self.check_validity(now);
+        let tag = self.next_tag;
+        let request = if self.in_flight.is_none() && self.due.is_some_and(|due| due <= now) {
+            let (step, request) = self.next_step();
+            (self.in_flight, self.due) = (Some(InFlight { tag, step, sent: now }), None);
+            request
+        } else {
+            let (inner, request) = self.watcher.as_mut()?.poll_request(map, now)?;
+            self.watching = Some((tag, inner));
+            request
+        };
+        self.next_tag += 1;
+        Some((tag, request))
+    }
+
+    /// Takes the outcome of a request.
+    pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
+        self.check_validity(now);
+        if let Some((_, inner)) = self.watching.take_if(|(own, _)| *own == tag) {
+            return self.on_watched(inner, outcome, now);
+        }
+        let Some(InFlight { step, sent, .. }) = self.in_flight.take_if(|request| request.tag == tag) else {
+            return;
+        };
+        self.last_error = None;
+        match (step, outcome) {
+            (_, Err(error)) => self.on_error(step, error, now),
+            (Step::Fence, Ok(_)) => (self.unknown, self.due) = (None, Some(now)),
+            (Step::Release, Ok(_)) => self.enter(LeaseState::Released),
+            (Step::Acquire, Ok(Answer::Executed { at, verdict: Verdict::Then(_) })) => {
+                self.on_owned(at, Some(sent), now);
+            }
+            (Step::Acquire, Ok(Answer::Executed { verdict: Verdict::Otherwise(results), .. })) => {
+                match results.into_iter().next() {
+                    Some(OpResult::Got(Some(item))) => self.on_occupied(item, now),
+                    _ => self.enter(LeaseState::Failed(TaskError::unexpected_answer())),
+                }
+            }
+            (Step::Renew, Ok(Answer::Executed { verdict, .. })) => match (verdict, self.version) {
+                (Verdict::Then(_), Some(version)) => self.on_owned(version, Some(sent), now),
+                _ if self.state == LeaseState::Acquiring => (self.version, self.due) = (None, Some(now)),
+                _ => self.enter(LeaseState::Lost),
+            },
+            (_, Ok(_)) => self.enter(LeaseState::Failed(TaskError::unexpected_answer())),
+        }
+    }
+
+    /// When [`poll_request`](Self::poll_request) has more to do or the state changes, unless an outcome arrives first.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        let due = self.due.filter(|_| self.in_flight.is_none());
+        earliest([due, self.valid_until(), self.watcher.as_ref().and_then(Watcher::poll_timeout)])
+    }
+
+    const fn valid_until(&self) -> Option<Instant> {
+        match self.state {
+            LeaseState::Held { valid_until, .. } => Some(valid_until),
+            _ => None,
+        }
+    }
+
+    fn has_lapsed(&self, now: Instant) -> bool {
+        self.valid_until().is_some_and(|until| now >= until)
+    }
+
+    fn check_validity(&mut self, now: Instant) {
+        if self.has_lapsed(now) {
+            self.in_flight = None;
+            self.enter(LeaseState::Lost);
+        }
+    }
+
+    /// Changes the state, and cancels what the previous one had planned.
+    fn enter(&mut self, state: LeaseState) {
+        (self.state, self.due, self.watcher, self.watching) = (state, None, None, None);
+    }
+
+    fn next_step(&self) -> (Step, Request) {
+        if let Some(ticket) = &self.unknown {
+            return (Step::Fence, Request::Resolve(ticket.clone()));
+        }
+        let expiry = Expiry::After(self.ttl.as_millis() as u64);
+        let is_owner = Test::Value(self.owner.clone());
+        let (step, tests, action) = match self.version {
+            _ if self.state == LeaseState::Releasing => (Step::Release, vec![is_owner], Action::Delete),
+            // The version alone could recur after a forced recovery.
+            Some(version) => (Step::Renew, vec![is_owner, Test::Version(version)], Action::Expire(expiry)),
+            None => (Step::Acquire, vec![Test::Absent], Action::Put { value: self.owner.clone(), expiry }),
+        };
+        let mut transaction = Transaction::single(self.name.clone(), action);
+        transaction
+            .conditions
+            .extend(tests.into_iter().map(|test| Condition { key: self.name.clone(), test }));
+        if step == Step::Acquire {
+            transaction.otherwise.push(Op { key: self.name.clone(), action: Action::Get });
+        }
+        (step, Request::Transaction(transaction))
+    }
+
+    /// The key is this owner's. Its time to live began after `sent`, if that is known.
+    fn on_owned(&mut self, version: Version, sent: Option<Instant>, now: Instant) {
+        (self.version, self.may_own, self.due) = (Some(version), true, Some(now));
+        let Some(sent) = sent.filter(|_| self.state != LeaseState::Releasing) else { return };
+        let valid_until = sent + (self.ttl - self.ttl / 100 - MARGIN);
+        // After a slow acquisition, the caller gets the lock only once a renewal has left time for the next one.
+        if self.state == LeaseState::Acquiring && now >= sent + self.ttl * 2 / 3 {
+            return;
+        }
+        self.enter(LeaseState::Held { fencing_token: version.index.0, valid_until });
+        self.due = Some(sent + self.ttl / 3);
+    }
+
+    /// An acquisition found the key.
+    fn on_occupied(&mut self, item: Item, now: Instant) {
+        if item.value == self.owner {
+            return self.on_owned(item.version, None, now);
+        }
+        match item.ttl_ms {
+            _ if self.state == LeaseState::Releasing => self.enter(LeaseState::Released),
+            None => self.enter(LeaseState::Failed(TaskError::NotALock)),
+            Some(_) if !self.waits => self.enter(LeaseState::Taken { owner: item.value }),
+            Some(ms) => {
+                // An event may have asked for another try while this one was in flight.
+                self.due.get_or_insert(now + Duration::from_millis(ms.min(TTL_MAX_MS)));
+                self.watcher.get_or_insert_with(|| Watcher::new(Pattern::Key(self.name.clone())));
+            }
+        }
+    }
+
+    fn on_watched(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
+        let Some(watcher) = &mut self.watcher else { return };
+        let was_established = watcher.is_established();
+        watcher.handle_outcome(tag, outcome, now);
+        // The lock may have been released between the last try and the start of the watch.
+        let mut may_be_free = !was_established && watcher.is_established();
+        while let Ok(Some(event)) = watcher.poll_event() {
+            may_be_free |= !matches!(event.kind, EventKind::Put(_));
+        }
+        match watcher.error().cloned() {
+            None => {}
+            Some(TaskError::HistoryLost | TaskError::OtherCluster) => {
+                (self.watcher, may_be_free) = (None, true)
+            }
+            Some(error) => {
+                self.in_flight = None;
+                return self.enter(LeaseState::Failed(error));
+            }
+        }
+        if may_be_free {
+            self.due = Some(now);
+        }
+    }
+
+    fn on_error(&mut self, step: Step, error: Error, now: Instant) {
+        if step == Step::Acquire {
+            self.may_own |= !error.is_definite();
+            self.unknown = error.ticket().cloned();
+        }
+        let retries = match self.state {
+            LeaseState::Held { .. } => true,
+            LeaseState::Releasing if step == Step::Acquire && !self.may_own => {
+                return self.enter(LeaseState::Released);
+            }
+            LeaseState::Releasing => step == Step::Acquire || error == Error::Busy,
+            _ => is_transient(&error),
+        };
+        if !retries {
+            return self.enter(LeaseState::Failed(error.into()));
+        }
+        if matches!(error, Error::HistoryForked { .. }) {
+            self.unknown = None;
+        }
+        (self.last_error, self.due) = (Some(error), Some(now + RETRY_PAUSE));
+    }
+}

@@ -1,0 +1,199 @@
+//! Lists the keys with a prefix by merging the pages of all partitions.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::ClusterId;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::{Listed, Pattern, Query, Response};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::slot::slot_of;
+
+use super::task::{RETRY_PAUSE, Tag, TaskError, contains, slots_of, split_above};
+use super::{Answer, Request};
+use crate::error::{Error, Usage};
+
+/// A partition's first page. Each further one is four times larger, so the cost follows what the caller takes.
+const PAGE_MIN: usize = 4 * 1024;
+const PAGE_MAX: usize = 512 * 1024;
+/// The page sizes of all partitions together.
+const PAGES_MAX: usize = 16 * 1024 * 1024;
+/// Beyond this, a page that a large value has inflated is dropped and read again when its turn comes.
+const BUFFER_MAX: usize = 2 * PAGES_MAX;
+const REQUESTS_MAX: usize = 16;
+
+/// Yields the entries with a prefix in key order. See the [module](super) for how to drive it.
+///
+/// Each page is atomic, but the listing is not: it has every key that exists throughout, and no key twice. It buffers up
+/// to about 64 MiB, whatever the number of partitions.
+#[derive(Debug)]
+pub struct Lister {
+    prefix: Bytes,
+    values: bool,
+    cluster: Option<ClusterId>,
+    /// A cursor's index is the tag of its request.
+    cursors: Vec<Cursor>,
+    /// Cursors that need a page before the merge can continue.
+    empty: VecDeque<usize>,
+    in_flight: usize,
+    /// The next key of every other unfinished cursor.
+    heads: BinaryHeap<Reverse<(Bytes, usize)>>,
+    /// The last key that was handed out.
+    last: Option<Bytes>,
+    buffered: usize,
+    retry_at: Option<Instant>,
+    error: Option<TaskError>,
+}
+
+/// The progress in slots that lay in one partition when they were last requested.
+#[derive(Clone, Debug)]
+struct Cursor {
+    slots: SlotRange,
+    after: Option<Bytes>,
+    entries: VecDeque<Listed>,
+    more: bool,
+    limit: usize,
+    /// Its last page was dropped, so the next one is kept.
+    was_dropped: bool,
+}
+
+fn size(entry: &Listed) -> usize {
+    entry.key.len() + entry.item.value.len()
+}
+
+impl Lister {
+    /// Lists the keys that start with `prefix` and follow `after`. Without `values`, the entries' values are empty.
+    pub fn new(prefix: Bytes, after: Option<Bytes>, values: bool) -> Self {
+        let slots = slots_of(&Pattern::Prefix(prefix.clone()));
+        let cursor = Cursor {
+            slots,
+            after,
+            entries: VecDeque::new(),
+            more: true,
+            limit: PAGE_MIN,
+            was_dropped: false,
+        };
+        Self {
+            prefix,
+            values,
+            cluster: None,
+            cursors: vec![cursor],
+            empty: VecDeque::from([0]),
+            in_flight: 0,
+            heads: BinaryHeap::new(),
+            last: None,
+            buffered: 0,
+            retry_at: None,
+            error: None,
+        }
+    }
+
+    /// Takes the next request to submit.
+    pub fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
+        self.retry_at = self.retry_at.filter(|at| now < *at);
+        if self.error.is_some() || self.retry_at.is_some() || self.in_flight >= REQUESTS_MAX {
+            return None;
+        }
+        let index = *self.empty.front()?;
+        if *self.cluster.get_or_insert(map.cluster) != map.cluster {
+            self.error = Some(TaskError::OtherCluster);
+            return None;
+        }
+        let cursor = &mut self.cursors[index];
+        let slots = map.partition_of(cursor.slots.first)?.slots();
+        // A key that appeared behind the merge must not break the order.
+        cursor.after = cursor.after.take().max(self.last.clone());
+        cursor.limit = cursor.limit.min(PAGES_MAX / map.partitions.len()).clamp(PAGE_MIN, PAGE_MAX);
+        let (after, limit) = (cursor.after.clone(), cursor.limit as u32);
+        if let Some(slots) = split_above(&mut cursor.slots, slots.last) {
+            let rest = Cursor { slots, ..cursor.clone() };
+            self.empty.push_back(self.cursors.len());
+            self.cursors.push(rest);
+        }
+        self.empty.pop_front();
+        self.in_flight += 1;
+        let query = Query::List { slots, prefix: self.prefix.clone(), after, limit, values: self.values };
+        Some((index as Tag, Request::Query(query)))
+    }
+
+    /// Takes the outcome of a request. Splits and a busy client are retried; any other error ends the listing.
+    pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
+        let index = tag as usize;
+        self.in_flight -= 1;
+        match outcome {
+            Ok(Answer::Response(Response::Page { entries, more, .. })) => self.on_page(index, entries, more),
+            Ok(_) => self.error = Some(TaskError::unexpected_answer()),
+            Err(Error::Usage(Usage::NoPartition { .. })) => self.empty.push_back(index),
+            Err(Error::Busy) => {
+                self.empty.push_back(index);
+                self.retry_at = Some(now + RETRY_PAUSE);
+            }
+            Err(error) => self.error = Some(error.into()),
+        }
+    }
+
+    /// When [`poll_request`](Self::poll_request) has more to do, unless an outcome arrives first.
+    pub const fn poll_timeout(&self) -> Option<Instant> {
+        self.retry_at
+    }
+
+    /// Takes the next entry. `None` means that requests must run first, or that the listing [is finished](Self::is_finished).
+    ///
+    /// # Errors
+    /// If the listing has failed. A new one can continue after the last key.
+    pub fn poll_entry(&mut self) -> Result<Option<Listed>, TaskError> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+        if self.is_waiting() {
+            return Ok(None);
+        }
+        let Some(Reverse((_, index))) = self.heads.pop() else { return Ok(None) };
+        let entry = self.cursors[index].entries.pop_front();
+        if let Some(entry) = &entry {
+            self.buffered -= size(entry);
+            self.last = Some(entry.key.clone());
+        }
+        self.schedule(index);
+        Ok(entry)
+    }
+
+    /// Whether all entries have been handed out.
+    pub fn is_finished(&self) -> bool {
+        self.error.is_none() && !self.is_waiting() && self.heads.is_empty()
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.in_flight > 0 || !self.empty.is_empty()
+    }
+
+    fn on_page(&mut self, index: usize, mut entries: Vec<Listed>, more: bool) {
+        let cursor = &mut self.cursors[index];
+        let last = entries.last().map(|entry| Bytes::copy_from_slice(&entry.key));
+        entries.retain(|entry| contains(cursor.slots, slot_of(&entry.key)));
+        let bytes: usize = entries.iter().map(size).sum();
+        let must_keep = core::mem::take(&mut cursor.was_dropped);
+        if !must_keep && bytes > 2 * cursor.limit && self.buffered + bytes > BUFFER_MAX {
+            cursor.was_dropped = true;
+            return self.heads.push(Reverse((Bytes::copy_from_slice(&entries[0].key), index)));
+        }
+        self.buffered += bytes;
+        cursor.more = more && last.is_some();
+        cursor.after = last;
+        cursor.limit *= 4;
+        cursor.entries = entries.into();
+        self.schedule(index);
+    }
+
+    /// Returns a cursor to the merge, or has its next page requested.
+    fn schedule(&mut self, index: usize) {
+        let cursor = &self.cursors[index];
+        match cursor.entries.front() {
+            Some(entry) => self.heads.push(Reverse((entry.key.clone(), index))),
+            None if cursor.more => self.empty.push_back(index),
+            None => {}
+        }
+    }
+}

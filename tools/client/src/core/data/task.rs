@@ -1,0 +1,95 @@
+//! What listers, watchers and leases have in common.
+
+use std::time::Duration;
+
+use haystack_wire::ids::Slot;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::{Pattern, WATCHERS_MAX};
+use haystack_wire::slot::{SLOTS, slot_of};
+use thiserror::Error;
+
+use crate::error::{Error, Usage};
+
+/// The pause after a transient error. The client has already retried until the request's deadline, or was busy.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Names a request within its task.
+pub type Tag = u64;
+
+/// Why a task cannot continue.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum TaskError {
+    /// A request failed.
+    #[error(transparent)]
+    Request(#[from] Error),
+    /// The cluster no longer has some changes that the watcher has not seen.
+    #[error(
+        "the watch has missed changes, because it fell too far behind or its partition was recovered: start a new \
+         watch without a resume token, then read the keys again"
+    )]
+    HistoryLost,
+    /// A partition has as many watchers as it allows.
+    #[error(
+        "a partition has reached its limit of {WATCHERS_MAX} watchers or 1 MiB of watched keys: use fewer watches, \
+         for example one on a common prefix"
+    )]
+    TooManyWatchers,
+    /// The task, or its resume token, began in another cluster.
+    #[error(
+        "the position belongs to another cluster: check the addresses, or start again without a resume token"
+    )]
+    OtherCluster,
+    /// The resume token is from a watch of other keys.
+    #[error(
+        "the resume token belongs to a watch of another key or prefix: watch the same one, or omit the token"
+    )]
+    OtherPattern,
+    /// The lock's key exists and has no time to live.
+    #[error(
+        "the lock's key exists and never expires, so it is not a lock: choose another name, or delete the key"
+    )]
+    NotALock,
+}
+
+impl TaskError {
+    pub(super) fn unexpected_answer() -> Self {
+        Error::Protocol("the answer does not match the request".into()).into()
+    }
+}
+
+/// Whether the same request may succeed later.
+pub(super) const fn is_transient(error: &Error) -> bool {
+    !matches!(
+        error,
+        Error::Refused(Refusal::Malformed | Refusal::Forbidden | Refusal::TooLarge { .. } | Refusal::Full)
+            | Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. } | Usage::NoAddress)
+            | Error::Protocol(_)
+            | Error::Io { .. }
+    )
+}
+
+/// The slots that matching keys can have: one for a key or a prefix with a complete `{tag}`, otherwise all.
+pub(super) fn slots_of(pattern: &Pattern) -> SlotRange {
+    let bytes = pattern.bytes();
+    let inside = bytes.iter().position(|byte| *byte == b'{').map(|open| &bytes[open + 1..]);
+    let tag_len = inside.and_then(|inside| inside.iter().position(|byte| *byte == b'}'));
+    if matches!(pattern, Pattern::Key(_)) || tag_len.is_some_and(|len| len > 0) {
+        let slot = slot_of(bytes);
+        SlotRange { first: slot, last: slot }
+    } else {
+        SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }
+    }
+}
+
+/// Cuts the slots above `last` off a range, and returns them if there are any.
+pub(super) fn split_above(slots: &mut SlotRange, last: Slot) -> Option<SlotRange> {
+    let rest = (last < slots.last).then(|| SlotRange { first: Slot(last.0 + 1), last: slots.last })?;
+    slots.last = last;
+    Some(rest)
+}
+
+pub(super) fn contains(slots: SlotRange, slot: Slot) -> bool {
+    (slots.first..=slots.last).contains(&slot)
+}

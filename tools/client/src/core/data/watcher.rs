@@ -1,0 +1,258 @@
+//! Follows the changes of a key or a prefix by long polls, one per partition.
+
+use std::collections::VecDeque;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{ClusterId, HistoryId, LogIndex, Slot};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::{Event, Pattern, Query, Response};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::slot::slot_of;
+
+use super::task::{RETRY_PAUSE, Tag, TaskError, contains, is_transient, slots_of, split_above};
+use super::token::{Position, ResumeToken, fingerprint};
+use super::{Answer, Request};
+use crate::error::{Error, Usage};
+
+/// How long a leader may hold a request. It bounds how long a silently failed leader goes unnoticed.
+const WAIT_ONE_MS: u32 = 2000;
+/// The same for a watch of all partitions, whose idle cost is multiplied by their number.
+const WAIT_ALL_MS: u32 = 5000;
+
+/// Yields every change of the matching keys once, in order per key. See the [module](super) for how to drive it.
+///
+/// It buffers at most one answer per partition, and retries transient errors without limit.
+#[derive(Debug)]
+pub struct Watcher {
+    pattern: Pattern,
+    wait_ms: u32,
+    cluster: Option<ClusterId>,
+    /// A cursor's index is the tag of its request.
+    cursors: Vec<Cursor>,
+    /// Cursors that need a request.
+    idle: VecDeque<usize>,
+    /// Cursors that have events.
+    ready: VecDeque<usize>,
+    /// Cursors that have never been answered.
+    unanswered: usize,
+    is_resumed: bool,
+    retry_at: Option<Instant>,
+    last_error: Option<Error>,
+    error: Option<TaskError>,
+}
+
+/// The progress in slots that lay in one partition when they were last requested.
+#[derive(Clone, Debug)]
+struct Cursor {
+    slots: SlotRange,
+    /// Just after the events that were handed out. Meaningless until it is answered, unless the watch was resumed.
+    position: Position,
+    is_answered: bool,
+    /// Ordered by entry, then by slot, which a split preserves.
+    events: VecDeque<(Slot, Event)>,
+    /// The position after `events`.
+    next: LogIndex,
+}
+
+impl Cursor {
+    const fn new(slots: SlotRange, position: Position) -> Self {
+        Self { slots, position, is_answered: false, events: VecDeque::new(), next: position.index }
+    }
+
+    /// Buffers those of an answer's events that were not handed out before.
+    fn fill(&mut self, next: LogIndex, events: Vec<Event>) {
+        let mut events: Vec<_> = events.into_iter().map(|event| (slot_of(&event.key), event)).collect();
+        // The sort is stable, so a key that expires and is set in one entry keeps that order.
+        events.sort_by(|(slot, event), (other_slot, other)| {
+            (event.version.index, slot, &event.key).cmp(&(other.version.index, other_slot, &other.key))
+        });
+        let (first_slot, mut seen) = self.position.within.unwrap_or_default();
+        let start = (self.position.index, first_slot);
+        events.retain(|(slot, event)| {
+            let place = (event.version.index, *slot);
+            let is_seen = place == start && seen > 0;
+            seen -= u64::from(is_seen);
+            place >= start && !is_seen && contains(self.slots, *slot)
+        });
+        (self.events, self.next) = (events.into(), next);
+        self.advance();
+    }
+
+    fn pop(&mut self) -> Option<Event> {
+        let (slot, event) = self.events.pop_front()?;
+        let before = self.position.within.filter(|(last, _)| *last == slot).map_or(0, |(_, count)| count);
+        self.position.within = Some((slot, before + 1));
+        self.advance();
+        Some(event)
+    }
+
+    /// Moves the position to the entry of the next event.
+    fn advance(&mut self) {
+        let index = self.events.front().map_or(self.next, |(_, event)| event.version.index);
+        if index > self.position.index {
+            (self.position.index, self.position.within) = (index, None);
+        }
+    }
+}
+
+impl Watcher {
+    /// Watches for changes from when it [is established](Self::is_established).
+    pub fn new(pattern: Pattern) -> Self {
+        let start = Position { history: HistoryId(0), index: LogIndex::ZERO, within: None };
+        let cursor = Cursor::new(slots_of(&pattern), start);
+        Self::with_cursors(pattern, None, vec![cursor])
+    }
+
+    /// Continues a watch after the events that `token` covers.
+    ///
+    /// # Errors
+    /// [`TaskError::OtherPattern`] if the token is from a watch of other keys.
+    pub fn resume(pattern: Pattern, token: &ResumeToken) -> Result<Self, TaskError> {
+        let ends = token.parts.first().zip(token.parts.last());
+        let slots = ends.map(|((low, _), (high, _))| SlotRange { first: low.first, last: high.last });
+        if token.pattern != fingerprint(&pattern) || slots != Some(slots_of(&pattern)) {
+            return Err(TaskError::OtherPattern);
+        }
+        let cursors = token.parts.iter().map(|(slots, position)| Cursor::new(*slots, *position)).collect();
+        Ok(Self::with_cursors(pattern, Some(token.cluster), cursors))
+    }
+
+    fn with_cursors(pattern: Pattern, cluster: Option<ClusterId>, cursors: Vec<Cursor>) -> Self {
+        let slots = slots_of(&pattern);
+        Self {
+            pattern,
+            wait_ms: if slots.first == slots.last { WAIT_ONE_MS } else { WAIT_ALL_MS },
+            cluster,
+            idle: (0..cursors.len()).collect(),
+            ready: VecDeque::new(),
+            unanswered: cursors.len(),
+            cursors,
+            is_resumed: cluster.is_some(),
+            retry_at: None,
+            last_error: None,
+            error: None,
+        }
+    }
+
+    /// Takes the next request to submit.
+    pub fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
+        self.retry_at = self.retry_at.filter(|at| now < *at);
+        if *self.cluster.get_or_insert(map.cluster) != map.cluster {
+            self.error = Some(TaskError::OtherCluster);
+        }
+        if self.error.is_some() || self.retry_at.is_some() {
+            return None;
+        }
+        let index = *self.idle.front()?;
+        let cursor = &mut self.cursors[index];
+        // A token can be newer than the map. The partition then refuses these wider slots, which updates the map.
+        let partition = map.partition_of(cursor.slots.first)?;
+        let from = (cursor.is_answered || self.is_resumed).then_some(cursor.position.index);
+        if from.is_none() {
+            cursor.position.history = partition.history;
+        }
+        let query = Query::Watch {
+            slots: partition.slots(),
+            history: cursor.position.history,
+            pattern: self.pattern.clone(),
+            from,
+            wait_ms: if cursor.is_answered { self.wait_ms } else { 0 },
+        };
+        if let Some(slots) = split_above(&mut cursor.slots, partition.last) {
+            let rest = Cursor { slots, ..cursor.clone() };
+            self.unanswered += usize::from(!rest.is_answered);
+            self.idle.push_back(self.cursors.len());
+            self.cursors.push(rest);
+        }
+        self.idle.pop_front();
+        Some((index as Tag, Request::Query(query)))
+    }
+
+    /// Takes the outcome of a request.
+    pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
+        if self.error.is_some() {
+            return;
+        }
+        let index = tag as usize;
+        let cursor = &mut self.cursors[index];
+        match outcome {
+            Ok(Answer::Response(Response::Changes { next, events })) => {
+                self.unanswered -= usize::from(!core::mem::replace(&mut cursor.is_answered, true));
+                self.last_error = None;
+                cursor.fill(next, events);
+                if cursor.events.is_empty() {
+                    self.idle.push_back(index)
+                } else {
+                    self.ready.push_back(index)
+                }
+            }
+            // Nothing is lost before the watch has begun: the map had an old history.
+            Ok(Answer::Response(Response::HistoryLost)) if !cursor.is_answered && !self.is_resumed => {
+                self.retry(index, now);
+            }
+            Ok(Answer::Response(Response::HistoryLost)) => self.error = Some(TaskError::HistoryLost),
+            Ok(Answer::Response(Response::TooManyWatchers)) => self.error = Some(TaskError::TooManyWatchers),
+            Ok(_) => self.error = Some(TaskError::unexpected_answer()),
+            Err(Error::Usage(Usage::NoPartition { .. })) => self.idle.push_back(index),
+            Err(error) if is_transient(&error) => {
+                self.last_error = Some(error);
+                self.retry(index, now);
+            }
+            Err(error) => self.error = Some(error.into()),
+        }
+    }
+
+    /// When [`poll_request`](Self::poll_request) has more to do, unless an outcome arrives first.
+    pub const fn poll_timeout(&self) -> Option<Instant> {
+        self.retry_at
+    }
+
+    /// Takes the next event. A new watch has none before it is established.
+    ///
+    /// # Errors
+    /// If the watch has ended, after the events that it had received.
+    pub fn poll_event(&mut self) -> Result<Option<Event>, TaskError> {
+        let Some(&index) = self.ready.front().filter(|_| self.has_position()) else {
+            return self.error.clone().map_or(Ok(None), Err);
+        };
+        let cursor = &mut self.cursors[index];
+        let event = cursor.pop();
+        if cursor.events.is_empty() {
+            self.ready.pop_front();
+            self.idle.push_back(index);
+        }
+        Ok(event)
+    }
+
+    /// Whether every partition has answered. A read that starts now and the events together miss no change.
+    pub const fn is_established(&self) -> bool {
+        self.unanswered == 0
+    }
+
+    /// The position after the events that were handed out. A new watch has none before it is established.
+    pub fn resume_token(&self) -> Option<ResumeToken> {
+        let cluster = self.cluster.filter(|_| self.has_position())?;
+        let mut parts: Vec<_> = self.cursors.iter().map(|cursor| (cursor.slots, cursor.position)).collect();
+        parts.sort_unstable_by_key(|(slots, _)| slots.first);
+        Some(ResumeToken { cluster, pattern: fingerprint(&self.pattern), parts })
+    }
+
+    /// Why the watch has ended, if it has. Events may remain to be taken.
+    pub const fn error(&self) -> Option<&TaskError> {
+        self.error.as_ref()
+    }
+
+    /// The transient error of the latest outcome, for a driver that gives up waiting.
+    pub const fn last_error(&self) -> Option<&Error> {
+        self.last_error.as_ref()
+    }
+
+    const fn has_position(&self) -> bool {
+        self.is_resumed || self.is_established()
+    }
+
+    fn retry(&mut self, index: usize, now: Instant) {
+        self.idle.push_back(index);
+        self.retry_at.get_or_insert(now + RETRY_PAUSE);
+    }
+}
