@@ -1,11 +1,7 @@
 //! The blocking driver: one UDP socket (per address family that is used) and one event queue per connection.
 
-mod answer;
+pub(crate) mod answer;
 mod driver;
-mod names;
-mod options;
-mod send_errors;
-mod socket;
 #[cfg(test)]
 mod tests;
 
@@ -23,16 +19,15 @@ use haystack_wire::message::client::{Expect, Versioned};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
 
-use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, Stats};
+use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, Stats, data};
 use crate::error::{Error, Ticket};
+use crate::event_loop::EventLoop;
+use crate::options::Options;
 use driver::{Driver, KEEPER_PAUSE};
 
 pub use answer::{CasOutcome, Deleted, Page, Resolved, StaleRead};
-pub use haystack_wire::address::DEFAULT_PORT;
-pub use options::Options;
-pub use send_errors::SendErrors;
 
-/// A connection to a cluster, for one thread at a time.
+/// A connection to a cluster, for one thread at a time. [`Client`](crate::Client) can be shared, and has more operations.
 ///
 /// Every call returns within [`Options::timeout`]. Each [`Error`] states whether the operation may have been applied.
 /// If a write returns [`Error::Unknown`], determine its outcome with [`resolve`](Self::resolve).
@@ -125,7 +120,8 @@ impl Connection {
     fn with_id(id: fn([u8; 16]) -> NodeId, options: Options) -> Result<Self, Error> {
         let send_errors = options.send_errors.clone();
         let (timeout, config, names) = options.resolve()?;
-        Self::start(Driver::new(id, config, timeout, names, send_errors)?)
+        let most = config.limits.operations;
+        Self::start(Driver::new(EventLoop::new(id, config, names, send_errors)?, timeout, most))
     }
 
     fn start(driver: Driver) -> Result<Self, Error> {
@@ -291,6 +287,22 @@ impl Connection {
         self.driver().completion(wait)
     }
 
+    /// Like [`submit`](Self::submit), for a request of feature level 3.
+    ///
+    /// # Errors
+    /// As [`submit`](Self::submit).
+    pub fn submit_data(&mut self, request: data::Request) -> Result<OpId, Error> {
+        self.driver().submit_data(request)
+    }
+
+    /// Like [`completion`](Self::completion), for a request started by [`submit_data`](Self::submit_data).
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the socket fails.
+    pub fn data_completion(&mut self, wait: Duration) -> Result<Option<data::Completion>, Error> {
+        self.driver().data_completion(wait)
+    }
+
     /// Executes operations concurrently, up to the configured limits, and returns their results in input order. They
     /// are sent in batches but applied independently and in *any* order.
     ///
@@ -310,12 +322,12 @@ impl Connection {
 
     /// Returns the IDs and addresses of the connected nodes.
     pub fn connected(&self) -> Vec<(NodeId, SocketAddr)> {
-        self.look().client.connected().collect()
+        self.look().io.client.connected().collect()
     }
 
     /// Returns the resolved configured addresses, plus those targeted by admin requests.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.look().client.addresses().to_vec()
+        self.look().io.client.addresses().to_vec()
     }
 
     /// The clusters that this connection sees running under one name, if there are several.
@@ -323,17 +335,17 @@ impl Connection {
     /// If the configured addresses lead to more than one, operations [fail](Error::is_cluster_conflict). If the second
     /// cluster only appeared later, at an address of the first, they continue on the first and only this method reports it.
     pub fn cluster_conflict(&self) -> Option<crate::ClusterConflict> {
-        self.look().client.cluster_conflict()
+        self.look().io.client.cluster_conflict()
     }
 
     /// Returns the client's counters.
     pub fn stats(&self) -> Stats {
-        *self.look().client.stats()
+        *self.look().io.client.stats()
     }
 
     /// Returns the transport's counters.
     pub fn link_stats(&self) -> LinkStats {
-        self.look().client.link_stats().clone()
+        self.look().io.client.link_stats().clone()
     }
 
     /// The driver, for a call.
@@ -380,6 +392,6 @@ fn keep(shared: &Shared) {
     }
 }
 
-fn own(bytes: impl AsRef<[u8]>) -> Bytes {
+pub(crate) fn own(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
 }

@@ -1,25 +1,26 @@
 //! Client library for stormy-haystack, a partitioned, replicated, linearizable key-value store.
 //!
-//! It has two layers:
-//! - [`Connection`] is for applications: blocking calls with timeouts, and pipelining, over a UDP socket.
+//! - [`Client`] is the handle for applications. It is async, can be cloned and shared, and has all operations:
+//!   expiry, counters, transactions, listings, watches and locks. [`BlockingClient`] is its blocking form.
+//! - [`Connection`] runs single-key operations and pipelines on the calling thread.
 //! - [`core::Client`] is the underlying sans-IO state machine, for custom drivers and simulations.
 //!
 //! # Guarantees
 //!
 //! An acknowledged write is applied exactly once, regardless of retries and leader changes. If the outcome is unknown,
-//! the call returns [`Error::Unknown`], and [`Connection::resolve`] can determine it. A failure is reported as definite
-//! only if nothing can have been applied; see the table in [`Error`].
+//! the error has a [`Ticket`], with which [`Client::resolve`] or [`Connection::resolve`] can determine it. A failure is
+//! reported as definite only if nothing can have been applied; see the table in [`Error`].
 //!
 //! ```no_run
 //! // Needs a running cluster, for instance `haystackd dev`.
-//! # fn main() -> Result<(), haystack_client::Error> {
-//! use haystack_client::{Connection, Operation, Options};
+//! # async fn run() -> Result<(), haystack_client::ClientError> {
+//! use haystack_client::{Client, LockOptions, Op, Options, Txn};
 //!
-//! let mut connection = Connection::connect(Options::new(["127.0.0.1:7400"]))?;
-//! let lines = (0..10_000).map(|n| Operation::put(format!("line-{n}"), n.to_string()));
-//! for outcome in connection.pipeline(lines)? {
-//!     outcome?;
-//! }
+//! let client = Client::connect(Options::new(["127.0.0.1:7400"])).await?;
+//! let lock = client.lock("locks/report", LockOptions::new()).await?;
+//! let outcome = client.txn(Txn::new().when(lock.fence()).then(Op::put("report", "done"))).await?;
+//! println!("written while holding the lock: {}", outcome.succeeded);
+//! lock.release().await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -28,14 +29,25 @@ mod blocking;
 mod conflict;
 pub mod core;
 mod error;
+mod event_loop;
+mod handle;
+mod options;
+mod platform;
+mod send_errors;
 
-pub use blocking::{
-    CasOutcome, Connection, DEFAULT_PORT, Deleted, Options, Page, Resolved, SendErrors, StaleRead,
-};
+pub use blocking::{CasOutcome, Connection, Deleted, Page, Resolved, StaleRead};
 pub use conflict::ClusterConflict;
 pub use core::{AdminTarget, Answer, Completion, Limits, OpId, Operation, Timeouts};
 pub use error::{Error, Ticket, Usage, Wait};
+pub use handle::{
+    BlockingClient, BlockingList, BlockingLockGuard, BlockingWatch, Client, ClientError, Condition, Entry,
+    Event, EventKind, Invalid, InvalidToken, List, ListOptions, LockGuard, LockOptions, Op, OpResult, Record,
+    Resolution, ResumeToken, Ttl, Txn, TxnOutcome, Watch, WatchOptions,
+};
+pub use options::Options;
+pub use send_errors::SendErrors;
 
+pub use haystack_wire::address::DEFAULT_PORT;
 pub use haystack_wire::ids::{
     ClusterId, DEFAULT_CLUSTER_NAME, GroupId, LogIndex, NodeId, SessionId, Version,
 };

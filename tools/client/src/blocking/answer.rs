@@ -68,14 +68,14 @@ pub enum Resolved {
     Expired,
 }
 
-pub(super) fn read(answer: Answer) -> Result<Option<Versioned>, Error> {
+pub(crate) fn read(answer: Answer) -> Result<Option<Versioned>, Error> {
     match answer {
         Answer::Read { found, .. } => Ok(found),
         other => Err(unexpected(format!("{other:?}"))),
     }
 }
 
-pub(super) fn stale(answer: Answer) -> Result<StaleRead, Error> {
+pub(crate) fn stale(answer: Answer) -> Result<StaleRead, Error> {
     match answer {
         Answer::Read { at, found } => Ok(StaleRead { view: None, at, age_ms: 0, found }),
         Answer::Stale { view, at, age_ms, found } => Ok(StaleRead { view: Some(view), at, age_ms, found }),
@@ -83,21 +83,21 @@ pub(super) fn stale(answer: Answer) -> Result<StaleRead, Error> {
     }
 }
 
-pub(super) fn written(answer: Answer) -> Result<Version, Error> {
+pub(crate) fn written(answer: Answer) -> Result<Version, Error> {
     match answer {
         Answer::Applied { at, effect: Effect::Written } => Ok(at),
         other => Err(unexpected(format!("{other:?}"))),
     }
 }
 
-pub(super) fn deleted(answer: Answer) -> Result<Deleted, Error> {
+pub(crate) fn deleted(answer: Answer) -> Result<Deleted, Error> {
     match answer {
         Answer::Applied { at, effect: Effect::Deleted { previous } } => Ok(Deleted { at, previous }),
         other => Err(unexpected(format!("{other:?}"))),
     }
 }
 
-pub(super) fn compared(answer: Answer) -> Result<CasOutcome, Error> {
+pub(crate) fn compared(answer: Answer) -> Result<CasOutcome, Error> {
     match answer {
         Answer::Applied { at, effect: Effect::Written } => Ok(CasOutcome::Written(at)),
         Answer::Applied { effect: Effect::Mismatch { actual }, .. } => Ok(CasOutcome::Mismatch { actual }),
@@ -105,21 +105,21 @@ pub(super) fn compared(answer: Answer) -> Result<CasOutcome, Error> {
     }
 }
 
-pub(super) fn page(answer: Answer) -> Result<Page, Error> {
+pub(crate) fn page(answer: Answer) -> Result<Page, Error> {
     match answer {
         Answer::Page { at, pairs, more } => Ok(Page { at, pairs, more }),
         other => Err(unexpected(format!("{other:?}"))),
     }
 }
 
-pub(super) fn admin(answer: Answer) -> Result<AdminReply, Error> {
+pub(crate) fn admin(answer: Answer) -> Result<AdminReply, Error> {
     match answer {
         Answer::Admin(reply) => Ok(*reply),
         other => Err(unexpected(format!("{other:?}"))),
     }
 }
 
-pub(super) fn resolved(answer: Answer) -> Result<Resolved, Error> {
+pub(crate) fn resolved(answer: Answer) -> Result<Resolved, Error> {
     match answer {
         Answer::Applied { at, effect } => Ok(Resolved::Applied { at, effect }),
         Answer::NeverApplies => Ok(Resolved::NeverApplies),
@@ -129,6 +129,6 @@ pub(super) fn resolved(answer: Answer) -> Result<Resolved, Error> {
 }
 
 /// A daemon that answers something else than it was asked breaks the protocol: nothing it says can be relied on.
-pub(super) fn unexpected(said: String) -> Error {
+pub(crate) fn unexpected(said: String) -> Error {
     Error::Protocol(said)
 }

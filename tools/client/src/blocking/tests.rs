@@ -16,11 +16,12 @@ use haystack_wire::message::client::{Expect, Reply, RequestBody};
 use haystack_wire::message::{ClientMessage, ServerMessage};
 use haystack_wire::rng::Rng;
 
-use super::driver::{Clock, Driver};
+use super::driver::Driver;
 use super::{CasOutcome, Connection, Options, Resolved};
 use crate::core::tests::cluster::Cluster;
 use crate::core::{AdminTarget, Answer, Operation};
 use crate::error::{Error, Ticket, Wait};
+use crate::event_loop::{Clock, EventLoop};
 use haystack_wire::message::admin::AdminRequest;
 
 /// A daemon in a thread of its own, which ends with it.
@@ -138,14 +139,17 @@ fn daemons_that_have_all_moved_are_found_by_their_name() {
     let first = start();
     let options = Options::new(["store.example"]).cluster("test").timeout(Duration::from_secs(20));
     let (timeout, config, names) = options.resolve_by(|_| Ok(PLACE.lock().unwrap().clone())).unwrap();
-    let mut connection =
-        Connection::start(Driver::new(NodeId, config, timeout, names, crate::SendErrors::default()).unwrap())
-            .unwrap();
+    let mut connection = Connection::start(Driver::new(
+        EventLoop::new(NodeId, config, names, crate::SendErrors::default()).unwrap(),
+        timeout,
+        16,
+    ))
+    .unwrap();
     assert_eq!(connection.get("a"), Ok(None));
     drop(first);
     let _second = start();
     // Long after the first look.
-    connection.driver().names.next = Instant::ZERO;
+    connection.driver().io.names.next = Instant::ZERO;
     assert_eq!(connection.get("a"), Ok(None));
 }
 

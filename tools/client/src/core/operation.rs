@@ -73,7 +73,7 @@ impl Operation {
     }
 
     /// Bytes of keys and values that it holds.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let more = match self {
             Self::Write(Write::Put { value, .. }) => value.len(),
             Self::Write(Write::Cas { expect, value, .. }) => {

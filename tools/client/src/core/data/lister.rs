@@ -165,7 +165,8 @@ impl Lister {
         self.error.is_none() && !self.is_waiting() && self.heads.is_empty()
     }
 
-    fn is_waiting(&self) -> bool {
+    /// Whether a page must arrive before the next entry.
+    pub fn is_waiting(&self) -> bool {
         self.in_flight > 0 || !self.empty.is_empty()
     }
 

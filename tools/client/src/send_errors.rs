@@ -4,9 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use haystack_socket::send_error_hint;
-
 use crate::error::Error;
+use crate::platform::send_error_hint;
 
 /// The latest datagram that this host refused to send, for example because of a firewall rule or a missing route.
 ///
@@ -30,7 +29,7 @@ impl SendErrors {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn record(&self, to: SocketAddr, error: &io::Error) {
+    pub(crate) fn record(&self, to: SocketAddr, error: &io::Error) {
         let reason = format!("{error} for {to}; {}", send_error_hint(error));
         let error = Error::Io { doing: "sending a datagram", kind: error.kind(), reason };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);

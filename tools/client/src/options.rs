@@ -5,10 +5,10 @@ use std::time::Duration;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 
-use super::names::{self, Lookup, Names};
-use super::send_errors::SendErrors;
 use crate::core::{Config, Limits, Timeouts};
 use crate::error::Error;
+use crate::event_loop::names::{self, Lookup, Names};
+use crate::send_errors::SendErrors;
 
 /// Time limit of a call if it is not told otherwise: 5 s, several times what a change of leaders takes.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ pub struct Options {
     timeout: Duration,
     limits: Limits,
     timeouts: Timeouts,
-    pub(super) send_errors: SendErrors,
+    pub(crate) send_errors: SendErrors,
 }
 
 impl Options {
@@ -99,11 +99,11 @@ impl Options {
     }
 
     /// Looks the names up. One that has no address is an error only if none has.
-    pub(super) fn resolve(self) -> Result<(Duration, Config, Names), Error> {
+    pub(crate) fn resolve(self) -> Result<(Duration, Config, Names), Error> {
         self.resolve_by(names::on_this_host)
     }
 
-    pub(super) fn resolve_by(self, lookup: Lookup) -> Result<(Duration, Config, Names), Error> {
+    pub(crate) fn resolve_by(self, lookup: Lookup) -> Result<(Duration, Config, Names), Error> {
         let names = Names::look_up(self.addresses, lookup)?;
         let mut config = Config::new(names.addresses());
         config.network = NetworkId::of_cluster(&self.cluster);

@@ -16,7 +16,7 @@ use crate::error::{Error, Usage};
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Looks up the addresses of a name with its port.
-pub(super) type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
+pub(crate) type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// An address as it was given, and what it stood for when that was last known.
 #[derive(Clone, Debug)]
@@ -27,17 +27,17 @@ struct Name {
 
 /// All of them.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(crate) struct Names {
     all: Vec<Name>,
     lookup: Lookup,
     /// Not looked up again before.
-    pub(super) next: Instant,
+    pub(crate) next: Instant,
     under_way: Option<Receiver<Vec<Name>>>,
 }
 
 impl Names {
     /// Looks all up. One that has no address is an error only if none has.
-    pub(super) fn look_up(texts: Vec<String>, lookup: Lookup) -> Result<Self, Error> {
+    pub(crate) fn look_up(texts: Vec<String>, lookup: Lookup) -> Result<Self, Error> {
         let mut failure = Error::from(Usage::NoAddress);
         let mut all = Vec::new();
         for text in texts {
@@ -53,12 +53,12 @@ impl Names {
     }
 
     /// What they stand for, as far as is known.
-    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.all.iter().flat_map(|name| name.known.iter().copied()).collect()
     }
 
     /// Begins to look again if the last time is long enough ago: in a thread, as a name server may take its time.
-    pub(super) fn look_again(&mut self, now: Instant) {
+    pub(crate) fn look_again(&mut self, now: Instant) {
         let may_change = |name: &Name| !matches!(name.text.parse(), Ok(Address::Ip(_)));
         if self.under_way.is_some() || now < self.next || !self.all.iter().any(may_change) {
             return;
@@ -83,7 +83,7 @@ impl Names {
     }
 
     /// What they stood for and what they stand for now, once after each look.
-    pub(super) fn news(&mut self) -> Option<(Vec<SocketAddr>, Vec<SocketAddr>)> {
+    pub(crate) fn news(&mut self) -> Option<(Vec<SocketAddr>, Vec<SocketAddr>)> {
         match self.under_way.as_ref()?.try_recv() {
             Ok(all) => {
                 let before = self.addresses();
@@ -100,7 +100,7 @@ impl Names {
 }
 
 /// Looks up an address as people write it, on this host.
-pub(super) fn on_this_host(name: &str) -> io::Result<Vec<SocketAddr>> {
+pub(crate) fn on_this_host(name: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = name.trim_matches(['[', ']']).parse() {
         return Ok(vec![SocketAddr::new(ip, DEFAULT_PORT)]);
     }

@@ -4,13 +4,13 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use haystack_socket::{Socket, is_family_unsupported, is_mtu_probe_failure};
 use haystack_wire::Instant;
-use mio::{Events, Interest, Poll, Token};
+use mio::{Events, Interest, Poll, Token, Waker};
 
-use super::send_errors::SendErrors;
 use crate::core::Client;
 use crate::error::Error;
+use crate::platform::{Socket, is_family_unsupported, is_mtu_probe_failure};
+use crate::send_errors::SendErrors;
 
 /// Longest datagram of UDP, in bytes.
 const DATAGRAM_MOST: usize = 65_536;
@@ -39,12 +39,18 @@ impl Sockets {
         let poll = Poll::new().map_err(|error| Error::io("opening the event queue", &error))?;
         Ok(Self {
             poll,
-            events: Events::with_capacity(FAMILIES),
+            events: Events::with_capacity(FAMILIES + 1),
             families: [None, None],
             out: Vec::new(),
             send_errors,
             inbound: vec![0; DATAGRAM_MOST],
         })
+    }
+
+    /// Lets other threads interrupt [`wait`](Self::wait). Call it at most once.
+    pub(super) fn waker(&self) -> Result<Waker, Error> {
+        Waker::new(self.poll.registry(), Token(FAMILIES))
+            .map_err(|error| Error::io("opening the event queue", &error))
     }
 
     /// Sends all that the client has to send. The links treat a datagram that the kernel refuses as lost.

@@ -1,0 +1,132 @@
+//! Connects the sans-IO client to sockets, a clock and name resolution. Both drivers run this loop.
+
+pub(crate) mod names;
+mod socket;
+
+use std::io;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::rng::Rng;
+
+use crate::core::{Client, Config};
+use crate::error::{Error, Wait};
+use crate::platform::monotonic_time;
+use crate::send_errors::SendErrors;
+use names::Names;
+use socket::Sockets;
+
+/// Longest wait for sessions to close: many round trips, but no noticeable delay when a program exits.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A sans-IO client with its I/O. Dropping it closes the sessions and links.
+pub(crate) struct EventLoop {
+    pub(crate) client: Client,
+    pub(crate) clock: Clock,
+    pub(crate) names: Names,
+    sockets: Sockets,
+}
+
+impl EventLoop {
+    /// `id` makes the client's ID from random bytes.
+    pub(crate) fn new(
+        id: fn([u8; 16]) -> NodeId,
+        config: Config,
+        names: Names,
+        send_errors: SendErrors,
+    ) -> Result<Self, Error> {
+        let clock = Clock::start();
+        let sockets = Sockets::new(send_errors)?;
+        let client = Client::with_id(id, config, clock.now(), seeded_rng()?)?;
+        Ok(Self { client, clock, names, sockets })
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.clock.now()
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.client.connected().next().is_some()
+    }
+
+    /// Whether waiting longer would not change the result of [`map`](Self::map).
+    pub(crate) fn has_map(&self) -> bool {
+        self.client.map().is_some() && !self.client.is_selecting()
+    }
+
+    /// The partition map, or why there is none.
+    pub(crate) fn map(&self) -> Result<&PartitionMap, Error> {
+        if let Some(conflict) = self.client.blocking_conflict() {
+            return Err(conflict.clone().into());
+        }
+        let wait = || if self.is_connected() { Wait::Map } else { Wait::Connection };
+        self.client.map().ok_or_else(|| Error::Unreachable(wait()))
+    }
+
+    /// Lets other threads interrupt [`turn`](Self::turn). Call it at most once.
+    pub(crate) fn waker(&self) -> Result<mio::Waker, Error> {
+        self.sockets.waker()
+    }
+
+    /// Sends the pending datagrams.
+    pub(crate) fn flush(&mut self) -> Result<(), Error> {
+        self.sockets.flush(&mut self.client, self.clock.now())
+    }
+
+    /// Sends the pending datagrams, waits for a datagram, a timer or `until`, and handles what is due.
+    pub(crate) fn turn(&mut self, until: Instant) -> Result<(), Error> {
+        self.flush()?;
+        let now = self.now();
+        let wake = self.client.poll_wakeup(now).map_or(until, |due| due.min(until));
+        self.sockets.wait(wake.saturating_since(now))?;
+        let now = self.now();
+        self.sockets.receive(&mut self.client, now)?;
+        if self.client.poll_timeout().is_some_and(|due| due <= now) {
+            self.client.handle_timeout(now);
+        }
+        if self.client.is_lost() {
+            self.names.look_again(now);
+        }
+        if let Some((before, after)) = self.names.news() {
+            self.client.move_addresses(now, &before, &after);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for EventLoop {
+    /// Without this, the daemons would keep the sessions and links for minutes.
+    fn drop(&mut self) {
+        let now = self.now();
+        let until = now + CLOSE_TIMEOUT;
+        self.client.close_sessions(now, until);
+        while self.client.closing() > 0 && self.now() < until && self.turn(until).is_ok() {}
+        self.client.close(self.now());
+        // If this fails, the daemons time the links out.
+        drop(self.flush());
+    }
+}
+
+/// A random number generator, seeded by the operating system.
+pub(crate) fn seeded_rng() -> Result<Rng, Error> {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed)
+        .map_err(|error| Error::io("generating random bytes", &io::Error::other(error.to_string())))?;
+    Ok(Rng::from_seed(seed))
+}
+
+/// Monotonic time since the client was created.
+#[derive(Clone, Copy)]
+pub(crate) struct Clock(Duration);
+
+impl Clock {
+    pub(crate) fn start() -> Self {
+        Self(monotonic_time())
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        Instant::ZERO + (monotonic_time() - self.0)
+    }
+}

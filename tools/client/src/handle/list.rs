@@ -1,0 +1,170 @@
+//! Listing and deleting by prefix.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use event_listener::EventListener;
+use futures_core::Stream;
+use haystack_wire::ids::Version;
+use haystack_wire::message::data::{Listed, OPERATIONS_MAX};
+use haystack_wire::slot::slot_of;
+
+use super::shared::Owned;
+use super::{Client, ClientError, Op, OpResult, own};
+use crate::core::data::Lister;
+
+/// Keys that `delete_prefix` collects before it deletes them, by count and by bytes. The latter also keeps each
+/// transaction below its size limit.
+const DELETE_KEYS_MAX: usize = 16 * OPERATIONS_MAX;
+const DELETE_BYTES_MAX: usize = 1024 * 1024;
+
+/// What [`Client::list_with`] returns.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct ListOptions {
+    prefix: Bytes,
+    after: Option<Bytes>,
+    values: bool,
+}
+
+impl ListOptions {
+    /// The keys that start with `prefix`, with their values.
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        Self { prefix: own(prefix), after: None, values: true }
+    }
+
+    /// Only keys after this one, for example to continue a listing that failed.
+    pub fn after(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.after = Some(own(key));
+        self
+    }
+
+    /// Leaves the values empty, which saves transferring them.
+    pub const fn keys_only(mut self) -> Self {
+        self.values = false;
+        self
+    }
+}
+
+/// A key of a listing. Key and value share the buffer of their page, so copy any that you keep for long.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The key.
+    pub key: Bytes,
+    /// The value; empty with [`ListOptions::keys_only`].
+    pub value: Bytes,
+    /// The version.
+    pub version: Version,
+    /// The remaining time to live when the page was read, or `None` if the key does not expire.
+    pub ttl: Option<Duration>,
+}
+
+/// A stream of entries in key order, from [`Client::list`]. It ends after the last entry or the first error.
+#[derive(Debug)]
+#[must_use = "a listing has no effect unless it is read"]
+pub struct List {
+    task: Owned<Lister>,
+    listener: Option<EventListener>,
+    has_ended: bool,
+}
+
+impl List {
+    /// The next entry. Dropping the future loses none.
+    pub async fn next(&mut self) -> Option<Result<Entry, ClientError>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl Stream for List {
+    type Item = Result<Entry, ClientError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.has_ended {
+            return Poll::Ready(None);
+        }
+        let mut needs_page = false;
+        let polled = this.task.poll_until(&mut this.listener, cx, |state| {
+            let was_waiting = state.machine.is_waiting();
+            let found = state.machine.poll_entry();
+            needs_page |= !was_waiting && state.machine.is_waiting();
+            match found {
+                Err(error) => Some(Err(error.into())),
+                Ok(None) if !state.machine.is_finished() => Some(Err(state.map_error.clone()?.into())),
+                Ok(found) => Some(Ok(found)),
+            }
+        });
+        if needs_page {
+            this.task.schedule();
+        }
+        let next = ready!(polled).transpose();
+        this.has_ended = !matches!(next, Some(Ok(_)));
+        let entry = |Listed { key, item }| Entry {
+            key,
+            value: item.value,
+            version: item.version,
+            ttl: item.ttl_ms.map(Duration::from_millis),
+        };
+        Poll::Ready(next.map(|listed| listed.map(entry)))
+    }
+}
+
+impl Client {
+    /// Lists the keys that start with `prefix` in key order, with their values. Pages are fetched as the stream is read.
+    ///
+    /// A listing is not a snapshot. It has every key that exists throughout, and no key twice. The timeout applies to
+    /// each page.
+    pub fn list(&self, prefix: impl AsRef<[u8]>) -> List {
+        self.list_with(ListOptions::prefix(prefix))
+    }
+
+    /// Like [`list`](Self::list), with options.
+    pub fn list_with(&self, options: ListOptions) -> List {
+        let lister = Lister::new(options.prefix, options.after, options.values);
+        let task = Owned::start(&self.shared, lister, self.timeout, None);
+        List { task, listener: None, has_ended: false }
+    }
+
+    /// Deletes the keys that start with `prefix`, and returns their number. It needs the rights to read and to write.
+    ///
+    /// This is not atomic: it lists the keys and deletes them in batches, each with its own timeout. A key that is
+    /// written meanwhile may remain.
+    ///
+    /// # Errors
+    /// After any error, even a definite one, some keys may have been deleted. Call it again to delete the rest.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, ClientError> {
+        let mut list = self.list_with(ListOptions::prefix(prefix).keys_only());
+        let (mut keys, mut bytes, mut deleted) = (Vec::new(), 0, 0);
+        while let Some(entry) = list.next().await {
+            let key = entry?.key;
+            bytes += key.len();
+            keys.push(key);
+            if keys.len() >= DELETE_KEYS_MAX || bytes >= DELETE_BYTES_MAX {
+                deleted += self.delete_keys(std::mem::take(&mut keys)).await?;
+                bytes = 0;
+            }
+        }
+        Ok(deleted + self.delete_keys(keys).await?)
+    }
+
+    /// Deletes keys partition by partition, so that no transaction takes locks.
+    async fn delete_keys(&self, keys: Vec<Bytes>) -> Result<u64, ClientError> {
+        let map = self.map().await?;
+        let mut keys: Vec<_> = keys.into_iter().map(|key| (map.group_of(slot_of(&key)), key)).collect();
+        keys.sort_by_key(|(group, _)| *group);
+        let mut deleted = 0;
+        for partition in keys.chunk_by(|a, b| a.0 == b.0) {
+            for batch in partition.chunks(OPERATIONS_MAX) {
+                let txn = batch.iter().map(|(_, key)| Op::delete(key)).collect();
+                let results = self.txn(txn).await?.results;
+                let existed = |result: &&OpResult| matches!(result, OpResult::Done { previous: Some(_) });
+                deleted += results.iter().filter(existed).count() as u64;
+            }
+        }
+        Ok(deleted)
+    }
+}

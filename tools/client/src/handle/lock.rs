@@ -1,0 +1,164 @@
+//! Named locks.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::shared::Owned;
+use super::{Client, ClientError, Condition, own};
+use crate::core::data::{Lease, LeaseState};
+use crate::error::{Error, Wait};
+use crate::event_loop::seeded_rng;
+
+const DEFAULT_TTL: Duration = Duration::from_secs(15);
+
+/// How [`Client::lock`] acquires and holds a lock. By default it waits without limit, and the time to live is 15 s.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct LockOptions {
+    ttl: Duration,
+    wait: Option<Duration>,
+    label: String,
+}
+
+impl Default for LockOptions {
+    fn default() -> Self {
+        Self { ttl: DEFAULT_TTL, wait: None, label: format!("pid {}", std::process::id()) }
+    }
+}
+
+impl LockOptions {
+    /// The defaults.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets how long the lock outlives a dead or disconnected holder: at least 100 ms. It is renewed after each third of
+    /// this time, so it needs a few seconds to survive a failover.
+    pub const fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
+        self
+    }
+
+    /// Gives up with [`ClientError::LockTimeout`] after this time. Zero means [`no_wait`](Self::no_wait).
+    pub const fn wait(mut self, limit: Duration) -> Self {
+        self.wait = Some(limit);
+        self
+    }
+
+    /// Fails with [`ClientError::LockHeld`] if another client holds the lock.
+    pub const fn no_wait(self) -> Self {
+        self.wait(Duration::ZERO)
+    }
+
+    /// Names the holder; the default is the process ID. The lock's key holds this label, a space and a random suffix.
+    pub fn label(mut self, label: impl Into<String>) -> Self {
+        self.label = label.into();
+        self
+    }
+}
+
+/// A held lock, which is renewed in the background. Dropping the guard releases the lock without waiting.
+///
+/// A holder can lose its lock at any moment, for example while its process is paused. Protect writes to the store with
+/// [`fence`](Self::fence), and writes to other systems with the [`fencing_token`](Self::fencing_token).
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct LockGuard {
+    task: Owned<Lease>,
+    fencing_token: u64,
+    fence: Condition,
+}
+
+impl LockGuard {
+    /// A number that is greater than that of every earlier holder of this lock, unless a forced recovery lost data.
+    pub const fn fencing_token(&self) -> u64 {
+        self.fencing_token
+    }
+
+    /// A condition that holds only while this guard has the lock. A [transaction](super::Txn::when) with it cannot
+    /// overlap with another holder.
+    pub fn fence(&self) -> Condition {
+        self.fence.clone()
+    }
+
+    /// Whether the lock is still held. Once false, it stays false.
+    pub fn is_held(&self) -> bool {
+        self.task.with(|state| matches!(state.machine.state(self.task.now()), LeaseState::Held { .. }))
+    }
+
+    /// Completes when the lock is lost. If renewals fail, that is shortly before the lock expires. If another client
+    /// changes or deletes the key, the next renewal finds out.
+    pub async fn lost(&self) {
+        let lost = self.task.until(|state| match state.machine.state(self.task.now()) {
+            LeaseState::Held { .. } => None,
+            _ => Some(Ok(())),
+        });
+        // Without its thread, the client cannot renew the lock either.
+        drop(lost.await);
+    }
+
+    /// Releases the lock and waits until that is done.
+    ///
+    /// # Errors
+    /// [`ClientError::LockLost`] if the lock had been lost. After any other error, the lock expires by itself.
+    pub async fn release(self) -> Result<(), ClientError> {
+        if !self.is_held() {
+            return Err(ClientError::LockLost);
+        }
+        self.task.with(|state| state.machine.release());
+        self.task.schedule();
+        let released = self.task.until(|state| match state.machine.state(self.task.now()) {
+            LeaseState::Releasing => Some(Err(state.map_error.clone()?.into())),
+            LeaseState::Failed(error) => Some(Err(error.into())),
+            _ => Some(Ok(())),
+        });
+        released.await
+    }
+}
+
+impl Client {
+    /// Acquires the lock `name`, which is an ordinary key with a time to live. It needs the rights to read and to write.
+    ///
+    /// Waiters watch the key and are not served in order. Locks are not reentrant. Dropping the future gives up, and
+    /// releases the lock if it was just acquired.
+    ///
+    /// # Errors
+    /// [`ClientError::LockHeld`] or [`ClientError::LockTimeout`] if the options limit the wait. Otherwise it waits
+    /// through outages, provided that it reached the cluster within the timeout.
+    pub async fn lock(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<LockGuard, ClientError> {
+        let name = own(name);
+        let owner =
+            Bytes::from(format!("{} {:032x}", options.label, u128::from_le_bytes(seeded_rng()?.bytes())));
+        let fence = Condition::value(&name, &owner);
+        let waits = options.wait != Some(Duration::ZERO);
+        let lease = Lease::new(name, owner, options.ttl, waits)?;
+        let deadline = options
+            .wait
+            .map(|limit| if waits { self.shared.clock.now() + limit } else { self.task_deadline() });
+        let task = Owned::start(&self.shared, lease, self.timeout, deadline);
+        let acquired = task.until(|state| {
+            let now = task.now();
+            let error = match state.machine.state(now) {
+                LeaseState::Held { fencing_token, .. } => return Some(Ok(fencing_token)),
+                LeaseState::Taken { owner } => ClientError::LockHeld { owner },
+                LeaseState::Failed(error) => error.into(),
+                LeaseState::Acquiring if deadline.is_none_or(|deadline| now < deadline) => {
+                    state.map_error.clone()?.into()
+                }
+                LeaseState::Acquiring => {
+                    match (state.map_error.as_ref().or(state.machine.last_error()), options.wait) {
+                        // The lease settles an acquisition of unknown outcome itself.
+                        (Some(error), _) if error.ticket().is_none() => error.clone().into(),
+                        (None, Some(waited)) if waits => ClientError::LockTimeout { waited },
+                        _ => Error::Timeout(Wait::Daemon).into(),
+                    }
+                }
+                _ => ClientError::LockLost,
+            };
+            Some(Err(error))
+        });
+        let fencing_token = acquired.await?;
+        Ok(LockGuard { task, fencing_token, fence })
+    }
+}

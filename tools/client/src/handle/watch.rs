@@ -1,0 +1,183 @@
+//! Watches.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use event_listener::EventListener;
+use futures_core::Stream;
+use haystack_wire::ids::Version;
+use haystack_wire::message::data::{self as wire, Pattern};
+
+use super::shared::Owned;
+use super::{Client, ClientError, ResumeToken, own};
+use crate::core::data::Watcher;
+use crate::error::{Error, Wait};
+
+/// What [`Client::watch_with`] watches, and from where.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct WatchOptions {
+    pattern: Pattern,
+    resume: Option<ResumeToken>,
+}
+
+impl WatchOptions {
+    /// One key.
+    pub fn key(key: impl AsRef<[u8]>) -> Self {
+        Self { pattern: Pattern::Key(own(key)), resume: None }
+    }
+
+    /// All keys that start with `prefix`.
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        Self { pattern: Pattern::Prefix(own(prefix)), resume: None }
+    }
+
+    /// Continues an earlier watch of the same keys from its [`Watch::resume_token`]. The cluster keeps changes for up to
+    /// 5 minutes.
+    pub fn resume(mut self, token: ResumeToken) -> Self {
+        self.resume = Some(token);
+        self
+    }
+}
+
+/// A change of a watched key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Event {
+    /// The key.
+    pub key: Bytes,
+    /// The position of the change, which is the version of a value that it set.
+    pub version: Version,
+    /// What happened.
+    pub kind: EventKind,
+}
+
+/// What happened to a key. A change of only its time to live is not an event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EventKind {
+    /// It was set to this value.
+    Put(Bytes),
+    /// It was deleted.
+    Deleted,
+    /// Its time to live ended.
+    Expired,
+}
+
+impl Event {
+    /// The new value, or `None` if the key is gone.
+    pub const fn value(&self) -> Option<&Bytes> {
+        match &self.kind {
+            EventKind::Put(value) => Some(value),
+            EventKind::Deleted | EventKind::Expired => None,
+        }
+    }
+
+    fn new(event: wire::Event) -> Self {
+        let kind = match event.kind {
+            wire::EventKind::Put(value) => EventKind::Put(value),
+            wire::EventKind::Deleted => EventKind::Deleted,
+            wire::EventKind::Expired => EventKind::Expired,
+        };
+        Self { key: event.key, version: event.version, kind }
+    }
+}
+
+/// A stream of changes, from [`Client::watch`]. It has every change once, in order per key.
+///
+/// It waits through failovers and outages, and ends only after an error. It buffers one batch per partition: a reader
+/// that falls too far behind gets [`ClientError::HistoryLost`], never a silent gap.
+#[derive(Debug)]
+#[must_use = "dropping a watch ends it"]
+pub struct Watch {
+    task: Owned<Watcher>,
+    listener: Option<EventListener>,
+    has_ended: bool,
+}
+
+impl Watch {
+    /// The next change. Dropping the future loses none.
+    pub async fn next(&mut self) -> Option<Result<Event, ClientError>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    /// The position just after the events that were returned, for [`WatchOptions::resume`].
+    pub fn resume_token(&self) -> ResumeToken {
+        self.task.with(|state| state.machine.resume_token()).expect("the watch was established")
+    }
+
+    /// Like [`next`](Self::next), but repeats the final error.
+    pub(super) async fn next_event(&mut self) -> Result<Event, ClientError> {
+        poll_fn(|cx| self.poll_event(cx)).await
+    }
+
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, ClientError>> {
+        let polled = self.task.poll_until(&mut self.listener, cx, |state| {
+            state.machine.poll_event().map_err(ClientError::from).transpose()
+        });
+        let event = ready!(polled)?;
+        self.task.schedule();
+        Poll::Ready(Ok(Event::new(event)))
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Event, ClientError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.has_ended {
+            return Poll::Ready(None);
+        }
+        let next = ready!(this.poll_event(cx));
+        this.has_ended = next.is_err();
+        Poll::Ready(Some(next))
+    }
+}
+
+impl Client {
+    /// Watches a key. The stream has every change that is made after this call returns.
+    ///
+    /// To keep a copy, start the watch first, then read, then apply the events in order.
+    ///
+    /// # Errors
+    /// If the watch is refused, or is not established within the timeout.
+    pub async fn watch(&self, key: impl AsRef<[u8]>) -> Result<Watch, ClientError> {
+        self.watch_with(WatchOptions::key(key)).await
+    }
+
+    /// Like [`watch`](Self::watch), for all keys that start with `prefix`. Changes of different keys may arrive in any
+    /// order, even those of one transaction.
+    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, ClientError> {
+        self.watch_with(WatchOptions::prefix(prefix)).await
+    }
+
+    /// Like [`watch`](Self::watch), with options.
+    ///
+    /// # Errors
+    /// Also [`ClientError::HistoryLost`] if a resume token is too old.
+    pub async fn watch_with(&self, options: WatchOptions) -> Result<Watch, ClientError> {
+        let watcher = match &options.resume {
+            Some(token) => Watcher::resume(options.pattern, token)?,
+            None => Watcher::new(options.pattern),
+        };
+        let deadline = self.task_deadline();
+        let task = Owned::start(&self.shared, watcher, self.timeout, Some(deadline));
+        let established = task.until(|state| {
+            let watcher = &state.machine;
+            if watcher.is_established() {
+                return Some(Ok(()));
+            }
+            if let Some(error) = watcher.error() {
+                return Some(Err(error.clone().into()));
+            }
+            let timeout = || watcher.last_error().cloned().unwrap_or(Error::Timeout(Wait::Daemon));
+            let error = state.map_error.clone().or_else(|| (task.now() >= deadline).then(timeout))?;
+            Some(Err(error.into()))
+        });
+        established.await?;
+        Ok(Watch { task, listener: None, has_ended: false })
+    }
+}
