@@ -4,12 +4,15 @@
 //! contract.
 
 mod answers;
+mod calls;
 mod config;
+mod coordinator;
 pub mod data;
 mod dispatch;
 mod groups;
 mod operation;
 mod ops;
+mod participants;
 mod selection;
 mod servers;
 mod stats;
@@ -57,13 +60,14 @@ const MESSAGE_ROOM: usize = 256;
 ///
 /// There are four kinds of methods:
 /// - *getters*, which change nothing;
-/// - *commands*: [`submit`](Self::submit), [`submit_admin`](Self::submit_admin),
+/// - *commands*: [`submit`](Self::submit), [`submit_data`](Self::submit_data), [`submit_admin`](Self::submit_admin),
 ///   [`submit_maintenance`](Self::submit_maintenance), [`close_sessions`](Self::close_sessions), [`close`](Self::close);
 /// - *inputs*: [`handle_datagram`](Self::handle_datagram) for each datagram received, and
 ///   [`handle_timeout`](Self::handle_timeout) once [`poll_timeout`](Self::poll_timeout) is over, or at any other time:
 ///   spurious calls do nothing;
 /// - *outputs*: [`poll_transmit`](Self::poll_transmit) until it has no more datagram,
-///   [`poll_completion`](Self::poll_completion) until it has no more completion, then
+///   [`poll_completion`](Self::poll_completion) and [`poll_data_completion`](Self::poll_data_completion) until they have
+///   no more completion, then
 ///   [`poll_wakeup`](Self::poll_wakeup), to sleep.
 ///
 /// After any number of commands and inputs the driver drains the outputs once: operations submitted together then
@@ -94,10 +98,15 @@ pub struct Client {
     /// Operations that wait for a daemon or a map.
     parked: VecDeque<Key>,
     completions: VecDeque<Completion>,
+    data_completions: VecDeque<data::Completion>,
     /// Operations of the caller that are not handed back yet.
     held: usize,
     /// Sessions being closed.
     closing: usize,
+    /// `Finish` calls in flight.
+    finishing: usize,
+    /// Whether a watch was ever submitted. Without one, a change of leader needs no search for long polls.
+    has_watched: bool,
     /// Bytes of the caller's operations under way.
     held_bytes: usize,
     /// Candidates of a choice; kept for its memory.
@@ -159,8 +168,11 @@ impl Client {
             dialled: BTreeSet::new(),
             parked: VecDeque::new(),
             completions: VecDeque::new(),
+            data_completions: VecDeque::new(),
             held: 0,
             closing: 0,
+            finishing: 0,
+            has_watched: false,
             held_bytes: 0,
             scratch: Vec::new(),
             answer_time: AnswerTime::default(),
@@ -217,19 +229,6 @@ impl Client {
         let completion = self.completions.pop_oldest()?;
         self.held -= 1;
         Some(completion)
-    }
-
-    /// Begins an operation of feature level 3. It ends in [`poll_data_completion`](Self::poll_data_completion).
-    ///
-    /// # Errors
-    /// As for [`submit`](Self::submit). Call [`data::check`] first for the precise reason why a transaction is invalid.
-    pub fn submit_data(&mut self, _: Instant, _: data::Request, _: Instant) -> Result<OpId, Error> {
-        Err(Error::Refused(haystack_wire::message::client::Refusal::Malformed))
-    }
-
-    /// Takes the end of an operation that [`submit_data`](Self::submit_data) began.
-    pub fn poll_data_completion(&mut self) -> Option<data::Completion> {
-        None
     }
 
     /// Takes a datagram that arrived. Its bytes are decrypted in place.
@@ -293,9 +292,10 @@ impl Client {
         over.into_iter().for_each(|id| self.end_session(now, id, deadline));
     }
 
-    /// How many sessions are being closed, as far as is known.
+    /// How many sessions are being closed, and partitions told to unlock keys. A process should let this reach zero before it
+    /// exits; unlocking is given up 2 s after its transaction has ended.
     pub const fn closing(&self) -> usize {
-        self.closing
+        self.closing + self.finishing
     }
 
     /// Ends all links politely; the driver sends what that leaves to send. What is under way gets no answer any more.
@@ -328,7 +328,7 @@ impl Client {
 
     /// Whether an operation is under way that has not ended.
     pub fn is_awaiting(&self) -> bool {
-        self.held > self.completions.len()
+        self.held > self.completions.len() + self.data_completions.len()
     }
 
     /// The processes that answered a handshake, and where.
@@ -390,7 +390,9 @@ impl Client {
         self.held < limits.operations && (is_alone || self.held_bytes.saturating_add(bytes) <= limits.bytes)
     }
 
-    fn admit(&mut self, now: Instant, op: Op) -> Result<OpId, Error> {
+    /// Counts an operation of the caller against the limits, and gives it a place.
+    #[inline]
+    fn register(&mut self, op: Op) -> Result<Key, Error> {
         if !self.has_room_for(op.bytes) {
             self.stats.busy += 1;
             return Err(Error::Busy);
@@ -398,8 +400,12 @@ impl Client {
         self.held += 1;
         self.held_bytes += op.bytes;
         self.stats.submitted += 1;
+        Ok(self.ops.insert(op))
+    }
+
+    fn admit(&mut self, now: Instant, op: Op) -> Result<OpId, Error> {
         let is_late = op.deadline <= now;
-        let key = self.ops.insert(op);
+        let key = self.register(op)?;
         self.is_submitting = true;
         if is_late {
             self.expire(now, key)
@@ -435,6 +441,7 @@ impl Client {
         match op.state {
             State::Sent(since) => self.on_silence(now, key, since),
             State::Blocked(_) => self.on_blocked_too_long(now, key),
+            State::Waiting => {}
             State::Resting | State::Idle | State::Parked(_) | State::Queued => self.route_again(now, key),
         }
     }

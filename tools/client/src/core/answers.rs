@@ -2,14 +2,15 @@
 
 use haystack_wire::Instant;
 use haystack_wire::arena;
-use haystack_wire::ids::{Epoch, HistoryId, NodeId};
+use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::client::{Effect, Outcome, Refusal, Reply, RouteHint, Versioned};
 
+use super::calls::Data;
 use super::dispatch::partition_for;
 use super::operation::{Operation, Work};
-use super::ops::{Key, State};
+use super::ops::{Bound, Key, State};
 use super::servers::Suited;
 use super::{Answer, Client};
 use crate::error::Error;
@@ -34,7 +35,7 @@ impl Client {
     pub(super) fn on_reply(&mut self, now: Instant, link: LinkId, node: NodeId, reply: &mut Reply) {
         let (key, attempt) = Key::of_mark(reply.id);
         if let Some(hint) = reply.hint {
-            self.note_hint(now, link, hint);
+            self.note_hint(now, link, key, hint);
         }
         let Some(op) = self.ops.get_mut(key) else {
             self.stats.late += 1;
@@ -49,13 +50,14 @@ impl Client {
             }
             return;
         }
+        if let Some(sent) = op.sent(attempt).filter(|_| op.work.wait().is_none()) {
+            self.answer_time.sample(now - sent);
+        }
         if reply.hint.is_none() && !matches!(reply.outcome, Outcome::Stale { .. }) {
             // Who answers without a hint leads.
             op.turns = 0;
-            self.groups.entry(op.group).or_default().leader = Some(node);
-        }
-        if let Some(sent) = op.sent(attempt) {
-            self.answer_time.sample(now - sent);
+            let group = op.group;
+            self.note_leader(now, group, node, key);
         }
         self.on_outcome(now, key, attempt, &mut reply.outcome);
     }
@@ -63,6 +65,10 @@ impl Client {
     fn on_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
         let Some(op) = self.ops.get_mut(key) else { return };
         let answer = match (&op.work, outcome) {
+            (Work::Data(_), outcome) => return self.on_data_outcome(now, key, attempt, outcome),
+            (Work::User(Operation::Resolve(_)), Outcome::Executed { at, decision }) => {
+                return self.on_resolved_transaction(now, key, *at, decision);
+            }
             (Work::Open, Outcome::Opened { session }) => return self.on_opened(now, key, *session),
             (Work::Close, Outcome::SessionExpired) => Ok(Answer::Expired),
             (Work::User(Operation::Write(_) | Operation::Resolve(_)), Outcome::Applied { at, effect }) => {
@@ -153,8 +159,9 @@ impl Client {
                 op.turns = op.turns.wrapping_add(1);
                 self.jump_or_pause(now, key);
             }
+            Refusal::Overloaded => self.rest_overloaded(now, key),
             // Repair may be under way.
-            Refusal::Overloaded | Refusal::TooFewReplicas { .. } => self.rest(now, key),
+            Refusal::TooFewReplicas { .. } => self.rest(now, key),
             Refusal::HistoryForked { history } => self.on_forked(now, link, key, history),
             Refusal::OutOfWindow => {
                 // Cannot be, as windows are kept here; if it is, a new session is the cure.
@@ -206,7 +213,7 @@ impl Client {
     fn on_forked(&mut self, now: Instant, link: LinkId, key: Key, history: HistoryId) {
         self.ask_above(now, link, Epoch(0));
         let Some(op) = self.ops.get_mut(key) else { return };
-        if op.history < history && op.bound.is_some() {
+        if op.history < history && op.bound.is_some_and(|bound| bound != Bound::any_history(bound.cluster)) {
             let group = op.group;
             self.end_session_of(group);
             self.fail_forked(now, key, history);
@@ -232,20 +239,31 @@ impl Client {
     fn end_refused(&mut self, now: Instant, key: Key, refusal: Refusal) {
         let Some(op) = self.ops.get(key) else { return };
         match op.work {
-            _ if op.may_be_appended() => self.rest(now, key),
+            _ if op.may_be_appended() && !op.work.data().is_some_and(Data::is_idempotent) => {
+                self.rest(now, key)
+            }
             Work::Open => self.on_open_refused(now, key, &refusal),
-            Work::User(_) | Work::Admin { .. } | Work::Close => {
+            Work::User(_) | Work::Data(_) | Work::Admin { .. } | Work::Close => {
                 self.complete(now, key, Err(Error::Refused(refusal)))
             }
         }
     }
 
-    fn note_hint(&mut self, now: Instant, link: LinkId, hint: RouteHint) {
+    /// Notes a group's leader, as learnt from an answer to `key`.
+    #[inline]
+    fn note_leader(&mut self, now: Instant, group: GroupId, leader: NodeId, key: Key) {
+        let before = self.groups.entry(group).or_default().leader.replace(leader);
+        if self.has_watched && before != Some(leader) {
+            self.redirect_long_polls(now, group, key);
+        }
+    }
+
+    fn note_hint(&mut self, now: Instant, link: LinkId, key: Key, hint: RouteHint) {
         self.note_epoch(now, link, hint.epoch);
         // A hint about a group that the map does not name would grow the table for nothing.
         let is_known = self.map.as_ref().is_some_and(|map| map.partition(hint.group).is_some());
         if let Some(leader) = hint.leader.filter(|_| is_known) {
-            self.groups.entry(hint.group).or_default().leader = Some(leader);
+            self.note_leader(now, hint.group, leader, key);
             if self.map.as_ref().is_some_and(|map| map.record(leader).is_none()) {
                 // Where it is, a newer map says.
                 self.ask(now, link);

@@ -35,7 +35,7 @@ pub use token::{InvalidToken, ResumeToken};
 pub use watcher::Watcher;
 
 /// Most bytes that an `Execute` adds to its transaction, without remote keys.
-const EXECUTE_OVERHEAD: usize = 64;
+pub(super) const EXECUTE_OVERHEAD: usize = 64;
 
 /// An operation of feature level 3. A cluster below that level refuses it as `Malformed`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use haystack_wire::message::ClientMessage;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Command, Refusal, Request, RequestBody, WriteRequest};
 use haystack_wire::message::directory::{Partition, PartitionMap};
-use haystack_wire::slot::slot_of;
 
+use super::calls::Data;
 use super::operation::{AdminTarget, Control, Operation, Work};
 use super::ops::{Bound, Key, Op, State};
 use super::servers::Suited;
@@ -21,9 +21,9 @@ use super::{Answer, Client, Completion};
 use crate::error::{Error, Usage, Wait};
 
 /// Sends an operation's next attempt; nothing if it lacks its number, which it got before.
-fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &Op) -> Result<(), SendError> {
+fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut Op) -> Result<(), SendError> {
     let (id, group, history) = (key.mark(op.attempts), op.group, op.history);
-    let body = match &op.work {
+    let body = match &mut op.work {
         Work::User(Operation::Write(write)) if op.is_fencing => {
             let Some((session, seq)) = op.session else { return Ok(()) };
             RequestBody::Command(RequestBody::command(&Command::Resolve {
@@ -45,6 +45,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &Op) 
             let (session, seq, key) = (ticket.session, ticket.seq, ticket.key.clone());
             RequestBody::Command(RequestBody::command(&Command::Resolve { session, seq, key }))
         }
+        Work::Data(data) => RequestBody::Command(data.encode(op.session, op.ack_below, op.is_fencing)),
         Work::Open => RequestBody::Command(RequestBody::command(&Command::OpenSession)),
         Work::Close => {
             let Some((session, ack_below)) = op.session else { return Ok(()) };
@@ -70,6 +71,8 @@ fn unlist_from(queue: &mut VecDeque<Key>, key: Key) {
 
 /// Least rest: 1 ms, as timers are no finer.
 const PAUSE_LEAST: Duration = Duration::from_millis(1);
+/// The longest rest of a transaction that holds no locks, as a multiple of the configured first one.
+const CALL_BACKOFF_FACTOR: u32 = 5;
 /// So many times an operation is sent elsewhere without waiting longer each time: daemons that pass requests on to a
 /// dead leader say nothing either, and with 100 ms each this covers an election (docs/internals/consensus.md#election:
 /// four timeouts of 200 ms).
@@ -89,24 +92,33 @@ pub(super) struct Way {
 
 /// The partition that an operation is for.
 pub(super) fn partition_for<'m>(map: &'m PartitionMap, op: &Op) -> Option<&'m Partition> {
-    match (op.work.key(), op.scanned()) {
-        (Some(name), _) => map.partition_of(slot_of(name)),
-        (None, Some(slots)) => map.partition_of(slots.first).filter(|part| part.slots() == slots),
-        (None, None) => map.partition(op.group),
+    if let Some(slots) = op.scanned() {
+        return map.partition_of(slots.first).filter(|part| part.slots() == slots);
+    }
+    match op.work.slot() {
+        Some(slot) => map.partition_of(slot),
+        None => map.partition(op.group),
     }
 }
 
 /// The history in force, if the one that an operation is bound to has ended: in another cluster every one has.
 pub(super) fn ended(map: &PartitionMap, op: &Op) -> Option<HistoryId> {
-    let cluster = match &op.work {
-        Work::User(Operation::Resolve(ticket)) => Some(ticket.cluster),
-        _ => op.bound.map(|bound| bound.cluster),
+    let cluster = match op.work.resolves() {
+        Some(ticket) => Some(ticket.cluster),
+        None => op.bound.map(|bound| bound.cluster),
     };
     if cluster.is_some_and(|cluster| cluster != map.cluster) {
         return Some(map.history);
     }
     let bound = op.bound?.history;
     partition_for(map, op).map(|partition| partition.history).filter(|history| bound < *history)
+}
+
+/// Binds an operation that has a number, which another history does not know: also one that waits to be sent.
+const fn bind(map: &PartitionMap, op: &mut Op) {
+    if op.bound.is_none() && (op.session.is_some() || op.is_resolve()) {
+        op.bound = Some(Bound { cluster: map.cluster, history: op.history });
+    }
 }
 
 impl Client {
@@ -120,9 +132,10 @@ impl Client {
             return self.attempt(now, key);
         }
         let Some(map) = &self.map else { return self.park(now, key) };
-        match partition_for(map, op) {
+        let partition = partition_for(map, op);
+        match partition {
             Some(partition) => (op.group, op.history) = (partition.group, partition.history),
-            None if matches!(op.work, Work::User(_)) => {
+            None if matches!(op.work, Work::User(_) | Work::Data(_)) => {
                 // A valid map covers all slots, so that only a scan may name a partition that it has not.
                 let gone = |SlotRange { first, last }| Usage::NoPartition { first, last }.into();
                 let error = op.scanned().map_or(Error::Unreachable(Wait::Map), gone);
@@ -134,7 +147,14 @@ impl Client {
             return self.fail_forked(now, key, history);
         }
         let group = op.group;
-        if op.work.needs_session() && op.session.is_none() {
+        let mut needs_number = op.work.needs_session() && op.session.is_none();
+        if let (Work::Data(_), Some(partition)) = (&op.work, partition) {
+            if !self.fit_data(now, key, partition.slots()) {
+                return;
+            }
+            needs_number &= self.ops.get(key).is_some_and(|op| op.work.needs_session());
+        }
+        if needs_number {
             self.enqueue(now, key, group);
         } else {
             self.acknowledge_more(key);
@@ -165,7 +185,7 @@ impl Client {
     }
 
     /// Takes an operation out of the queue that its state names.
-    fn unlist(&mut self, key: Key, state: State, group: GroupId) {
+    pub(super) fn unlist(&mut self, key: Key, state: State, group: GroupId) {
         match state {
             State::Parked(_) => unlist_from(&mut self.parked, key),
             State::Queued => {
@@ -178,7 +198,7 @@ impl Client {
                     unlist_from(&mut server.blocked, key);
                 }
             }
-            State::Idle | State::Sent(_) | State::Resting => {}
+            State::Idle | State::Sent(_) | State::Resting | State::Waiting => {}
         }
     }
 
@@ -196,12 +216,18 @@ impl Client {
 
     /// Sends an operation this way, or lets it wait for one.
     pub(super) fn attempt_by(&mut self, now: Instant, key: Key, way: Option<Way>) {
-        self.bind(key);
+        let Some(op) = self.ops.get_mut(key) else { return };
+        if let Some(map) = &self.map {
+            bind(map, op);
+        }
+        if matches!(op.work, Work::Data(_)) && self.start_transaction(now, key) {
+            return;
+        }
         let Some(Way { link, retry: usual, is_blocked, .. }) = way else { return self.park(now, key) };
         let Some(op) = self.ops.get_mut(key) else { return };
         // Silence may have made it longer.
         op.retry = if op.attempts > 0 { op.retry.max(usual) } else { usual };
-        op.wake = now + op.retry;
+        op.wake = now + op.work.wait().map_or(op.retry, |wait| wait + op.retry);
         self.wheel.arm(key.place, op.wake.min(op.deadline));
         let sent = if is_blocked {
             Err(SendError::WouldBlock)
@@ -230,14 +256,6 @@ impl Client {
                 let limit = self.message_bytes as u64;
                 self.complete(now, key, Err(Error::Refused(Refusal::TooLarge { limit })));
             }
-        }
-    }
-
-    /// Binds an operation that has a number, which another history does not know: also one that waits to be sent.
-    fn bind(&mut self, key: Key) {
-        let (Some(map), Some(op)) = (&self.map, self.ops.get_mut(key)) else { return };
-        if op.bound.is_none() && (op.session.is_some() || op.is_resolve()) {
-            op.bound = Some(Bound { cluster: map.cluster, history: op.history });
         }
     }
 
@@ -371,6 +389,18 @@ impl Client {
         self.rest_at_least(now, key, self.config.timeouts.backoff);
     }
 
+    /// Lets an operation rest after `Overloaded`. A call that met a lock has already waited at the leader, and a long rest
+    /// would let newcomers starve it.
+    pub(super) fn rest_overloaded(&mut self, now: Instant, key: Key) {
+        let backoff = self.config.timeouts.backoff;
+        let most = match self.ops.get(key).and_then(|op| op.work.data()) {
+            Some(data) if data.holds_locks() => backoff,
+            Some(Data::Transaction(_)) => backoff * CALL_BACKOFF_FACTOR,
+            _ => return self.rest(now, key),
+        };
+        self.rest_between(now, key, PAUSE_LEAST, most);
+    }
+
     /// Lets an operation rest while its group changes its leader, its replicas or its slots: that mostly takes a few
     /// round trips, so it begins with one.
     pub(super) fn pause(&mut self, now: Instant, key: Key) {
@@ -381,7 +411,11 @@ impl Client {
 
     /// Lets an operation rest: about twice as long each time, and not all at once.
     fn rest_at_least(&mut self, now: Instant, key: Key, least: Duration) {
-        let most = self.config.timeouts.backoff_most.max(least);
+        self.rest_between(now, key, least, self.config.timeouts.backoff_most);
+    }
+
+    fn rest_between(&mut self, now: Instant, key: Key, least: Duration, most: Duration) {
+        let most = most.max(least);
         let Some(op) = self.ops.get_mut(key) else { return };
         op.backoff = (op.backoff * 2).clamp(least, most);
         let half = (op.backoff / 2).as_nanos() as u64;
@@ -396,7 +430,8 @@ impl Client {
     pub(super) fn on_silence(&mut self, now: Instant, key: Key, since: Instant) {
         let most = self.config.timeouts.retry_most.max(self.answer_time.bound());
         let Some(op) = self.ops.get_mut(key) else { return };
-        let link = op.link;
+        // An idle link is no sign of failure while it carries a long poll.
+        let link = op.link.filter(|_| op.work.wait().is_none());
         if !op.work.may_repeat() {
             op.wake = op.deadline;
             return self.wheel.arm(key.place, op.deadline);
@@ -430,7 +465,7 @@ impl Client {
             State::Blocked(_) => (Wait::Link, None),
             State::Idle => (Wait::Nothing, None),
             _ if matches!(op.work, Work::Admin { .. }) => (Wait::Daemon, None),
-            State::Sent(_) | State::Resting => (Wait::Answer(op.group), None),
+            State::Sent(_) | State::Resting | State::Waiting => (Wait::Answer(op.group), None),
         };
         refusal = op.refusal.clone().or(refusal);
         let error = match (op.session, op.may_be_appended(), refusal) {
@@ -449,6 +484,9 @@ impl Client {
     pub(super) fn complete(&mut self, now: Instant, key: Key, outcome: Result<Answer, Error>) {
         // Read where it lies: it is long, and little of it is needed.
         let Some(op) = self.ops.get(key) else { return };
+        if let (Work::Data(_), Err(error)) = (&op.work, &outcome) {
+            return self.complete_data(now, key, Err(error.clone()));
+        }
         let Op { state, group, session, attempts, bytes, .. } = *op;
         let is_close = matches!(op.work, Work::Close);
         let resolved = match &op.work {
@@ -474,6 +512,14 @@ impl Client {
             self.stats.unknown += u64::from(is_unknown);
             self.settle(now, session, seq, is_unknown);
         }
+    }
+
+    /// Takes an operation out of the client, with its timer and its place in a queue.
+    pub(super) fn take(&mut self, key: Key) -> Option<Op> {
+        let op = self.ops.take(key)?;
+        self.wheel.disarm(key.place);
+        self.unlist(key, op.state, op.group);
+        Some(op)
     }
 
     /// Ends an operation without a word: the client's own, or one that is handed back next. Gives its group.

@@ -1,13 +1,16 @@
 //! What a client can ask, and what it is told.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::ids::{GroupId, LogIndex, NodeId, SessionId, Version, ViewId};
+use haystack_wire::ids::{GroupId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, SlotRange};
 use haystack_wire::message::client::{Effect, Expect, Pair, Versioned, Write};
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::slot::slot_of;
 
+use super::calls::Data;
 use crate::error::{Error, Ticket};
 
 /// Names an operation of one client from its submission to its completion; never used again.
@@ -37,7 +40,8 @@ pub enum Operation {
         limit: u32,
     },
     /// Settles a write whose outcome is unknown: afterwards it was applied, and the answer is the one that was
-    /// lost, or it never will be.
+    /// lost, or it never will be. A transaction is reported as [`Effect::Written`] if its conditions held and it did not
+    /// fail, else as an empty [`Effect::Mismatch`]; [`data::Request::Resolve`](super::data::Request::Resolve) has its results.
     Resolve(Ticket),
 }
 
@@ -178,20 +182,51 @@ pub(super) enum Work {
     Open,
     /// Closes a session of its group.
     Close,
+    /// An operation of feature level 3.
+    Data(Box<Data>),
 }
 
 impl Work {
-    /// The key that decides which group serves it.
-    pub(super) fn key(&self) -> Option<&Bytes> {
+    /// The slot that decides which group serves it.
+    pub(super) fn slot(&self) -> Option<Slot> {
         match self {
-            Self::User(operation) => operation.key(),
+            Self::User(operation) => operation.key().map(|key| slot_of(key)),
+            Self::Data(data) => Some(data.slots().last),
             Self::Admin { .. } | Self::Open | Self::Close => None,
         }
+    }
+
+    pub(super) const fn data(&self) -> Option<&Data> {
+        match self {
+            Self::Data(data) => Some(data),
+            _ => None,
+        }
+    }
+
+    pub(super) const fn data_mut(&mut self) -> Option<&mut Data> {
+        match self {
+            Self::Data(data) => Some(data),
+            _ => None,
+        }
+    }
+
+    /// The ticket that it settles.
+    pub(super) const fn resolves(&self) -> Option<&Ticket> {
+        match (self, self.data()) {
+            (Self::User(Operation::Resolve(ticket)), _) | (_, Some(Data::Resolve(ticket))) => Some(ticket),
+            _ => None,
+        }
+    }
+
+    /// How long the leader may hold it, if it is a long poll.
+    pub(super) fn wait(&self) -> Option<Duration> {
+        self.data()?.wait()
     }
 
     /// Whether it must be numbered in a session before it is sent.
     pub(super) const fn needs_session(&self) -> bool {
         matches!(self, Self::User(Operation::Write(_)))
+            || matches!(self.data(), Some(Data::Transaction(coordinator)) if coordinator.is_new())
     }
 
     /// Whether it may be sent a second time: everything but a change to the cluster, whose late copy could undo a later one.
@@ -210,6 +245,7 @@ impl Work {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::User(operation) => operation.bytes(),
+            Self::Data(data) => data.bytes(),
             Self::Admin { .. } | Self::Open | Self::Close => 0,
         }
     }

@@ -7,7 +7,9 @@ use haystack_wire::ids::{ClusterId, GroupId, HistoryId, SessionId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::Query;
 
+use super::calls::Data;
 use super::operation::{OpId, Operation, Work};
 use crate::error::{Ticket, Wait};
 
@@ -62,6 +64,8 @@ pub(super) enum State {
     Sent(Instant),
     /// Refused for now; waits for the next attempt.
     Resting,
+    /// A transaction that waits for its participants.
+    Waiting,
 }
 
 /// A history of a partition, in its cluster.
@@ -69,6 +73,13 @@ pub(super) enum State {
 pub(super) struct Bound {
     pub(super) cluster: ClusterId,
     pub(super) history: HistoryId,
+}
+
+impl Bound {
+    /// Binds an operation to a cluster only: no history follows this one.
+    pub(super) const fn any_history(cluster: ClusterId) -> Self {
+        Self { cluster, history: HistoryId(u64::MAX) }
+    }
 }
 
 /// An operation under way.
@@ -149,17 +160,17 @@ impl Op {
 
     /// Names its write, if it is one that was numbered, or the one that it resolves.
     pub(super) fn ticket(&self) -> Option<Ticket> {
-        match (&self.work, self.session, self.bound) {
-            (Work::User(Operation::Resolve(ticket)), ..) => Some(ticket.clone()),
-            (Work::User(Operation::Write(write)), Some((session, seq)), Some(Bound { cluster, .. })) => {
-                Some(Ticket { cluster, session, seq, key: write.key().clone() })
-            }
-            _ => None,
-        }
+        let key = match (&self.work, self.work.data()) {
+            (Work::User(Operation::Write(write)), _) => write.key().clone(),
+            (_, Some(Data::Transaction(coordinator))) => coordinator.home_key(),
+            _ => return self.work.resolves().cloned(),
+        };
+        let (session, seq) = self.session?;
+        Some(Ticket { cluster: self.bound?.cluster, session, seq, key })
     }
 
     pub(super) const fn is_resolve(&self) -> bool {
-        matches!(self.work, Work::User(Operation::Resolve(_)))
+        self.work.resolves().is_some()
     }
 
     /// Whether its last refusal passes with a newer map or another leader, of which the client may hear any moment.
@@ -178,8 +189,9 @@ impl Op {
 
     /// The slots whose keys it reads.
     pub(super) const fn scanned(&self) -> Option<SlotRange> {
-        match self.work {
-            Work::User(Operation::Scan { slots, .. }) => Some(slots),
+        match (&self.work, self.work.data()) {
+            (Work::User(Operation::Scan { slots, .. }), _)
+            | (_, Some(Data::Query(Query::List { slots, .. } | Query::Watch { slots, .. }))) => Some(*slots),
             _ => None,
         }
     }
@@ -277,6 +289,22 @@ impl Ops {
         self.free.push(key.place);
         entry.op = None;
         Some(group)
+    }
+
+    /// Ends an operation like [`remove`](Self::remove), and gives all of it.
+    pub(super) fn take(&mut self, key: Key) -> Option<Op> {
+        self.get(key)?;
+        let entry = &mut self.places[key.place as usize];
+        entry.generation = (entry.generation + 1) & GENERATION_MASK;
+        self.free.push(key.place);
+        entry.op.take()
+    }
+
+    /// All operations, by place.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut Op)> {
+        self.places.iter_mut().enumerate().filter_map(|(place, entry)| {
+            entry.op.as_mut().map(|op| (Key { place: place as u32, generation: entry.generation }, op))
+        })
     }
 
     /// All operations, by place.

@@ -15,7 +15,8 @@ use haystack_wire::ids::ClusterId;
 use haystack_wire::link::LinkId;
 
 use super::Client;
-use super::operation::{AdminTarget, Operation, Work};
+use super::calls::Data;
+use super::operation::{AdminTarget, Work};
 use super::ops::Key;
 use super::servers::Server;
 use crate::ClusterConflict;
@@ -84,11 +85,12 @@ impl Client {
         }
         let Some(op) = self.ops.get(key) else { return false };
         let needs_choice = match &op.work {
-            Work::User(Operation::Resolve(ticket)) => {
+            work if let Some(ticket) = work.resolves() => {
                 self.map.as_ref().is_none_or(|map| map.cluster != ticket.cluster)
             }
+            Work::Data(data) if matches!(**data, Data::Part(_)) => false,
             // A numbered write may have been applied, so it runs to its end in its own cluster.
-            Work::User(_) => op.session.is_none(),
+            Work::User(_) | Work::Data(_) => op.session.is_none(),
             Work::Admin { target, .. } => matches!(target, AdminTarget::Any) && op.attempts == 0,
             Work::Open | Work::Close => false,
         };

@@ -1,0 +1,321 @@
+//! Calls and queries of feature level 3 as operations: their routes, their bytes, and their ends.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::arena::detached;
+use haystack_wire::codec::{Decode as _, Reader, encode_whole};
+use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::{Command, Effect, Outcome, Versioned};
+use haystack_wire::message::data::{
+    Decision, EventKind, Item, OPERATIONS_MAX, OpResult, Query, Response, UNCOMMITTED, Verdict,
+    WATCH_WAIT_MAX_MS,
+};
+use haystack_wire::queue::Queue as _;
+use haystack_wire::slot::slot_of;
+
+use super::coordinator::Coordinator;
+use super::data::{self, Answer, Completion, Invalid, Request};
+use super::operation::Work;
+use super::ops::{Bound, Key, Op, State};
+use super::participants::Part;
+use super::{Client, Limits, OpId};
+use crate::error::{Error, Ticket, Usage};
+
+/// What the client keeps of such an operation.
+#[derive(Debug)]
+pub(super) enum Data {
+    Transaction(Coordinator),
+    Resolve(Ticket),
+    Query(Query),
+    /// A `Prepare` or `Finish` that the client sends for a transaction.
+    Part(Part),
+}
+
+/// The lowest and highest of some slots.
+pub(super) fn span(slots: impl Iterator<Item = Slot>) -> Option<SlotRange> {
+    slots
+        .map(|slot| SlotRange { first: slot, last: slot })
+        .reduce(|all, one| SlotRange { first: all.first.min(one.first), last: all.last.max(one.last) })
+}
+
+pub(super) fn fence(session: SessionId, seq: u64, key: &Bytes) -> Bytes {
+    encode_whole(&Command::Resolve { session, seq, key: key.clone() })
+}
+
+/// Decodes a decision into memory of its own.
+pub(super) fn decode_decision(bytes: &[u8]) -> Option<Decision> {
+    let mut reader = Reader::new(bytes);
+    Decision::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)
+}
+
+impl Data {
+    /// The slots that one partition must own. The last one decides the route.
+    pub(super) fn slots(&self) -> SlotRange {
+        let slots = match self {
+            Self::Transaction(coordinator) => Some(coordinator.local),
+            Self::Resolve(ticket) => span([slot_of(&ticket.key)].into_iter()),
+            Self::Query(Query::Read { keys }) => span(keys.iter().map(|wanted| slot_of(&wanted.key))),
+            Self::Query(Query::List { slots, .. } | Query::Watch { slots, .. }) => Some(*slots),
+            Self::Part(part) => Some(part.slots),
+        };
+        slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) })
+    }
+
+    /// How long the leader may hold it, if it is a long poll.
+    pub(super) fn wait(&self) -> Option<Duration> {
+        match *self {
+            Self::Query(Query::Watch { wait_ms: ms @ 1.., .. }) => {
+                Some(Duration::from_millis(ms.min(WATCH_WAIT_MAX_MS).into()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a final refusal ends it even while earlier attempts are unanswered.
+    pub(super) const fn is_idempotent(&self) -> bool {
+        match self {
+            Self::Transaction(coordinator) => coordinator.is_reading(),
+            Self::Resolve(_) => false,
+            Self::Query(_) | Self::Part(_) => true,
+        }
+    }
+
+    /// Whether its transaction may hold locks that others wait for.
+    pub(super) const fn holds_locks(&self) -> bool {
+        match self {
+            Self::Transaction(coordinator) => coordinator.participants.is_some(),
+            Self::Part(_) => true,
+            Self::Resolve(_) | Self::Query(_) => false,
+        }
+    }
+
+    /// Bytes of keys and values that count towards the limit.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Transaction(coordinator) => coordinator.bytes,
+            Self::Resolve(ticket) => ticket.key.len(),
+            Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
+            Self::Part(_) => 0,
+        }
+    }
+
+    /// The command of the next attempt.
+    pub(super) fn encode(
+        &mut self,
+        session: Option<(SessionId, u64)>,
+        ack_below: u64,
+        is_fencing: bool,
+    ) -> Bytes {
+        match self {
+            Self::Transaction(coordinator) => coordinator.encode(session, ack_below, is_fencing),
+            Self::Resolve(ticket) => fence(ticket.session, ticket.seq, &ticket.key),
+            Self::Query(query) => encode_whole(query),
+            Self::Part(part) => encode_whole(&part.call),
+        }
+    }
+}
+
+fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
+    let (keys, first, second) = match query {
+        Query::Read { keys } => (&keys[..], None, None),
+        Query::List { prefix, after, .. } => (&[][..], Some(prefix), after.as_ref()),
+        Query::Watch { pattern, .. } => (&[][..], Some(pattern.bytes()), None),
+    };
+    keys.iter().map(|wanted| &wanted.key).chain(first).chain(second)
+}
+
+fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
+    match request {
+        Request::Transaction(transaction) => data::check(transaction, limits),
+        Request::Resolve(ticket) => Ok(data::check_key(&ticket.key, limits)?),
+        Request::Query(Query::Read { keys }) if keys.len() > OPERATIONS_MAX => {
+            Err(Invalid::TooManyOperations { count: keys.len(), limit: OPERATIONS_MAX })
+        }
+        Request::Query(query) => Ok(keys_of(query).try_for_each(|key| data::check_key(key, limits))?),
+    }
+}
+
+/// Takes a response. Like a scan's, a page keeps sharing the memory that it arrived in.
+pub(super) fn take_response(response: &mut Response) -> Response {
+    match response {
+        Response::Items { items, .. } => {
+            items.iter_mut().flatten().for_each(|item| item.value = detached(&item.value));
+        }
+        Response::Changes { events, .. } => {
+            for event in events {
+                event.key = detached(&event.key);
+                if let EventKind::Put(value) = &mut event.kind {
+                    *value = detached(value);
+                }
+            }
+        }
+        _ => {}
+    }
+    core::mem::replace(response, Response::TooLarge)
+}
+
+/// A plain write's effect as the result of the equivalent transaction.
+fn verdict_of(effect: &Effect) -> Verdict {
+    match effect {
+        Effect::Written => Verdict::Then(vec![OpResult::Done { previous: None }]),
+        Effect::Deleted { previous } => Verdict::Then(vec![OpResult::Done { previous: *previous }]),
+        Effect::Mismatch { actual } => {
+            let item = |found: &Versioned| Item {
+                value: detached(&found.value),
+                version: found.version,
+                ttl_ms: None,
+            };
+            Verdict::Otherwise(vec![OpResult::Got(actual.as_ref().map(item))])
+        }
+    }
+}
+
+impl Client {
+    /// Begins an operation of feature level 3. It ends in [`poll_data_completion`](Self::poll_data_completion), and counts
+    /// towards the same limits as those of [`submit`](Self::submit).
+    ///
+    /// # Errors
+    /// As for [`submit`](Self::submit), and nothing was sent. What [`data::check`] rejects for another reason than a
+    /// [`Usage`] is an [`Error::Io`] of kind `InvalidInput`.
+    pub fn submit_data(&mut self, now: Instant, request: Request, deadline: Instant) -> Result<OpId, Error> {
+        check(&request, &self.config.limits).map_err(|invalid| match invalid {
+            Invalid::Usage(usage) => usage.into(),
+            _ => Error::Io {
+                doing: "invalid request",
+                kind: io::ErrorKind::InvalidInput,
+                reason: invalid.to_string(),
+            },
+        })?;
+        let operation = |data| Op::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
+        let op = match request {
+            Request::Transaction(transaction) if transaction.keys().next().is_none() => {
+                let key = self.register(operation(Data::Transaction(Coordinator::new(transaction))))?;
+                let answer = Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) };
+                self.complete_data(now, key, Ok(answer));
+                return Ok(key.id());
+            }
+            Request::Transaction(transaction) => operation(Data::Transaction(Coordinator::new(transaction))),
+            Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
+            Request::Query(query) => {
+                self.has_watched |= matches!(query, Query::Watch { .. });
+                let mut op = operation(Data::Query(query));
+                // Its position would mean something else in another cluster.
+                op.bound = self.map.as_ref().map(|map| Bound::any_history(map.cluster));
+                op
+            }
+        };
+        self.admit(now, op)
+    }
+
+    /// Takes the end of an operation that [`submit_data`](Self::submit_data) began.
+    pub fn poll_data_completion(&mut self) -> Option<Completion> {
+        let completion = self.data_completions.pop_oldest()?;
+        self.held -= 1;
+        Some(completion)
+    }
+
+    /// Adapts an operation to the slots of the partition that it is routed to. Returns whether it is to be sent there.
+    pub(super) fn fit_data(&mut self, now: Instant, key: Key, owned: SlotRange) -> bool {
+        let Some(data) = self.ops.get(key).and_then(|op| op.work.data()) else { return false };
+        let SlotRange { first, last } = data.slots();
+        let fits = owned.first <= first;
+        if matches!(data, Data::Transaction(_)) {
+            return self.fit_transaction(now, key, fits);
+        }
+        if !fits {
+            self.complete_data(now, key, Err(Usage::NoPartition { first, last }.into()));
+        }
+        fits
+    }
+
+    /// Handles an answer other than a refusal.
+    pub(super) fn on_data_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
+        let Some(op) = self.ops.get(key) else { return };
+        let answer = match (op.work.data(), outcome) {
+            (Some(Data::Transaction(_)), outcome) => return self.on_home_outcome(now, key, attempt, outcome),
+            (Some(Data::Query(_) | Data::Part(_)), Outcome::Response(response)) => {
+                Some(Answer::Response(take_response(response)))
+            }
+            (Some(Data::Resolve(_)), Outcome::Applied { at, effect }) => {
+                Some(Answer::Executed { at: *at, verdict: verdict_of(effect) })
+            }
+            (Some(Data::Resolve(ticket)), Outcome::Executed { at, decision }) => self
+                .resolved_verdict(ticket.session, decision)
+                .map(|verdict| Answer::Executed { at: *at, verdict }),
+            (Some(Data::Resolve(_)), Outcome::NeverApplies) => Some(Answer::NeverApplies),
+            (Some(Data::Resolve(ticket)), Outcome::SessionExpired) => {
+                if ticket.session.group == op.group {
+                    self.drop_session(ticket.session);
+                }
+                Some(Answer::Expired)
+            }
+            _ => None,
+        };
+        match answer {
+            Some(answer) => self.complete_data(now, key, Ok(answer)),
+            None => self.stats.malformed += 1,
+        }
+    }
+
+    /// The verdict that a `Resolve` found. A decision that other partitions may still need must never be acknowledged.
+    fn resolved_verdict(&mut self, session: SessionId, decision: &Bytes) -> Option<Verdict> {
+        let Decision { updates, verdict } = decode_decision(decision)?;
+        if !updates.is_empty() {
+            self.drop_session(session);
+        }
+        Some(verdict)
+    }
+
+    /// Ends an [`Operation::Resolve`](super::Operation::Resolve) that found a transaction.
+    pub(super) fn on_resolved_transaction(&mut self, now: Instant, key: Key, at: Version, decision: &Bytes) {
+        let Some(ticket) = self.ops.get(key).and_then(|op| op.work.resolves()) else { return };
+        let effect = match self.resolved_verdict(ticket.session, decision) {
+            Some(Verdict::Then(_)) => Effect::Written,
+            Some(Verdict::Otherwise(_) | Verdict::Failed(_)) => Effect::Mismatch { actual: None },
+            None => return self.stats.malformed += 1,
+        };
+        self.complete(now, key, Ok(super::Answer::Applied { at, effect }));
+    }
+
+    /// Ends an operation. The caller's is handed back; a part reports to its transaction.
+    pub(super) fn complete_data(&mut self, now: Instant, key: Key, outcome: Result<Answer, Error>) {
+        let Some(op) = self.take(key) else { return };
+        match op.work.data() {
+            Some(Data::Transaction(_)) => return self.end_transaction(now, key, op, outcome),
+            Some(Data::Part(_)) => return self.end_part(now, op, outcome),
+            Some(Data::Resolve(ticket)) if outcome.is_ok() => {
+                self.settle(now, ticket.session, ticket.seq, false)
+            }
+            _ => {}
+        }
+        self.hand_back(Completion { op: key.id(), outcome, group: op.group, session: None }, op.bytes);
+    }
+
+    pub(super) fn hand_back(&mut self, completion: Completion, bytes: usize) {
+        self.held_bytes -= bytes;
+        self.data_completions.push_back(completion);
+    }
+
+    /// Sends a group's long polls again soon, because its former leader may never answer them. The operation that brought
+    /// the news goes its own way.
+    pub(super) fn redirect_long_polls(&mut self, now: Instant, group: GroupId, except: Key) {
+        let leader = self.groups.get(&group).and_then(|group| self.endpoint.link_to(group.leader?));
+        for (key, op) in self.ops.iter_mut() {
+            if let State::Sent(since) = op.state
+                && op.group == group
+                && op.work.wait().is_some()
+                && op.link != leader
+                && key != except
+            {
+                // Not at once: two nodes may be pointing at each other.
+                (op.state, op.turns) = (State::Resting, 0);
+                op.wake = now.max(since + self.config.timeouts.backoff);
+                self.wheel.arm(key.place, op.wake.min(op.deadline));
+            }
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! The coordinator of a transaction (docs/internals/operations.md#transactions).
+//!
+//! Each *try* of a transaction is one operation, routed to its home. It reserves the sequence number, waits for the
+//! [participants](super::participants), and sends `Execute`. A new try is a new operation, so it never sees an answer to
+//! an earlier one.
+//!
+//! Safety rests on three rules:
+//! - A number gets one `Execute`. Only its `ack_below` differs between attempts.
+//! - Locks are released without a decision only if that `Execute` can never apply.
+//! - A number is acknowledged only when no participant can still need its decision. If that is uncertain, the session is
+//!   abandoned: it is neither used nor closed, and the servers finish the transaction.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::codec::{Encode as _, encode_whole};
+use haystack_wire::ids::{SessionId, Slot, Version};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::Outcome;
+use haystack_wire::message::data::{
+    Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict, Wanted,
+};
+use haystack_wire::slot::slot_of;
+
+use super::calls::{Data, decode_decision, fence, span, take_response};
+use super::data::{Answer, Completion};
+use super::ops::{Key, Op, State};
+use super::participants::Participants;
+use super::{Client, OpId};
+use crate::error::{Error, Wait};
+
+#[derive(Debug)]
+pub(super) struct Coordinator {
+    transaction: Transaction,
+    /// Its encoded length.
+    pub(super) bytes: usize,
+    /// The slots of all keys.
+    slots: SlotRange,
+    /// The slots of the keys that no participant has locked, which the home must own.
+    pub(super) local: SlotRange,
+    pub(super) phase: Phase,
+    /// Only a try across partitions has them.
+    pub(super) participants: Option<Box<Participants>>,
+    /// The caller's name for it, once a later try has another key.
+    id: Option<OpId>,
+    /// Earlier tries that were fenced. Each doubles the patience of the locks.
+    fenced: u32,
+}
+
+#[derive(Debug)]
+pub(super) enum Phase {
+    /// It waits for a map or a sequence number.
+    New,
+    /// It writes nothing and lies in one partition, so it is a query for these keys.
+    Reading(Vec<Wanted>),
+    /// It waits for this `Prepare`, which also keeps its deadline.
+    Preparing(Key),
+    Executing,
+    /// It is decided, and waits for the participants to finish.
+    Finishing(Box<Answer>),
+}
+
+pub(super) const TOO_LARGE: Answer =
+    Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Failed(Failure::TooLarge) };
+
+impl Coordinator {
+    pub(super) fn new(transaction: Transaction) -> Self {
+        let slots = span(transaction.keys().map(|(key, _)| slot_of(key)));
+        let slots = slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) });
+        let bytes = transaction.encoded_len();
+        Self {
+            transaction,
+            bytes,
+            slots,
+            local: slots,
+            phase: Phase::New,
+            participants: None,
+            id: None,
+            fenced: 0,
+        }
+    }
+
+    pub(super) const fn is_new(&self) -> bool {
+        matches!(self.phase, Phase::New)
+    }
+
+    pub(super) const fn is_reading(&self) -> bool {
+        matches!(self.phase, Phase::Reading(_))
+    }
+
+    /// The key of its ticket.
+    pub(super) fn home_key(&self) -> Bytes {
+        self.transaction.home().map(|(key, _)| key.clone()).unwrap_or_default()
+    }
+
+    /// The command of the next attempt.
+    pub(super) fn encode(
+        &mut self,
+        session: Option<(SessionId, u64)>,
+        ack_below: u64,
+        is_fencing: bool,
+    ) -> Bytes {
+        let Some((session, seq)) = session else {
+            return encode_whole(&Query::Read { keys: distinct_keys(&self.transaction) });
+        };
+        if is_fencing {
+            return fence(session, seq, &self.home_key());
+        }
+        let remote = self.participants.as_ref().map_or_else(Vec::new, |all| all.remote.clone());
+        // Moved in and out again, as a copy would slow down counters.
+        let transaction = core::mem::take(&mut self.transaction);
+        let call = Call::Execute { session, seq, ack_below, transaction, remote };
+        let bytes = encode_whole(&call);
+        if let Call::Execute { transaction, .. } = call {
+            self.transaction = transaction;
+        }
+        bytes
+    }
+
+    /// Evaluates a transaction that only reads, given the items of `keys`.
+    fn evaluate(&self, keys: &[Wanted], items: &[Option<Item>]) -> Verdict {
+        let read = |key: &Bytes, _| items[keys.binary_search_by(|wanted| wanted.key.cmp(key)).ok()?].clone();
+        self.transaction.evaluate(read).0
+    }
+}
+
+/// Each key of a transaction once, in key order.
+pub(super) fn distinct_keys(transaction: &Transaction) -> Vec<Wanted> {
+    let mut keys: BTreeMap<&Bytes, bool> = BTreeMap::new();
+    for (key, needs_value) in transaction.keys() {
+        *keys.entry(key).or_default() |= needs_value;
+    }
+    keys.into_iter().map(|(key, needs_value)| Wanted { key: key.clone(), needs_value }).collect()
+}
+
+impl Op {
+    pub(super) fn coordinator(&mut self) -> Option<&mut Coordinator> {
+        match self.work.data_mut()? {
+            Data::Transaction(coordinator) => Some(coordinator),
+            _ => None,
+        }
+    }
+}
+
+impl Client {
+    /// Adapts a try to whether its home owns all local keys. Returns whether it is to go on.
+    pub(super) fn fit_transaction(&mut self, now: Instant, key: Key, fits: bool) -> bool {
+        let Some(op) = self.ops.get_mut(key) else { return false };
+        let may_be_appended = op.may_be_appended();
+        let Some(coordinator) = op.coordinator() else { return false };
+        match coordinator.phase {
+            Phase::New if fits && coordinator.transaction.is_read_only() => {
+                coordinator.phase = Phase::Reading(distinct_keys(&coordinator.transaction));
+            }
+            Phase::Executing if !fits && may_be_appended => op.is_fencing = true,
+            Phase::Executing | Phase::Reading(_) if !fits => {
+                self.try_again(now, key);
+                return false;
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Starts a try that has just been given its number. Returns whether it must lock keys before it is sent.
+    pub(super) fn start_transaction(&mut self, now: Instant, key: Key) -> bool {
+        let (Some(map), Some(op)) = (&self.map, self.ops.get_mut(key)) else { return false };
+        let (Some((session, seq)), Some(coordinator)) = (op.session, op.coordinator()) else { return false };
+        if !coordinator.is_new() {
+            return false;
+        }
+        let SlotRange { first, last: home } = coordinator.slots;
+        if first == home || map.group_of(first) == map.group_of(home) {
+            coordinator.phase = Phase::Executing;
+            return false;
+        }
+        let id = TransactionId { session, seq, home };
+        let mut participants = Participants::new(id, &coordinator.transaction, map);
+        participants.set_patience(map, self.answer_time.bound(), coordinator.fenced);
+        coordinator.participants = Some(Box::new(participants));
+        op.state = State::Waiting;
+        self.wheel.disarm(key.place);
+        self.prepare_next(now, key);
+        true
+    }
+
+    /// Handles the home's answer to a try.
+    pub(super) fn on_home_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
+        let Some(op) = self.ops.get_mut(key) else { return };
+        let group = op.group;
+        let Some(coordinator) = op.coordinator() else { return };
+        match (&coordinator.phase, outcome) {
+            (Phase::Reading(keys), Outcome::Response(response)) => match take_response(response) {
+                Response::Items { at: index, items } if items.len() == keys.len() => {
+                    let verdict = coordinator.evaluate(keys, &items);
+                    self.complete_data(
+                        now,
+                        key,
+                        Ok(Answer::Executed { at: Version { group, index }, verdict }),
+                    );
+                }
+                Response::TooLarge => self.complete_data(now, key, Ok(TOO_LARGE)),
+                _ => self.stats.malformed += 1,
+            },
+            (Phase::Executing, Outcome::Executed { at, decision }) => match decode_decision(decision) {
+                Some(decision) => self.on_decided(now, key, *at, decision),
+                None => self.stats.malformed += 1,
+            },
+            (Phase::Executing, Outcome::NeverApplies) => {
+                coordinator.fenced += 1;
+                self.try_again(now, key);
+            }
+            (Phase::Executing, Outcome::SessionExpired) => {
+                op.end_attempt(attempt);
+                self.on_home_session_expired(now, key);
+            }
+            (Phase::Finishing(_), _) => self.stats.late += 1,
+            _ => self.stats.malformed += 1,
+        }
+    }
+
+    fn on_decided(&mut self, now: Instant, key: Key, at: Version, Decision { updates, verdict }: Decision) {
+        let answer = Answer::Executed { at, verdict };
+        let Some(op) = self.ops.get_mut(key) else { return };
+        let Some(coordinator) = op.coordinator().filter(|coordinator| coordinator.participants.is_some())
+        else {
+            return self.complete_data(now, key, Ok(answer));
+        };
+        coordinator.phase = Phase::Finishing(Box::new(answer));
+        let (state, group) = (core::mem::replace(&mut op.state, State::Waiting), op.group);
+        op.wake = op.deadline;
+        self.wheel.arm(key.place, op.deadline);
+        self.unlist(key, state, group);
+        self.finish_decided(now, key, updates);
+    }
+
+    /// Ends a decided try, whose result is in its phase.
+    pub(super) fn complete_decided(&mut self, now: Instant, key: Key) {
+        if let Some(Phase::Finishing(answer)) =
+            self.ops.get_mut(key).and_then(Op::coordinator).map(|all| &all.phase)
+        {
+            let answer = Answer::clone(answer);
+            self.complete_data(now, key, Ok(answer));
+        }
+    }
+
+    fn on_home_session_expired(&mut self, now: Instant, key: Key) {
+        let Some(op) = self.ops.get(key) else { return };
+        let (Some(ticket), maybe_applied) = (op.ticket(), op.may_be_appended()) else { return };
+        // Otherwise the session was opened after a split, and lives on in its own group.
+        if ticket.session.group == op.group {
+            self.stats.sessions_expired += 1;
+            self.drop_session(ticket.session);
+        }
+        if maybe_applied {
+            self.complete_data(now, key, Err(Error::SessionExpired { ticket, maybe_applied }));
+        } else {
+            self.try_again(now, key);
+        }
+    }
+
+    /// Replaces a try that can never apply by a new one.
+    fn try_again(&mut self, now: Instant, key: Key) {
+        let Some(op) = self.take(key) else { return };
+        let Op { work, deadline, group, session, .. } = op;
+        let mut next = Op::new(work, deadline, group);
+        let Some(coordinator) = next.coordinator() else { return };
+        let participants = coordinator.participants.take();
+        (coordinator.phase, coordinator.local) = (Phase::New, coordinator.slots);
+        coordinator.id.get_or_insert(key.id());
+        let next = self.ops.insert(next);
+        if let Some(participants) = participants {
+            self.release(now, &participants);
+        }
+        if let Some((session, seq)) = session {
+            self.settle(now, session, seq, false);
+        }
+        if now < deadline {
+            self.route(now, next);
+        } else {
+            self.complete_data(now, next, Err(Error::Unreachable(Wait::Answer(group))));
+        }
+    }
+
+    /// Hands back a transaction, whose operation has been taken out.
+    pub(super) fn end_transaction(
+        &mut self,
+        now: Instant,
+        key: Key,
+        mut op: Op,
+        mut outcome: Result<Answer, Error>,
+    ) {
+        let Op { group, session, bytes, .. } = op;
+        let may_be_appended = op.may_be_appended();
+        let Some(coordinator) = op.coordinator() else { return };
+        if let Some(mut participants) = coordinator.participants.take() {
+            let may_be_needed = match core::mem::replace(&mut coordinator.phase, Phase::New) {
+                // The result stands, whatever has cut the wait short.
+                Phase::Finishing(answer) => {
+                    outcome = Ok(*answer);
+                    participants.unapplied > 0
+                }
+                Phase::Executing if may_be_appended => true,
+                phase => {
+                    if let Phase::Preparing(prepare) = phase {
+                        self.cancel_prepare(prepare, &mut participants);
+                    }
+                    self.release(now, &participants);
+                    false
+                }
+            };
+            if may_be_needed {
+                self.drop_session(participants.id.session);
+            }
+        }
+        let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
+        self.hand_back(Completion { op: coordinator.id.unwrap_or(key.id()), outcome, group, session }, bytes);
+        if let Some((session, seq)) = session {
+            self.stats.unknown += u64::from(is_unknown);
+            self.settle(now, session, seq, is_unknown);
+        }
+    }
+}
