@@ -4,7 +4,9 @@
 //! sent, answered or told goes into a [`Sink`], in order.
 
 mod audit;
+mod blocked;
 mod changes;
+mod clock;
 mod durable;
 mod image;
 mod machine;
@@ -15,11 +17,14 @@ mod reads;
 mod reconfiguration;
 pub mod recover;
 mod requests;
+mod resolver;
+mod serve;
 #[cfg(test)]
 mod tests;
 mod transfer;
 mod types;
 mod views;
+mod watchers;
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -31,7 +36,7 @@ use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, Vi
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
-use haystack_wire::message::client::RouteHint;
+use haystack_wire::message::client::{Command, RequestBody, RouteHint};
 use haystack_wire::message::directory::{FoundingList, PartitionMap};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
 use haystack_wire::message::maintenance::ClusterMode;
@@ -49,6 +54,8 @@ use crate::mutation::Mutations;
 use crate::store::{Limits, Remains, Store};
 
 use audit::Audit;
+use blocked::Blocked;
+use clock::Clock;
 pub use image::Image;
 pub use machine::Machine;
 pub(crate) use machine::{Collected, Shape};
@@ -57,8 +64,10 @@ use proposals::Proposals;
 use reads::Reads;
 use reconfiguration::Reconfiguration;
 pub(crate) use requests::is_permitted;
+use resolver::Resolver;
 use transfer::Transfer;
 pub use types::{Handled, Heard, Out, ReplyTo, Sink, Trouble};
+use watchers::Watchers;
 
 /// Bytes of decided log that the target of a leader transfer may lack. The group serves nothing while it fetches them.
 const TRANSFER_LAG_MAX: u64 = 8 << 20;
@@ -89,6 +98,10 @@ pub struct Group {
     /// Stored bytes at the last [`Self::take_size_change`].
     last_size: u64,
     reads: Reads,
+    clock: Clock,
+    blocked: Blocked,
+    watchers: Watchers,
+    resolver: Resolver,
     transfer: Transfer,
     audit: Audit,
     /// Set by a decided command that this release does not know. The replica then takes no further part.
@@ -184,6 +197,10 @@ impl Group {
             headroom: None,
             last_size: 0,
             reads: Reads::default(),
+            clock: Clock::new(now, None),
+            blocked: Blocked::default(),
+            watchers: Watchers::default(),
+            resolver: Resolver::default(),
             transfer: Transfer::default(),
             audit: Audit::default(),
             halted: false,
@@ -274,8 +291,7 @@ impl Group {
     pub fn as_coordinator(&self) -> Option<(Ballot, &DirectoryMachine)> {
         let Machine::Directory { machine, .. } = &self.machine else { return None };
         let Role::Leader { ballot, ready: true } = self.broadcast.role() else { return None };
-        let settled = self.broadcast.read_floor().is_some_and(|floor| self.broadcast.applied() >= floor);
-        (settled && machine.map().is_some()).then_some((ballot, machine))
+        (self.is_settled() && machine.map().is_some()).then_some((ballot, machine))
     }
 
     /// Proposes a command of the directory, and says where in the log. One that is refused for lack of room is proposed
@@ -400,6 +416,14 @@ impl Group {
         }
         self.pump(now, sink);
         self.start_read_round(now, sink);
+        self.unblock(now, sink);
+        if self.blocked.poll_timeout().is_some() {
+            // A blocked read may have proposed the tick that it waits for.
+            self.broadcast.flush(now);
+            self.pump(now, sink);
+            self.unblock(now, sink);
+        }
+        self.wake_watchers(now, sink);
     }
 
     /// The round trip to the slowest of the fastest majority: rounds take no less than a few of them. And how long what other
@@ -423,11 +447,19 @@ impl Group {
         self.pump(now, sink);
         // Reads are for `flush`, whose time is later than their arrival.
         self.view_timeout(now, sink);
+        self.expire_sessions(now);
+        self.tick_timeout(now);
+        self.resolver_timeout(now, sink);
+    }
+
+    fn expire_sessions(&mut self, now: Instant) {
         let store = self.machine.store().filter(|_| self.leads());
-        if let Some(body) = self.proposals.poll_expiry(now, store) {
-            // If the log is full, the sessions are found idle again later.
-            let _ = self.broadcast.propose(Entry { kind: EntryKind::Command, body });
-        }
+        let sessions = self.proposals.poll_expiry(now, store);
+        let Some(store) = store.filter(|_| !sessions.is_empty()) else { return };
+        self.resolver.handle_idle(store, &sessions);
+        let body = RequestBody::command(&Command::ExpireSessions { sessions });
+        // If the log is full, the sessions are found idle again later.
+        let _ = self.broadcast.propose(Entry { kind: EntryKind::Command, body });
     }
 
     /// When `handle_timeout` is due.
@@ -440,6 +472,14 @@ impl Group {
             (self.leads() && self.is_reconfiguring()).then_some(self.next_resend),
             self.learner_deadline(),
             self.reconfiguration.is_preparing_split().then_some(self.heard),
+            self.store().filter(|store| store.clock() != 0).and_then(|_| {
+                earliest([
+                    self.blocked.poll_timeout(),
+                    self.watchers.poll_timeout(),
+                    self.tick_deadline(),
+                    self.resolver_deadline(),
+                ])
+            }),
         ])
     }
 

@@ -123,6 +123,30 @@ pub enum Mutation {
     WitnessIgnored,
     /// Durability: the feature level is raised although a node does not support it.
     LevelRaisedEarly,
+    /// Expiry: a leader stamps entries with its own uptime.
+    ClockFromUptime,
+    /// Expiry: a read treats a key as absent by the leader's time alone.
+    ExpiredWithoutTick,
+    /// Expiry: a new deadline for an existing key is acknowledged but not set.
+    RenewalIgnored,
+    /// Transactions: one that is in the log twice takes effect twice.
+    ExecutedTwice,
+    /// Transactions: a read does not wait for a locked key.
+    ReadIgnoresLock,
+    /// Transactions: a write does not wait for a locked key.
+    WriteIgnoresLock,
+    /// Transactions: an undecided one is reported as aborted, but can still commit.
+    RecoveredWithoutFence,
+    /// Transactions: an update is applied again under the lock of a duplicate Prepare.
+    UpdateIgnoresLockVersion,
+    /// Transactions: an idle session expires with decisions that other partitions lack.
+    DecisionExpires,
+    /// Prefixes: a page is served although the partition has given slots away.
+    PageIgnoresSplit,
+    /// Watches: a split's child starts without the recorded changes.
+    SplitDropsHistory,
+    /// Watches: a change is dropped without invalidating the positions before it.
+    HistoryDroppedSilently,
 }
 
 impl Mutation {
@@ -204,6 +228,22 @@ impl Mutation {
         Self::LevelRaisedEarly,
     ];
 
+    /// Mutations of expiry, transactions, prefixes and watches.
+    pub const OPERATIONS: [Self; 12] = [
+        Self::ClockFromUptime,
+        Self::ExpiredWithoutTick,
+        Self::RenewalIgnored,
+        Self::ExecutedTwice,
+        Self::ReadIgnoresLock,
+        Self::WriteIgnoresLock,
+        Self::RecoveredWithoutFence,
+        Self::UpdateIgnoresLockVersion,
+        Self::DecisionExpires,
+        Self::PageIgnoresSplit,
+        Self::SplitDropsHistory,
+        Self::HistoryDroppedSilently,
+    ];
+
     /// All of them.
     pub fn all() -> impl Iterator<Item = Self> {
         Self::BROADCAST
@@ -219,7 +259,7 @@ impl Mutation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mutations {
     #[cfg(feature = "mutations")]
-    bits: u64,
+    bits: u128,
 }
 
 impl Mutations {
@@ -231,13 +271,13 @@ impl Mutations {
     /// Breaks one rule.
     #[cfg(feature = "mutations")]
     pub const fn only(mutation: Mutation) -> Self {
-        Self { bits: 1 << mutation as u64 }
+        Self { bits: 1 << mutation as u8 }
     }
 
     /// Whether the rule is broken.
     #[cfg(feature = "mutations")]
     pub const fn contains(self, mutation: Mutation) -> bool {
-        self.bits & (1 << mutation as u64) != 0
+        self.bits & (1 << mutation as u8) != 0
     }
 }
 

@@ -20,12 +20,12 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use haystack_wire::codec::{DecodeError, decode_whole};
-use haystack_wire::ids::{Ballot, ClusterId, LinkEnd, NodeId};
+use haystack_wire::ids::{Ballot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{Endpoint, LinkId, Transmit};
 use haystack_wire::message::admin::Status;
-use haystack_wire::message::client::Request;
-use haystack_wire::message::directory::{PartitionMap, Standing};
+use haystack_wire::message::client::{Refusal, Request, RequestBody};
+use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::view::ViewMessage;
@@ -445,6 +445,26 @@ impl Node {
         }
     }
 
+    /// Routes a local group's call like a client's request.
+    fn on_call(&mut self, now: Instant, from: GroupId, slot: Slot, call: Bytes) {
+        let Some(&Partition { group, history, .. }) = self.map().and_then(|map| map.partition_of(slot))
+        else {
+            return;
+        };
+        let request = Request { id: from.0.into(), group, history, body: RequestBody::Command(call) };
+        let reply_to = Requester::LOCAL.reply_to(now);
+        if let Handled::NotLeader(leader) = self.worker.handle_request(now, reply_to, Rights::ALL, &request) {
+            let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+            self.router.forward(cx, self.control.cluster(), Requester::LOCAL, Rights::ALL, &request, leader);
+        }
+    }
+
+    fn drain_responses(&mut self, now: Instant) {
+        while let Some((group, response)) = self.router.poll_response() {
+            self.worker.handle_response(now, group, response);
+        }
+    }
+
     fn on_peer_message(&mut self, now: Instant, link: LinkId, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Broadcast { group, view, message } => {
@@ -469,6 +489,7 @@ impl Node {
             }
             PeerMessage::Forwarded { token, reply } => {
                 self.router.handle_forwarded(now, &mut self.transport, self.control.cluster(), token, reply);
+                self.drain_responses(now);
             }
             other => self.with_control(now, |control, cx| control.handle_peer_message(cx, link, from, other)),
         }
@@ -519,8 +540,15 @@ impl Node {
                 }
                 Some(Out::Bulk { to, message }) => self.transport.send_bulk(now, to, &message),
                 Some(Out::Reply { reply_to: to, reply }) => {
-                    self.router.handle_reply(now, &mut self.transport, to, reply)
+                    self.router.handle_reply(now, &mut self.transport, to, reply);
+                    self.drain_responses(now);
                 }
+                Some(Out::Retry { reply_to, request }) => {
+                    if self.worker.handle_request(now, reply_to, Rights::ALL, &request) != Handled::Taken {
+                        self.worker.refuse(reply_to, &request, Refusal::NotLeader);
+                    }
+                }
+                Some(Out::Call { from, slot, call }) => self.on_call(now, from, slot, call),
                 Some(Out::View { to, message }) => {
                     let local = to.contains(&self.id()).then(|| message.clone());
                     self.transport.send_control(now, &to, &PeerMessage::View(message));

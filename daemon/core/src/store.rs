@@ -39,6 +39,9 @@
 //! Where a reply is remembered that it does not acknowledge, that was a mistake, and the session stays: whoever holds
 //! the ticket of that operation can still settle it. Attempts that arrive after the close find no session.
 //!
+//! A transaction is answered like a write. A write or call that meets a key which another transaction has locked has no
+//! effect, and is `Refused(Overloaded)`. Deadlines, locks and watches are described in docs/internals/operations.md.
+//!
 //! # Memory
 //!
 //! [`Store::bytes`] counts keys, values, sessions and remembered replies with a fixed overhead for each
@@ -64,23 +67,29 @@
 mod activity;
 mod admit;
 mod apply;
+mod calls;
 mod checkpoint;
 mod digest;
+mod expiry;
 mod frozen;
+mod history;
+mod locks;
 mod pending;
+mod read;
 mod records;
 mod restore;
 mod sessions;
 mod split;
+mod subscriptions;
+mod tables;
 mod tree;
 
 #[cfg(test)]
 mod tests;
 
-use bytes::BytesMut;
 use haystack_wire::ids::{Epoch, GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::{KEY_LIMIT, Pair, Refusal, Versioned};
+use haystack_wire::message::client::{KEY_LIMIT, Refusal};
 use haystack_wire::slot::slot_of;
 
 use crate::mutation::Mutations;
@@ -88,14 +97,19 @@ use crate::stats::counters;
 pub use activity::Activity;
 pub use admit::Admitted;
 pub use frozen::{CHUNK_LIMIT, Chunk, FrozenId};
+pub use history::Coverage;
 pub use pending::{Admission, Pending};
+pub use read::{Listing, Obstacle, PAGE_LIMIT};
 pub use restore::{Restore, RestoreError};
+pub use subscriptions::ByPattern;
 
 use digest::Digest;
 use frozen::Frozen;
 use records::Records;
 use sessions::Sessions;
-use tree::{Record, Shape};
+use subscriptions::Subscriptions;
+use tables::Table;
+use tree::Shape;
 
 /// What a record costs beyond its key and value, in bytes: header, slot, its part of nodes and of spare room
 /// (measured: 34 for records of 116 B that came in random order, less for ordered ones).
@@ -108,11 +122,6 @@ pub const REPLY_OVERHEAD: u64 = 48;
 /// longest values would be 96 MiB that no key shows; with a twelfth of it a client still has five of them under way,
 /// enough to hide the round trip, and hundreds of any usual size.
 pub const PINNED_LIMIT: u64 = 8 * 1024 * 1024;
-/// Most that the pairs of a page take, in bytes, whatever is asked (judgement: a page is read in one go, and
-/// 1 MiB takes about a millisecond). A single larger pair is a page of its own.
-pub const PAGE_LIMIT: usize = 1024 * 1024;
-/// What a pair takes of a page beside key and value: their lengths and the version, at most.
-const PAIR_OVERHEAD: usize = 24;
 
 /// What the leader holds clients to. Replicas may differ in them: none of this decides what an entry does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,6 +188,14 @@ counters! {
     overrun,
     /// Splits that moved slots to a new partition.
     splits,
+    /// Transactions evaluated here, including counters and writes with a time to live.
+    transactions,
+    /// Transactions of other partitions that locked keys here.
+    prepares,
+    /// Decisions that other partitions asked for because a client had not finished its transaction in time.
+    recoveries,
+    /// Expired keys freed.
+    keys_expired,
 }
 
 /// The state machine of one data group, at one replica.
@@ -191,7 +208,14 @@ pub struct Store {
     applied: LogIndex,
     records: Records,
     sessions: Sessions,
-    /// Of everything but the sessions.
+    /// See [`Self::clock`]. While it is 0, the tables and subscriptions are empty.
+    clock: u64,
+    /// By [`Table`].
+    tables: Box<[Records; 4]>,
+    subscriptions: Subscriptions,
+    /// The entry and ordinal of the change that was recorded last. It matters only within one entry.
+    last_change: (LogIndex, u16),
+    /// Of the slots, the records and the tables.
     digest: Digest,
     frozen: Option<Box<Frozen>>,
     /// A second frozen state, which is being written to disk.
@@ -214,6 +238,10 @@ impl Store {
             applied: LogIndex::ZERO,
             records: Records::new(group, shape),
             sessions: Sessions::new(group),
+            clock: 0,
+            tables: Box::new(Table::ALL.map(|table| Records::new(group, shape).with_prefix(table.prefix()))),
+            subscriptions: Subscriptions::default(),
+            last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(group, first, last),
             frozen: None,
             checkpoint: None,
@@ -242,9 +270,15 @@ impl Store {
     }
 
     /// Digest of the whole state: keys, values, versions, sessions, remembered replies. Hashes the sessions that changed
-    /// last, at most a thousand, and nothing else.
+    /// last, at most a thousand, and the subscriptions.
     pub fn digest(&self) -> u128 {
-        self.digest.with(self.sessions.digest()).value()
+        let digest = self.digest.with(self.sessions.digest());
+        if self.clock == 0 {
+            return digest.value();
+        }
+        let mut rest = self.clock.to_be_bytes().to_vec();
+        self.subscriptions.encode(&mut rest);
+        digest.with(Digest::of_bytes(&rest)).value()
     }
 
     /// How many keys there are.
@@ -259,7 +293,16 @@ impl Store {
 
     /// Bytes of the state, as the memory limit counts them: about what it takes of memory.
     pub fn bytes(&self) -> u64 {
-        self.record_bytes() + self.session_bytes()
+        self.record_bytes() + self.session_bytes() + self.table_bytes()
+    }
+
+    /// Those of deadlines, transaction locks and watches.
+    pub fn table_bytes(&self) -> u64 {
+        if self.clock == 0 {
+            return 0;
+        }
+        let rows = self.tables.iter().map(|rows| rows.bytes() + rows.len() * RECORD_OVERHEAD);
+        rows.sum::<u64>() + self.subscriptions.bytes()
     }
 
     /// Those of keys and values.
@@ -294,7 +337,10 @@ impl Store {
     /// # Errors
     /// [`Refusal::WrongGroup`] with epoch 0 if the group does not own it; the caller fills in the epoch.
     pub fn owned_slot(&self, key: &[u8]) -> Result<Slot, Refusal> {
-        let slot = slot_of(key);
+        self.owned(slot_of(key))
+    }
+
+    fn owned(&self, slot: Slot) -> Result<Slot, Refusal> {
         if self.first <= slot && slot <= self.last {
             Ok(slot)
         } else {
@@ -302,41 +348,9 @@ impl Store {
         }
     }
 
-    /// What is stored under a key. A value that does not stand alone (below about 2 KiB) is copied, a larger one shared.
-    pub fn get(&self, key: &[u8]) -> Option<Versioned> {
-        self.records.get(key).map(|record| Versioned { value: record.share(), version: record.version })
-    }
-
     /// What is stored under a key, without a copy.
     pub fn view(&self, key: &[u8]) -> Option<(&[u8], Version)> {
-        self.records.get(key).map(|record| (record.value, record.version))
-    }
-
-    /// The pairs after the key `after`, or from the start, in the order of keys, until they take `limit` bytes (at most
-    /// [`PAGE_LIMIT`]), at least one pair; and whether there are more. Small pairs of a page share one allocation.
-    pub fn scan(&self, after: Option<&[u8]>, limit: usize) -> (Vec<Pair>, bool) {
-        let mut left = limit.min(PAGE_LIMIT);
-        let mut page = Vec::new();
-        let mut records = self.records.iter(after).peekable();
-        let size = |record: &Record<'_>| record.size() + PAIR_OVERHEAD;
-        while let Some(record) = records.next_if(|record| page.is_empty() || size(record) <= left) {
-            left = left.saturating_sub(size(&record));
-            page.push(record);
-        }
-        let mut packed = BytesMut::with_capacity(page.iter().map(Record::packed_size).sum());
-        let mut own = |bytes: &[u8]| {
-            packed.extend_from_slice(bytes);
-            packed.split().freeze()
-        };
-        let pairs = page.iter().map(|record| {
-            let (key, value) = if record.packed_size() == 0 {
-                (record.share_key(), record.share())
-            } else {
-                (own(record.key), own(record.value))
-            };
-            Pair { key, value, version: record.version }
-        });
-        (pairs.collect(), records.peek().is_some())
+        self.records.get(key).filter(|_| !self.is_expired(key)).map(|record| (record.value, record.version))
     }
 
     /// Makes this replica's digest differ from the others', as a bug in `apply` would.
@@ -347,7 +361,8 @@ impl Store {
 
     /// What is left when nobody needs this store any more, to be freed little by little.
     pub fn into_remains(self) -> Remains {
-        Remains(tree::Remains::of(self.records.into_trees()))
+        let tables = *self.tables;
+        Remains(tree::Remains::of([self.records].into_iter().chain(tables).flat_map(Records::into_trees)))
     }
 
     /// Sessions after `after` in the order of ids, for [`Activity`].

@@ -10,6 +10,7 @@ mod transaction;
 use bytes::Bytes;
 
 use super::admin::SlotRange;
+use super::client::Pair;
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 pub use codec::{Kind, stamp, unstamp};
 pub use transaction::{
@@ -238,6 +239,12 @@ pub struct Listed {
     pub key: Bytes,
     /// What is stored.
     pub item: Item,
+}
+
+impl From<Listed> for Pair {
+    fn from(Listed { key, item }: Listed) -> Self {
+        Self { key, value: item.value, version: item.version }
+    }
 }
 
 /// A change that a watcher sees.

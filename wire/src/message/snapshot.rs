@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::client::KEY_LIMIT;
-use super::format::{Blob, Counter, Maybe, Plain, tagged};
+use super::format::{Amount, Blob, Counter, Maybe, Plain, tagged};
 use crate::ids::SessionId;
 
 /// A part of a frozen state. Any replica that has frozen the same state can be asked for it.
@@ -25,10 +25,18 @@ pub enum Part {
         /// The least key that is not wanted any more; none for all.
         until: Option<Bytes>,
     },
+    /// The rows of a table of feature level 3, in the order of their keys.
+    Table {
+        /// The table's number.
+        table: u32,
+        /// The least key wanted: a prefix of up to 16 bytes, and a user's key.
+        from: Bytes,
+    },
 }
 
 tagged!(Part {
     1 => Contents,
     2 => Sessions { after: Maybe(Plain), skip: Counter },
     3 => Records { from: Blob(KEY_LIMIT), until: Maybe(Blob(KEY_LIMIT)) },
+    4 => Table { table: Amount, from: Blob(KEY_LIMIT + 16) },
 });

@@ -5,6 +5,7 @@ use haystack_wire::ids::{NodeId, ViewId};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::rng::Rng;
 
+use super::clock::Clock;
 use super::{Group, Image, Machine, Sink};
 use crate::broadcast::{Broadcast, Vote};
 use crate::config::Config;
@@ -17,6 +18,7 @@ impl Group {
         let limits = image.machine.store().map(Store::limits).copied().unwrap_or_default();
         let mut group = Self::new(config, me, image.view, limits, now, rng);
         group.broadcast.resume(image.log);
+        group.clock = Clock::new(now, image.machine.store());
         group.machine = image.machine;
         group
     }

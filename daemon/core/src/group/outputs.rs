@@ -1,14 +1,20 @@
 //! What the parts of a group want, routed between them.
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId};
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal};
+use haystack_wire::message::data::unstamp;
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::{PeerMessage, SnapshotId};
 
+use super::blocked::{Waiter, Work};
+use super::clock::Clock;
 use super::machine::Machine;
+use super::proposals::Proposal;
+use super::resolver::Resolver;
 use super::{Group, Out, Sink, Trouble};
 use crate::directory::machine::{DirectoryCommand, Rejection};
 use crate::mutation::mutated;
@@ -42,7 +48,7 @@ impl Group {
             election::Output::StepDown => self.broadcast.step_down(now),
             election::Output::Confirmed { nonce } => {
                 if let Some(asked) = self.reads.confirmed(nonce) {
-                    self.serve(asked, sink);
+                    self.serve(now, asked, sink);
                 }
             }
             election::Output::Observed { from, seen } => {
@@ -83,6 +89,7 @@ impl Group {
             }
             broadcast::Output::Install { snapshot } => {
                 self.transfer.install(snapshot, &mut self.machine);
+                self.clock = Clock::new(now, self.store());
                 if self.map().is_some() {
                     sink.push_back(Out::Map);
                 }
@@ -96,9 +103,9 @@ impl Group {
                     }
                 }
                 self.initial_map_proposed = false;
-                for read in self.reads.drain() {
-                    self.refuse(read.reply_to, read.id, Refusal::NotLeader, sink);
-                }
+                self.clock.handle_role_change();
+                self.resolver = Resolver::default();
+                self.refuse_reads(&Refusal::NotLeader, sink);
             }
         }
     }
@@ -164,8 +171,11 @@ impl Group {
                         self.halt(now, index, sink);
                         break;
                     }
+                    if unstamp(entry.body).is_some() {
+                        self.handle_stamp_applied(now, index);
+                    }
                     self.show_applied(index, sink);
-                    self.answer(index, outcome, sink);
+                    self.answer(now, index, outcome, sink);
                 }
                 (EntryKind::Command, Machine::Directory { machine, .. }) => {
                     let body = entry.copied().body;
@@ -215,10 +225,20 @@ impl Group {
     }
 
     /// Tells whoever proposed the entry at `index` what came of it.
-    fn answer(&mut self, index: LogIndex, outcome: Outcome, sink: &mut Sink) {
-        if let Some(proposal) = self.proposals.complete(index) {
-            self.reply(proposal.reply_to, proposal.id, outcome, sink);
+    fn answer(&mut self, now: Instant, index: LogIndex, outcome: Outcome, sink: &mut Sink) {
+        let Some(Proposal { reply_to, id, .. }) = self.proposals.complete(index) else { return };
+        // A key was locked after the command was admitted. The entry had no effect, so the command waits like any other.
+        if matches!(outcome, Outcome::Refused(Refusal::Overloaded))
+            && let Some(Entry { body, .. }) = self.broadcast.entry(index)
+        {
+            let command = Bytes::copy_from_slice(unstamp(body).map_or(body, |(_, command)| command));
+            return self.block(
+                now,
+                Waiter { reply_to, id, work: Work::Command(command), obstacle: None },
+                sink,
+            );
         }
+        self.reply(reply_to, id, outcome, sink);
     }
 
     /// The leader of a directory without a map proposes the first one, once it knows that none is on its way.

@@ -3,10 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::ids::LogIndex;
-use haystack_wire::message::client::{Command, RequestBody};
+use haystack_wire::ids::{LogIndex, SessionId};
 use haystack_wire::queue::Queue as _;
 
 use super::types::ReplyTo;
@@ -84,13 +82,12 @@ impl Proposals {
         self.next_expiry
     }
 
-    /// The command that expires idle sessions, if one is due. `store` is `None` unless this replica leads a partition.
-    pub(super) fn poll_expiry(&mut self, now: Instant, store: Option<&Store>) -> Option<Bytes> {
+    /// The sessions to expire now. `store` is `None` unless this replica leads a partition.
+    pub(super) fn poll_expiry(&mut self, now: Instant, store: Option<&Store>) -> Vec<SessionId> {
         if now < self.next_expiry {
-            return None;
+            return Vec::new();
         }
         self.next_expiry = now + EXPIRY_PERIOD;
-        let sessions = self.activity.idle(now, store?, EXPIRY_BUDGET);
-        (!sessions.is_empty()).then(|| RequestBody::command(&Command::ExpireSessions { sessions }))
+        store.map_or_else(Vec::new, |store| self.activity.idle(now, store, EXPIRY_BUDGET))
     }
 }

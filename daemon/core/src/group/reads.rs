@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::Wanted;
 
 use super::ReplyTo;
 use crate::store::PAGE_LIMIT;
@@ -24,23 +25,29 @@ const READS_BYTES: usize = 8 << 20;
 pub(super) enum What {
     /// One key.
     Get(Bytes),
+    /// Several keys.
+    Items(Vec<Wanted>),
     /// A page of keys.
-    Scan {
+    Page {
         /// The slots that the group is to serve, no more and no less.
         slots: SlotRange,
         /// After this key.
         after: Option<Bytes>,
         /// About so many bytes.
         limit: u32,
+        /// The prefix, and whether to return values. `None` for a scan of the first release.
+        list: Option<(Bytes, bool)>,
     },
 }
 
 impl What {
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
-            Self::Scan { after, limit, .. } => {
-                after.as_ref().map_or(0, Bytes::len) + PAGE_LIMIT.min(*limit as usize)
+            Self::Items(keys) => keys.iter().map(|wanted| size_of::<Wanted>() + wanted.key.len()).sum(),
+            Self::Page { after, limit, list, .. } => {
+                let prefix = list.as_ref().map_or(0, |(prefix, _)| prefix.len());
+                prefix + after.as_ref().map_or(0, Bytes::len) + PAGE_LIMIT.min(*limit as usize)
             }
         }
     }
@@ -189,7 +196,8 @@ mod tests {
     fn waiting_scans_count_with_the_pages_that_they_will_get() {
         let mut reads = Reads::default();
         let slots = SlotRange { first: Slot(0), last: Slot(1) };
-        let scan = |id, limit| Read { what: What::Scan { slots, after: None, limit }, ..read(id, 0) };
+        let scan =
+            |id, limit| Read { what: What::Page { slots, after: None, limit, list: None }, ..read(id, 0) };
         let most = (READS_BYTES / PAGE_LIMIT) as u64;
         (0..most).for_each(|id| reads.push(scan(id, u32::MAX), false).unwrap());
         assert!(reads.push(scan(most, 1), false).is_err());

@@ -2,23 +2,43 @@
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
-use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
+use haystack_wire::message::client::{
+    BorrowedChange, BorrowedWrite, Outcome, Refusal, Reply, Request, RequestBody,
+};
+use haystack_wire::message::data::{Call, Kind, Query, Response};
 
+use super::blocked::{Waiter, Work};
 use super::machine::Machine;
 use super::proposals::Proposal;
 use super::reads::{self, Read};
+use super::watchers::Watch;
 use super::{Group, Handled, Out, ReplyTo, Sink};
 use crate::broadcast::{ProposeError, Role};
 use crate::mutation::mutated;
-use crate::store::{Admission, Admitted};
+use crate::store::{Admission, Admitted, Obstacle};
 
 /// Whether a key with these rights may make the request.
-pub(crate) const fn is_permitted(rights: Rights, request: &Request) -> bool {
-    match request.body {
-        RequestBody::Command(_) => rights.write,
+pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
+    match &request.body {
+        RequestBody::Command(bytes) => match Kind::of(bytes) {
+            Kind::Command => rights.write,
+            Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
+            Kind::Query => rights.read,
+        },
         RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
+    }
+}
+
+/// Whether a call reads, apart from what any conditional write or counter reveals.
+fn returns_values(call: &Bytes) -> bool {
+    match decode_whole(call, "call") {
+        Ok(Call::Execute { transaction, .. }) => transaction.ops().any(|op| op.action.is_read()),
+        Ok(Call::Prepare { keys, .. }) => keys.iter().any(|wanted| wanted.needs_value),
+        Ok(Call::Recover { .. } | Call::Subscribe { .. }) => true,
+        Ok(Call::Finish { .. } | Call::Tick { .. } | Call::EndSession { .. }) | Err(_) => false,
     }
 }
 
@@ -78,18 +98,49 @@ impl Group {
             Role::Leader { ready: true, .. } => {}
         }
         match &request.body {
+            RequestBody::Command(query) if Kind::of(query) == Kind::Query => {
+                self.on_query(now, reply_to, id, query, sink)
+            }
             RequestBody::Command(command) => self.on_command(now, reply_to, id, command, forgets_reply, sink),
             RequestBody::Get { key, .. } => {
                 self.on_read(now, reply_to, id, reads::What::Get(key.clone()), sink)
             }
             RequestBody::Scan { slots, after, limit } => {
-                let what = reads::What::Scan { slots: *slots, after: after.clone(), limit: *limit };
+                let what =
+                    reads::What::Page { slots: *slots, after: after.clone(), limit: *limit, list: None };
                 self.on_read(now, reply_to, id, what, sink)
             }
         }
     }
 
-    fn on_command(
+    fn on_query(
+        &mut self,
+        now: Instant,
+        reply_to: ReplyTo,
+        id: u64,
+        query: &Bytes,
+        sink: &mut Sink,
+    ) -> Handled {
+        match decode_whole(query, "query") {
+            Ok(Query::Read { keys }) => {
+                return self.on_read(now, reply_to, id, reads::What::Items(keys), sink);
+            }
+            Ok(Query::List { slots, prefix, after, limit, values }) => {
+                let what = reads::What::Page { slots, after, limit, list: Some((prefix, values)) };
+                return self.on_read(now, reply_to, id, what, sink);
+            }
+            Ok(Query::Watch { history, from: Some(_), .. }) if history != self.history() => {
+                self.reply(reply_to, id, Response::HistoryLost.into(), sink);
+            }
+            Ok(Query::Watch { slots, pattern, from, wait_ms, .. }) => {
+                self.on_watch(now, reply_to, id, Watch { slots, pattern, from, wait_ms }, sink);
+            }
+            Err(_) => return self.refuse(reply_to, id, Refusal::Malformed, sink),
+        }
+        Handled::Taken
+    }
+
+    pub(super) fn on_command(
         &mut self,
         now: Instant,
         reply_to: ReplyTo,
@@ -105,12 +156,22 @@ impl Group {
                 self.reply(reply_to, id, outcome, sink);
                 return Handled::Taken;
             }
+            Ok(Admitted::Wait(key)) => {
+                let (work, obstacle) = (Work::Command(command.clone()), Some(Obstacle::Lock(key)));
+                self.block(now, Waiter { reply_to, id, work, obstacle }, sink);
+                return Handled::Taken;
+            }
             Err(refusal) => return self.refuse(reply_to, id, self.with_epoch(refusal), sink),
         };
         if let Some((answer, needed)) = self.lacks_writers() {
             return self.refuse(reply_to, id, Refusal::TooFewReplicas { answer, needed }, sink);
         }
-        match self.broadcast.propose(Entry { kind: EntryKind::Command, body: command }) {
+        let proposed = if self.needs_stamp(command) {
+            self.propose_stamped(now, command)
+        } else {
+            self.broadcast.propose(Entry { kind: EntryKind::Command, body: command })
+        };
+        match proposed {
             Ok(index) => {
                 self.proposals.push(now, Proposal { index, reply_to, id }, admission);
                 Handled::Taken
@@ -120,6 +181,16 @@ impl Group {
                 self.refuse(reply_to, id, Refusal::NotReady, sink)
             }
         }
+    }
+
+    /// Whether a command's result may depend on the time. That of a plain PUT never does.
+    fn needs_stamp(&self, command: &Bytes) -> bool {
+        let is_conditional = || {
+            BorrowedWrite::of(command)
+                .is_some_and(|write| !matches!(write.change, BorrowedChange::Put { .. }))
+        };
+        Kind::of(command) == Kind::Call
+            || self.store().is_some_and(|store| store.expiring() > 0) && is_conditional()
     }
 
     fn on_read(
@@ -133,7 +204,7 @@ impl Group {
         let read = Read { reply_to, id, what };
         let early = mutated!(self, LeaseCheckedEarly) && self.has_lease(now);
         if mutated!(self, ReadUnconfirmed) || early {
-            self.serve(reads::Asked { at: self.broadcast.applied(), reads: [read].into() }, sink);
+            self.serve(now, reads::Asked { at: self.broadcast.applied(), reads: [read].into() }, sink);
             return Handled::Taken;
         }
         match self.reads.push(read, mutated!(self, ReadNonceReused)) {
@@ -151,7 +222,7 @@ impl Group {
         }
         if self.has_lease(now) {
             let asked = self.reads.take_waiting(self.broadcast.decided());
-            return self.serve(asked, sink);
+            return self.serve(now, asked, sink);
         }
         if !self.reads.wants_round() {
             return;
@@ -169,7 +240,7 @@ impl Group {
     }
 
     /// The state machine knows its slots, but not the map.
-    fn with_epoch(&self, refusal: Refusal) -> Refusal {
+    pub(super) fn with_epoch(&self, refusal: Refusal) -> Refusal {
         match refusal {
             Refusal::WrongGroup { slot, .. } => Refusal::WrongGroup { slot, epoch: self.epoch },
             refusal => refusal,
@@ -186,38 +257,5 @@ impl Group {
         let lost = matches!(&outcome, Outcome::Refused(Refusal::NotLeader | Refusal::NotReady));
         let hint = (reply_to.forwarded || lost).then(|| self.hint());
         sink.push_back(Out::Reply { reply_to, reply: Reply { id, hint, outcome } });
-    }
-
-    /// Serves reads whose round proved that this leader was the leader after they arrived.
-    pub(super) fn serve(&mut self, asked: reads::Asked, sink: &mut Sink) {
-        if self.is_over() {
-            // Others may write in the next view already.
-            for read in asked.reads {
-                self.refuse(read.reply_to, read.id, Refusal::NotReady, sink);
-            }
-            return;
-        }
-        assert!(self.broadcast.applied() >= asked.at, "a decided prefix is applied at once");
-        let at = self.broadcast.applied();
-        let Machine::Data(store) = &self.machine else { return };
-        for read in asked.reads {
-            let outcome = match read.what {
-                // A key of another group is not absent: it is not ours to say.
-                reads::What::Get(key) => match store.owned_slot(&key) {
-                    Ok(_) => Outcome::Read { at, found: store.get(&key) },
-                    Err(refusal) => Outcome::Refused(self.with_epoch(refusal)),
-                },
-                reads::What::Scan { slots, after, limit } if slots == store.slots() => {
-                    let (pairs, more) = store.scan(after.as_deref(), limit as usize);
-                    Outcome::Page { at, pairs, more }
-                }
-                // A page would leave out what was given away, and nobody would notice.
-                reads::What::Scan { slots, .. } => {
-                    let slot = if slots.first == store.slots().first { slots.last } else { slots.first };
-                    Outcome::Refused(Refusal::WrongGroup { slot, epoch: self.epoch })
-                }
-            };
-            self.reply(read.reply_to, read.id, outcome, sink);
-        }
     }
 }

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId};
+use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, Slot};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::EntryKind;
-use haystack_wire::message::client::Reply;
+use haystack_wire::message::client::{Reply, Request};
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::view::{GroupReport, ViewMessage, ViewStart};
 
@@ -56,6 +56,22 @@ pub enum Out {
         reply_to: ReplyTo,
         /// What.
         reply: Reply,
+    },
+    /// Submit a command again that has waited for a lock. Its rights were checked.
+    Retry {
+        /// Who asked.
+        reply_to: ReplyTo,
+        /// What.
+        request: Request,
+    },
+    /// Send a call to the partition that owns a slot, and pass its answer to [`handle_response`](super::Group::handle_response).
+    Call {
+        /// The group that calls.
+        from: GroupId,
+        /// The slot.
+        slot: Slot,
+        /// The encoded call.
+        call: Bytes,
     },
     /// The trusted leader changed.
     Leader(GroupId, Option<Ballot>),

@@ -26,6 +26,7 @@ use haystack_wire::message::view::{Division, StopSign, ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
 use super::audit::Audit;
+use super::clock::Clock;
 use super::reconfiguration::Placement;
 use super::{Group, Machine, Out, Sink};
 use crate::broadcast::Role;
@@ -226,6 +227,7 @@ impl Group {
         let (start, chain) = (began.start, began.chain);
         let mut group = Self::new(config, me, began, *state.limits(), now, rng);
         group.broadcast.begin_at(start, chain);
+        group.clock = Clock::new(now, Some(&state));
         group.machine = Machine::Data(state);
         group
     }
@@ -252,9 +254,18 @@ impl Group {
         sink.push_back(Out::Retired { group: self.id, by });
     }
 
+    /// Refuses the reads, the watches and the blocked commands.
     pub(super) fn refuse_reads(&mut self, why: &Refusal, sink: &mut Sink) {
         for read in self.reads.drain() {
             self.refuse(read.reply_to, read.id, why.clone(), sink);
+        }
+        for waiter in self.blocked.take() {
+            self.refuse(waiter.reply_to, waiter.id, why.clone(), sink);
+        }
+        for poll in
+            self.watchers.take_until(Instant::from_nanos(u64::MAX)).into_iter().flat_map(|(_, polls)| polls)
+        {
+            self.refuse(poll.reply_to, poll.id, why.clone(), sink);
         }
     }
 

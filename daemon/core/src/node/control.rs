@@ -320,6 +320,8 @@ impl Control {
             | Out::Bulk { .. }
             | Out::Heartbeat { .. }
             | Out::Reply { .. }
+            | Out::Retry { .. }
+            | Out::Call { .. }
             | Out::View { .. } => return,
         }
         self.settle(cx);

@@ -164,7 +164,19 @@ impl Source<'_> {
     fn gauges(&self) -> Vec<PartCounter> {
         let gauge = |part, name, about, count| PartCounter { part, counter: Counter { name, about, count } };
         let (mode, storage) = (self.worker.mode(), self.worker.journal().map(Journal::metrics));
+        let stores =
+            |count: fn(&Store) -> u64| self.worker.groups().filter_map(Group::store).map(count).sum();
+        let watchers = self.worker.groups().map(Group::watchers).sum::<usize>() as u64;
         let mut gauges = vec![
+            gauge("store", "expiring_keys", "Keys with a time to live.", stores(Store::expiring)),
+            gauge("store", "locked_keys", "Keys locked by transactions in progress.", stores(Store::locks)),
+            gauge(
+                "store",
+                "watched_patterns",
+                "Watched keys and prefixes, per partition.",
+                stores(Store::subscriptions),
+            ),
+            gauge("store", "watchers", "Watch requests that wait at this node.", watchers),
             gauge("cluster", "feature_level", "The cluster's feature level.", mode.level.into()),
             gauge("cluster", "restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
             gauge(
@@ -233,13 +245,18 @@ impl Source<'_> {
     }
 
     /// Memory by use. The program itself and the allocator's free lists are not included.
-    fn memory(&self) -> [Counter; 7] {
+    fn memory(&self) -> [Counter; 8] {
         let groups = || self.worker.groups();
         let stores = |size: fn(&Store) -> u64| groups().filter_map(Group::store).map(size).sum();
         let gauge = |name, about, count| Counter { name, about, count };
         [
             gauge("records_bytes", "Keys and values.", stores(Store::record_bytes)),
             gauge("sessions_bytes", "Client sessions and cached replies.", stores(Store::session_bytes)),
+            gauge(
+                "tables_bytes",
+                "Deadlines, transaction locks and watch history.",
+                stores(Store::table_bytes),
+            ),
             gauge("snapshots_bytes", "Copy-on-write data of open snapshots.", stores(Store::overlay_bytes)),
             gauge(
                 "log_bytes",

@@ -35,7 +35,13 @@ pub(super) enum Requester {
     Peer(LinkId, ForwardToken),
 }
 
+/// Stands for this node's own groups where a client's link would. No link gets this far.
+const LOCAL: LinkId = LinkId(u64::MAX >> 1);
+
 impl Requester {
+    /// A local group that calls another partition. The request's id is the group's.
+    pub(super) const LOCAL: Self = Self::Client(LOCAL);
+
     pub(super) const fn reply_to(self, received: Instant) -> ReplyTo {
         match self {
             Self::Client(link) => ReplyTo { handle: [link.0, 0], forwarded: false, received },
@@ -88,6 +94,8 @@ pub(super) struct Router {
     /// The last known leaders of groups without a local replica.
     routes: BTreeMap<GroupId, NodeId>,
     relays: Relays,
+    /// Answers for local groups, until the node takes them.
+    responses: Vec<(GroupId, Response)>,
     budget: WorkBudget,
     latencies: Latencies,
     stats: Stats,
@@ -99,6 +107,7 @@ impl Router {
         Self {
             routes: BTreeMap::new(),
             relays: Relays::default(),
+            responses: Vec::new(),
             budget: WorkBudget::default(),
             latencies: Latencies::default(),
             stats: Stats::default(),
@@ -285,6 +294,9 @@ impl Router {
         reply: &Reply,
     ) -> bool {
         let Requester::Client(link) = Requester::of(to) else { return false };
+        if link == LOCAL {
+            return false;
+        }
         self.latencies.record(now, to, &reply.outcome);
         transport.reply_to_client(link, &ReplyMessage(reply));
         true
@@ -292,6 +304,12 @@ impl Router {
 
     fn send_reply(&mut self, now: Instant, transport: &mut Transport, to: Requester, reply: Reply) {
         match to {
+            // A refused call is repeated anyway.
+            Requester::Client(LOCAL) => {
+                if let (Ok(group), Outcome::Response(response)) = (u32::try_from(reply.id), reply.outcome) {
+                    self.responses.push((GroupId(group), *response));
+                }
+            }
             Requester::Client(link) => transport.reply_to_client(link, &ServerMessage::Reply(reply)),
             // A client can request gigabytes at once. Do not encode what the link would refuse.
             Requester::Peer(link, _)
@@ -303,6 +321,11 @@ impl Router {
                 transport.reply_to_peer(now, link, &PeerMessage::Forwarded { token, reply })
             }
         }
+    }
+
+    /// The next answer to a call of a local group.
+    pub(super) fn poll_response(&mut self) -> Option<(GroupId, Response)> {
+        self.responses.pop()
     }
 
     pub(super) fn set_route(&mut self, group: GroupId, leader: NodeId) {

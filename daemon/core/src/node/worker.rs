@@ -6,6 +6,7 @@
 mod durability;
 mod integrity;
 mod memory;
+mod reclaimer;
 mod reconfiguration;
 mod recovery;
 mod restore;
@@ -23,13 +24,15 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
+use haystack_wire::message::data::{Kind, Response};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::GroupHeartbeat;
-use haystack_wire::message::maintenance::ClusterMode;
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_DATA};
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
+use haystack_wire::time::earliest;
 use slog::Logger;
 
 use crate::config::Config;
@@ -41,6 +44,7 @@ use crate::storage::Journal;
 use durability::Durability;
 use integrity::Integrity;
 use memory::MemoryLimiter;
+use reclaimer::Reclaimer;
 use snapshots::SnapshotScheduler;
 use timers::GroupTimers;
 
@@ -54,6 +58,7 @@ pub(super) struct Worker {
     /// Groups that may have something to flush.
     dirty: BTreeSet<GroupId>,
     timers: GroupTimers,
+    reclaimer: Reclaimer,
     outputs: Sink,
     /// Published by control.
     map: Option<Arc<PartitionMap>>,
@@ -87,6 +92,7 @@ impl Worker {
             groups: BTreeMap::new(),
             dirty: BTreeSet::new(),
             timers: GroupTimers::default(),
+            reclaimer: Reclaimer::default(),
             outputs: Sink::new(),
             map: None,
             may_host: false,
@@ -111,7 +117,11 @@ impl Worker {
         request: &Request,
     ) -> Handled {
         self.snapshots.note_client_traffic(now);
-        let is_command = matches!(request.body, RequestBody::Command(_));
+        let kind = if let RequestBody::Command(bytes) = &request.body { Some(Kind::of(bytes)) } else { None };
+        if kind.is_some_and(|kind| kind != Kind::Command) && !self.allows_calls(request.group) {
+            return self.refuse(to, request, Refusal::Malformed);
+        }
+        let is_command = kind.is_some_and(|kind| kind != Kind::Query);
         let headroom = if is_command { self.limiter.headroom(&self.groups, request.group) } else { None };
         let mut disk_headroom = None;
         if self.journal.is_some() {
@@ -133,6 +143,20 @@ impl Worker {
             self.limiter.handle_refused(now, group, self.map.as_deref());
         }
         handled
+    }
+
+    /// Whether the feature level allows calls and queries. Only a group's leader judges, and may know it from its own log.
+    fn allows_calls(&self, id: GroupId) -> bool {
+        let is_unused = |group: &Group| group.leads() && group.store().is_none_or(|store| store.clock() == 0);
+        self.mode.level >= LEVEL_DATA || !self.groups.get(&id).is_some_and(is_unused)
+    }
+
+    /// Passes the answer to an [`Out::Call`] to the group that made it.
+    pub(super) fn handle_response(&mut self, now: Instant, id: GroupId, response: Response) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.handle_response(now, response);
+            self.dirty.insert(id);
+        }
     }
 
     pub(super) fn refuse(&mut self, reply_to: ReplyTo, request: &Request, refusal: Refusal) -> Handled {
@@ -221,6 +245,9 @@ impl Worker {
         now: Instant,
         delays: impl Fn(&[NodeId]) -> [Duration; 2],
     ) -> bool {
+        if self.reclaimer.poll_timeout().is_some_and(|at| at <= now) {
+            self.dirty.extend(self.reclaimer.step(now, &mut self.groups));
+        }
         let Some(id) = self.timers.pop_due(now) else { return false };
         if let Some(group) = self.groups.get_mut(&id) {
             let [rtt, backlog] = delays(group.replicas());
@@ -269,6 +296,7 @@ impl Worker {
             }
             self.limiter.handle_flushed(group.take_size_change());
             self.timers.set(id, group.poll_timeout());
+            self.reclaimer.watch(group);
             self.snapshots.watch(now, group);
         }
         true
@@ -303,7 +331,7 @@ impl Worker {
     }
 
     pub(super) fn poll_group_timeout(&self) -> Option<Instant> {
-        self.timers.next()
+        earliest([self.timers.next(), self.reclaimer.poll_timeout()])
     }
 
     pub(super) const fn poll_snapshot_timeout(&self) -> Option<Instant> {

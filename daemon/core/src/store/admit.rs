@@ -1,11 +1,14 @@
 //! The leader's judgement of a client's command before it appends it.
 
+mod calls;
+
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::message::client::{
     BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Outcome, Refusal,
 };
+use haystack_wire::message::data::Kind;
 
 use super::pending::{Admission, Pending};
 use super::sessions::{Session, Window, window};
@@ -19,6 +22,8 @@ pub enum Admitted {
     Append(Admission),
     /// Answer at once: the state that is applied already settles it for good.
     Answer(Outcome),
+    /// Try again when a transaction has unlocked this key.
+    Wait(Bytes),
 }
 
 /// How the state says that a command is settled or refused.
@@ -70,6 +75,9 @@ impl Store {
     pub fn admit(&self, command: &Bytes, pending: &mut Pending) -> Result<Admitted, Refusal> {
         if let Some(write) = BorrowedWrite::of(command) {
             return self.admit_write(&write, pending);
+        }
+        if Kind::of(command) == Kind::Call {
+            return self.admit_call(command, pending);
         }
         let Ok(command) = decode_whole::<Command>(command, "command") else { return Err(Refusal::Malformed) };
         let admission = match command {
@@ -128,6 +136,9 @@ impl Store {
         };
         self.check_sizes(key, value)?;
         let slot = self.owned_slot(key)?;
+        if self.blocks_writes(key) {
+            return Ok(Admitted::Wait(Bytes::copy_from_slice(key)));
+        }
         let asked = Asked { session, id, ack_below, slot };
         let foreseen = self.foresee(&asked, change, pending);
         if foreseen.pins > 0 {

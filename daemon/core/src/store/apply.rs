@@ -6,12 +6,14 @@ use haystack_wire::ids::{LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::{
     BorrowedChange, BorrowedWrite, Command, Effect, Outcome, Refusal, SESSION_WINDOW, Versioned,
 };
+use haystack_wire::message::data::unstamp;
 
 use super::Store;
 use super::admit::is_as_expected;
 use super::digest::{Digest, KeyHash};
 use super::frozen::Frozen;
 use super::sessions::{Answer, Open, Remembered, Session, Window, window};
+use super::tables::Table;
 use super::tree::{Change, Contents, Record};
 use crate::mutation::mutated;
 
@@ -27,27 +29,31 @@ impl Store {
         self.applied = index + 1;
         self.stats.entries += 1;
         let outcome = match BorrowedWrite::of(body) {
+            Some(write) if self.is_timed() => self.write_tracked(index, &write),
             Some(write) => self.write(index, &write),
-            None => self.apply_rare(index, &Bytes::copy_from_slice(body)),
+            None => self.apply_other(index, body).unwrap_or_else(|| {
+                self.stats.malformed += 1;
+                // A newer release may know the command, so a checkpoint must not cover it.
+                self.applied = index;
+                Outcome::Refused(Refusal::Malformed)
+            }),
         };
         self.end_overrun();
         outcome
     }
 
-    /// Applies whatever is no write.
-    fn apply_rare(&mut self, index: LogIndex, body: &Bytes) -> Outcome {
-        match decode_whole::<Command>(body, "command") {
-            Err(_) | Ok(Command::Write { .. }) => {
-                self.stats.malformed += 1;
-                // A newer release may know the command, so a checkpoint must not cover it.
-                self.applied = index;
-                Outcome::Refused(Refusal::Malformed)
-            }
-            Ok(Command::OpenSession) => self.open(index),
-            Ok(Command::Resolve { session, seq, key }) => self.fence(index, session, seq, &key),
-            Ok(Command::ExpireSessions { sessions }) => self.expire(&sessions),
-            Ok(Command::CloseSession { session, ack_below }) => self.close(session, ack_below),
+    /// Applies whatever is no unstamped write, unless it cannot be decoded.
+    fn apply_other(&mut self, index: LogIndex, body: &[u8]) -> Option<Outcome> {
+        if let Some((time, body)) = unstamp(body) {
+            return self.apply_stamped(index, time, body);
         }
+        Some(match decode_whole(&Bytes::copy_from_slice(body), "command").ok()? {
+            Command::Write { .. } => return None,
+            Command::OpenSession => self.open(index),
+            Command::Resolve { session, seq, key } => self.fence(session, seq, self.owned_slot(&key)),
+            Command::ExpireSessions { sessions } => self.expire(&sessions),
+            Command::CloseSession { session, ack_below } => self.close(session, ack_below),
+        })
     }
 
     fn open(&mut self, index: LogIndex) -> Outcome {
@@ -59,7 +65,10 @@ impl Store {
 
     fn expire(&mut self, sessions: &[SessionId]) -> Outcome {
         for session in sessions {
-            self.end(*session);
+            // Other partitions may still need its decisions: see `Call::EndSession`.
+            if self.decisions(*session).next().is_none() || mutated!(self.limits, DecisionExpires) {
+                self.end(*session);
+            }
         }
         Outcome::SessionExpired
     }
@@ -75,7 +84,7 @@ impl Store {
     }
 
     /// Ends a session, if there is such a one.
-    fn end(&mut self, id: SessionId) {
+    pub(super) fn end(&mut self, id: SessionId) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.stats.sessions_ended += 1;
         for frozen in self.frozen.iter_mut().chain(&mut self.checkpoint) {
@@ -83,7 +92,7 @@ impl Store {
         }
     }
 
-    fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
+    pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
         let (seq, key) = (write.seq, write.change.key());
         let slot = self.owned_slot(key);
         let Some(session) = self.sessions.open(write.session) else { return self.unknown(slot) };
@@ -110,6 +119,7 @@ impl Store {
         };
         let version = Version { group: self.group, index };
         let mut change = Changing {
+            table: None,
             key: KeyHash::new(key),
             version,
             frozen: [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
@@ -131,9 +141,8 @@ impl Store {
         )
     }
 
-    fn fence(&mut self, index: LogIndex, id: SessionId, seq: u64, key: &Bytes) -> Outcome {
-        let slot = self.owned_slot(key);
-        let Some(session) = self.sessions.open(id) else { return self.unknown(slot) };
+    pub(super) fn fence(&mut self, id: SessionId, seq: u64, slot: Result<Slot, Refusal>) -> Outcome {
+        let Some(session) = self.sessions.get(id) else { return self.unknown(slot) };
         if seq == 0 {
             return self.refuse_window();
         }
@@ -152,7 +161,13 @@ impl Store {
         self.stats.fences += 1;
         // Whoever used this number has acknowledged all below its window.
         let ack_below = (seq + 1).saturating_sub(SESSION_WINDOW);
-        let reply = Remembered { seq, slot, answer: Answer::NeverApplies };
+        self.remember(id, ack_below, Remembered { seq, slot, answer: Answer::NeverApplies })
+    }
+
+    /// Remembers the current entry's reply in a session that exists, and gives the outcome.
+    pub(super) fn remember(&mut self, id: SessionId, ack_below: u64, reply: Remembered) -> Outcome {
+        let index = self.current_version().index;
+        let session = self.sessions.open(id).expect("the caller has looked it up");
         remember(
             index,
             session,
@@ -163,7 +178,7 @@ impl Store {
     }
 
     /// Of a session that is not here, the group of the key may know more.
-    fn unknown(&mut self, slot: Result<Slot, Refusal>) -> Outcome {
+    pub(super) fn unknown(&mut self, slot: Result<Slot, Refusal>) -> Outcome {
         match slot {
             Ok(_) => self.expired(),
             Err(refusal) => self.refuse_slot(refusal),
@@ -175,12 +190,12 @@ impl Store {
         Outcome::SessionExpired
     }
 
-    fn refuse_window(&mut self) -> Outcome {
+    pub(super) fn refuse_window(&mut self) -> Outcome {
         self.stats.out_of_window += 1;
         Outcome::Refused(Refusal::OutOfWindow)
     }
 
-    fn refuse_slot(&mut self, refusal: Refusal) -> Outcome {
+    pub(super) fn refuse_slot(&mut self, refusal: Refusal) -> Outcome {
         self.stats.wrong_group += 1;
         Outcome::Refused(refusal)
     }
@@ -204,11 +219,12 @@ fn remember(
     outcome
 }
 
-/// A record on its way to change.
-struct Changing<'s> {
-    key: KeyHash,
-    version: Version,
-    frozen: [Option<&'s mut Frozen>; 2],
+/// A record, or a row of a table, on its way to change.
+pub(super) struct Changing<'s> {
+    pub(super) table: Option<Table>,
+    pub(super) key: KeyHash,
+    pub(super) version: Version,
+    pub(super) frozen: [Option<&'s mut Frozen>; 2],
 }
 
 impl Changing<'_> {
@@ -238,18 +254,23 @@ impl Changing<'_> {
         }
     }
 
-    fn put<'w>(&mut self, old: Option<Record<'_>>, value: &'w [u8], digest: &mut Digest) -> Change<'w> {
+    pub(super) fn put<'w>(
+        &mut self,
+        old: Option<Record<'_>>,
+        value: &'w [u8],
+        digest: &mut Digest,
+    ) -> Change<'w> {
         self.leave(old, digest);
         digest.add_record(self.key, value, self.version);
         Change::Put(self.version, Contents::Copy(value))
     }
 
     /// Takes leave of a record.
-    fn leave(&mut self, old: Option<Record<'_>>, digest: &mut Digest) {
+    pub(super) fn leave(&mut self, old: Option<Record<'_>>, digest: &mut Digest) {
         let Some(old) = old else { return };
         digest.remove_record(self.key, old.value, old.version);
         for frozen in self.frozen.iter_mut().flatten() {
-            frozen.save_record(&old);
+            frozen.save_record(self.table, &old);
         }
     }
 }

@@ -23,7 +23,12 @@ impl Store {
                 let (bytes, rest) = self.read_frozen(frozen, part, limit);
                 (bytes, rest.or(Some(Part::Records { from: Bytes::new(), until: None })))
             }
-            Part::Records { .. } => self.read_frozen(frozen, part, limit),
+            Part::Records { .. } | Part::Table { .. } => {
+                let (bytes, rest) = self.read_frozen(frozen, part, limit);
+                let table = if let Part::Table { table, .. } = part { table + 1 } else { 0 };
+                let next = frozen.has_table(table).then(|| Part::Table { table, from: Bytes::new() });
+                (bytes, rest.or(next))
+            }
         })
     }
 

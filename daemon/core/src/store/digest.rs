@@ -27,6 +27,8 @@ const WRITTEN: u64 = 5 << 56;
 const DELETED: u64 = 6 << 56;
 const MISMATCH: u64 = 7 << 56;
 const FOUND: u64 = 8 << 56;
+const EXECUTED: u64 = 9 << 56;
+const BYTES: u64 = 10 << 56;
 
 /// The hash of an element, which is a row of words. The number of words follows from the kind.
 fn element<const N: usize>(words: [u64; N]) -> u128 {
@@ -62,6 +64,10 @@ fn reply(session: SessionId, reply: &Remembered) -> u128 {
         Answer::Written(group, index) => {
             element([first(WRITTEN), session.index.0, reply.seq, group.0.into(), index.0])
         }
+        Answer::Executed(executed) => {
+            let (at, [low, high]) = (executed.0, words(xxh3_128(&executed.1)));
+            element([first(EXECUTED), session.index.0, reply.seq, at.group.0.into(), at.index.0, low, high])
+        }
         Answer::Saw(saw) => {
             let found = |version: Version, [low, high]: [u64; 2]| {
                 words(element([FOUND | u64::from(version.group.0), version.index.0, low, high]))
@@ -93,6 +99,11 @@ impl Digest {
     pub(super) fn new(group: GroupId, first: Slot, last: Slot) -> Self {
         let slots = u64::from(first.0) << 16 | u64::from(last.0);
         Self(element([STATE | u64::from(group.0), slots]))
+    }
+
+    /// One element that is given by its canonical encoding.
+    pub(super) fn of_bytes(bytes: &[u8]) -> Self {
+        Self(xxh3_128_with_seed(bytes, BYTES))
     }
 
     /// The same elements, of a group that owns other slots now.

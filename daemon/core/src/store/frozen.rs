@@ -7,13 +7,17 @@
 //!
 //! Contents: format (1 byte, 2), group, first slot and last slot (2 bytes each), number of sessions, number of records,
 //! then to the end keys that divide the records (length and key), in order. Only these may differ between replicas.
+//! A partition whose clock has started has format 3, with more before those keys: the clock, the number of rows of each
+//! table, and the subscriptions.
 //!
 //! Sessions in the order of ids: group, index, `ack_below`, number of replies, then the
 //! replies in the order of seq: `seq - ack_below`, slot (2 bytes), kind (1 byte), version (unless never applied), of
 //! kinds 3 and 5 the version (group, index) of what was found, of kind 5 also length and bytes of the value. Kinds:
-//! 0 never applies, 1 written, 2 deleted nothing, 3 deleted a value, 4 mismatch with nothing, 5 mismatch with a value.
+//! 0 never applies, 1 written, 2 deleted nothing, 3 deleted a value, 4 mismatch with nothing, 5 mismatch with a value,
+//! 6 a transaction, with length and bytes of its decision.
 //!
-//! Records in the order of keys: length of the key, version (group, index), length of the value, key, value.
+//! Records in the order of keys: length of the key, version (group, index), length of the value, key, value. The rows of
+//! a table look the same.
 //!
 //! A piece ends between two replies or two records.
 
@@ -25,16 +29,19 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 use haystack_wire::codec::{Encode, put_bytes, put_varint};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
-use haystack_wire::message::client::Effect;
+use haystack_wire::message::client::{Effect, Outcome};
 use haystack_wire::message::snapshot::Part;
 
 use super::records::{Records, Walk};
 use super::sessions::{Answer, Session, Sessions};
+use super::tables::Table;
 use super::tree::{Contents, Iter, Record, Shape, Tree};
 use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
 
 /// First byte of the encoding.
 pub(super) const FORMAT: u8 = 2;
+/// The same for a state with a clock, tables and subscriptions.
+pub(super) const FORMAT_TABLES: u8 = 3;
 /// Most bytes that one call returns, whatever is asked, but for a single larger element: 1 MiB takes about a
 /// millisecond (judgement).
 pub const CHUNK_LIMIT: usize = 1024 * 1024;
@@ -75,6 +82,8 @@ pub(super) struct Frozen {
     group: GroupId,
     pub(super) header: Vec<u8>,
     records: Tree,
+    /// By [`Table`]. Empty in a state without a clock, whose snapshot has no tables.
+    tables: Vec<Tree>,
     sessions: BTreeMap<SessionId, Session>,
     session_bytes: u64,
 }
@@ -82,13 +91,19 @@ pub(super) struct Frozen {
 impl Frozen {
     /// Bytes kept aside, about.
     pub(super) fn bytes(&self) -> u64 {
-        self.records.bytes() + self.records.len() * RECORD_OVERHEAD + self.session_bytes
+        let trees = self.tables.iter().chain([&self.records]);
+        trees.map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>() + self.session_bytes
     }
 
-    /// Keeps a record that is about to change, the first time.
-    pub(super) fn save_record(&mut self, old: &Record<'_>) {
-        if old.version.group != self.group || old.version.index < self.id.index {
-            self.records.put(old.key, old.version, Contents::of(old));
+    pub(super) const fn has_table(&self, table: u32) -> bool {
+        (table as usize) < self.tables.len()
+    }
+
+    /// Keeps a record, or a row of a table, that is about to change, the first time.
+    pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
+        if self.current(old) {
+            let saved = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
+            saved.put(old.key, old.version, Contents::of(old));
         }
     }
 
@@ -152,23 +167,22 @@ impl Frozen {
         }
     }
 
-    /// Appends records to `out`, and says what is left.
+    /// Appends records or rows to `out`, and returns the least key that is left.
     fn write_records(
         &self,
-        live: &Records,
+        (saved, live): (&Tree, &Records),
         from: &[u8],
         until: Option<&Bytes>,
         out: &mut Piece,
-    ) -> Option<Part> {
-        let mut saved = self.records.iter_from(from).peekable();
+    ) -> Option<Bytes> {
+        let mut saved = saved.iter_from(from).peekable();
         let mut live = live.iter_from(from).peekable();
         while let Some(record) = next_frozen(&mut saved, &mut live) {
             if until.is_some_and(|until| record.key >= &**until) {
                 return None;
             }
             if out.is_full() || !out.has_room(record.size()) {
-                let from = Bytes::copy_from_slice(record.key);
-                return Some(Part::Records { from, until: until.cloned() });
+                return Some(Bytes::copy_from_slice(record.key));
             }
             if self.current(&record) {
                 write_record(&record, &mut out.bytes);
@@ -241,11 +255,16 @@ fn write_session(id: SessionId, session: &Session, skip: u64, out: &mut Piece) -
 }
 
 fn write_answer(answer: &Answer, out: &mut Vec<u8>) {
-    let Some((at, effect)) = answer.applied() else {
-        out.put_u8(0);
-        return;
+    let (at, effect) = match answer.outcome() {
+        Outcome::Applied { at, effect } => (at, effect),
+        Outcome::Executed { at, decision } => {
+            out.put_u8(6);
+            at.encode(out);
+            return put_bytes(out, &decision);
+        }
+        _ => return out.put_u8(0),
     };
-    let (kind, version, value) = match effect {
+    let (kind, version, value) = match &effect {
         Effect::Written => (1, None, None),
         Effect::Deleted { previous } => (2 + u8::from(previous.is_some()), *previous, None),
         Effect::Mismatch { actual } => {
@@ -289,18 +308,26 @@ impl Store {
         assert!(index >= self.applied, "the state is at {}, not at {index}", self.applied);
         // Whatever is applied from now on has a position at or after the snapshot's.
         self.applied = index;
-        let mut header = vec![FORMAT];
+        let mut header = vec![if self.clock == 0 { FORMAT } else { FORMAT_TABLES }];
         self.group.encode(&mut header);
         self.first.encode(&mut header);
         self.last.encode(&mut header);
         put_varint(&mut header, self.sessions());
         put_varint(&mut header, self.len());
+        let mut tables = Vec::new();
+        if self.clock != 0 {
+            put_varint(&mut header, self.clock);
+            self.tables.iter().for_each(|rows| put_varint(&mut header, rows.len()));
+            self.subscriptions.encode(&mut header);
+            tables.extend(Table::ALL.map(|_| Tree::new(self.group, Shape::DEFAULT)));
+        }
         let id = FrozenId { index, digest: self.digest() };
         Box::new(Frozen {
             id,
             group: self.group,
             header,
             records: Tree::new(self.group, Shape::DEFAULT),
+            tables,
             sessions: BTreeMap::new(),
             session_bytes: 0,
         })
@@ -346,7 +373,14 @@ impl Store {
             }
             Part::Records { from, until } => {
                 piece.bytes.reserve(limit);
-                frozen.write_records(&self.records, from, until.as_ref(), &mut piece)
+                let rest =
+                    frozen.write_records((&frozen.records, &self.records), from, until.as_ref(), &mut piece);
+                rest.map(|from| Part::Records { from, until: until.clone() })
+            }
+            Part::Table { table, from } => {
+                let rows = frozen.tables.iter().zip(&*self.tables).nth(*table as usize);
+                let rest = rows.and_then(|rows| frozen.write_records(rows, from, None, &mut piece));
+                rest.map(|from| Part::Table { table: *table, from })
             }
         };
         (Bytes::from(piece.bytes), rest)

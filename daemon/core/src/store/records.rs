@@ -23,6 +23,8 @@ const COST: usize = 1024;
 pub(super) struct Records {
     tree: Tree,
     going: Option<Box<Going>>,
+    /// Bytes at the start of a key that its slot does not depend on.
+    prefix: usize,
 }
 
 /// Records that will go, as far as they are gathered.
@@ -30,6 +32,8 @@ pub(super) struct Records {
 struct Going {
     /// The first slot of those that go.
     at: Slot,
+    /// As in [`Records`].
+    prefix: usize,
     tree: Tree,
     /// Of the records in the tree.
     digest: Digest,
@@ -52,19 +56,28 @@ impl Going {
             Upto::Key(upto) => key <= &**upto,
             Upto::End => true,
         };
-        is_gathered && self.from.as_deref().is_none_or(|from| key > from) && slot_of(key) >= self.at
+        is_gathered && self.from.as_deref().is_none_or(|from| key > from) && self.goes(key)
+    }
+
+    fn goes(&self, key: &[u8]) -> bool {
+        slot_of(key.get(self.prefix..).unwrap_or_default()) >= self.at
     }
 }
 
 impl Records {
     /// No records of the group `home`.
     pub(super) fn new(home: GroupId, shape: Shape) -> Self {
-        Self { tree: Tree::new(home, shape), going: None }
+        Self::of(Tree::new(home, shape))
+    }
+
+    /// The same, for keys whose first `prefix` bytes do not count for their slots.
+    pub(super) fn with_prefix(self, prefix: usize) -> Self {
+        Self { prefix, ..self }
     }
 
     /// These records.
     pub(super) const fn of(tree: Tree) -> Self {
-        Self { tree, going: None }
+        Self { tree, going: None, prefix: 0 }
     }
 
     /// The trees, of no use any more.
@@ -120,6 +133,16 @@ impl Records {
         Walk { tree: self.tree.iter_from(from).peekable(), going }
     }
 
+    /// The records whose keys start with `prefix` and follow `after`, in the order of keys.
+    pub(super) fn range(&self, prefix: &[u8], after: Option<&[u8]>) -> impl Iterator<Item = Record<'_>> {
+        let walk = if after.is_some_and(|after| after >= prefix) {
+            self.iter(after)
+        } else {
+            self.iter_from(prefix)
+        };
+        walk.take_while(move |record| record.key.starts_with(prefix))
+    }
+
     /// Keys that divide the records into parts of similar size, at most `most` of them and none longer than `longest`.
     pub(super) fn dividers(&self, most: usize, longest: usize) -> Vec<&[u8]> {
         // Of the larger one: about half of all records lie in the other.
@@ -143,7 +166,7 @@ impl Records {
                     let (tree, digest) = (Tree::new(new, shape), Digest::NOTHING);
                     // After the empty key come all others. It has slot 0 itself, the first of all, which never goes.
                     let (from, upto) = (None, Upto::Key(Box::default()));
-                    self.going = Some(Box::new(Going { at, tree, digest, from, upto }));
+                    self.going = Some(Box::new(Going { at, prefix: self.prefix, tree, digest, from, upto }));
                     0
                 }
             };
@@ -162,7 +185,7 @@ impl Records {
             seen += 1;
             cost += 1;
             last = Some(record.key);
-            if slot_of(record.key) >= going.at {
+            if going.goes(record.key) {
                 cost += record.size() / COST;
                 going.take(&record);
                 moved.push(record.key);
@@ -199,7 +222,7 @@ impl Records {
     pub(super) fn split(&mut self, at: Slot, new: GroupId) -> (Self, Digest) {
         while !self.gather(at, new, usize::MAX) {}
         let going = self.going.take().expect("all are gathered");
-        (Self { tree: going.tree, going: None }, going.digest)
+        (Self::of(going.tree).with_prefix(self.prefix), going.digest)
     }
 }
 

@@ -7,15 +7,18 @@ use bytes::Bytes;
 use haystack_wire::codec::{Decode, DecodeError, Reader};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::COUNTER_LIMIT;
-use haystack_wire::message::client::{Effect, KEY_LIMIT, SESSION_WINDOW, VALUE_LIMIT, Versioned};
+use haystack_wire::message::client::{Effect, KEY_LIMIT, Outcome, SESSION_WINDOW, VALUE_LIMIT, Versioned};
+use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
 use haystack_wire::message::snapshot::Part;
 use thiserror::Error;
 
 use super::digest::{Digest, KeyHash};
-use super::frozen::{FORMAT, FrozenId};
+use super::frozen::{FORMAT, FORMAT_TABLES, FrozenId};
 use super::records::Records;
 use super::sessions::{Answer, Remembered, Session};
-use super::tree::{self, Contents, Run, Tree};
+use super::subscriptions::Subscriptions;
+use super::tables::{ROW_EXTRA_MAX, Table};
+use super::tree::{self, Change, Contents, Run, Tree};
 use super::{Limits, Remains, Store};
 
 /// Why a snapshot was not taken.
@@ -46,6 +49,8 @@ pub struct Restore {
     /// Elements that the contents announced and that are not here yet.
     sessions: u64,
     records: u64,
+    /// By [`Table`].
+    rows: [u64; 4],
     last_session: Option<SessionId>,
     /// How many replies of the last session are still to come.
     replies: u64,
@@ -68,6 +73,7 @@ impl Restore {
             begun: false,
             sessions: 0,
             records: 0,
+            rows: [0; 4],
             last_session: None,
             replies: 0,
             runs: BTreeMap::new(),
@@ -104,6 +110,7 @@ impl Restore {
             Part::Records { from, until } => {
                 self.take_records(&mut reader, from, until.as_ref(), left).map(|()| Vec::new())
             }
+            Part::Table { table, .. } => self.take_rows(&mut reader, *table).map(|()| Vec::new()),
         };
         self.failed = result.as_ref().err().copied();
         result
@@ -117,7 +124,7 @@ impl Restore {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        if !self.begun || self.sessions > 0 || self.replies > 0 || self.records > 0 {
+        if !self.begun || self.sessions > 0 || self.replies > 0 || self.records > 0 || self.rows != [0; 4] {
             return Err(RestoreError::Incomplete);
         }
         if self.store.digest() != self.id.digest {
@@ -135,14 +142,16 @@ impl Restore {
 
     /// What is here, to be freed little by little.
     pub fn into_remains(self) -> Remains {
-        Remains(tree::Remains::of_runs(self.runs.into_values()))
+        let tables = (*self.store.tables).into_iter().flat_map(Records::into_trees);
+        Remains(tree::Remains::of_runs(self.runs.into_values()).and(tables))
     }
 
     fn contents(&mut self, reader: &mut Reader<'_>) -> Result<Vec<Part>, RestoreError> {
         if core::mem::replace(&mut self.begun, true) {
             return Err(RestoreError::Malformed("duplicate table of contents"));
         }
-        if reader.u8("format")? != FORMAT {
+        let format = reader.u8("format")?;
+        if format != FORMAT && format != FORMAT_TABLES {
             return Err(RestoreError::Malformed("unknown format"));
         }
         let (group, first, last) = (GroupId::decode(reader)?, Slot::decode(reader)?, Slot::decode(reader)?);
@@ -154,6 +163,16 @@ impl Restore {
         (self.store.first, self.store.last) = (first, last);
         self.store.digest = Digest::new(group, first, last);
         (self.sessions, self.records) = (sessions, records);
+        if format == FORMAT_TABLES {
+            self.store.clock = reader.varint("clock")?;
+            if !(1..=COUNTER_LIMIT).contains(&self.store.clock) {
+                return Err(RestoreError::Malformed("invalid clock"));
+            }
+            for rows in &mut self.rows {
+                *rows = reader.varint("rows")?;
+            }
+            self.store.subscriptions = Subscriptions::decode(reader)?;
+        }
         let mut starts = vec![Bytes::new()];
         while reader.remaining() > 0 {
             let key = reader.bytes(KEY_LIMIT, "divider")?;
@@ -165,6 +184,8 @@ impl Restore {
         let ends = starts.iter().skip(1).cloned().map(Some).chain([None]);
         let mut parts = vec![Part::Sessions { after: None, skip: 0 }];
         parts.extend(starts.iter().cloned().zip(ends).map(|(from, until)| Part::Records { from, until }));
+        let tables = (0..).zip(self.rows).filter(|(_, rows)| *rows > 0);
+        parts.extend(tables.map(|(table, _)| Part::Table { table, from: Bytes::new() }));
         self.runs = starts
             .into_iter()
             .map(|from| {
@@ -212,6 +233,24 @@ impl Restore {
         Ok(())
     }
 
+    fn take_rows(&mut self, reader: &mut Reader<'_>, number: u32) -> Result<(), RestoreError> {
+        let table = *Table::ALL.get(number as usize).ok_or(RestoreError::Malformed("unknown table"))?;
+        while reader.remaining() > 0 {
+            let left = &mut self.rows[table as usize];
+            *left = left.checked_sub(1).ok_or(RestoreError::Malformed("too many rows"))?;
+            let (key, version, value) = read_record(reader, &self.store, self.id.index, Some(table))?;
+            let store = &mut self.store;
+            let is_duplicate = store.tables[table as usize].update(key, &mut store.digest, |old, digest| {
+                digest.add_record(KeyHash::new(key), value, version);
+                (Change::Put(version, Contents::Copy(value)), old.is_some())
+            });
+            if is_duplicate {
+                return Err(RestoreError::Malformed("duplicate row"));
+            }
+        }
+        Ok(())
+    }
+
     fn session(&mut self, reader: &mut Reader<'_>) -> Result<(), RestoreError> {
         let id = SessionId::decode(reader)?;
         let (ack_below, replies) = (reader.varint("ack_below")?, reader.varint("replies")?);
@@ -235,7 +274,10 @@ impl Restore {
     fn reply(&mut self, reader: &mut Reader<'_>, id: SessionId) -> Result<(), RestoreError> {
         let (ahead, slot) = (reader.varint("seq")?, Slot::decode(reader)?);
         let answer = Self::answer(reader)?;
-        if answer.applied().is_some_and(|(at, _)| at.group == self.store.group && at.index >= self.id.index) {
+        if let Outcome::Applied { at, .. } | Outcome::Executed { at, .. } = answer.outcome()
+            && at.group == self.store.group
+            && at.index >= self.id.index
+        {
             return Err(RestoreError::Malformed("reply is newer than the snapshot"));
         }
         if ahead >= SESSION_WINDOW {
@@ -269,10 +311,37 @@ impl Restore {
                 let value = reader.bytes(VALUE_LIMIT, "value")?;
                 Effect::Mismatch { actual: Some(Versioned { value, version }) }
             }
+            6 => {
+                return Ok(Answer::Executed(Box::new((
+                    at,
+                    reader.bytes(TRANSACTION_BYTES_MAX, "decision")?,
+                ))));
+            }
             _ => return Err(RestoreError::Malformed("invalid reply")),
         };
         Ok(Answer::new(at, effect))
     }
+}
+
+/// The key, version and value of a record of `store`, or of a row of one of its tables.
+fn read_record<'a>(
+    reader: &mut Reader<'a>,
+    store: &Store,
+    applied: LogIndex,
+    table: Option<Table>,
+) -> Result<(&'a [u8], Version, &'a [u8]), RestoreError> {
+    let extra = table.map_or(0, |_| ROW_EXTRA_MAX);
+    let key_len = reader.size(KEY_LIMIT + extra, "key")?;
+    let version = Version::decode(reader)?;
+    let value_len = reader.size(VALUE_LIMIT + extra, "value")?;
+    let (key, value) = (reader.take(key_len, "key")?, reader.take(value_len, "value")?);
+    if version.group == store.group && version.index >= applied {
+        return Err(RestoreError::Malformed("version is newer than the snapshot"));
+    }
+    if store.owned_slot(table.map_or(key, |table| table.user_key(key))).is_err() {
+        return Err(RestoreError::Malformed("a key of another group"));
+    }
+    Ok((key, version, value))
 }
 
 /// Takes one record into `store`'s digest and into `run`.
@@ -283,16 +352,7 @@ fn record(
     run: &mut Run,
     until: Option<&Bytes>,
 ) -> Result<(), RestoreError> {
-    let key_len = reader.size(KEY_LIMIT, "key")?;
-    let version = Version::decode(reader)?;
-    let value_len = reader.size(VALUE_LIMIT, "value")?;
-    let (key, value) = (reader.take(key_len, "key")?, reader.take(value_len, "value")?);
-    if version.group == store.group && version.index >= applied {
-        return Err(RestoreError::Malformed("version is newer than the snapshot"));
-    }
-    if store.owned_slot(key).is_err() {
-        return Err(RestoreError::Malformed("a key of another group"));
-    }
+    let (key, version, value) = read_record(reader, store, applied, None)?;
     if until.is_some_and(|until| key >= &**until) || run.push(key, version, Contents::Copy(value)).is_err() {
         return Err(RestoreError::Malformed("keys not in order"));
     }

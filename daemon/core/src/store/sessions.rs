@@ -8,6 +8,7 @@ use core::hash::{BuildHasherDefault, Hasher};
 use core::ops::Bound;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
+use bytes::Bytes;
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::{Effect, Outcome, SESSION_WINDOW};
 
@@ -28,6 +29,8 @@ pub(super) enum Answer {
     Written(GroupId, LogIndex),
     /// Applied with another effect.
     Saw(Box<(Version, Effect)>),
+    /// A transaction, and its encoded decision.
+    Executed(Box<(Version, Bytes)>),
 }
 
 impl Answer {
@@ -39,26 +42,25 @@ impl Answer {
     }
 
     pub(super) fn outcome(&self) -> Outcome {
-        match self.applied() {
-            None => Outcome::NeverApplies,
-            Some((at, effect)) => Outcome::Applied { at, effect: effect.clone() },
-        }
-    }
-
-    /// Where the operation applied, if it did, and what it did.
-    pub(super) fn applied(&self) -> Option<(Version, &Effect)> {
         match self {
-            Self::NeverApplies => None,
-            Self::Written(group, index) => Some((Version { group: *group, index: *index }, &Effect::Written)),
-            Self::Saw(saw) => Some((saw.0, &saw.1)),
+            Self::NeverApplies => Outcome::NeverApplies,
+            Self::Written(group, index) => {
+                Outcome::Applied { at: Version { group: *group, index: *index }, effect: Effect::Written }
+            }
+            Self::Saw(saw) => Outcome::Applied { at: saw.0, effect: saw.1.clone() },
+            Self::Executed(executed) => Outcome::Executed { at: executed.0, decision: executed.1.clone() },
         }
     }
 
-    /// Bytes of a value that the answer keeps in memory.
+    /// Bytes of values that the answer keeps in memory.
     pub(super) fn pinned(&self) -> u64 {
-        match self.applied() {
-            Some((_, Effect::Mismatch { actual: Some(actual) })) => actual.value.len() as u64,
-            _ => 0,
+        match self {
+            Self::Saw(saw) => match &saw.1 {
+                Effect::Mismatch { actual: Some(actual) } => actual.value.len() as u64,
+                _ => 0,
+            },
+            Self::Executed(executed) => executed.1.len() as u64,
+            Self::NeverApplies | Self::Written(..) => 0,
         }
     }
 }

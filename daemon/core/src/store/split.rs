@@ -16,8 +16,12 @@
 
 use haystack_wire::ids::{GroupId, LogIndex, Slot};
 
-use super::digest::Digest;
+use super::digest::{Digest, KeyHash};
+use super::records::Records;
+use super::tables::Table;
+use super::tree::Shape;
 use super::{Store, StoreStats};
+use crate::mutation::mutated;
 
 /// Most records that one call of [`Store::prepare_split`] looks at; fewer if they are long (judgement).
 const PREPARE_LIMIT: usize = 4 * 1024;
@@ -30,7 +34,9 @@ impl Store {
     /// Nothing of this shows in the state. Replicas prepare for themselves, and what is prepared for a split that never
     /// comes does no harm.
     pub fn prepare_split(&mut self, at: Slot, new: GroupId) -> bool {
-        !self.can_split(at, new) || self.records.gather(at, new, PREPARE_LIMIT)
+        !self.can_split(at, new)
+            || self.records.gather(at, new, PREPARE_LIMIT)
+                && self.tables.iter_mut().all(|rows| rows.len() == 0 || rows.gather(at, new, PREPARE_LIMIT))
     }
 
     pub(super) fn can_split(&self, at: Slot, new: GroupId) -> bool {
@@ -48,8 +54,20 @@ impl Store {
         self.thaw();
         self.end_checkpoint();
         let (old, last) = ((self.first, self.last), Slot(at.0 - 1));
-        let (records, moved) = self.records.split(at, new);
+        let (records, mut moved) = self.records.split(at, new);
+        let mut tables = Box::new(self.tables.each_mut().map(|rows| {
+            let (rows, digest) = rows.split(at, new);
+            moved = moved.with(digest);
+            rows
+        }));
         self.digest = self.digest.with_slots(self.group, old, (self.first, last)).without(moved);
+        if mutated!(self.limits, SplitDropsHistory) {
+            let mut history = Records::new(new, Shape::DEFAULT).with_prefix(Table::History.prefix());
+            core::mem::swap(&mut history, &mut tables[Table::History as usize]);
+            history
+                .iter(None)
+                .for_each(|row| moved.remove_record(KeyHash::new(row.key), row.value, row.version));
+        }
         let store = Self {
             group: new,
             first: at,
@@ -58,6 +76,10 @@ impl Store {
             applied: index + 1,
             records,
             sessions: self.sessions.split(at, new),
+            clock: self.clock,
+            tables,
+            subscriptions: self.subscriptions.split(at),
+            last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(new, at, self.last).with(moved),
             frozen: None,
             checkpoint: None,

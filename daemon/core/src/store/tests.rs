@@ -4,13 +4,14 @@ mod admission;
 mod digests;
 mod idle;
 mod model;
+mod operations;
 mod outcomes;
 mod snapshots;
 mod splits;
 
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
-use haystack_wire::message::client::{Command, Effect, Expect, Outcome, RequestBody, Versioned, Write};
+use haystack_wire::message::client::{Command, Effect, Expect, Outcome, Pair, RequestBody, Versioned, Write};
 
 use super::*;
 

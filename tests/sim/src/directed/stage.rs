@@ -303,6 +303,8 @@ impl Stage {
                 | Out::Created { .. }
                 | Out::Entered(_)
                 | Out::Trouble { .. }
+                | Out::Retry { .. }
+                | Out::Call { .. }
                 | Out::Retired { .. } => {}
             }
         }

@@ -91,6 +91,13 @@ impl Format<u64> for Ttl {
     }
 }
 
+impl Call {
+    /// Whether these are the bytes of a [`Call::Prepare`].
+    pub fn is_prepare(encoded: &Bytes) -> bool {
+        encoded.first() == Some(&17)
+    }
+}
+
 impl Decision {
     /// Whether an encoded decision has updates for other partitions.
     pub fn has_updates(encoded: &Bytes) -> bool {

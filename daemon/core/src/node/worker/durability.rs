@@ -7,6 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, GroupId, NodeId};
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
+use haystack_wire::message::data::Kind;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::election::LEASE_MOST;
 use haystack_wire::message::maintenance::DiskState;
@@ -157,11 +158,14 @@ impl Worker {
         {
             return Err(Refusal::NotReady);
         }
-        let (Some(journal), RequestBody::Command(_), Some(group)) =
+        let (Some(journal), RequestBody::Command(command), Some(group)) =
             (&self.journal, &request.body, self.groups.get(&request.group).filter(|group| group.leads()))
         else {
             return Ok(None);
         };
+        if Kind::of(command) == Kind::Query {
+            return Ok(None);
+        }
         let is_short = 2 * group.replicas().iter().filter(|node| self.lacks_space(**node)).count()
             >= group.replicas().len();
         // Where a majority has space, another leader is about to take over.

@@ -193,7 +193,7 @@ fn fill(store: &Store, mut commands: impl Iterator<Item = Command>) -> (Vec<Comm
                 pending.push(admission);
                 taken.push(command);
             }
-            Ok(Admitted::Answer(outcome)) => panic!("{outcome:?}"),
+            Ok(other) => panic!("{other:?}"),
             Err(refusal) => return (taken, refusal),
         }
     }

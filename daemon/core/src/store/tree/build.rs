@@ -186,6 +186,12 @@ impl Remains {
         Self(runs.into_iter().flat_map(|run| run.nodes).map(|(_, node)| node).collect())
     }
 
+    /// With those of more maps.
+    pub(in crate::store) fn and(mut self, trees: impl IntoIterator<Item = Tree>) -> Self {
+        self.0.extend(Self::of(trees).0);
+        self
+    }
+
     /// Frees about so many records or leaves. True while more is left.
     pub(in crate::store) fn free(&mut self, budget: usize) -> bool {
         let mut left = budget;

@@ -1,0 +1,130 @@
+//! Requests that wait at the leader for a locked key or for a tick. None has had any effect, so each can still be refused.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
+use haystack_wire::message::data::Call;
+
+use super::reads::{Read, What};
+use super::{Group, Out, ReplyTo, Sink};
+use crate::store::Obstacle;
+
+/// How long after its arrival a request may wait. Clients resend after 100 ms of silence.
+const WAIT_MAX: Duration = Duration::from_millis(50);
+/// Most requests that wait in one group. Each is checked after every batch of entries.
+const WAITERS_MAX: usize = 1024;
+/// Most bytes of those requests.
+const BYTES_MAX: usize = 16 << 20;
+
+#[derive(Debug)]
+pub(super) enum Work {
+    /// A confirmed read, with the time at which it was first tried.
+    Read(What, u64),
+    Command(Bytes),
+}
+
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) reply_to: ReplyTo,
+    pub(super) id: u64,
+    pub(super) work: Work,
+    /// `None` if it is to be tried again at once.
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+impl Waiter {
+    fn bytes(&self) -> usize {
+        match &self.work {
+            Work::Read(what, _) => what.bytes(),
+            Work::Command(command) => command.len(),
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        self.reply_to.received + WAIT_MAX
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Blocked {
+    waiters: VecDeque<Waiter>,
+    bytes: usize,
+    /// The earliest of their deadlines.
+    deadline: Option<Instant>,
+    /// The applied index when they were last checked.
+    checked: LogIndex,
+}
+
+impl Blocked {
+    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    fn push(&mut self, waiter: Waiter) {
+        self.bytes += waiter.bytes();
+        self.deadline = Some(self.deadline.map_or(waiter.deadline(), |at| at.min(waiter.deadline())));
+        self.waiters.push_back(waiter);
+    }
+
+    pub(super) fn take(&mut self) -> VecDeque<Waiter> {
+        (self.bytes, self.deadline) = (0, None);
+        std::mem::take(&mut self.waiters)
+    }
+}
+
+impl Group {
+    /// Lets a request wait, or refuses it if too many do.
+    pub(super) fn block(&mut self, now: Instant, waiter: Waiter, sink: &mut Sink) {
+        let is_full =
+            self.blocked.waiters.len() >= WAITERS_MAX || self.blocked.bytes + waiter.bytes() > BYTES_MAX;
+        if let Some(Obstacle::Clock(time)) = waiter.obstacle {
+            self.advance_clock_to(now, time);
+        }
+        if is_full || waiter.obstacle == Some(Obstacle::Backlog) {
+            self.refuse(waiter.reply_to, waiter.id, Refusal::Overloaded, sink);
+        } else {
+            self.blocked.push(waiter);
+        }
+    }
+
+    /// Resumes the requests whose obstacle is gone, in the order of their arrival, and refuses those that have waited too long.
+    pub(super) fn unblock(&mut self, now: Instant, sink: &mut Sink) {
+        let applied = self.broadcast.applied();
+        if self.blocked.deadline.is_none_or(|at| now < at && self.blocked.checked == applied) {
+            return;
+        }
+        self.blocked.checked = applied;
+        // Keys that a resumed transaction is about to lock again. More writes of them would only fill the log.
+        let mut claimed = BTreeSet::new();
+        for waiter in self.blocked.take() {
+            let Some(store) = self.store() else { return };
+            let is_blocked = match (&waiter.obstacle, &waiter.work) {
+                (Some(Obstacle::Lock(key)), Work::Command(_)) => {
+                    store.is_locked(key) || claimed.contains(key)
+                }
+                (Some(Obstacle::Lock(key)), Work::Read(..)) => store.is_locked(key),
+                (Some(Obstacle::Clock(time)), _) => store.clock() < *time,
+                (Some(Obstacle::Backlog) | None, _) => false,
+            };
+            let Waiter { reply_to, id, .. } = waiter;
+            match waiter.work {
+                _ if is_blocked && now < waiter.deadline() => self.blocked.push(waiter),
+                _ if is_blocked => self.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded), sink),
+                Work::Read(what, time) => self.serve_read(now, Read { reply_to, id, what }, time, sink),
+                Work::Command(command) => {
+                    if let Some(Obstacle::Lock(key)) = waiter.obstacle.filter(|_| Call::is_prepare(&command))
+                    {
+                        claimed.insert(key);
+                    }
+                    let body = RequestBody::Command(command);
+                    let request = Request { id, group: self.id, history: self.history(), body };
+                    sink.push_back(Out::Retry { reply_to, request });
+                }
+            }
+        }
+    }
+}

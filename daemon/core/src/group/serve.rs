@@ -1,0 +1,98 @@
+//! Answers linearizable reads from the store, once their round has confirmed the leader.
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
+use haystack_wire::message::data::{Response, TRANSACTION_BYTES_MAX};
+
+use super::blocked::{Waiter, Work};
+use super::reads::{Asked, Read, What};
+use super::{Group, Sink};
+use crate::mutation::mutated;
+use crate::store::{Listing, Obstacle, Store};
+
+/// Why a read has no result now.
+enum Unserved {
+    Refused(Refusal),
+    Blocked(Obstacle),
+}
+
+impl From<Refusal> for Unserved {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// Checks that a key can be read at `time`. A key of another group is not absent: only that group knows.
+fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
+    store.owned_slot(key)?;
+    store.obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))
+}
+
+fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outcome, Unserved> {
+    Ok(match what {
+        What::Get(key) => {
+            check_key(store, key, time)?;
+            let item = store.item(key, true, time);
+            Outcome::Read {
+                at,
+                found: item.map(|item| Versioned { value: item.value, version: item.version }),
+            }
+        }
+        What::Items(keys) => {
+            keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
+            let items = keys.iter().map(|wanted| store.item(&wanted.key, wanted.needs_value, time)).collect();
+            let response = Response::Items { at, items };
+            if response.encoded_len() > TRANSACTION_BYTES_MAX { Response::TooLarge } else { response }.into()
+        }
+        What::Page { slots, after, limit, list } => {
+            if !mutated!(store.limits(), PageIgnoresSplit) {
+                store.has_slots(*slots)?;
+            }
+            let (prefix, values) =
+                list.as_ref().map_or((&[][..], true), |(prefix, values)| (prefix, *values));
+            let listing = Listing { prefix, after: after.as_deref(), limit: *limit as usize, values };
+            let (entries, more) = store.read_page(listing, time).map_err(Unserved::Blocked)?;
+            match list {
+                Some(_) => Response::Page { at, entries, more }.into(),
+                None => Outcome::Page { at, pairs: entries.into_iter().map(Pair::from).collect(), more },
+            }
+        }
+    })
+}
+
+impl Group {
+    /// Serves reads whose round proved that this leader was the leader after they arrived.
+    pub(super) fn serve(&mut self, now: Instant, asked: Asked, sink: &mut Sink) {
+        assert!(
+            self.is_over() || self.broadcast.applied() >= asked.at,
+            "a decided prefix is applied at once"
+        );
+        let time = self.time(now);
+        for read in asked.reads {
+            self.serve_read(now, read, time, sink);
+        }
+    }
+
+    /// Serves a confirmed read. One that had to wait needs no new round, since any later decided state is as linearizable.
+    pub(super) fn serve_read(&mut self, now: Instant, read: Read, time: u64, sink: &mut Sink) {
+        let Read { reply_to, id, what } = read;
+        // Once the view is over, others may write in the next one.
+        let store = self.store().filter(|_| !self.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
+        match store.and_then(|store| evaluate(store, &what, self.broadcast.applied(), time)) {
+            Ok(outcome) => self.reply(reply_to, id, outcome, sink),
+            Err(Unserved::Refused(refusal)) => {
+                self.reply(reply_to, id, Outcome::Refused(self.with_epoch(refusal)), sink)
+            }
+            Err(Unserved::Blocked(obstacle)) => {
+                self.block(
+                    now,
+                    Waiter { reply_to, id, work: Work::Read(what, time), obstacle: Some(obstacle) },
+                    sink,
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Paces the freeing of expired keys across all partitions that a node leads, so that a mass expiry does not stall requests.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
+
+use super::timers::GroupTimers;
+use crate::group::Group;
+
+/// The node earns [`KEYS_PER_STEP`] in this time.
+const STEP: Duration = Duration::from_millis(1);
+/// Every replica spends about 2 µs on a key.
+const KEYS_PER_STEP: usize = 32;
+/// The most that is spent at once, after a sleep of several steps.
+const BUDGET_MAX: usize = 256;
+/// A log entry costs as much as this many keys.
+const ENTRY_COST: usize = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Reclaimer {
+    timers: GroupTimers,
+    last_step: Instant,
+}
+
+impl Reclaimer {
+    pub(super) fn watch(&mut self, group: &Group) {
+        if let Some(at) = group.reclaim_deadline() {
+            self.timers.set(group.id(), Some(at));
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.timers.next().map(|at| at.max(self.last_step + STEP))
+    }
+
+    /// Lets the groups with the oldest deadlines free keys, and returns them. Each must be [watched](Self::watch) again.
+    pub(super) fn step(&mut self, now: Instant, groups: &mut BTreeMap<GroupId, Group>) -> Vec<GroupId> {
+        let steps = now.saturating_since(self.last_step).as_nanos() / STEP.as_nanos();
+        let mut budget = (steps as usize).saturating_mul(KEYS_PER_STEP).min(BUDGET_MAX);
+        let mut visited = Vec::new();
+        self.last_step = now;
+        while budget > 0
+            && let Some(id) = self.timers.pop_due(now)
+        {
+            let freed = groups.get_mut(&id).map_or(0, |group| group.reclaim(now, budget));
+            budget = budget.saturating_sub(if freed > 0 { freed.max(ENTRY_COST) } else { 0 });
+            visited.push(id);
+        }
+        visited
+    }
+}

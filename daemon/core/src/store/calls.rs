@@ -1,0 +1,253 @@
+//! Applies stamped entries, and is the home of transactions. Nothing here may depend on anything but the entries.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::codec::{Encode, decode_whole, encode_whole};
+use haystack_wire::ids::{Epoch, LogIndex, SessionId, Slot};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Effect, Outcome, Refusal};
+use haystack_wire::message::data::{
+    Call, Change, Decision, Expiry, Failure, Kind, Locked, Remote, Response, TRANSACTION_BYTES_MAX,
+    Transaction, TransactionId, Update, Verdict,
+};
+
+use super::Store;
+use super::history::Happened;
+use super::sessions::{Answer, Remembered, Window, window};
+use crate::mutation::mutated;
+
+/// Expired keys that an entry frees for each deadline that it sets.
+const FREED_PER_DEADLINE: usize = 2;
+
+/// The keys of a transaction that other partitions have locked.
+pub(super) type Remotes<'a> = BTreeMap<&'a Bytes, &'a Locked>;
+
+pub(super) fn remotes(remote: &[Remote]) -> Remotes<'_> {
+    remote.iter().map(|remote| (&remote.key, &remote.locked)).collect()
+}
+
+/// The keys of a transaction that its home must own.
+pub(super) fn local_keys<'a>(
+    transaction: &'a Transaction,
+    remotes: &'a Remotes<'_>,
+) -> impl Iterator<Item = &'a Bytes> {
+    transaction.keys().map(|(key, _)| key).filter(|key| !remotes.contains_key(key))
+}
+
+/// The updates of an encoded decision.
+fn updates_of(decision: &Bytes) -> Vec<Update> {
+    decode_whole::<Decision>(decision, "decision").map(|decision| decision.updates).unwrap_or_default()
+}
+
+impl Store {
+    /// Applies a command or call that was stamped at `time`. Returns `None`, and changes nothing, if it cannot be decoded.
+    pub(super) fn apply_stamped(&mut self, index: LogIndex, time: u64, body: &[u8]) -> Option<Outcome> {
+        if Kind::of(body) != Kind::Call {
+            let write = BorrowedWrite::of(body)?;
+            self.advance_clock(time);
+            return Some(self.write_tracked(index, &write));
+        }
+        let call = decode_whole(&Bytes::copy_from_slice(body), "call").ok()?;
+        self.advance_clock(time);
+        Some(match call {
+            Call::Execute { session, seq, ack_below, transaction, remote } => {
+                self.execute(session, seq, ack_below, &transaction, &remotes(&remote))
+            }
+            Call::Prepare { id, patience_ms, keys, .. } => self.prepare(id, patience_ms, &keys),
+            Call::Finish { id, updates, unchanged } => self.finish(id, &updates, &unchanged),
+            Call::Recover { id } => self.recover(id),
+            Call::Subscribe { slots, pattern, from } => match self.has_slots(slots) {
+                Ok(()) => self.subscribe(&pattern, from).into(),
+                Err(refusal) => self.refuse_slot(refusal),
+            },
+            // Nobody waits for these two.
+            Call::Tick { free } => {
+                self.free_due(free as usize);
+                Outcome::SessionExpired
+            }
+            Call::EndSession { session, below } => {
+                if self.decisions(session).all(|(_, at, _)| at < below) {
+                    self.end(session);
+                }
+                Outcome::SessionExpired
+            }
+        })
+    }
+
+    /// A write of the first release, in a partition that may have deadlines, locks or watchers.
+    pub(super) fn write_tracked(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
+        let key = write.change.key();
+        let is_new =
+            || self.sessions.get(write.session).is_some_and(|session| session.reply(write.seq).is_none());
+        if self.blocks_writes(key) && is_new() {
+            return Outcome::Refused(Refusal::Overloaded);
+        }
+        self.free_if_expired(key);
+        let outcome = self.write(index, write);
+        if let Outcome::Applied { at, effect } = &outcome
+            && *at == self.current_version()
+        {
+            let happened = match (effect, write.change) {
+                (Effect::Written, BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. }) => {
+                    Happened::Put(value)
+                }
+                (Effect::Deleted { previous: Some(_) }, _) => Happened::Deleted,
+                _ => return outcome,
+            };
+            self.set_expiry(key, Expiry::Never);
+            self.record(key, happened);
+        }
+        outcome
+    }
+
+    pub(super) fn blocks_writes(&self, key: &[u8]) -> bool {
+        self.is_locked(key) && !mutated!(self.limits, WriteIgnoresLock)
+    }
+
+    fn execute(
+        &mut self,
+        id: SessionId,
+        seq: u64,
+        ack_below: u64,
+        transaction: &Transaction,
+        remotes: &Remotes<'_>,
+    ) -> Outcome {
+        let home = self.owned(transaction.home().map_or(Slot(0), |(_, slot)| slot));
+        let Some(session) = self.sessions.get(id) else { return self.unknown(home) };
+        let ack_below = ack_below.max(session.ack_below);
+        match window(ack_below, seq) {
+            Window::Below => {
+                self.stats.out_of_window += 1;
+                return Outcome::SessionExpired;
+            }
+            Window::Beyond => return self.refuse_window(),
+            Window::Inside => {}
+        }
+        if let Some(outcome) = session.reply(seq).map(|reply| reply.answer.outcome()) {
+            self.stats.duplicates += 1;
+            if mutated!(self.limits, ExecutedTwice) && self.owns_all(local_keys(transaction, remotes)).is_ok()
+            {
+                self.commit(transaction, remotes);
+            }
+            return outcome;
+        }
+        let slot = match self.owns_all(local_keys(transaction, remotes)).and(home) {
+            Ok(slot) => slot,
+            Err(refusal) => return self.refuse_slot(refusal),
+        };
+        if local_keys(transaction, remotes).any(|key| self.blocks_writes(key)) {
+            return Outcome::Refused(Refusal::Overloaded);
+        }
+        let answer = Answer::Executed(Box::new((self.current_version(), self.commit(transaction, remotes))));
+        self.stats.transactions += 1;
+        self.remember(id, ack_below, Remembered { seq, slot, answer })
+    }
+
+    /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
+    fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
+        let (verdict, mut changes) = transaction.evaluate(|key, needs_value| match remotes.get(key) {
+            Some(locked) => locked.item.clone(),
+            None => self.item(key, needs_value, self.clock),
+        });
+        let updates = changes.extract_if(.., |key, _| remotes.contains_key(key));
+        let updates =
+            updates.map(|(key, change)| Update { key: key.clone(), lock: remotes[key].lock, change });
+        let decision = Decision { updates: updates.collect(), verdict };
+        if decision.encoded_len() > TRANSACTION_BYTES_MAX {
+            return encode_whole(&Decision {
+                updates: Vec::new(),
+                verdict: Verdict::Failed(Failure::TooLarge),
+            });
+        }
+        let mut deadlines = 0;
+        for (key, change) in &changes {
+            self.free_if_expired(key);
+            self.change(key, change);
+            deadlines += usize::from(matches!(
+                change,
+                Change::Put { expiry: Expiry::After(_), .. } | Change::Expire(Expiry::After(_))
+            ));
+        }
+        self.free_due(deadlines * FREED_PER_DEADLINE);
+        encode_whole(&decision)
+    }
+
+    /// Changes an unlocked key.
+    pub(super) fn change(&mut self, key: &[u8], change: &Change) {
+        match change {
+            Change::Put { value, expiry } => {
+                self.set_row(None, key, Some(value));
+                self.set_expiry(key, *expiry);
+                self.record(key, Happened::Put(value));
+            }
+            Change::Expire(_) if mutated!(self.limits, RenewalIgnored) || self.records.get(key).is_none() => {
+            }
+            Change::Expire(expiry) => self.set_expiry(key, *expiry),
+            Change::Delete => {
+                self.set_expiry(key, Expiry::Never);
+                if self.set_row(None, key, None) {
+                    self.record(key, Happened::Deleted);
+                }
+            }
+        }
+    }
+
+    /// Fences a transaction's number, and returns its decision.
+    ///
+    /// A forgotten reply counts as an abort. That is right because a reply with updates is forgotten only after they are applied.
+    fn recover(&mut self, id: TransactionId) -> Outcome {
+        let home = self.owned(id.home);
+        let outcome = match home {
+            Err(refusal) => return self.refuse_slot(refusal),
+            Ok(_) if mutated!(self.limits, RecoveredWithoutFence) => {
+                let reply = self.sessions.get(id.session).and_then(|session| session.reply(id.seq));
+                reply.map_or(Outcome::NeverApplies, |reply| reply.answer.outcome())
+            }
+            Ok(_) => self.fence(id.session, id.seq, home),
+        };
+        self.stats.recoveries += 1;
+        let updates = match outcome {
+            Outcome::Executed { decision, .. } => updates_of(&decision),
+            _ => Vec::new(),
+        };
+        Response::Recovered { id, updates }.into()
+    }
+
+    /// A session's unacknowledged decisions that have updates, with their positions.
+    pub(super) fn decisions(
+        &self,
+        session: SessionId,
+    ) -> impl Iterator<Item = (TransactionId, LogIndex, &Bytes)> {
+        let replies = self.sessions.get(session).into_iter().flat_map(|session| &session.replies);
+        replies.filter_map(move |reply| match &reply.answer {
+            Answer::Executed(executed) if Decision::has_updates(&executed.1) => Some((
+                TransactionId { session, seq: reply.seq, home: reply.slot },
+                executed.0.index,
+                &executed.1,
+            )),
+            _ => None,
+        })
+    }
+
+    /// The updates that must reach their partitions before a session may end.
+    pub fn undelivered(&self, session: SessionId) -> impl Iterator<Item = (TransactionId, Vec<Update>)> {
+        self.decisions(session).map(|(id, _, decision)| (id, updates_of(decision)))
+    }
+
+    pub(super) fn owns_all<'k>(&self, mut keys: impl Iterator<Item = &'k Bytes>) -> Result<(), Refusal> {
+        keys.try_for_each(|key| self.owned_slot(key).map(drop))
+    }
+
+    /// Checks that the partition has exactly these slots. A request for more would silently miss the keys that have moved.
+    ///
+    /// # Errors
+    /// [`Refusal::WrongGroup`] with epoch 0.
+    pub fn has_slots(&self, slots: SlotRange) -> Result<(), Refusal> {
+        if slots == self.slots() {
+            return Ok(());
+        }
+        let slot = if slots.first == self.first { slots.last } else { slots.first };
+        Err(Refusal::WrongGroup { slot, epoch: Epoch(0) })
+    }
+}

@@ -1,0 +1,126 @@
+//! The partition's clock, the keys' deadlines, and freeing what has expired. Times are microseconds on that clock.
+
+use haystack_wire::message::data::Expiry;
+
+use super::Store;
+use super::history::Happened;
+use super::tables::{Table, leading_number};
+
+/// Most rows that one entry frees, whatever it asks for.
+const FREE_MAX: usize = 1024;
+/// An entry frees no more keys once it has freed this many bytes of them, so that its changes fit in one reply to a watcher.
+const FREE_KEY_BYTES: usize = 64 * 1024;
+
+fn schedule_key(deadline: u64, key: &[u8]) -> Vec<u8> {
+    [&deadline.to_be_bytes(), key].concat()
+}
+
+impl Store {
+    /// The highest time stamp applied, or 0 if the partition has never used an operation of feature level 3.
+    pub const fn clock(&self) -> u64 {
+        self.clock
+    }
+
+    /// How many keys have a deadline, including those that have expired and are not freed yet.
+    pub fn expiring(&self) -> u64 {
+        self.table(Table::Deadlines).len()
+    }
+
+    /// Whether any state depends on the clock's progress.
+    pub fn is_timed(&self) -> bool {
+        self.clock != 0 && (!self.subscriptions.is_empty() || self.tables.iter().any(|rows| rows.len() > 0))
+    }
+
+    /// The earliest time at which there is something to free.
+    pub fn next_due(&self) -> Option<u64> {
+        self.key_deadlines().next().into_iter().chain(self.history_deadlines().next()).min()
+    }
+
+    /// How many rows can be freed at `time`, counted up to `limit`.
+    pub fn due(&self, time: u64, limit: usize) -> usize {
+        let is_due = |deadline: &u64| *deadline <= time;
+        let keys = self.key_deadlines().take_while(is_due);
+        keys.chain(self.history_deadlines().take_while(is_due)).take(limit).count()
+    }
+
+    /// The deadlines of unlocked keys, in order.
+    fn key_deadlines(&self) -> impl Iterator<Item = u64> {
+        self.table(Table::Schedule).iter(None).map(|row| leading_number(row.key))
+    }
+
+    /// Whether a key is overdue at `time` that no decided stamp has expired yet.
+    pub(super) fn has_overdue(&self, time: u64) -> bool {
+        let mut later = self.table(Table::Schedule).iter_from(&(self.clock + 1).to_be_bytes());
+        later.next().is_some_and(|row| leading_number(row.key) <= time)
+    }
+
+    pub(super) fn deadline(&self, key: &[u8]) -> Option<u64> {
+        if self.clock == 0 {
+            return None;
+        }
+        self.table(Table::Deadlines).get(key).map(|row| leading_number(row.value))
+    }
+
+    /// Whether a key that may still be stored counts as absent.
+    pub(super) fn is_expired(&self, key: &[u8]) -> bool {
+        self.deadline(key).is_some_and(|deadline| deadline <= self.clock && !self.is_locked(key))
+    }
+
+    pub(super) fn advance_clock(&mut self, time: u64) {
+        let before = self.clock;
+        self.clock = before.max(time);
+        self.subscriptions.expire(before, self.clock);
+    }
+
+    /// Changes the deadline of an unlocked key.
+    pub(super) fn set_expiry(&mut self, key: &[u8], expiry: Expiry) {
+        let deadline = match expiry {
+            Expiry::Keep => return,
+            Expiry::Never if self.deadline(key).is_none() => return,
+            Expiry::Never => None,
+            Expiry::After(ms) => Some((self.clock + ms * 1000).to_be_bytes()),
+        };
+        self.set_scheduled(key, false);
+        self.set_row(Some(Table::Deadlines), key, deadline.as_ref().map(<[u8; 8]>::as_slice));
+        self.set_scheduled(key, true);
+    }
+
+    /// Adds a key to the schedule, if it has a deadline, or removes it.
+    pub(super) fn set_scheduled(&mut self, key: &[u8], is_scheduled: bool) {
+        if let Some(deadline) = self.deadline(key) {
+            self.set_row(Some(Table::Schedule), &schedule_key(deadline, key), is_scheduled.then_some(&[]));
+        }
+    }
+
+    /// Precedes every change to a key, so that none builds on an expired value.
+    pub(super) fn free_if_expired(&mut self, key: &[u8]) {
+        if self.is_expired(key) {
+            self.free_key(key);
+        }
+    }
+
+    fn free_key(&mut self, key: &[u8]) {
+        self.set_expiry(key, Expiry::Never);
+        self.set_row(None, key, None);
+        self.record(key, Happened::Expired);
+        self.stats.keys_expired += 1;
+    }
+
+    /// Frees up to `limit` expired keys and outdated changes, oldest first.
+    pub(super) fn free_due(&mut self, limit: usize) {
+        let (mut left, mut bytes) = (limit.min(FREE_MAX), 0);
+        while left > 0
+            && bytes < FREE_KEY_BYTES
+            && let Some(row) = self.table(Table::Schedule).iter(None).next()
+            && leading_number(row.key) <= self.clock
+        {
+            let key = Table::Schedule.user_key(row.key).to_vec();
+            self.free_key(&key);
+            (left, bytes) = (left - 1, bytes + key.len());
+        }
+        while left > 0 && self.history_deadlines().next().is_some_and(|deadline| deadline <= self.clock) {
+            self.drop_oldest_change();
+            left -= 1;
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The recent changes to watched keys.
+
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::data::{Event, EventKind, Pattern, Response};
+use haystack_wire::slot::SLOTS;
+
+use super::tables::{Table, leading_number};
+use super::tree::Record;
+use super::{PAGE_LIMIT, RECORD_OVERHEAD, Store};
+use crate::mutation::mutated;
+
+/// Bytes of history that the partitions share by their numbers of slots.
+const SHARED_BYTES: u64 = 64 << 20;
+/// Bytes of history that any partition may keep.
+const PARTITION_BYTES_MIN: u64 = 4 << 20;
+/// A change is kept for at least this long, in microseconds, unless its bytes are needed.
+const AGE_MAX: u64 = 300_000_000;
+/// The changes of this period are dropped together, so that steady traffic does not cause steady ticks.
+const AGE_STEP: u64 = 10_000_000;
+/// One request looks at about this many changes: a few hundred microseconds of work.
+const WALK_LIMIT: usize = 4096;
+/// Bytes of a row's value before the user's: the time and the kind.
+const HEADER_BYTES: usize = 9;
+
+/// A change to record.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Happened<'v> {
+    Put(&'v [u8]),
+    Deleted,
+    Expired,
+}
+
+/// Whether a watcher can be served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// All its changes are recorded.
+    Complete,
+    /// They are, but the subscription is due to be renewed.
+    Ending,
+    /// Some are not.
+    Lost,
+}
+
+fn index_of(row: &Record<'_>) -> LogIndex {
+    LogIndex(leading_number(row.key))
+}
+
+fn event(row: &Record<'_>) -> Event {
+    let kind = match row.value.get(HEADER_BYTES - 1) {
+        Some(0) => EventKind::Put(row.share().slice(HEADER_BYTES..)),
+        Some(1) => EventKind::Deleted,
+        _ => EventKind::Expired,
+    };
+    Event { key: Table::History.user_key(row.key).to_vec().into(), version: row.version, kind }
+}
+
+impl Store {
+    /// Bytes of the recorded changes.
+    pub fn history_bytes(&self) -> u64 {
+        let rows = self.table(Table::History);
+        rows.bytes() + rows.len() * RECORD_OVERHEAD
+    }
+
+    /// How many distinct patterns are watched.
+    pub const fn subscriptions(&self) -> u64 {
+        self.subscriptions.len()
+    }
+
+    /// Whether a watcher at a position that is applied here can be served at `time`.
+    pub fn coverage(&self, pattern: &Pattern, from: LogIndex, time: u64) -> Coverage {
+        match self.subscriptions.get(pattern).filter(|subscription| subscription.since <= from) {
+            Some(subscription) if subscription.needs_renewal(time) => Coverage::Ending,
+            Some(_) => Coverage::Complete,
+            None => Coverage::Lost,
+        }
+    }
+
+    /// A page of the matching changes from `from` on, and the position of the next if it is not the last. The changes of one
+    /// entry are never divided.
+    pub fn changes(&self, pattern: &Pattern, from: LogIndex) -> (Vec<Event>, Option<LogIndex>) {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        // The entry that is being read, and how many events precede it.
+        let (mut entry, mut before) = (from, 0);
+        for (walked, row) in self.table(Table::History).iter_from(&from.0.to_be_bytes()).enumerate() {
+            if index_of(&row) != entry {
+                (entry, before) = (index_of(&row), events.len());
+                if walked >= WALK_LIMIT {
+                    return (events, Some(entry));
+                }
+            }
+            if pattern.matches(Table::History.user_key(row.key)) {
+                bytes += row.size();
+                if bytes > PAGE_LIMIT && before > 0 {
+                    events.truncate(before);
+                    return (events, Some(entry));
+                }
+                events.push(event(&row));
+            }
+        }
+        (events, None)
+    }
+
+    /// The keys of the recorded changes from `from` on.
+    pub fn changed_keys(&self, from: LogIndex) -> impl Iterator<Item = &[u8]> {
+        let rows = self.table(Table::History).iter_from(&from.0.to_be_bytes());
+        rows.map(|row| Table::History.user_key(row.key))
+    }
+
+    /// Starts a watch after the current entry, or renews the subscription of one that is at `from`.
+    pub(super) fn subscribe(&mut self, pattern: &Pattern, from: Option<LogIndex>) -> Response {
+        match from {
+            Some(from) if self.coverage(pattern, from, self.clock) == Coverage::Lost => Response::HistoryLost,
+            _ if !self.subscriptions.has_room_for(pattern) => Response::TooManyWatchers,
+            _ => {
+                self.subscriptions.renew(pattern, self.applied, self.clock);
+                Response::Changes { next: from.unwrap_or(self.applied), events: Vec::new() }
+            }
+        }
+    }
+
+    /// Records a change by the current entry, if the key is watched.
+    pub(super) fn record(&mut self, key: &[u8], happened: Happened<'_>) {
+        if self.subscriptions.matching(key).next().is_none() {
+            return;
+        }
+        let index = self.current_version().index;
+        let ordinal = if self.last_change.0 == index { self.last_change.1 + 1 } else { 0 };
+        self.last_change = (index, ordinal);
+        let (kind, value) = match happened {
+            Happened::Put(value) => (0, value),
+            Happened::Deleted => (1, &[][..]),
+            Happened::Expired => (2, &[][..]),
+        };
+        let row_key = [&index.0.to_be_bytes()[..], &ordinal.to_be_bytes(), key].concat();
+        let row_value = [&self.clock.to_be_bytes()[..], &[kind], value].concat();
+        let before = self.history_bytes();
+        self.set_row(Some(Table::History), &row_key, Some(&row_value));
+        // A split can leave the history far above its limit. It then shrinks by as much as each change adds.
+        let target = self.history_limit().max((2 * before).saturating_sub(self.history_bytes()));
+        while self.history_bytes() > target {
+            self.drop_oldest_change();
+        }
+    }
+
+    fn history_limit(&self) -> u64 {
+        let slots = u64::from(self.last.0 - self.first.0) + 1;
+        (SHARED_BYTES * slots / u64::from(SLOTS)).max(PARTITION_BYTES_MIN)
+    }
+
+    /// When the changes become outdated, in order.
+    pub(super) fn history_deadlines(&self) -> impl Iterator<Item = u64> {
+        let times = self.table(Table::History).iter(None).map(|row| leading_number(row.value));
+        times.map(|time| (time / AGE_STEP + 2).saturating_mul(AGE_STEP).saturating_add(AGE_MAX))
+    }
+
+    pub(super) fn drop_oldest_change(&mut self) {
+        let Some(row) = self.table(Table::History).iter(None).next() else { return };
+        let (index, row_key) = (index_of(&row), row.key.to_vec());
+        self.set_row(Some(Table::History), &row_key, None);
+        if mutated!(self.limits, HistoryDroppedSilently) {
+            return;
+        }
+        for subscription in self.subscriptions.matching(Table::History.user_key(&row_key)) {
+            subscription.since = subscription.since.max(index + 1);
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! A participant's part in a transaction across partitions: locking keys, and applying the home's decision to them.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use haystack_wire::codec::{Decode, Encode, Reader};
+use haystack_wire::ids::Version;
+use haystack_wire::message::client::{Outcome, Refusal};
+use haystack_wire::message::data::{
+    Call, Locked, OPERATIONS_MAX, PATIENCE_MAX_MS, Response, TRANSACTION_BYTES_MAX, TransactionId, Update,
+    Wanted,
+};
+use haystack_wire::slot::slot_of;
+
+use super::Store;
+use super::tables::{Table, leading_number};
+use super::tree::Record;
+use crate::mutation::mutated;
+
+/// Most bytes of keys that one recovery unlocks without an update. The next one unlocks the rest.
+const RELEASE_BYTES_MAX: usize = 64 * 1024;
+
+fn holder(row: &Record<'_>) -> Option<TransactionId> {
+    TransactionId::decode(&mut Reader::new(row.value.get(8..)?)).ok()
+}
+
+impl Store {
+    /// How many keys transactions have locked.
+    pub fn locks(&self) -> u64 {
+        self.table(Table::Locks).len()
+    }
+
+    /// Whether a transaction has locked the key.
+    pub fn is_locked(&self, key: &[u8]) -> bool {
+        self.clock != 0 && self.table(Table::Locks).get(key).is_some()
+    }
+
+    /// The transactions whose patience has ended at `time`.
+    pub fn overdue_transactions(&self, time: u64) -> BTreeSet<TransactionId> {
+        let rows = self.table(Table::Locks).iter(None);
+        rows.filter(|row| leading_number(row.value) <= time).filter_map(|row| holder(&row)).collect()
+    }
+
+    /// The call that finishes a recovered transaction here, unless it has no locks. `updates` are those of all partitions.
+    pub fn finish_call(&self, id: TransactionId, mut updates: Vec<Update>) -> Option<Call> {
+        updates.retain(|update| self.lock_of(id, &update.key).is_some());
+        let updated: BTreeSet<&[u8]> = updates.iter().map(|update| &*update.key).collect();
+        let mut bytes = 0;
+        let unchanged: Vec<Bytes> = (self.table(Table::Locks).iter(None))
+            .filter(|row| holder(row) == Some(id) && !updated.contains(row.key))
+            .take(OPERATIONS_MAX)
+            .take_while(|row| {
+                bytes += row.key.len();
+                bytes <= RELEASE_BYTES_MAX
+            })
+            .map(|row| row.share_key())
+            .collect();
+        (!updates.is_empty() || !unchanged.is_empty()).then_some(Call::Finish { id, updates, unchanged })
+    }
+
+    /// The entry that locked a key, if it is locked by this transaction.
+    fn lock_of(&self, id: TransactionId, key: &[u8]) -> Option<Version> {
+        self.table(Table::Locks).get(key).filter(|row| holder(row) == Some(id)).map(|row| row.version)
+    }
+
+    /// The first of the keys that another transaction has locked.
+    pub(super) fn first_conflict<'k>(&self, id: TransactionId, keys: &'k [Wanted]) -> Option<&'k Bytes> {
+        keys.iter()
+            .map(|wanted| &wanted.key)
+            .find(|key| self.is_locked(key) && self.lock_of(id, key).is_none())
+    }
+
+    pub(super) fn prepare(&mut self, id: TransactionId, patience_ms: u32, keys: &[Wanted]) -> Outcome {
+        if let Err(refusal) = self.owns_all(keys.iter().map(|wanted| &wanted.key)) {
+            return self.refuse_slot(refusal);
+        }
+        if self.first_conflict(id, keys).is_some() {
+            return Outcome::Refused(Refusal::Overloaded);
+        }
+        let state = |wanted: &Wanted| Locked {
+            lock: self.lock_of(id, &wanted.key).unwrap_or(self.current_version()),
+            item: self.item(&wanted.key, wanted.needs_value, self.clock),
+        };
+        let response = Response::Prepared(keys.iter().map(state).collect());
+        if response.encoded_len() > TRANSACTION_BYTES_MAX {
+            return Response::TooLarge.into();
+        }
+        let mut row =
+            (self.clock + u64::from(patience_ms.min(PATIENCE_MAX_MS)) * 1000).to_be_bytes().to_vec();
+        id.encode(&mut row);
+        for Wanted { key, .. } in keys {
+            if !self.is_locked(key) {
+                self.free_if_expired(key);
+                self.set_scheduled(key, false);
+                self.set_row(Some(Table::Locks), key, Some(&row));
+            }
+        }
+        self.stats.prepares += 1;
+        response.into()
+    }
+
+    pub(super) fn finish(&mut self, id: TransactionId, updates: &[Update], unchanged: &[Bytes]) -> Outcome {
+        if let Err(refusal) = self.owns_all(updates.iter().map(|update| &update.key).chain(unchanged)) {
+            return self.refuse_slot(refusal);
+        }
+        for Update { key, lock, change } in updates {
+            if self
+                .unlock(id, key)
+                .is_some_and(|held| held == *lock || mutated!(self.limits, UpdateIgnoresLockVersion))
+            {
+                self.change(key, change);
+            }
+        }
+        for key in unchanged {
+            self.unlock(id, key);
+        }
+        Response::Finished { id, slot: updates.first().map(|update| slot_of(&update.key)) }.into()
+    }
+
+    /// Releases the transaction's lock on a key, and returns the entry that took it.
+    fn unlock(&mut self, id: TransactionId, key: &[u8]) -> Option<Version> {
+        let lock = self.lock_of(id, key)?;
+        self.set_row(Some(Table::Locks), key, None);
+        self.set_scheduled(key, true);
+        Some(lock)
+    }
+}

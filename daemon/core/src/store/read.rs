@@ -1,0 +1,150 @@
+//! Reading keys and pages. A `time` is the leader's estimate of the partition's clock, which is never behind the decided one.
+
+use bytes::{Bytes, BytesMut};
+use haystack_wire::message::client::{Pair, Versioned};
+use haystack_wire::message::data::{Item, Listed};
+
+use super::Store;
+use super::tables::Table;
+use super::tree::Record;
+use crate::mutation::mutated;
+
+/// Most that the pairs of a page take, in bytes, whatever is asked (judgement: a page is read in one go, and
+/// 1 MiB takes about a millisecond). A single larger pair is a page of its own.
+pub const PAGE_LIMIT: usize = 1024 * 1024;
+/// What a pair takes of a page beside key and value: their lengths and the version, at most.
+const PAIR_OVERHEAD: usize = 24;
+/// Most expired keys that a client's page skips: a few milliseconds of work.
+const SKIP_LIMIT: usize = 16 * 1024;
+
+/// Why a linearizable read must wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// A transaction has locked this key, and may already have committed a change to it.
+    Lock(Bytes),
+    /// A key is overdue. It has expired only once a stamp of this time is decided.
+    Clock(u64),
+    /// The page begins with too many expired keys that are not freed yet.
+    Backlog,
+}
+
+/// A page to read.
+#[derive(Clone, Copy, Debug)]
+pub struct Listing<'a> {
+    /// Only keys that start with this.
+    pub prefix: &'a [u8],
+    /// Only keys after this one.
+    pub after: Option<&'a [u8]>,
+    /// About how many bytes to return, up to [`PAGE_LIMIT`]. At least one key is.
+    pub limit: usize,
+    /// Whether to return values.
+    pub values: bool,
+}
+
+impl Store {
+    /// What is stored under a key. A value that does not stand alone (below about 2 KiB) is copied, a larger one shared.
+    pub fn get(&self, key: &[u8]) -> Option<Versioned> {
+        let record = self.records.get(key).filter(|_| !self.is_expired(key))?;
+        Some(Versioned { value: record.share(), version: record.version })
+    }
+
+    /// The same with its time to live at `time`.
+    pub fn item(&self, key: &[u8], needs_value: bool, time: u64) -> Option<Item> {
+        let record = self.records.get(key)?;
+        let deadline = self.deadline(key);
+        let decided = if mutated!(self.limits, ExpiredWithoutTick) { time } else { self.clock };
+        if deadline.is_some_and(|deadline| deadline <= decided && !self.is_locked(key)) {
+            return None;
+        }
+        let value = if needs_value { record.share() } else { Bytes::new() };
+        Some(Item { value, version: record.version, ttl_ms: self.ttl_ms(deadline, time) })
+    }
+
+    fn ttl_ms(&self, deadline: Option<u64>, time: u64) -> Option<u64> {
+        deadline.map(|deadline| deadline.saturating_sub(time.max(self.clock)).div_ceil(1000).max(1))
+    }
+
+    /// What keeps a key from being read at `time`.
+    pub fn obstacle(&self, key: &Bytes, time: u64) -> Option<Obstacle> {
+        if self.is_locked(key) {
+            return (!mutated!(self.limits, ReadIgnoresLock)).then(|| Obstacle::Lock(key.clone()));
+        }
+        let is_overdue = self.deadline(key).is_some_and(|deadline| self.clock < deadline && deadline <= time);
+        (is_overdue && !mutated!(self.limits, ExpiredWithoutTick)).then_some(Obstacle::Clock(time))
+    }
+
+    /// The pairs after the key `after`, or from the start, as [`Self::list`] gives them.
+    pub fn scan(&self, after: Option<&[u8]>, limit: usize) -> (Vec<Pair>, bool) {
+        let (entries, more) = self.list(Listing { prefix: &[], after, limit, values: true });
+        (entries.into_iter().map(Pair::from).collect(), more)
+    }
+
+    /// A page of the decided state in the order of keys, regardless of locks, and whether more may follow.
+    pub fn list(&self, listing: Listing<'_>) -> (Vec<Listed>, bool) {
+        self.page(listing, None, usize::MAX, self.clock)
+    }
+
+    /// A page for a linearizable read at `time`. It ends before the first locked key.
+    ///
+    /// # Errors
+    /// If the read must wait.
+    pub fn read_page(&self, listing: Listing<'_>, time: u64) -> Result<(Vec<Listed>, bool), Obstacle> {
+        if self.has_overdue(time) {
+            return Err(Obstacle::Clock(time));
+        }
+        let lock = self.table(Table::Locks).range(listing.prefix, listing.after).next();
+        let lock = lock.filter(|_| !mutated!(self.limits, ReadIgnoresLock));
+        let (entries, more) = self.page(listing, lock.map(|row| row.key), SKIP_LIMIT, time);
+        match lock {
+            _ if !entries.is_empty() => Ok((entries, more || lock.is_some())),
+            _ if more => Err(Obstacle::Backlog),
+            Some(row) => Err(Obstacle::Lock(row.share_key())),
+            None => Ok((entries, false)),
+        }
+    }
+
+    /// A page of the keys below `until`, which ends early after `skips` expired keys.
+    fn page(
+        &self,
+        listing: Listing<'_>,
+        until: Option<&[u8]>,
+        mut skips: usize,
+        time: u64,
+    ) -> (Vec<Listed>, bool) {
+        let (mut left, mut page, mut more) = (listing.limit.min(PAGE_LIMIT), Vec::new(), false);
+        for record in self.records.range(listing.prefix, listing.after) {
+            if until.is_some_and(|until| record.key >= until) {
+                break;
+            }
+            let size = PAIR_OVERHEAD + if listing.values { record.size() } else { record.key.len() };
+            if skips == 0 || size > left && !page.is_empty() {
+                more = true;
+                break;
+            }
+            if self.is_expired(record.key) {
+                skips -= 1;
+            } else {
+                left = left.saturating_sub(size);
+                page.push(record);
+            }
+        }
+        // Small keys and values share one allocation.
+        let copied =
+            |record: &Record<'_>| if listing.values { record.packed_size() } else { record.key.len() };
+        let mut packed = BytesMut::with_capacity(page.iter().map(copied).sum());
+        let mut own = |bytes: &[u8]| {
+            packed.extend_from_slice(bytes);
+            packed.split().freeze()
+        };
+        let entries = page.iter().map(|record| {
+            let (key, value) = match (listing.values, record.packed_size()) {
+                (false, _) => (own(record.key), Bytes::new()),
+                (true, 0) => (record.share_key(), record.share()),
+                (true, _) => (own(record.key), own(record.value)),
+            };
+            let ttl_ms = self.ttl_ms(self.deadline(record.key), time);
+            Listed { key, item: Item { value, version: record.version, ttl_ms } }
+        });
+        (entries.collect(), more)
+    }
+}

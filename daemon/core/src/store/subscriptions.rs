@@ -1,0 +1,184 @@
+//! The patterns whose changes a partition records.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_varint};
+use haystack_wire::ids::{LogIndex, Slot};
+use haystack_wire::message::data::{PATTERN_BYTES_MAX, Pattern, WATCHERS_MAX};
+use haystack_wire::slot::slot_of;
+
+/// A subscription lasts this long after its last renewal, in microseconds.
+const LIFETIME: u64 = 360_000_000;
+/// It is renewed once this much of its lifetime has passed.
+const RENEW_AFTER: u64 = 60_000_000;
+/// Ended subscriptions are removed when the clock passes a multiple of this.
+const SWEEP_PERIOD: u64 = 4_000_000;
+/// Memory of a subscription beside its pattern.
+const OVERHEAD: usize = 96;
+
+/// A map by pattern that finds the patterns which match a key.
+#[derive(Clone, Debug)]
+pub struct ByPattern<T> {
+    keys: BTreeMap<Bytes, T>,
+    /// By length, so that a key is looked up once per distinct length.
+    prefixes: BTreeMap<usize, BTreeMap<Bytes, T>>,
+}
+
+impl<T> Default for ByPattern<T> {
+    fn default() -> Self {
+        Self { keys: BTreeMap::new(), prefixes: BTreeMap::new() }
+    }
+}
+
+impl<T> ByPattern<T> {
+    fn get(&self, pattern: &Pattern) -> Option<&T> {
+        match pattern {
+            Pattern::Key(key) => self.keys.get(key),
+            Pattern::Prefix(prefix) => self.prefixes.get(&prefix.len())?.get(prefix),
+        }
+    }
+
+    /// The value of a pattern. If it has none, `new` makes one from a copy of the pattern.
+    pub fn get_or_insert_with(&mut self, pattern: &Pattern, new: impl FnOnce(Pattern) -> T) -> &mut T {
+        // A copy, so that a short pattern does not keep a receive buffer alive.
+        let bytes = Bytes::copy_from_slice(pattern.bytes());
+        let (map, copy) = match pattern {
+            Pattern::Key(_) => (&mut self.keys, Pattern::Key(bytes.clone())),
+            Pattern::Prefix(_) => {
+                (self.prefixes.entry(bytes.len()).or_default(), Pattern::Prefix(bytes.clone()))
+            }
+        };
+        map.entry(bytes).or_insert_with(|| new(copy))
+    }
+
+    /// The values of the patterns that match a key.
+    pub fn matching(&mut self, key: &[u8]) -> impl Iterator<Item = &mut T> {
+        let prefixes =
+            self.prefixes.range_mut(..=key.len()).filter_map(|(len, map)| map.get_mut(&key[..*len]));
+        self.keys.get_mut(key).into_iter().chain(prefixes)
+    }
+
+    /// Keeps the patterns for which `keep` is true.
+    pub fn retain(&mut self, mut keep: impl FnMut(Pattern, &mut T) -> bool) {
+        self.keys.retain(|key, value| keep(Pattern::Key(key.clone()), value));
+        self.prefixes.retain(|_, map| {
+            map.retain(|prefix, value| keep(Pattern::Prefix(prefix.clone()), value));
+            !map.is_empty()
+        });
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (Pattern, &T)> {
+        let keys = self.keys.iter().map(|(key, value)| (Pattern::Key(key.clone()), value));
+        let prefixes = self.prefixes.values().flatten();
+        keys.chain(prefixes.map(|(prefix, value)| (Pattern::Prefix(prefix.clone()), value)))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Subscription {
+    /// The history has every matching change from this position on.
+    pub(super) since: LogIndex,
+    /// When it ends, on the partition's clock.
+    until: u64,
+}
+
+impl Subscription {
+    pub(super) const fn needs_renewal(self, time: u64) -> bool {
+        self.until + RENEW_AFTER <= time + LIFETIME
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Subscriptions {
+    map: ByPattern<Subscription>,
+    len: usize,
+    pattern_bytes: usize,
+}
+
+impl Subscriptions {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) const fn len(&self) -> u64 {
+        self.len as u64
+    }
+
+    /// About how much memory they take.
+    pub(super) const fn bytes(&self) -> u64 {
+        (self.pattern_bytes + self.len * OVERHEAD) as u64
+    }
+
+    pub(super) fn get(&self, pattern: &Pattern) -> Option<Subscription> {
+        self.map.get(pattern).copied()
+    }
+
+    pub(super) fn has_room_for(&self, pattern: &Pattern) -> bool {
+        self.get(pattern).is_some()
+            || self.len < WATCHERS_MAX && self.pattern_bytes + pattern.bytes().len() <= PATTERN_BYTES_MAX
+    }
+
+    /// Renews a subscription at `time`, or starts it at the position `since`.
+    pub(super) fn renew(&mut self, pattern: &Pattern, since: LogIndex, time: u64) {
+        self.insert(pattern, Subscription { since, until: time + LIFETIME });
+    }
+
+    fn insert(&mut self, pattern: &Pattern, new: Subscription) {
+        let subscription = self.map.get_or_insert_with(pattern, |_| {
+            self.len += 1;
+            self.pattern_bytes += pattern.bytes().len();
+            new
+        });
+        subscription.until = new.until;
+    }
+
+    pub(super) fn matching(&mut self, key: &[u8]) -> impl Iterator<Item = &mut Subscription> {
+        self.map.matching(key)
+    }
+
+    /// The clock has advanced from `before` to `now`.
+    pub(super) fn expire(&mut self, before: u64, now: u64) {
+        if before / SWEEP_PERIOD != now / SWEEP_PERIOD {
+            self.retain(|_, subscription| subscription.until > now);
+        }
+    }
+
+    /// The subscriptions of the half that takes the slots from `at` on. Both halves keep the prefixes.
+    pub(super) fn split(&mut self, at: Slot) -> Self {
+        let mut half = self.clone();
+        half.retain(|pattern, _| !matches!(pattern, Pattern::Key(key) if slot_of(key) < at));
+        self.retain(|pattern, _| !matches!(pattern, Pattern::Key(key) if slot_of(key) >= at));
+        half
+    }
+
+    fn retain(&mut self, keep: impl Fn(&Pattern, &Subscription) -> bool) {
+        self.map.retain(|pattern, subscription| {
+            let keeps = keep(&pattern, subscription);
+            if !keeps {
+                self.len -= 1;
+                self.pattern_bytes -= pattern.bytes().len();
+            }
+            keeps
+        });
+    }
+
+    /// Appends their canonical encoding: the count, then pattern, `since` and `until` of each.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.len());
+        for (pattern, subscription) in self.map.iter() {
+            pattern.encode(out);
+            subscription.since.encode(out);
+            put_varint(out, subscription.until);
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut all = Self::default();
+        for _ in 0..reader.size(WATCHERS_MAX, "subscriptions")? {
+            let (pattern, since) = (Pattern::decode(reader)?, LogIndex::decode(reader)?);
+            all.insert(&pattern, Subscription { since, until: reader.varint("subscription")? });
+        }
+        Ok(all)
+    }
+}

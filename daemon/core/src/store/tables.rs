@@ -1,0 +1,80 @@
+//! The tables beside a store's records (docs/internals/operations.md).
+//!
+//! A row's key is a prefix of fixed length and then a user's key, whose slot decides where the row goes in a split. Its
+//! version is the entry that wrote it. Numbers are big-endian, so that rows sort by them.
+
+use haystack_wire::ids::{LogIndex, Version};
+
+use super::Store;
+use super::apply::Changing;
+use super::digest::KeyHash;
+use super::records::Records;
+use super::tree::Change;
+
+/// Most bytes that a row has beside a user's key, and beside a user's value.
+pub(super) const ROW_EXTRA_MAX: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Table {
+    /// Key: deadline.
+    Deadlines,
+    /// Deadline and key: nothing. Locked keys have no row, since they do not expire.
+    Schedule,
+    /// Key: the transaction, and when to recover it.
+    Locks,
+    /// Log index, ordinal and key: the kind of change, its time and the value.
+    History,
+}
+
+impl Table {
+    /// In the order of their numbers in snapshots.
+    pub(super) const ALL: [Self; 4] = [Self::Deadlines, Self::Schedule, Self::Locks, Self::History];
+
+    /// Bytes of a row's key before the user's.
+    pub(super) const fn prefix(self) -> usize {
+        match self {
+            Self::Deadlines | Self::Locks => 0,
+            Self::Schedule => 8,
+            Self::History => 10,
+        }
+    }
+
+    /// The user's key in a row's key.
+    pub(super) fn user_key(self, row: &[u8]) -> &[u8] {
+        row.get(self.prefix()..).unwrap_or_default()
+    }
+}
+
+/// The number in the first eight bytes.
+pub(super) fn leading_number(bytes: &[u8]) -> u64 {
+    bytes.first_chunk().map_or(0, |number| u64::from_be_bytes(*number))
+}
+
+impl Store {
+    pub(super) fn table(&self, table: Table) -> &Records {
+        &self.tables[table as usize]
+    }
+
+    /// The version of whatever the entry that is being applied writes.
+    pub(super) fn current_version(&self) -> Version {
+        Version { group: self.group, index: LogIndex(self.applied.0 - 1) }
+    }
+
+    /// Sets or removes a row of a table, or a record. Returns whether there was one.
+    pub(super) fn set_row(&mut self, table: Option<Table>, key: &[u8], value: Option<&[u8]>) -> bool {
+        let mut change = Changing {
+            table,
+            key: KeyHash::new(key),
+            version: self.current_version(),
+            frozen: [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
+        };
+        let rows = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
+        rows.update(key, &mut self.digest, |old, digest| match value {
+            Some(value) => (change.put(old, value, digest), old.is_some()),
+            None => {
+                change.leave(old, digest);
+                (Change::Remove, old.is_some())
+            }
+        })
+    }
+}

@@ -1,0 +1,298 @@
+//! Deadlines, transaction locks and watch history.
+
+use haystack_wire::codec::{decode_whole, encode_whole};
+use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::{
+    Action, Call, Change, Decision, EventKind, Expiry, Locked, Op, Pattern, Remote, Response, Transaction,
+    TransactionId, Update, WATCHERS_MAX, Wanted, stamp,
+};
+use haystack_wire::message::snapshot::Part;
+use haystack_wire::rng::Rng;
+
+use super::snapshots::{pull, restore};
+use super::*;
+
+const SECOND: u64 = 1_000_000;
+const EVERYTHING: Pattern = Pattern::Prefix(Bytes::new());
+const ALL: Listing<'_> = Listing { prefix: &[], after: None, limit: usize::MAX, values: true };
+/// A transaction of another partition.
+const FOREIGN: TransactionId = TransactionId {
+    session: SessionId { group: GroupId(9), index: LogIndex(1) },
+    seq: 1,
+    home: Slot(16_000),
+};
+
+impl Log {
+    fn call(&mut self, time: u64, call: &Call) -> Outcome {
+        self.next += 1;
+        self.store.apply(LogIndex(self.next - 1), &stamp(time, &encode_whole(call)))
+    }
+
+    fn ask(&mut self, time: u64, call: &Call) -> Response {
+        match self.call(time, call) {
+            Outcome::Response(response) => *response,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Each entry uses its position as its sequence number.
+    fn execute(&self, transaction: Transaction, remote: Vec<Remote>) -> Call {
+        Call::Execute { session: id(0), seq: self.next, ack_below: self.next, transaction, remote }
+    }
+
+    fn run(&mut self, time: u64, key: &Bytes, action: Action) -> Outcome {
+        self.call(time, &self.execute(Transaction::single(key.clone(), action), Vec::new()))
+    }
+
+    fn plain(&mut self, change: Write) -> Outcome {
+        self.apply(&write(0, self.next, self.next, change))
+    }
+
+    fn subscribe(&mut self, time: u64, pattern: Pattern) -> LogIndex {
+        match self.ask(time, &Call::Subscribe { slots: self.store.slots(), pattern, from: None }) {
+            Response::Changes { next, .. } => next,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn prepare(&mut self, time: u64, key: &Bytes) -> Version {
+        match self.ask(time, &prepare(key)) {
+            Response::Prepared(locked) => locked[0].lock,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+fn set(value: &str, expiry: Expiry) -> Action {
+    Action::Put { value: bytes(value), expiry }
+}
+
+fn prepare(key: &Bytes) -> Call {
+    let keys = vec![Wanted { key: key.clone(), needs_value: true }];
+    Call::Prepare { id: FOREIGN, patience_ms: 1000, growth: 0, keys }
+}
+
+fn finish(key: &Bytes, lock: Version, value: &str) -> Call {
+    let change = Change::Put { value: bytes(value), expiry: Expiry::Keep };
+    Call::Finish {
+        id: FOREIGN,
+        updates: vec![Update { key: key.clone(), lock, change }],
+        unchanged: Vec::new(),
+    }
+}
+
+fn kinds(store: &Store, from: LogIndex) -> Vec<EventKind> {
+    store.changes(&EVERYTHING, from).0.into_iter().map(|event| event.kind).collect()
+}
+
+#[test]
+fn a_key_expires_by_a_decided_stamp_and_is_freed_by_a_tick() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    log.run(SECOND, &key, set("v", Expiry::After(1000)));
+    log.call(2 * SECOND - 1, &Call::Tick { free: 10 });
+    assert_eq!(log.store.item(&key, true, 0).unwrap().ttl_ms, Some(1));
+    assert_eq!(log.store.obstacle(&key, 2 * SECOND), Some(Obstacle::Clock(2 * SECOND)));
+    assert_eq!(log.store.read_page(ALL, 2 * SECOND), Err(Obstacle::Clock(2 * SECOND)));
+
+    log.call(2 * SECOND, &Call::Tick { free: 0 });
+    log.call(SECOND, &Call::Tick { free: 0 });
+    assert_eq!((log.store.get(&key), log.store.list(ALL).0, log.store.len()), (None, Vec::new(), 1));
+    log.call(2 * SECOND, &Call::Tick { free: 10 });
+    assert_eq!((log.store.record_bytes(), log.store.table_bytes()), (0, 0));
+    assert!(!log.store.is_timed());
+}
+
+#[test]
+fn plain_writes_see_expiry_clear_deadlines_and_reach_watchers() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    let from = log.subscribe(1, EVERYTHING);
+    log.run(1, &key, set("a", Expiry::After(1)));
+    log.call(SECOND, &Call::Tick { free: 0 });
+    assert_eq!(log.plain(cas(&key, Expect::Absent, "b")), applied(4, Effect::Written));
+    log.run(SECOND, &key, Action::Expire(Expiry::After(1)));
+    assert_eq!(log.store.get(&key), found("b", 4), "a deadline does not change the version");
+    log.plain(cas(&key, Expect::Absent, "mismatch"));
+    assert_eq!(log.store.expiring(), 1);
+    log.plain(put(&key, "c"));
+    assert_eq!(log.store.expiring(), 0);
+    log.plain(Write::Delete { key: key.clone() });
+    log.plain(Write::Delete { key });
+    let put = |value| EventKind::Put(bytes(value));
+    assert_eq!(
+        kinds(&log.store, from),
+        [put("a"), EventKind::Expired, put("b"), put("c"), EventKind::Deleted]
+    );
+}
+
+#[test]
+fn writing_deadlines_frees_expired_keys_without_ticks() {
+    let mut log = Log::new();
+    for n in 0..100 {
+        log.run((n as u64 + 1) * SECOND, &key(true, n), set("v", Expiry::After(1)));
+    }
+    assert_eq!(log.store.len(), 1);
+}
+
+#[test]
+fn a_locked_key_is_not_read_written_or_expired_and_an_update_applies_once() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    log.run(1, &key, set("old", Expiry::After(1)));
+    let lock = log.prepare(1, &key);
+    assert_eq!(log.prepare(1, &key), lock);
+    log.call(10 * SECOND, &Call::Tick { free: 10 });
+    assert_eq!(log.store.obstacle(&key, 0), Some(Obstacle::Lock(key.clone())));
+    assert_eq!(log.store.read_page(ALL, 0), Err(Obstacle::Lock(key.clone())));
+    assert_eq!(log.plain(put(&key, "x")), Outcome::Refused(Refusal::Overloaded));
+    assert_eq!(log.run(1, &key, Action::Delete), Outcome::Refused(Refusal::Overloaded));
+    assert_eq!(log.store.get(&key), found("old", 1));
+    assert_eq!(log.store.overdue_transactions(2 * SECOND), [FOREIGN].into());
+
+    log.call(1, &finish(&key, lock, "new"));
+    assert_eq!(log.store.get(&key), None, "it keeps its deadline");
+    log.plain(put(&key, "later"));
+    let later = log.store.get(&key);
+    log.prepare(1, &key);
+    log.call(1, &finish(&key, lock, "new"));
+    assert_eq!((log.store.get(&key), log.store.locks()), (later, 0));
+}
+
+#[test]
+fn a_decision_outlives_its_idle_session_and_a_recovery_fences_an_undecided_transaction() {
+    let mut log = Log::new();
+    let own = key(true, 0);
+    let other = (0..).map(|n| key(false, n)).find(|key| slot_of(key) < FIRST).unwrap();
+    let then = [&own, &other].map(|key| Op { key: key.clone(), action: Action::Increment(1) }).to_vec();
+    let transaction = Transaction { then, ..Transaction::default() };
+    let remote = vec![Remote { key: other, locked: Locked { lock: version(0), item: None } }];
+    let numbered = |seq| Call::Execute {
+        session: id(0),
+        seq,
+        ack_below: 1,
+        transaction: transaction.clone(),
+        remote: remote.clone(),
+    };
+    let [first, second] = [1, 2].map(|seq| TransactionId { session: id(0), seq, home: slot_of(&own) });
+
+    let outcome = log.call(1, &numbered(1));
+    assert_eq!(log.call(1, &numbered(1)), outcome);
+    let Outcome::Executed { at, decision } = outcome else { panic!("{outcome:?}") };
+    let Decision { updates, .. } = decode_whole(&decision, "decision").unwrap();
+    assert_eq!(updates.len(), 1);
+    assert_eq!(
+        log.ask(1, &Call::Recover { id: second }),
+        Response::Recovered { id: second, updates: Vec::new() }
+    );
+    assert_eq!(log.call(1, &numbered(2)), Outcome::NeverApplies);
+    assert_eq!(log.store.get(&own), found("1", 1));
+
+    log.apply(&Command::ExpireSessions { sessions: vec![id(0)] });
+    log.call(1, &Call::EndSession { session: id(0), below: at.index });
+    assert_eq!(log.ask(1, &Call::Recover { id: first }), Response::Recovered { id: first, updates });
+    log.call(1, &Call::EndSession { session: id(0), below: at.index + 1 });
+    assert_eq!(log.store.sessions(), 0);
+}
+
+#[test]
+fn history_is_bounded_and_only_watchers_that_missed_a_change_lose_it() {
+    let (mut log, busy, quiet) = (Log::new(), key(true, 0), Pattern::Key(key(true, 1)));
+    let from = log.subscribe(1, quiet.clone());
+    let late = log.subscribe(1, EVERYTHING);
+    let value = "v".repeat(VALUE_LIMIT);
+    for _ in 0..30 {
+        log.plain(put(&busy, &value));
+        assert!(log.store.history_bytes() <= 32 << 20);
+    }
+    assert_eq!(log.store.coverage(&EVERYTHING, late, 1), Coverage::Lost);
+    assert_eq!(log.store.coverage(&quiet, from, 1), Coverage::Complete);
+    let (events, next) = log.store.changes(&EVERYTHING, LogIndex(log.next - 2));
+    assert_eq!((events.len(), next), (1, Some(LogIndex(log.next - 1))));
+
+    log.call(300 * SECOND, &Call::Tick { free: 100 });
+    assert_eq!(log.store.coverage(&EVERYTHING, LogIndex(log.next - 3), 300 * SECOND), Coverage::Ending);
+    log.call(365 * SECOND, &Call::Tick { free: 100 });
+    assert_eq!((log.store.table_bytes(), log.store.coverage(&quiet, from, 1)), (0, Coverage::Lost));
+}
+
+#[test]
+fn subscriptions_are_limited() {
+    let mut log = Log::new();
+    (0..WATCHERS_MAX).for_each(|n| _ = log.subscribe(1, Pattern::Prefix(n.to_string().into())));
+    let call = Call::Subscribe { slots: log.store.slots(), pattern: EVERYTHING, from: None };
+    assert_eq!(log.ask(1, &call), Response::TooManyWatchers);
+    log.subscribe(1, Pattern::Prefix("0".into()));
+}
+
+#[test]
+fn a_full_partition_still_counts_renews_and_finishes() {
+    let (mut log, old, new) = (Log::new(), key(true, 0), key(true, 1));
+    log.run(1, &old, Action::Increment(1));
+    log.store.set_limits(Limits { memory: 0, ..Limits::default() });
+    let admits = |call: &Call| log.store.admit(&encode_whole(call), &mut Pending::default()).map(drop);
+    let single = |key: &Bytes, action| log.execute(Transaction::single(key.clone(), action), Vec::new());
+    for action in [Action::Increment(1), Action::Expire(Expiry::After(1)), Action::Delete, Action::Get] {
+        assert_eq!(admits(&single(&old, action)), Ok(()));
+    }
+    assert_eq!(admits(&finish(&new, version(0), "v")), Ok(()));
+    assert_eq!(admits(&single(&new, Action::Increment(1))), Err(Refusal::Full));
+    assert_eq!(admits(&single(&old, set("longer", Expiry::Never))), Err(Refusal::Full));
+    assert_eq!(admits(&Call::Tick { free: 1 }), Err(Refusal::Forbidden));
+    let stamped = stamp(SECOND, &encode_whole(&single(&old, Action::Delete))).into();
+    assert_eq!(log.store.admit(&stamped, &mut Pending::default()), Err(Refusal::Malformed));
+}
+
+/// Applies random entries of every kind.
+fn churn(log: &mut Log, keys: &[Bytes], rng: &mut Rng) {
+    for _ in 0..150 {
+        let (time, key) = (log.next * 1000, &keys[rng.below(keys.len() as u64) as usize]);
+        let unlock = Call::Finish { id: FOREIGN, updates: Vec::new(), unchanged: vec![key.clone()] };
+        let pattern =
+            if rng.chance(0.5) { Pattern::Key(key.clone()) } else { Pattern::Prefix(key.slice(..5)) };
+        match rng.below(8) {
+            0 => log.call(time, &prepare(key)),
+            1 => log.call(time, &unlock),
+            2 => log.call(time, &Call::Tick { free: 2 }),
+            3 => log.call(time, &Call::Subscribe { slots: log.store.slots(), pattern, from: None }),
+            4 => log.plain(put(key, "1")),
+            5 => log.run(time, key, Action::Delete),
+            _ => log.run(time, key, set("2", Expiry::After(1 + rng.below(200)))),
+        };
+    }
+}
+
+fn read_checkpoint(store: &Store, id: FrozenId) -> Store {
+    let (mut pieces, mut next) = (Vec::new(), Some(Part::Contents));
+    while let Some(part) = next {
+        let (bytes, rest) = store.checkpoint_piece(&part, 300).unwrap();
+        pieces.push((part, bytes, rest.is_some()));
+        next = rest;
+    }
+    restore(store, id, &pieces).unwrap()
+}
+
+#[test]
+fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
+    let mut keys: Vec<Bytes> = (0..40).map(|n| key(true, n)).collect();
+    keys.push(format!("{{{}}}", str::from_utf8(&keys[0]).unwrap()).bytes().cycle().take(KEY_LIMIT).collect());
+    for seed in 0..30 {
+        let (mut log, mut rng) = (Log::new(), Rng::from_u64(seed));
+        churn(&mut log, &keys, &mut rng);
+        let (at, before) = (LogIndex(log.next), log.store.list(ALL));
+        let id = log.store.freeze(at);
+        log.store.begin_checkpoint(at);
+        if rng.chance(0.5) {
+            log.store.prepare_split(Slot(8000), GroupId(4));
+        }
+        churn(&mut log, &keys, &mut rng);
+        assert_eq!(restore(&log.store, id, &pull(&log.store, id, &mut rng)).unwrap().list(ALL), before);
+        assert_eq!(read_checkpoint(&log.store, id).list(ALL), before);
+
+        let counts = |store: &Store| [store.expiring(), store.locks(), store.history_bytes()];
+        let whole = counts(&log.store);
+        let half = log.store.divide(LogIndex(log.next), Slot(8000), GroupId(4)).unwrap();
+        assert_eq!([0, 1, 2].map(|n| counts(&log.store)[n] + counts(&half)[n]), whole);
+        for mut store in [log.store, half] {
+            let id = store.freeze(LogIndex(log.next + 1));
+            assert_eq!(restore(&store, id, &pull(&store, id, &mut rng)).unwrap().bytes(), store.bytes());
+        }
+    }
+}
