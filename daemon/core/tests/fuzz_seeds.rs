@@ -28,6 +28,11 @@ fn logs_survive() {
 }
 
 #[test]
+fn operations_survive() {
+    run("operations", targets::operations);
+}
+
+#[test]
 fn nodes_survive() {
     run("node", node::node);
 }

@@ -5,7 +5,13 @@ use haystack_core::directory::life::Life;
 use haystack_core::store::{Admitted, Chunk, FrozenId, Limits, Pending, Restore, Store};
 use haystack_wire::codec::{Reader, decode_whole, encode_whole};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
-use haystack_wire::message::client::{Command, Expect, Refusal, Write};
+use haystack_wire::message::COUNTER_LIMIT;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::{Command, Expect, Outcome, Refusal, Write};
+use haystack_wire::message::data::{
+    Action, Call, Change, Expiry, Kind, Op, Pattern, Transaction, TransactionId, Update, Wanted, stamp,
+    unstamp,
+};
 use haystack_wire::message::snapshot::Part;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -67,6 +73,9 @@ pub fn store(data: &[u8]) {
             continue;
         }
         let body = if kind & 0x80 == 0 { made_up(kind, &mut reader) } else { raw(&mut reader) };
+        if Kind::of(&body) != Kind::Command || unstamp(&body).is_some() {
+            continue;
+        }
         let known = decode_whole::<Command>(&body, "command").is_ok();
         let admitted = leader.admit(&body, &mut Pending::default());
         assert_eq!(admitted == Err(Refusal::Malformed), !known, "{body:?}");
@@ -83,6 +92,88 @@ pub fn store(data: &[u8]) {
     if let Some(follower) = &follower {
         assert_eq!(follower.scan(None, usize::MAX), leader.scan(None, usize::MAX));
         assert_eq!((follower.len(), follower.sessions()), (leader.len(), leader.sessions()));
+    }
+}
+
+/// A log of stamped calls over few keys. A replica restored from a snapshot stays equal, and in the end time and recovery
+/// leave nothing in the tables.
+pub fn operations(data: &[u8]) {
+    let mut reader = Reader::new(data);
+    let limits = Limits::default();
+    let mut leader = Store::new(GROUP, FIRST, LAST, limits);
+    leader.apply(LogIndex(0), &encode_whole(&Command::OpenSession));
+    let (mut follower, mut copies, mut time) = (None::<Store>, 0, 1);
+    while let Ok(kind) = reader.u8("kind") {
+        let index = leader.applied();
+        if kind == 0xff && copies < COPIES_MAX {
+            copies += 1;
+            follower = Some(copied(&mut leader, index, limits));
+            continue;
+        }
+        let call = if kind >= 0xf0 {
+            raw(&mut reader)
+        } else {
+            encode_whole(&made_up_call(kind, index, &mut reader))
+        };
+        let admitted = leader.admit(&call, &mut Pending::default());
+        time += u64::from(kind & 0x70) * 20;
+        let entry = stamp(time, &call);
+        let outcome = leader.apply(index, &entry);
+        if Kind::of(&call) == Kind::Call && matches!(admitted, Ok(Admitted::Append(_))) {
+            assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+        }
+        if let Some(follower) = &mut follower {
+            assert_eq!((follower.apply(index, &entry), follower.digest()), (outcome, leader.digest()));
+        }
+    }
+    let end = COUNTER_LIMIT / 2;
+    for _ in 0..data.len() + 2 {
+        let locked = leader.overdue_transactions(end).pop_first();
+        let call =
+            locked.and_then(|id| leader.finish_call(id, Vec::new())).unwrap_or(Call::Tick { free: 1000 });
+        // Freeing a key is a change, which becomes outdated in turn.
+        let time = end.max(leader.clock()) + 1_000_000_000;
+        leader.apply(leader.applied(), &stamp(time, &encode_whole(&call)));
+    }
+    assert_eq!(leader.table_bytes(), 0);
+}
+
+fn made_up_call(kind: u8, index: LogIndex, reader: &mut Reader<'_>) -> Call {
+    let [a, b, c] = [(); 3].map(|()| reader.u8("field").unwrap_or(0));
+    let key = |byte: u8| Bytes::copy_from_slice(&[byte & 7]);
+    let session = SessionId { group: GROUP, index: LogIndex(0) };
+    let id = TransactionId { session, seq: u64::from(a >> 6), home: FIRST };
+    let expiry = [Expiry::Keep, Expiry::Never, Expiry::After(u64::from(c) + 1)][usize::from(c % 3)];
+    let value = Bytes::from(c.to_string());
+    match kind & 7 {
+        0 => Call::Prepare {
+            id,
+            patience_ms: 1,
+            growth: 0,
+            keys: vec![Wanted { key: key(a), needs_value: true }],
+        },
+        1 => {
+            let change = [Change::Put { value, expiry }, Change::Expire(expiry), Change::Delete]
+                [usize::from(b % 3)]
+            .clone();
+            let lock =
+                Version { group: GROUP, index: LogIndex(index.0.saturating_sub(u64::from(b >> 6) + 1)) };
+            Call::Finish { id, updates: vec![Update { key: key(a), lock, change }], unchanged: vec![key(b)] }
+        }
+        2 => Call::Tick { free: a.into() },
+        3 => {
+            let pattern = if a & 8 == 0 { Pattern::Key(key(a)) } else { Pattern::Prefix(Bytes::new()) };
+            Call::Subscribe { slots: SlotRange { first: FIRST, last: LAST }, pattern, from: None }
+        }
+        4 => Call::Recover { id },
+        _ => {
+            let actions =
+                [Action::Put { value, expiry }, Action::Expire(expiry), Action::Delete, Action::Increment(1)];
+            let then =
+                [a, b].map(|byte| Op { key: key(byte), action: actions[usize::from(byte >> 6)].clone() });
+            let transaction = Transaction { then: then.to_vec(), ..Transaction::default() };
+            Call::Execute { session, seq: index.0, ack_below: index.0, transaction, remote: Vec::new() }
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use haystack_wire::frame::{Frame, decode_frames};
 use haystack_wire::ids::{Boot, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyId, KeyRing, Rights, Role, new_cluster_key};
 use haystack_wire::message::client::Command;
+use haystack_wire::message::data::{Call, Decision, Query};
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 use haystack_wire::seal::{Association, Envelope, LongSealer, Sealer};
 use haystack_wire::storage::{CheckpointFrame, Manifest, Record};
@@ -31,9 +32,12 @@ pub fn server(data: &[u8]) {
     batched::<ServerMessage>(data);
 }
 
-/// What a group reads from its log.
+/// What a group reads from its log, or from a command's bytes.
 pub fn command(data: &[u8]) {
     decodes::<Command>(data);
+    decodes::<Call>(data);
+    decodes::<Query>(data);
+    decodes::<Decision>(data);
 }
 
 /// What a durable node reads from its files.

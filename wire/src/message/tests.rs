@@ -14,6 +14,7 @@ use super::broadcast::{Entry, EntryKind};
 use super::client::{
     BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Expect, Request, RequestBody, Write, WriteRequest,
 };
+use super::data::{Call, Decision, Query};
 use super::{ClientMessage, PeerMessage, ReplyMessage, ServerMessage};
 use crate::codec::{Decode, DecodeError, Encode, decode_whole, encode_whole};
 use crate::storage::{CheckpointFrame, Manifest, Record};
@@ -60,6 +61,9 @@ fn all_survive(bytes: &Bytes) {
     survives::<ClientMessage>(bytes);
     survives::<ServerMessage>(bytes);
     survives::<Command>(bytes);
+    survives::<Call>(bytes);
+    survives::<Query>(bytes);
+    survives::<Decision>(bytes);
     survives::<Record>(bytes);
     survives::<Manifest>(bytes);
     survives::<CheckpointFrame>(bytes);

@@ -3,6 +3,7 @@
 //! Notation: hexadecimal, `aa*16` for repeated bytes, `'hay'` for ASCII.
 
 mod admin;
+mod data;
 mod directory;
 mod maintenance;
 mod membership;
@@ -381,6 +382,7 @@ pub(super) fn all_bytes() -> Vec<Bytes> {
         .chain(servers)
         .chain(peers)
         .chain(rest)
+        .chain(data::all_bytes())
         .map(Bytes::from)
         .collect()
 }
@@ -441,7 +443,7 @@ fn requests_have_these_bytes() {
 #[test]
 fn outcomes_have_these_bytes() {
     check(&outcomes());
-    has_all_kinds(&outcomes(), 0, 8);
+    has_all_kinds(&[outcomes(), data::outcomes()].concat(), 0, 10);
     has_all_kinds(&outcomes()[10..], 1, 11);
 }
 

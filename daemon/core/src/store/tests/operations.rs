@@ -296,3 +296,21 @@ fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
         }
     }
 }
+
+/// Checkpoints of this format are on users' disks. Never change these numbers: a new encoding needs a new format.
+#[test]
+fn the_snapshot_format_with_tables_is_stable() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    log.subscribe(1, EVERYTHING);
+    log.subscribe(1, Pattern::Key(key.clone()));
+    log.run(SECOND, &key, set("v", Expiry::After(1000)));
+    log.prepare(SECOND, &super::key(true, 1));
+    let id = log.store.freeze(LogIndex(log.next));
+    let pieces = pull(&log.store, id, &mut Rng::from_u64(1));
+    let mut parts: Vec<&[u8]> = pieces.iter().map(|(_, bytes, _)| &bytes[..]).collect();
+    parts.sort_unstable();
+    assert_eq!(
+        (parts.len(), xxhash_rust::xxh3::xxh3_64(&parts.concat()), id.digest),
+        (7, 0x204b000fe4fad6f7, 0x933f725742e13ac951c89dc10f0929fd)
+    );
+}

@@ -1,0 +1,186 @@
+//! The operations of feature level 3. Calls are stored in logs, and decisions in checkpoints.
+
+use super::*;
+use crate::message::data::*;
+
+/// `05 40c8 07 0102`
+const ID: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
+
+/// `01 'v' 05 09 01 43e8`
+fn item() -> Item {
+    Item { value: text("v"), version: VERSION, ttl_ms: Some(1000) }
+}
+
+/// `01 01 'k' 01`
+fn wanted() -> Vec<Wanted> {
+    vec![Wanted { key: text("k"), needs_value: true }]
+}
+
+const UPDATES: &str = "03 01 'k' 05 09 01 01 'v' 01  01 'k' 05 09 02 02  01 'k' 05 09 03";
+
+fn updates() -> Vec<Update> {
+    let put = Change::Put { value: text("v"), expiry: Expiry::Keep };
+    let changes = [put, Change::Expire(Expiry::Never), Change::Delete];
+    changes.map(|change| Update { key: text("k"), lock: VERSION, change }).to_vec()
+}
+
+fn execute() -> (Call, String) {
+    let tests = [
+        (Test::Absent, "01"),
+        (Test::Present, "02"),
+        (Test::Value(text("v")), "03 01 'v'"),
+        (Test::Version(VERSION), "04 05 09"),
+        (Test::AtLeast(-1), "05 ff*8"),
+        (Test::AtMost(1), "06 00*7 01"),
+    ];
+    let actions = [
+        (Action::Get, "01"),
+        (Action::Inspect, "02"),
+        (Action::Put { value: text("v"), expiry: Expiry::After(1000) }, "03 01 'v' 03 43e8"),
+        (Action::Delete, "04"),
+        (Action::Increment(-2), "05 ff*7 fe"),
+        (Action::Expire(Expiry::Never), "06 02"),
+    ];
+    let (conditions, tested): (_, String) = tests
+        .map(|(test, bytes)| (Condition { key: text("k"), test }, format!(" 01 'k' {bytes}")))
+        .into_iter()
+        .unzip();
+    let (then, done): (_, String) = actions
+        .map(|(action, bytes)| (Op { key: text("k"), action }, format!(" 01 'k' {bytes}")))
+        .into_iter()
+        .unzip();
+    let transaction = Transaction { conditions, then, otherwise: Vec::new() };
+    let remote = vec![Remote { key: text("r"), locked: Locked { lock: VERSION, item: None } }];
+    let call = Call::Execute { session: SESSION, seq: 7, ack_below: 6, transaction, remote };
+    (call, format!("10 05 40c8 07 06 06{tested} 06{done} 00 01 01 'r' 05 09 00"))
+}
+
+fn calls() -> Vec<(Call, &'static str)> {
+    let subscribe =
+        Call::Subscribe { slots: SLOTS, pattern: Pattern::Key(text("k")), from: Some(LogIndex(9)) };
+    borrowed(vec![
+        execute(),
+        (
+            Call::Prepare { id: ID, patience_ms: 1000, growth: 3, keys: wanted() },
+            "11 05 40c8 07 0102 43e8 03 01 01 'k' 01".to_owned(),
+        ),
+        (
+            Call::Finish { id: ID, updates: updates(), unchanged: vec![text("u")] },
+            format!("12 05 40c8 07 0102 {UPDATES} 01 01 'u'"),
+        ),
+        (Call::Recover { id: ID }, "13 05 40c8 07 0102".to_owned()),
+        (subscribe, "14 0000 1fff 01 01 'k' 01 09".to_owned()),
+        (Call::Tick { free: 32 }, "15 20".to_owned()),
+        (Call::EndSession { session: SESSION, below: LogIndex(9) }, "16 05 40c8 09".to_owned()),
+    ])
+}
+
+fn queries() -> Vec<(Query, &'static str)> {
+    let (history, pattern) = (HistoryId(1), Pattern::Prefix(text("p")));
+    vec![
+        (Query::Read { keys: wanted() }, "20 01 01 'k' 01"),
+        (
+            Query::List {
+                slots: SLOTS,
+                prefix: text("p"),
+                after: Some(text("pa")),
+                limit: 1000,
+                values: false,
+            },
+            "21 0000 1fff 01 'p' 01 02 'pa' 43e8 00",
+        ),
+        (
+            Query::Watch { slots: SLOTS, history, pattern, from: None, wait_ms: 1000 },
+            "22 0000 1fff 01 02 01 'p' 00 43e8",
+        ),
+    ]
+}
+
+fn decisions() -> Vec<(Decision, &'static str)> {
+    let results =
+        vec![OpResult::Got(Some(item())), OpResult::Done { previous: Some(VERSION) }, OpResult::Number(3)];
+    let local = |verdict, bytes: &str| (Decision { updates: Vec::new(), verdict }, format!("00 {bytes}"));
+    borrowed(vec![
+        local(Verdict::Then(results), "01 03 01 01 01 'v' 05 09 01 43e8 02 01 05 09 03 00*7 03"),
+        local(Verdict::Failed(Failure::NotANumber(text("k"))), "03 01 01 'k'"),
+        local(Verdict::Failed(Failure::Overflow(text("k"))), "03 02 01 'k'"),
+        local(Verdict::Failed(Failure::TooLarge), "03 03"),
+        (
+            Decision { updates: updates(), verdict: Verdict::Otherwise(Vec::new()) },
+            format!("{UPDATES} 02 00"),
+        ),
+    ])
+}
+
+pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
+    let (at, key) = (LogIndex(9), text("k"));
+    let kinds = [EventKind::Put(text("v")), EventKind::Deleted, EventKind::Expired];
+    let events = kinds.map(|kind| Event { key: key.clone(), version: VERSION, kind }).to_vec();
+    let responses = [
+        (Response::Items { at, items: vec![None] }, "01 09 01 00"),
+        (Response::TooLarge, "02"),
+        (
+            Response::Prepared(vec![Locked { lock: VERSION, item: Some(item()) }]),
+            "03 01 05 09 01 01 'v' 05 09 01 43e8",
+        ),
+        (Response::Finished { id: ID, slot: Some(Slot(3)) }, "04 05 40c8 07 0102 01 0003"),
+        (Response::Recovered { id: ID, updates: Vec::new() }, "05 05 40c8 07 0102 00"),
+        (
+            Response::Page { at, entries: vec![Listed { key, item: item() }], more: true },
+            "06 09 01 01 'k' 01 'v' 05 09 01 43e8 01",
+        ),
+        (
+            Response::Changes { next: at, events },
+            "07 09 03 01 'k' 05 09 01 01 'v' 01 'k' 05 09 02 01 'k' 05 09 03",
+        ),
+        (Response::HistoryLost, "08"),
+        (Response::TooManyWatchers, "09"),
+    ];
+    let mut samples = responses.map(|(response, bytes)| (response.into(), format!("0a {bytes}"))).to_vec();
+    samples.push((Outcome::Executed { at: VERSION, decision: text("d") }, "09 05 09 01 'd'".to_owned()));
+    borrowed(samples)
+}
+
+pub(super) fn all_bytes() -> impl Iterator<Item = Vec<u8>> {
+    let calls = calls().into_iter().map(|(_, bytes)| bytes);
+    let queries = queries().into_iter().map(|(_, bytes)| bytes);
+    let replies = outcomes().into_iter().map(|(_, bytes)| unhex(&format!("01 404d 00 {bytes}")));
+    calls.chain(queries).chain(decisions().into_iter().map(|(_, bytes)| bytes)).map(unhex).chain(replies)
+}
+
+#[test]
+fn calls_and_queries_have_these_bytes_and_are_no_commands() {
+    check(&calls());
+    check(&queries());
+    for (call, _) in calls() {
+        let bytes = encode_whole(&call);
+        assert_eq!((Kind::of(&bytes), read::<Command>(&bytes).ok()), (Kind::Call, None));
+        assert_eq!(Call::is_prepare(&bytes), matches!(call, Call::Prepare { .. }));
+    }
+    assert!(queries().iter().all(|(query, _)| Kind::of(&encode_whole(query)) == Kind::Query));
+}
+
+#[test]
+fn their_results_have_these_bytes() {
+    check(&decisions());
+    check(&outcomes());
+    has_all_kinds(&outcomes()[..9], 1, 9);
+    for (decision, _) in decisions() {
+        assert_eq!(Decision::has_updates(&encode_whole(&decision)), !decision.updates.is_empty());
+    }
+}
+
+#[test]
+fn stamps_and_table_parts_have_these_bytes() {
+    assert_eq!(stamp(1000, b"x"), unhex("06 43e8 'x'"));
+    assert_eq!(unstamp(&unhex("06 43e8 'x'")), Some((1000, &b"x"[..])));
+    assert_eq!(unstamp(&unhex("06 00 'x'")), None);
+    check(&[(Part::Table { table: 3, from: text("k") }, "04 03 01 'k'")]);
+}
+
+#[test]
+fn a_time_to_live_outside_its_range_is_invalid() {
+    for ms in [0, TTL_MAX_MS + 1, u64::MAX] {
+        assert!(read::<Expiry>(&encode_whole(&Expiry::After(ms))).is_err());
+    }
+}
