@@ -1,5 +1,6 @@
 //! The client against fake daemons, over real links, in virtual time.
 
+mod calls;
 mod changes;
 mod chaos;
 pub(crate) mod cluster;
@@ -8,3 +9,5 @@ mod map;
 mod outcomes;
 mod routing;
 mod selection;
+mod tasks;
+mod transactions;

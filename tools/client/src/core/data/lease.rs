@@ -266,6 +266,7 @@ impl Lease {
             Some(ms) => {
                 // An event may have asked for another try while this one was in flight.
                 self.due.get_or_insert(now + Duration::from_millis(ms.min(TTL_MAX_MS)));
+                self.watcher.take_if(|watcher| watcher.error().is_some());
                 self.watcher.get_or_insert_with(|| Watcher::new(Pattern::Key(self.name.clone())));
             }
         }

@@ -12,6 +12,7 @@ use haystack_wire::ids::{
 use haystack_wire::message::client::{
     Command, Effect, Expect, Outcome, Pair, Refusal, Request, RequestBody, SESSION_WINDOW, Versioned, Write,
 };
+use haystack_wire::message::data::{Kind, TransactionId};
 use haystack_wire::message::directory::{
     GroupView, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
 };
@@ -24,6 +25,8 @@ pub(crate) struct GroupState {
     pub(super) len: u64,
     pub(super) data: BTreeMap<Bytes, Versioned>,
     pub(super) sessions: BTreeMap<SessionId, SessionState>,
+    /// The holder of each locked key, and the entry that locked it.
+    pub(super) locks: BTreeMap<Bytes, (TransactionId, Version)>,
     /// Which writes took effect, in order.
     pub(super) applied: Vec<(SessionId, u64, Write)>,
 }
@@ -79,6 +82,7 @@ impl Cluster {
             len: 1,
             data: BTreeMap::new(),
             sessions: BTreeMap::new(),
+            locks: BTreeMap::new(),
             applied: Vec::new(),
         };
         let parts = map.partitions.iter().enumerate();
@@ -103,11 +107,12 @@ impl Cluster {
         old.slots = first..=Slot(at.0 - 1);
         old.len += 1;
         let data = old.data.extract_if(.., |key, _| slot_of(key) >= at).collect();
+        let locks = old.locks.extract_if(.., |key, _| slot_of(key) >= at).collect();
         let mut sessions = old.sessions.clone();
         old.sessions.values_mut().for_each(|session| session.replies.retain(|_, (slot, _)| *slot < at));
         sessions.values_mut().for_each(|session| session.replies.retain(|_, (slot, _)| *slot >= at));
         let (leader, len) = (old.leader, old.len);
-        let half = GroupState { leader, slots: at..=last, len, data, sessions, applied: Vec::new() };
+        let half = GroupState { leader, slots: at..=last, len, data, sessions, locks, applied: Vec::new() };
         assert!(self.groups.insert(GroupId(new), half).is_none(), "a new group");
         at
     }
@@ -154,6 +159,12 @@ impl Cluster {
                 Outcome::Refused(Refusal::WrongGroup { slot: asked.last, epoch })
             }
             RequestBody::Scan { after, limit, .. } => group.scan(after.as_ref(), *limit as usize),
+            RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Call => group
+                .call(request.group, epoch, decode_whole(bytes, "Call").unwrap())
+                .unwrap_or_else(Outcome::Refused),
+            RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Query => {
+                group.query(epoch, decode_whole(bytes, "Query").unwrap()).unwrap_or_else(Outcome::Refused)
+            }
             RequestBody::Command(bytes) => match decode_whole::<Command>(bytes, "Command").unwrap() {
                 Command::OpenSession => group.open(request.group),
                 Command::Write { session, seq, ack_below, write } => {
@@ -180,7 +191,7 @@ impl Cluster {
 }
 
 impl GroupState {
-    fn append(&mut self) -> LogIndex {
+    pub(super) fn append(&mut self) -> LogIndex {
         self.len += 1;
         LogIndex(self.len - 1)
     }
@@ -192,7 +203,7 @@ impl GroupState {
     }
 
     /// The reply that is remembered for an operation.
-    fn told(&self, session: SessionId, seq: u64) -> Option<Outcome> {
+    pub(super) fn told(&self, session: SessionId, seq: u64) -> Option<Outcome> {
         self.sessions.get(&session)?.replies.get(&seq).map(|(_, reply)| reply.clone())
     }
 
@@ -259,7 +270,7 @@ impl GroupState {
         Outcome::SessionExpired
     }
 
-    fn resolve(&mut self, session: SessionId, seq: u64, slot: Slot) -> Outcome {
+    pub(super) fn resolve(&mut self, session: SessionId, seq: u64, slot: Slot) -> Outcome {
         self.append();
         let Some(known) = self.sessions.get_mut(&session) else { return Outcome::SessionExpired };
         if seq < known.ack_below {

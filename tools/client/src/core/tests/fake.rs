@@ -22,7 +22,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
 
 use super::cluster::Cluster;
-use crate::core::{Answer, Client, Completion, Config, OpId, Operation};
+use crate::core::{Answer, Client, Completion, Config, OpId, Operation, data};
 use crate::error::Error;
 
 /// What a daemon does with a request instead of serving it.
@@ -42,12 +42,16 @@ pub(super) enum Act {
     PointTo(usize),
 }
 
+/// Chooses what a daemon does with some requests, ahead of its script.
+pub(super) type Rule = Box<dyn Fn(&Request) -> Option<Act>>;
+
 /// A fake daemon.
 pub(super) struct Daemon {
     pub(super) node: NodeId,
     pub(super) addr: SocketAddr,
     pub(super) cluster: Rc<RefCell<Cluster>>,
     pub(super) alive: bool,
+    pub(super) rule: Option<Rule>,
     /// What it does with the next requests, one act per request.
     pub(super) script: VecDeque<Act>,
     /// What it does with requests after the script.
@@ -75,6 +79,7 @@ pub(super) struct ClientSim {
     pub(super) client: Client,
     pub(super) daemons: Vec<Daemon>,
     pub(super) done: BTreeMap<OpId, Completion>,
+    pub(super) data_done: BTreeMap<OpId, data::Completion>,
     pub(super) network: Network<Vec<u8>, SocketAddr>,
     pub(super) rng: Rng,
 }
@@ -126,7 +131,15 @@ impl ClientSim {
         let mut config = Config::new(nodes.iter().map(|(_, addr)| *addr).collect());
         change(&mut config);
         let client = Client::new(config, now, rng.fork()).unwrap();
-        Self { now, client, daemons, done: BTreeMap::new(), network: Network::new(seed, lossy(0.0)), rng }
+        Self {
+            now,
+            client,
+            daemons,
+            done: BTreeMap::new(),
+            data_done: BTreeMap::new(),
+            network: Network::new(seed, lossy(0.0)),
+            rng,
+        }
     }
 
     pub(super) fn cluster(&self) -> std::cell::RefMut<'_, Cluster> {
@@ -182,7 +195,7 @@ impl ClientSim {
     }
 
     /// What happens next, if it happens before `limit`.
-    fn step(&mut self, limit: Instant) -> bool {
+    pub(super) fn step(&mut self, limit: Instant) -> bool {
         self.drain();
         let arrival = self.network.next_arrival().map(Instant::from_nanos);
         let timers = self
@@ -226,6 +239,9 @@ impl ClientSim {
         while let Some(completion) = self.client.poll_completion() {
             assert!(self.done.insert(completion.op, completion).is_none(), "an operation ends once");
         }
+        while let Some(completion) = self.client.poll_data_completion() {
+            assert!(self.data_done.insert(completion.op, completion).is_none(), "an operation ends once");
+        }
     }
 
     fn serve(&mut self, index: usize) {
@@ -236,7 +252,10 @@ impl ClientSim {
                     ClientMessage::Request(request) => {
                         self.daemons[index].seen.push(request.clone());
                         let daemon = &mut self.daemons[index];
-                        let act = daemon.script.pop_front().unwrap_or_else(|| daemon.habit.clone());
+                        let ruled = daemon.rule.as_ref().and_then(|rule| rule(&request));
+                        let act = ruled
+                            .or_else(|| daemon.script.pop_front())
+                            .unwrap_or_else(|| daemon.habit.clone());
                         self.act(index, link, request, act);
                     }
                     ClientMessage::MapRequest { id, held } => {
@@ -329,6 +348,7 @@ fn daemon(
         addr,
         cluster: Rc::clone(cluster),
         alive: true,
+        rule: None,
         script: VecDeque::new(),
         habit: Act::Serve,
         seen: Vec::new(),

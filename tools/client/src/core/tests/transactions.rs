@@ -1,0 +1,327 @@
+//! The rules of the transaction coordinator, and the routing of queries (docs/internals/operations.md).
+
+use bytes::Bytes;
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{GroupId, HistoryId, LogIndex};
+use haystack_wire::message::client::{Effect, Refusal, Request as Sent, RequestBody, VALUE_LIMIT};
+use haystack_wire::message::data::{
+    Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, Verdict,
+};
+use haystack_wire::slot::slot_of;
+
+use super::fake::{Act, ClientSim, lossy, ms, value};
+use crate::core::data::{Answer, Request};
+use crate::core::{self, OpId, Operation};
+use crate::error::Error;
+
+/// A key in the `eighth` of the slots, counted from 0.
+fn key(eighth: u16) -> Bytes {
+    (0..).map(|n| Bytes::from(format!("k{n}"))).find(|key| slot_of(key).0 / 2048 == eighth).unwrap()
+}
+
+fn on_each(eighths: &[u16], action: &Action) -> Request {
+    let then = eighths.iter().map(|eighth| Op { key: key(*eighth), action: action.clone() }).collect();
+    Request::Transaction(Transaction { then, ..Transaction::default() })
+}
+
+fn increment(eighths: &[u16]) -> Request {
+    on_each(eighths, &Action::Increment(1))
+}
+
+fn call_of(request: &Sent) -> Option<Call> {
+    match &request.body {
+        RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Call => decode_whole(bytes, "call").ok(),
+        _ => None,
+    }
+}
+
+fn kind(request: &Sent) -> Option<&'static str> {
+    Some(match call_of(request)? {
+        Call::Prepare { .. } => "prepare",
+        Call::Execute { .. } => "execute",
+        _ => "finish",
+    })
+}
+
+fn verdict(outcome: Result<Answer, Error>) -> Verdict {
+    match outcome {
+        Ok(Answer::Executed { verdict, .. }) => verdict,
+        other => panic!("not executed: {other:?}"),
+    }
+}
+
+fn numbers(number: i64, count: usize) -> Verdict {
+    Verdict::Then(vec![OpResult::Number(number); count])
+}
+
+impl ClientSim {
+    /// One daemon that leads all partitions, and a client that has the map.
+    fn ready(partitions: u32) -> Self {
+        let mut sim = Self::new(1, 1, partitions);
+        sim.run(200);
+        sim
+    }
+
+    fn begin(&mut self, request: Request, timeout_ms: u64) -> OpId {
+        self.client.submit_data(self.now, request, self.now + ms(timeout_ms)).unwrap()
+    }
+
+    fn end(&mut self, op: OpId) -> Result<Answer, Error> {
+        let limit = self.now + ms(120_000);
+        while !self.data_done.contains_key(&op) {
+            assert!(self.step(limit) || self.data_done.contains_key(&op), "{op:?} never ends");
+        }
+        self.data_done.remove(&op).unwrap().outcome
+    }
+
+    pub(super) fn request(&mut self, request: Request, timeout_ms: u64) -> Result<Answer, Error> {
+        let op = self.begin(request, timeout_ms);
+        self.end(op)
+    }
+
+    /// Has the daemon treat all calls of one kind like this.
+    fn on(&mut self, name: &'static str, act: Act) {
+        self.daemons[0].rule =
+            Some(Box::new(move |request| (kind(request) == Some(name)).then(|| act.clone())));
+    }
+
+    fn heal(&mut self) {
+        self.daemons[0].rule = None;
+    }
+
+    /// The calls that arrived, with their groups.
+    fn calls(&self) -> Vec<(&'static str, u32)> {
+        self.daemons[0].seen.iter().filter_map(|request| Some((kind(request)?, request.group.0))).collect()
+    }
+
+    fn locks(&self) -> usize {
+        self.cluster().groups.values().map(|group| group.locks.len()).sum()
+    }
+
+    fn split(&mut self, group: u32, new: u32) {
+        self.cluster().split(group, new);
+        self.cluster().record();
+    }
+
+    fn stored(&mut self, eighth: u16) -> Option<Bytes> {
+        value(self.call(Operation::get(key(eighth)), 1000))
+    }
+
+    /// Whether the decision of the first transaction is still remembered, after the client has had every chance to free it.
+    fn keeps_first_decision(&mut self, home: u32, eighth: u16) -> bool {
+        let session = *self.cluster().group(home).sessions.keys().next().unwrap();
+        self.call(Operation::delete(key(eighth)), 1000).unwrap();
+        self.client.close_sessions(self.now, self.now + ms(1000));
+        self.run(100);
+        self.cluster().group(home).sessions.get(&session).is_some_and(|known| known.replies.contains_key(&1))
+    }
+}
+
+#[test]
+fn one_partition_takes_one_execute_or_a_query_and_no_key_takes_nothing() {
+    let mut sim = ClientSim::ready(2);
+    assert_eq!(verdict(sim.request(increment(&[]), 1000)), numbers(0, 0));
+    let absent = Verdict::Then(vec![OpResult::Got(None); 3]);
+    assert_eq!(verdict(sim.request(on_each(&[1, 0, 1], &Action::Get), 1000)), absent);
+    assert_eq!((sim.daemons[0].seen.len(), sim.client.stats().sessions), (1, 0));
+    assert_eq!(verdict(sim.request(increment(&[0, 3]), 1000)), numbers(1, 2));
+    assert_eq!((sim.calls(), sim.client.outstanding()), (vec![("execute", 1)], 0));
+}
+
+#[test]
+fn partitions_are_locked_in_slot_order_and_all_are_finished_even_after_a_failure() {
+    let mut sim = ClientSim::ready(4);
+    assert_eq!(verdict(sim.request(increment(&[7, 4, 0, 1]), 1000)), numbers(1, 4));
+    assert_eq!(sim.calls(), [("prepare", 1), ("prepare", 3), ("execute", 4), ("finish", 1), ("finish", 3)]);
+    assert!(!sim.keeps_first_decision(4, 7));
+    sim.call(Operation::put(key(4), "text"), 1000).unwrap();
+    let failed = verdict(sim.request(increment(&[7, 4, 0]), 1000));
+    assert_eq!(failed, Verdict::Failed(Failure::NotANumber(key(4))));
+    assert_eq!((sim.locks(), sim.stored(0)), (0, Some("1".into())));
+}
+
+#[test]
+fn a_decision_that_a_participant_has_not_confirmed_is_never_acknowledged() {
+    let mut sim = ClientSim::ready(2);
+    sim.on("finish", Act::Ignore);
+    let op = sim.begin(increment(&[0, 7]), 500);
+    sim.run(100);
+    assert!(sim.keeps_first_decision(2, 6) && sim.data_done.is_empty());
+    assert_eq!(verdict(sim.end(op)), numbers(1, 2), "the result is known at the deadline");
+    assert!(sim.keeps_first_decision(2, 6));
+    sim.run(2000);
+    assert_eq!(sim.client.closing(), 0);
+}
+
+#[test]
+fn an_unanswered_execute_keeps_its_locks_and_its_decision_even_after_a_resolve() {
+    let mut sim = ClientSim::ready(2);
+    sim.on("execute", Act::ServeSilently);
+    let Err(Error::Unknown(ticket)) = sim.request(increment(&[0, 7]), 500) else { panic!("must be unknown") };
+    assert_eq!(ticket.key, key(7));
+    assert_eq!(verdict(sim.request(Request::Resolve(ticket.clone()), 500)), numbers(1, 2));
+    let resolved = sim.call(Operation::Resolve(ticket), 500);
+    assert!(matches!(resolved, Ok(core::Answer::Applied { effect: Effect::Written, .. })));
+    assert!(sim.keeps_first_decision(2, 6));
+    assert_eq!(sim.locks(), 1);
+}
+
+#[test]
+fn an_unanswered_prepare_fails_definitely_and_is_released_across_a_split() {
+    let mut sim = ClientSim::ready(2);
+    sim.on("prepare", Act::ServeSilently);
+    let op = sim.begin(increment(&[0, 3, 7]), 500);
+    sim.run(50);
+    sim.split(1, 3);
+    assert!(sim.end(op).unwrap_err().is_definite());
+    assert_eq!((sim.locks(), sim.client.closing()), (2, 1));
+    sim.run(100);
+    assert_eq!((sim.locks(), sim.client.closing()), (0, 0));
+    assert!(sim.calls().iter().all(|(kind, _)| *kind != "execute"));
+}
+
+#[test]
+fn a_final_refusal_ends_a_transaction_promptly_and_releases_its_locks() {
+    for (call, refusal) in [("prepare", Refusal::Malformed), ("execute", Refusal::Full)] {
+        let mut sim = ClientSim::ready(2);
+        sim.on(call, Act::Ignore);
+        let (op, start) = (sim.begin(increment(&[0, 7]), 60_000), sim.now);
+        sim.run(50);
+        sim.on(call, Act::Refuse(refusal.clone()));
+        assert_eq!(sim.end(op), Err(Error::Refused(refusal)));
+        sim.run(50);
+        assert!(sim.now - start < ms(1000) && sim.locks() == 0);
+    }
+}
+
+#[test]
+fn a_fenced_try_is_repeated_under_a_new_number_with_more_patience() {
+    let mut sim = ClientSim::ready(2);
+    sim.on("execute", Act::Keep);
+    let op = sim.begin(increment(&[0, 7]), 5000);
+    sim.run(50);
+    let id = sim.cluster().group(1).locks[&key(0)].0;
+    sim.cluster().group(2).resolve(id.session, id.seq, id.home);
+    sim.heal();
+    sim.release(0);
+    assert_eq!(verdict(sim.end(op)), numbers(1, 2));
+    let prepares = sim.daemons[0].seen.iter().filter_map(|request| match call_of(request)? {
+        Call::Prepare { id, patience_ms, .. } => Some((id.seq, patience_ms / 1000)),
+        _ => None,
+    });
+    assert_eq!((prepares.collect::<Vec<_>>(), sim.locks()), (vec![(1, 1), (2, 2)], 0));
+}
+
+#[test]
+fn a_home_that_splits_under_an_unanswered_execute_applies_it_once() {
+    for (act, prepares) in [(Act::ServeSilently, 0), (Act::Keep, 1)] {
+        let mut sim = ClientSim::ready(1);
+        sim.on("execute", act);
+        let op = sim.begin(increment(&[0, 7]), 5000);
+        sim.run(50);
+        sim.split(1, 2);
+        sim.heal();
+        // The client learns of the split before it repeats the call.
+        sim.stored(7);
+        assert_eq!(verdict(sim.end(op)), numbers(1, 2));
+        sim.release(0);
+        assert_eq!((sim.stored(0), sim.stored(7)), (Some("1".into()), Some("1".into())));
+        assert_eq!(sim.calls().iter().filter(|(kind, _)| *kind == "prepare").count(), prepares);
+    }
+}
+
+#[test]
+fn a_participant_that_forks_before_execute_aborts_the_transaction() {
+    let mut sim = ClientSim::ready(4);
+    sim.daemons[0].rule = Some(Box::new(|request| {
+        (kind(request).is_some() && request.group == GroupId(2)).then_some(Act::Keep)
+    }));
+    let op = sim.begin(increment(&[0, 2, 7]), 5000);
+    sim.run(30);
+    sim.cluster().map().partitions[0].history = HistoryId(1);
+    sim.cluster().record();
+    sim.stored(0);
+    sim.heal();
+    assert!(matches!(sim.end(op), Err(Error::HistoryForked { maybe_applied: false, .. })));
+    sim.run(50);
+    assert_eq!((sim.locks(), sim.stored(7)), (0, None));
+}
+
+#[test]
+fn remote_values_that_do_not_fit_into_execute_fail_the_transaction() {
+    let mut sim = ClientSim::ready(4);
+    for eighth in [0, 2, 4] {
+        sim.call(Operation::put(key(eighth), vec![0; VALUE_LIMIT]), 5000).unwrap();
+    }
+    let outcome = sim.request(on_each(&[0, 2, 4, 6], &Action::Get), 20_000);
+    assert_eq!(verdict(outcome), Verdict::Failed(Failure::TooLarge));
+    sim.run(500);
+    assert_eq!(sim.locks(), 0);
+}
+
+#[test]
+fn contending_transactions_apply_once_each_through_loss_and_splits() {
+    for seed in 0..10 {
+        let mut sim = ClientSim::new(seed, 3, 2);
+        sim.network.faults = lossy(0.05);
+        let mut expected = [0; 8];
+        let mut ops = Vec::new();
+        for round in 0..100 {
+            let eighths: Vec<u16> = (0..3).map(|_| sim.rng.below(8) as u16).collect();
+            eighths.iter().for_each(|eighth| expected[usize::from(*eighth)] += 1);
+            ops.push(sim.begin(increment(&eighths), 100_000));
+            sim.run(5);
+            if round % 20 == 19 {
+                sim.split(1 + round / 20, 3 + round / 20);
+            }
+        }
+        ops.into_iter().for_each(|op| assert!(matches!(verdict(sim.end(op)), Verdict::Then(_))));
+        for (eighth, count) in (0..).zip(expected) {
+            let stored = value(sim.call(Operation::get(key(eighth)), 10_000));
+            assert_eq!(stored, Some(count.to_string().into()), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_plain_write_can_be_resolved_as_a_transaction() {
+    let mut sim = ClientSim::ready(1);
+    sim.call(Operation::put("a", "0"), 1000).unwrap();
+    sim.daemons[0].habit = Act::ServeSilently;
+    let Err(Error::Unknown(ticket)) = sim.call(Operation::delete("a"), 300) else {
+        panic!("must be unknown")
+    };
+    sim.daemons[0].habit = Act::Serve;
+    let resolved = verdict(sim.request(Request::Resolve(ticket), 1000));
+    assert!(
+        matches!(&resolved, Verdict::Then(results) if matches!(results[..], [OpResult::Done { previous: Some(_) }]))
+    );
+}
+
+#[test]
+fn a_long_poll_waits_without_retries_and_follows_a_new_leader_at_once() {
+    let mut sim = ClientSim::new(1, 3, 1);
+    sim.stored(0);
+    let estimate = sim.client.answer_time().smoothed();
+    let watch = Request::Query(Query::Watch {
+        slots: sim.client.map().unwrap().partitions[0].slots(),
+        history: HistoryId(0),
+        pattern: Pattern::Key(key(0)),
+        from: Some(LogIndex(1)),
+        wait_ms: 5000,
+    });
+    sim.daemons[0].script.push_back(Act::Keep);
+    let op = sim.begin(watch.clone(), 10_000);
+    sim.run(4000);
+    sim.release(0);
+    sim.end(op).unwrap();
+    assert_eq!((sim.client.stats().retries, sim.client.answer_time().smoothed()), (0, estimate));
+
+    sim.daemons[0].script.push_back(Act::Ignore);
+    let op = sim.begin(watch, 10_000);
+    sim.run(100);
+    sim.cluster().group(1).leader = Some(1);
+    sim.stored(0);
+    sim.run(20);
+    assert!(sim.data_done[&op].outcome.is_ok());
+}
