@@ -218,7 +218,7 @@ impl fmt::Display for Reason<'_> {
             Refusal::WrongGroup { slot, epoch } => {
                 write!(f, "slot {slot} moved to another partition in epoch {epoch}")
             }
-            Refusal::Overloaded => f.write_str("the partition is overloaded; try again later"),
+            Refusal::Overloaded => f.write_str("the partition is overloaded, or a transaction has locked the key; try again later"),
             Refusal::Full => f.write_str(
                 "the memory limit is reached or the disk is full on a node that holds this partition (`haystackctl \
                  status` shows which): delete keys, add nodes, or raise `memory_limit` or free disk space on that \
