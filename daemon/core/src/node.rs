@@ -64,8 +64,9 @@ use worker::Worker;
 /// 4. [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event) until `None`.
 /// 5. Sleep until [`poll_wakeup`](Self::poll_wakeup) or the next input.
 ///
-/// Time never goes back. The `now` of steps 3 and 4 must be read after the last input arrived, because read leases are
-/// checked against it. Batching follows from the order: the requests of one iteration leave in one Accept per group.
+/// Time never goes back. A datagram's `now` must be read after it arrived, because a time to live counts from it. The `now`
+/// of steps 3 and 4 must be read after the last input arrived, because read leases are checked against it.
+/// Batching follows from the order: the requests of one iteration leave in one Accept per group.
 #[derive(Debug)]
 pub struct Node {
     transport: Transport,

@@ -110,7 +110,9 @@ impl Inflow {
             if let Some((from, mut datagram)) = self.backlog.pop() {
                 to.handle_datagram(now, from, &mut datagram);
             } else {
-                self.fill(socket)?;
+                if self.fill(socket)? {
+                    now = clock();
+                }
                 let Some((datagram, from)) = self.intake.take() else { return Ok(clock()) };
                 to.handle_datagram(now, from, datagram);
             }
@@ -132,7 +134,9 @@ impl Inflow {
     ) -> Result<Instant, Failure> {
         let (mut now, mut heard) = (clock(), 0);
         for count in 1..=most {
-            self.fill(socket)?;
+            if self.fill(socket)? {
+                now = clock();
+            }
             let Some((datagram, from)) = self.intake.take() else { break };
             let role = to.role_at(from);
             if role == Some(Role::Peer) {
@@ -151,13 +155,13 @@ impl Inflow {
         Ok(clock())
     }
 
-    /// Reads more datagrams, if all are taken.
-    fn fill(&mut self, socket: &Socket) -> Result<(), Failure> {
+    /// Reads more datagrams, if all are taken, and returns whether it got any. They may be newer than the last clock reading.
+    fn fill(&mut self, socket: &Socket) -> Result<bool, Failure> {
         loop {
             match self.intake.fill(socket) {
                 Ok(count) => {
                     self.arrivals.received += count as u64;
-                    return Ok(());
+                    return Ok(count > 0);
                 }
                 // An interruption, or the echo of a datagram sent before: the next read goes on. Errors that do
                 // not end are of the socket.
@@ -243,6 +247,27 @@ mod tests {
             let done = self.inflow.receive(&self.socket, &clock, begun, late, &mut self.ears).unwrap();
             assert!(self.ears.heard.iter().all(|(at, _)| *at >= begun && *at < done));
             self.ears.heard.iter().map(|(_, number)| *number).collect()
+        }
+    }
+
+    /// Otherwise a stall between the two would shorten the time to live of a key that the datagram sets.
+    #[test]
+    fn a_datagram_is_handled_at_a_time_after_it_was_sent() {
+        for (late, first) in [(false, 0), (true, PEER)] {
+            let mut hall = Hall::new();
+            let sender = if late { &hall.peer } else { &hall.client };
+            // Each reading is followed at once by a datagram that carries it.
+            let clock = || {
+                let time = hall.time.replace(hall.time.get() + 1);
+                sender.send(&(first + time as u32).to_be_bytes()).unwrap();
+                Instant::from_nanos(time)
+            };
+            hall.inflow.intake.set_readable();
+            hall.inflow.receive(&hall.socket, &clock, clock(), late, &mut hall.ears).unwrap();
+            assert!(!hall.ears.heard.is_empty());
+            for (at, number) in hall.ears.heard {
+                assert!(at.as_nanos() > u64::from(number - first), "{number} is handled at {at:?}");
+            }
         }
     }
 
