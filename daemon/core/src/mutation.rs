@@ -252,6 +252,7 @@ impl Mutation {
             .chain(Self::VIEWS)
             .chain(Self::LEASES)
             .chain(Self::DURABILITY)
+            .chain(Self::OPERATIONS)
     }
 }
 

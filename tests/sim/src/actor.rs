@@ -2,7 +2,9 @@
 
 mod answers;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use haystack_client::core::{Answer, Client, Completion, OpId, Operation};
@@ -17,6 +19,7 @@ use crate::check::linear::{Action, Held};
 use crate::check::{Check, ensure};
 use crate::history::{History, Status};
 use crate::host::Clock;
+use crate::operations::{Observed, User};
 use crate::scenario::{Load, SECONDS};
 use crate::value;
 use answers::{not_closed, on_look, on_page, settle};
@@ -37,6 +40,7 @@ pub(crate) struct Record {
     /// Writes of unknown outcome with what settles them.
     pub(crate) tickets: Vec<(usize, Ticket)>,
     pub(crate) seen: Seen,
+    pub(crate) observed: Rc<RefCell<Observed>>,
     /// What administrators were told, by kind of answer and order.
     pub(crate) orders: BTreeMap<(&'static str, &'static str), u64>,
 }
@@ -118,6 +122,8 @@ enum Errand {
 /// A client and its user.
 pub(crate) struct Actor {
     pub(crate) core: Client,
+    /// Its tasks that use the operations of feature level 3.
+    pub(crate) user: Option<User>,
     places: Vec<Place>,
     /// All that its places have had.
     numbers: Vec<u32>,
@@ -151,6 +157,7 @@ impl Actor {
             .collect();
         Self {
             core,
+            user: None,
             numbers: places.iter().map(|place| place.client).collect(),
             places,
             dice,
@@ -169,7 +176,7 @@ impl Actor {
             Waits::Until(at) if idle => at,
             _ => u64::MAX,
         });
-        wakes.min().unwrap_or(u64::MAX)
+        wakes.chain(self.user.as_ref().map(User::wakes)).min().unwrap_or(u64::MAX)
     }
 
     /// Whether nothing is under way at the groups that `lively` names; others may never answer.
@@ -187,8 +194,8 @@ impl Actor {
 
     /// Whether nothing but the user's own rhythm is waited for, for reports.
     pub(crate) fn waits_for(&self) -> String {
-        let waits: Vec<_> = self.places.iter().map(|place| format!("{:?}", place.waits)).collect();
-        waits.join(", ")
+        let waits = self.places.iter().map(|place| format!("{:?}", place.waits));
+        waits.chain(self.user.iter().flat_map(User::waits_for)).collect::<Vec<_>>().join(", ")
     }
 
     /// The numbers under which its operations are in the history.
@@ -340,6 +347,10 @@ impl Actor {
     /// Takes what the client has to tell.
     pub(crate) fn end(&mut self, who: &str, now: u64, clock: Clock, record: &mut Record) -> Check {
         while let Some(completion) = self.core.poll_completion() {
+            if let Some(user) = self.user.as_mut().filter(|user| user.awaits(completion.op)) {
+                user.handle_completion(who, record, completion)?;
+                continue;
+            }
             let Some(at) = self.places.iter().position(|place| place.waits.is_for(completion.op)) else {
                 ensure!(false, Integrity, "{who} got an answer that it did not wait for, or got twice");
                 return Ok(());

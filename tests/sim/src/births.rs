@@ -162,6 +162,7 @@ impl Cluster {
             (load.depth, load.think) = ((64, 64), 1);
         }
         let mut actor = Actor::new(core, load, dice, &mut self.record.history, now);
+        actor.user = self.new_user(host);
         actor.active = host != self.auditor() && !self.nemesis.calm;
         actor
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod canon;
 pub(crate) mod canons;
+pub(crate) mod cycles;
 pub(crate) mod linear;
 pub(crate) mod maps;
 pub(crate) mod medium;
@@ -39,6 +40,22 @@ pub enum Property {
     Membership,
     /// What a durable node says is on its medium, and power cuts alone damage nothing.
     Durable,
+    /// No key expires early or returns, and expired keys are freed.
+    Expiry,
+    /// Every increment counts exactly once.
+    Counter,
+    /// Transfers keep the total of all accounts.
+    Bank,
+    /// Transactions are strictly serializable.
+    Cycle,
+    /// After healing no transaction keeps a key locked.
+    Unlocked,
+    /// Listings are ordered and complete.
+    Listing,
+    /// Watchers see every change once, in order per key.
+    Watch,
+    /// Holders of a named lock exclude each other.
+    Lock,
     /// After healing the cluster makes progress.
     Live,
     /// Nobody is answered with more bytes than it sent before its address is validated.
@@ -65,6 +82,14 @@ impl fmt::Display for Property {
             Self::Configuration => "CFG",
             Self::Membership => "MEMBER",
             Self::Durable => "DISK",
+            Self::Expiry => "TTL",
+            Self::Counter => "COUNT",
+            Self::Bank => "BANK",
+            Self::Cycle => "CYCLE",
+            Self::Unlocked => "UNLOCK",
+            Self::Listing => "LIST",
+            Self::Watch => "WATCH",
+            Self::Lock => "LOCK",
             Self::Live => "LIVE",
             Self::Amplification => "AMP",
             Self::Memory => "MEM",

@@ -156,6 +156,7 @@ impl Cluster {
             tickets: Vec::new(),
             orders: BTreeMap::new(),
             seen: Seen::default(),
+            observed: Rc::default(),
         };
         let mut net = Network::new(seed, scenario.network.healthy());
         net.connect(hosts.len(), |_, _| true);
@@ -433,7 +434,9 @@ impl Cluster {
         let (stood_at, mut count) = (self.hosts[at].stood_at.take(), 0);
         let mut datagrams = self.read(at, |from, bytes| {
             count += 1;
-            let seen = stood_at.filter(|_| count <= BATCH).unwrap_or(local);
+            let seen = stood_at
+                .filter(|(_, stale)| count <= BATCH.min(*stale))
+                .map_or(local, |(stood_at, _)| stood_at);
             daemon.node.handle_datagram(seen, from, bytes);
         });
         let is_due = daemon.node.poll_timeout().is_some_and(|(due, _)| due <= local);
@@ -531,6 +534,7 @@ impl Cluster {
         if !self.unjudged {
             actor.end(&self.hosts[at].name, now, clock, &mut self.record)?;
             actor.begin(now, clock, &mut self.record);
+            self.user_turn(at, actor)?;
         }
         let when = now + self.scenario.cpu.turn + self.scenario.cpu.datagram * datagrams;
         let core = &mut actor.core;

@@ -11,6 +11,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
 use crate::durable::schedules as durable;
+use crate::operations::schedules as operations;
 
 /// A schedule with a name.
 #[derive(Clone, Copy)]
@@ -30,7 +31,7 @@ impl std::fmt::Debug for Schedule {
 
 impl Schedule {
     /// All of them.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 33] = [
         Self::new("decided_before_the_sync", Mutation::DecideUnsynced, schedules::decided_before_the_sync),
         Self::new(
             "a_long_tail_of_an_old_leader",
@@ -101,6 +102,30 @@ impl Schedule {
         }),
         Self::new("a_level_that_waits_for_all", Mutation::LevelRaisedEarly, |mutations| {
             over_seeds(durable::a_level_that_waits_for_all, mutations)
+        }),
+        Self::new("an_expiry_before_a_blackout", Mutation::ExpiredWithoutTick, |mutations| {
+            over_seeds(operations::an_expiry_before_a_blackout, mutations)
+        }),
+        Self::new("a_coordinator_that_stalls", Mutation::RecoveredWithoutFence, |mutations| {
+            over_seeds(operations::a_coordinator_that_stalls, mutations)
+        }),
+        Self::new("a_prepare_that_comes_late", Mutation::UpdateIgnoresLockVersion, |mutations| {
+            over_seeds(operations::a_prepare_that_comes_late, mutations)
+        }),
+        Self::new("a_participant_that_outsleeps_the_session", Mutation::DecisionExpires, |mutations| {
+            over_seeds(operations::a_participant_that_outsleeps_the_session, mutations)
+        }),
+        Self::new("a_split_during_a_listing", Mutation::PageIgnoresSplit, |mutations| {
+            over_seeds(operations::a_split_during_a_listing, mutations)
+        }),
+        Self::new("a_split_behind_a_watcher", Mutation::SplitDropsHistory, |mutations| {
+            over_seeds(operations::a_split_behind_a_watcher, mutations)
+        }),
+        Self::new("a_watcher_that_falls_behind", Mutation::HistoryDroppedSilently, |mutations| {
+            operations::a_watcher_that_falls_behind(0, mutations)
+        }),
+        Self::new("a_watcher_that_oversleeps", Mutation::HistoryDroppedSilently, |mutations| {
+            operations::a_watcher_that_oversleeps(0, mutations)
         }),
     ];
 

@@ -1,6 +1,6 @@
 //! Durable daemons: their start, their disk jobs, and the checks on their media.
 
-mod lab;
+pub(crate) mod lab;
 mod scenario;
 pub(crate) mod schedules;
 #[cfg(test)]

@@ -143,8 +143,9 @@ pub(crate) struct Host {
     pub(crate) turn_scheduled: bool,
     /// The earliest scheduled timer.
     pub(crate) timer_at: u64,
-    /// What the clock showed when the process came to stand still, until its next turn.
-    pub(crate) stood_at: Option<Instant>,
+    /// What the clock showed when the process came to stand still, until its next turn, and how many datagrams may be
+    /// handled at that time.
+    pub(crate) stood_at: Option<(Instant, u64)>,
     /// How many faults hold the process still.
     pub(crate) pauses: u32,
     /// How many times slower the processor is.

@@ -75,6 +75,10 @@ struct Cli {
     /// Gives the daemons disks, and adds power cuts and disk faults. Combines with --storms, --founding and --churn.
     #[structopt(long, conflicts_with = "views")]
     durable: bool,
+    /// Adds workloads for expiry, counters, transactions, prefixes, watches and locks. Combines with --durable, --storms and
+    /// --churn.
+    #[structopt(long, conflicts_with_all = &["views", "founding"])]
+    operations: bool,
     /// Changes the views of one group under troubles, without links and nodes.
     #[structopt(long, conflicts_with_all = &["storms", "founding"])]
     views: bool,
@@ -139,6 +143,7 @@ impl Cli {
             twice: self.twice,
             profile: self.profile(),
             durable: self.durable,
+            operations: self.operations,
             mutations: self.broken_rules()?,
             safety_only: self.broken_rules()? != haystack_core::mutation::Mutations::none(),
             verbose: self.verbose,

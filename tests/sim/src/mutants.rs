@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use haystack_core::mutation::Mutation;
-use haystack_sim::Schedule;
+use haystack_sim::{Schedule, workloads};
 
 /// Seeds that whole clusters may take for each mistake, unless told otherwise; half as many more are storms.
 const SEEDS: u64 = 20;
@@ -17,8 +17,8 @@ const SEEDS: u64 = 20;
 /// Seeds that changing views may take for each of their mistakes: a thousand take some seconds.
 const VIEWS: &str = "20000";
 
-/// Seeds that durable clusters may take for each of their mutations. Most show in the first few.
-const DURABLE: &str = "100";
+/// Seeds that each mutation of durable mode or of feature level 3 may take. Most show in the first few.
+const TARGETED: &str = "100";
 
 /// Why no seed of whole clusters can show a mistake, if that is so: then only schedules are played.
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
@@ -31,6 +31,18 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
 /// Whether a mistake is looked for by changing views of one group.
 fn of_views(mutation: Mutation) -> bool {
     Mutation::VIEWS.contains(&mutation) || mutation == Mutation::AppendPastStop
+}
+
+/// The workload whose own checker must catch a mutation of feature level 3 that has no schedule.
+const fn workload_for(mutation: Mutation) -> Option<&'static str> {
+    match mutation {
+        Mutation::ClockFromUptime => Some("expiry"),
+        Mutation::RenewalIgnored => Some("locks"),
+        Mutation::ExecutedTwice => Some("counters"),
+        Mutation::ReadIgnoresLock => Some("appends"),
+        Mutation::WriteIgnoresLock => Some("bank"),
+        _ => None,
+    }
 }
 
 /// What was reported.
@@ -85,12 +97,19 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
         None if of_views(mutation) => {
             run(&name, &["--views", "--from", &from, "--seeds", VIEWS, "--jobs", "1"])
         }
+        None if Mutation::OPERATIONS.contains(&mutation) => workload_for(mutation).and_then(|workload| {
+            let mut args = vec!["--operations", "--from", &from, "--seeds", TARGETED, "--jobs", "1"];
+            let others = workloads().filter(|other| *other != workload).chain(["reference"]);
+            args.extend(others.flat_map(|other| ["--without", other]));
+            run(&name, &args)
+                .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
+        }),
         None if Mutation::DURABILITY.contains(&mutation) && by_schedule.is_some() => None,
         None if Mutation::DURABILITY.contains(&mutation) => {
             let search = |kind: &[&str]| {
                 run(
                     &name,
-                    &[kind, &["--durable", "--from", &from, "--seeds", DURABLE, "--jobs", "1"]].concat(),
+                    &[kind, &["--durable", "--from", &from, "--seeds", TARGETED, "--jobs", "1"]].concat(),
                 )
             };
             let of_views = matches!(mutation, Mutation::ViewUnlogged | Mutation::TombstoneUnlogged);
@@ -146,7 +165,7 @@ fn reported(said: &str, live: bool) -> Option<Report> {
 
 fn print(rows: &[Row], seeds: u64) {
     println!(
-        "{:<22} {:<16} {:<10} {:>6} {:>8}  {:<48} {:<10}",
+        "{:<24} {:<18} {:<10} {:>6} {:>8}  {:<48} {:<10}",
         "mutation", "by", "property", "seeds", "time", "by", "property"
     );
     for row in rows {
@@ -156,7 +175,7 @@ fn print(rows: &[Row], seeds: u64) {
         let (seeds, took) =
             row.by_seed.as_ref().map_or((0, Duration::ZERO), |found| (found.seeds, found.took));
         let took = took.as_secs_f64();
-        println!("{name:<22} {seed:<16} {first:<10} {seeds:>6} {took:>6.1} s  {schedule:<48} {second:<10}");
+        println!("{name:<24} {seed:<18} {first:<10} {seeds:>6} {took:>6.1} s  {schedule:<48} {second:<10}");
     }
     for row in rows {
         if row.by_seed.is_none() && row.by_schedule.is_none() {

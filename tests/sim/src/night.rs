@@ -14,13 +14,18 @@ use haystack_sim::{Options, Profile, Report, Soak, shrink, soak, views_soak};
 use signal_hook::consts::SIGINT;
 use structopt::StructOpt;
 
-/// Seeds in a row of each kind, with and without disks, by how long they take.
-const KINDS: [(Profile, bool, u64); 5] = [
-    (Profile::Swarm, false, 100),
-    (Profile::Founding, false, 100),
-    (Profile::Swarm, true, 60),
-    (Profile::Churn, true, 40),
-    (Profile::Founding, true, 100),
+/// Each kind of seed: its profile, whether it has disks, whether it has the operations of feature level 3, and how many are
+/// run in a row.
+const KINDS: [(Profile, bool, bool, u64); 9] = [
+    (Profile::Swarm, false, false, 100),
+    (Profile::Swarm, false, true, 40),
+    (Profile::Churn, false, true, 20),
+    (Profile::Founding, false, false, 100),
+    (Profile::Swarm, true, false, 60),
+    (Profile::Swarm, true, true, 20),
+    (Profile::Churn, true, false, 40),
+    (Profile::Churn, true, true, 20),
+    (Profile::Founding, true, false, 100),
 ];
 /// The same for views of one group.
 const VIEWS: u64 = 1_000;
@@ -82,10 +87,10 @@ impl Night {
         };
         let mut round = 0;
         while !watch.is_over() {
-            for (profile, durable, count) in
-                KINDS.into_iter().filter(|(_, durable, _)| *durable || !self.durable)
+            for (profile, durable, operations, count) in
+                KINDS.into_iter().filter(|(_, durable, ..)| *durable || !self.durable)
             {
-                let options = Options { profile, durable, ..Options::default() };
+                let options = Options { profile, durable, operations, ..Options::default() };
                 let from = self.from + round * count;
                 soak((from, from + count), self.jobs, &options, &watch.total, |report| {
                     watch.on_report(&options, report)

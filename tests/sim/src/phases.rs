@@ -49,7 +49,8 @@ impl Cluster {
             return self.founding_ends();
         }
         self.core_recovers()?;
-        self.all_recover()
+        self.all_recover()?;
+        self.settle_operations()
     }
 
     /// Founding and faults.

@@ -145,6 +145,22 @@ pub(crate) fn count_all(sim: &mut Cluster, looked: Looked) {
             ("sessions_closed", rare.sessions_closed),
         ];
         coverage.add_all("log", named.into_iter());
+        if sim.scenario.operations.is_some() {
+            let named = [
+                ("keys_expired", rare.keys_expired),
+                ("prepares", rare.prepares),
+                ("blocked_by_locks", rare.blocked),
+                ("locks_split", rare.locks_split),
+                ("duplicate_locks", rare.duplicate_locks),
+                ("recovered_commits", rare.recovered_commits),
+                ("recovered_aborts", rare.recovered_aborts),
+                ("decisions_delivered", rare.decisions_delivered),
+            ];
+            coverage.add_all("operations", named.into_iter());
+        }
+    }
+    if sim.scenario.operations.is_some() {
+        sim.record.observed.borrow().report(&mut coverage);
     }
     coverage.add("scenario", "churn", u64::from(sim.scenario.churn));
     coverage.add("scenario", "consensus_storm", u64::from(sim.scenario.consensus_storm));

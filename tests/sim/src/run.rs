@@ -10,6 +10,7 @@ use slog::{Drain, Logger, OwnedKVList, o};
 use crate::check::{Check, Property, Violation, ensure};
 use crate::cluster::{Cluster, Setting};
 use crate::faults::Fault;
+use crate::operations::workloads;
 use crate::report::{self, Report};
 use crate::scenario::{Profile, Scenario};
 use crate::shrink::AtMost;
@@ -28,6 +29,8 @@ pub struct Options {
     pub profile: Profile,
     /// Whether the daemons are durable, or are converted.
     pub durable: bool,
+    /// Whether clients use the operations of feature level 3 too.
+    pub operations: bool,
     /// Rules to break.
     pub mutations: Mutations,
     /// Whether a lack of progress is borne: what breaks a rule of safety often stops progress first, and that proves
@@ -63,8 +66,11 @@ pub fn faults() -> impl Iterator<Item = &'static str> {
         "orders",
         "rolling",
         "conversion",
+        "interrupts",
+        "bulk",
+        "reference",
     ];
-    Fault::ALL.iter().map(|fault| fault.name()).chain(network)
+    Fault::ALL.iter().map(|fault| fault.name()).chain(network).chain(workloads())
 }
 
 /// What is run.
@@ -171,9 +177,18 @@ fn run_once(seed: u64, options: &Options) -> Report {
     let mut looked = Looked::default();
     let safety_only = options.safety_only || options.profile == Profile::Memory;
     let violation = guard(Subject::Seed(seed), || {
-        sim.course(until)?;
+        let course = sim.course(until);
+        // A wrong answer says more than the lack of progress that may follow it.
+        if course.as_ref().err().is_none_or(|violation| violation.property == Property::Live) {
+            sim.check_operations()?;
+        }
+        course?;
         last_look(&sim, &mut looked)?;
-        if options.until.is_none() && !safety_only { sim.recover_lost() } else { Ok(()) }
+        if options.until.is_none() && !safety_only && !options.operations {
+            sim.recover_lost()
+        } else {
+            Ok(())
+        }
     });
     let violation = violation.filter(|violation| !safety_only || violation.property != Property::Live);
     if options.verbose && violation.is_some() {

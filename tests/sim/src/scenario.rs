@@ -16,6 +16,7 @@ use haystack_wire::message::election::LEASE_MOST;
 use crate::admin::Habits;
 use crate::durable::{Storage, add_disks};
 use crate::faults::Fault;
+use crate::operations::{Mix, add_operations};
 use crate::run::Options;
 use crate::shape::Shape;
 use crate::{churn, founding, steady, storm};
@@ -174,6 +175,8 @@ pub(crate) struct Scenario {
     /// Bytes of a socket's buffer.
     pub(crate) buffer: u64,
     pub(crate) load: Load,
+    /// `None` if clients use only the operations of the first release.
+    pub(crate) operations: Option<Mix>,
 }
 
 impl Scenario {
@@ -238,6 +241,7 @@ impl Scenario {
             first_release: Vec::new(),
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),
+            operations: None,
         };
         if drawn.addressing == Addressing::Loopback {
             drawn.network.mtu = usize::MAX;
@@ -255,6 +259,9 @@ impl Scenario {
                     churn::stir(seed, false, &mut drawn, &enabled);
                 }
             }
+        }
+        if options.operations {
+            add_operations(seed, &mut drawn, &enabled);
         }
         if options.durable {
             add_disks(seed, &mut drawn, &enabled);

@@ -171,6 +171,9 @@ impl Options {
         if self.durable {
             line += " --durable";
         }
+        if self.operations {
+            line += " --operations";
+        }
         if let Some(until) = self.until {
             line += &format!(" --until {}", until.as_secs_f64());
         }

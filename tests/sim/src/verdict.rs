@@ -32,11 +32,14 @@ pub(crate) struct Looked {
 /// Checks the whole history.
 pub(crate) fn check(record: &Record, looked: &mut Looked) -> Check {
     let mut placed = answered(record);
+    let has_operations = record.observed.borrow().is_used();
     let mut effective_ops: BTreeMap<usize, GroupId> = BTreeMap::new();
     for (group, canon) in record.canons.iter() {
         let here = placed.entry(group).or_default();
         let mut nameless: BTreeMap<u32, u64> = BTreeMap::new();
-        for effective in &canon.model.writes {
+        // Keys of other workloads have their own checkers.
+        let is_plain = |effective: &&Effective| !has_operations || effective.write.key().starts_with(b"k");
+        for effective in canon.model.writes.iter().filter(is_plain) {
             let found = find(record, effective)?;
             if let Some((at, op)) = found {
                 let twice = effective_ops.insert(at, group);

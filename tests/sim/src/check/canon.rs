@@ -102,7 +102,7 @@ impl Canon {
             self.slots.push(Slot { chain: entry.chain, digest: entry.digest });
             match entry.kind {
                 EntryKind::StopSign => self.model.pass(),
-                EntryKind::Command if group != GroupId::DIRECTORY => drop(self.model.apply(&entry.body)),
+                EntryKind::Command if group != GroupId::DIRECTORY => self.model.apply(&entry.body),
                 EntryKind::Command => {}
             }
             return Ok(());
@@ -270,7 +270,12 @@ impl Canon {
             ensure!(same, Linearizable, "{who} was given {:?} in a page at {at} and not {next:?}", pair.key);
         }
         let left = there.next().is_some();
-        ensure!(left == more, Linearizable, "{who} was told that {more} is true of more keys at {at}");
+        // A page ends before a locked key, and an expired one counts until it is freed.
+        ensure!(
+            left == more || more && self.model.is_timed(),
+            Linearizable,
+            "{who} was told that {more} is true of more keys at {at}"
+        );
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! The dumb state machine: what a data group's log means, written as plainly as can be, to hold the store against.
 
+mod calls;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -8,6 +10,9 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Epoch, GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::{
     Command, Effect, Expect, Outcome, Refusal, SESSION_WINDOW, Versioned, Write,
+};
+use haystack_wire::message::data::{
+    Change, EventKind, Expiry, Kind, Remote, Transaction, TransactionId, Verdict, unstamp,
 };
 use haystack_wire::slot::slot_of;
 
@@ -22,14 +27,28 @@ struct Session {
 #[derive(Clone, Copy, Debug)]
 enum Wants<'a> {
     Write(&'a Write),
-    Fence(&'a Bytes),
+    Execute(&'a Transaction, &'a [Remote]),
+    Fence(Slot),
 }
 
-impl Wants<'_> {
+impl<'a> Wants<'a> {
     fn slot(self) -> Slot {
         match self {
-            Self::Fence(key) => slot_of(key),
+            Self::Fence(slot) => slot,
             Self::Write(write) => slot_of(write.key()),
+            Self::Execute(transaction, _) => transaction.home().map_or(Slot(0), |(_, slot)| slot),
+        }
+    }
+
+    /// The keys that must not be locked.
+    fn keys(self) -> Vec<&'a Bytes> {
+        match self {
+            Self::Fence(_) => Vec::new(),
+            Self::Write(write) => vec![write.key()],
+            Self::Execute(transaction, remote) => {
+                let is_local = |key: &&Bytes| remote.iter().all(|remote| remote.key != *key);
+                transaction.keys().map(|(key, _)| key).filter(is_local).collect()
+            }
         }
     }
 }
@@ -53,6 +72,30 @@ pub(crate) struct Rare {
     pub(crate) sessions_ended: u64,
     /// Sessions closed by their clients.
     pub(crate) sessions_closed: u64,
+    pub(crate) keys_expired: u64,
+    /// Entries that locked keys.
+    pub(crate) prepares: u64,
+    /// Entries that met a locked key.
+    pub(crate) blocked: u64,
+    /// Locks that a split moved.
+    pub(crate) locks_split: u64,
+    /// Updates that met the lock of a duplicate Prepare.
+    pub(crate) duplicate_locks: u64,
+    /// Recoveries that found a decision.
+    pub(crate) recovered_commits: u64,
+    /// Recoveries that found none.
+    pub(crate) recovered_aborts: u64,
+    /// Sessions that the leader ended after delivering their decisions.
+    pub(crate) decisions_delivered: u64,
+}
+
+/// A change to a key.
+#[derive(Clone, Debug)]
+pub(crate) struct Changed {
+    pub(crate) version: Version,
+    pub(crate) kind: EventKind,
+    /// The true time at which it was first applied.
+    pub(crate) time: u64,
 }
 
 /// A write that took effect, a CAS that found something else included.
@@ -70,7 +113,14 @@ pub(crate) struct Model {
     group: GroupId,
     len: u64,
     /// Every value that a key ever had, by the write. Positions run on over groups.
-    keys: BTreeMap<Bytes, Vec<(Version, Option<Bytes>)>>,
+    keys: BTreeMap<Bytes, Vec<Changed>>,
+    /// The highest stamp, in microseconds.
+    clock: u64,
+    deadlines: BTreeMap<Bytes, u64>,
+    /// With the entries that took them.
+    locks: BTreeMap<Bytes, (TransactionId, Version)>,
+    /// The transactions that were evaluated.
+    pub(crate) executed: BTreeMap<LogIndex, (Transaction, Verdict)>,
     /// The slots above this one belong to others.
     last: Slot,
     /// Slots that were given away: from which on, and where in the log.
@@ -91,6 +141,10 @@ impl Model {
             group,
             len: 0,
             keys: BTreeMap::new(),
+            clock: 0,
+            deadlines: BTreeMap::new(),
+            locks: BTreeMap::new(),
+            executed: BTreeMap::new(),
             last: Slot(u16::MAX),
             given: Vec::new(),
             sessions: BTreeMap::new(),
@@ -104,9 +158,18 @@ impl Model {
     /// What is stored under a key where everything below `at` is applied.
     pub(crate) fn get(&self, key: &[u8], at: u64) -> Option<Versioned> {
         let past = self.keys.get(key)?;
-        let written = past.partition_point(|(version, _)| version.index.0 < at);
-        let (version, value) = past.get(written.checked_sub(1)?)?;
-        Some(Versioned { value: value.clone()?, version: *version })
+        let written = past.partition_point(|change| change.version.index.0 < at);
+        match past.get(written.checked_sub(1)?)? {
+            Changed { version, kind: EventKind::Put(value), .. } => {
+                Some(Versioned { value: value.clone(), version: *version })
+            }
+            _ => None,
+        }
+    }
+
+    /// All changes of each key.
+    pub(crate) fn pasts(&self) -> impl Iterator<Item = (&Bytes, &[Changed])> {
+        self.keys.iter().map(|(key, past)| (key, &past[..]))
     }
 
     /// The keys after `after` that hold something where everything below `at` is applied, and what.
@@ -129,6 +192,10 @@ impl Model {
         (half.len, half.last) = (stop.0 + 1, self.last);
         let past = self.keys.iter().filter(|(key, _)| slot_of(key) >= at && slot_of(key) <= self.last);
         half.keys.extend(past.map(|(key, past)| (key.clone(), past.clone())));
+        half.clock = self.clock;
+        half.deadlines = self.deadlines.extract_if(.., |key, _| slot_of(key) >= at).collect();
+        half.locks = self.locks.extract_if(.., |key, _| slot_of(key) >= at).collect();
+        self.rare.locks_split += half.locks.len() as u64;
         for (id, session) in &mut self.sessions {
             let replies = session.replies.extract_if(.., |_, (slot, _)| *slot >= at).collect();
             half.sessions.insert(*id, Session { ack_below: session.ack_below, replies });
@@ -143,6 +210,11 @@ impl Model {
         self.last
     }
 
+    /// Whether it has used an operation of feature level 3.
+    pub(crate) const fn is_timed(&self) -> bool {
+        self.clock > 0
+    }
+
     /// The end of a view took this position.
     pub(crate) const fn pass(&mut self) {
         self.len += 1;
@@ -154,9 +226,21 @@ impl Model {
     }
 
     /// Applies the next entry.
-    pub(crate) fn apply(&mut self, body: &Bytes) -> Outcome {
+    pub(crate) fn apply(&mut self, entry: &Bytes) {
         let index = self.len;
         self.len += 1;
+        let (time, body) = unstamp(entry).unwrap_or((0, entry));
+        let body = entry.slice_ref(body);
+        self.clock = self.clock.max(time);
+        self.expire(index);
+        if Kind::of(&body) == Kind::Call {
+            self.call(index, decode_whole(&body, "call").expect("leaders append only valid calls"));
+        } else {
+            self.command(index, &body);
+        }
+    }
+
+    fn command(&mut self, index: u64, body: &Bytes) -> Outcome {
         match decode_whole::<Command>(body, "command") {
             Err(_) => Outcome::Refused(Refusal::Malformed),
             Ok(Command::OpenSession) => {
@@ -166,8 +250,9 @@ impl Model {
             }
             Ok(Command::ExpireSessions { sessions }) => {
                 for session in sessions {
-                    let ended = self.sessions.remove(&session);
-                    self.rare.sessions_ended += u64::from(ended.is_some());
+                    if self.decisions(session).next().is_none() {
+                        self.rare.sessions_ended += u64::from(self.sessions.remove(&session).is_some());
+                    }
                 }
                 Outcome::SessionExpired
             }
@@ -176,7 +261,7 @@ impl Model {
                 self.numbered(index, session, seq, Some(ack_below), Wants::Write(&write))
             }
             Ok(Command::Resolve { session, seq, key }) => {
-                self.numbered(index, session, seq, None, Wants::Fence(&key))
+                self.numbered(index, session, seq, None, Wants::Fence(slot_of(&key)))
             }
         }
     }
@@ -197,7 +282,7 @@ impl Model {
         self.closed.contains(&session)
     }
 
-    /// A write, or a fence in its place.
+    /// A write or a transaction, or a fence in its place.
     fn numbered(
         &mut self,
         index: u64,
@@ -228,22 +313,26 @@ impl Model {
         }
         if let Some((_, reply)) = session.replies.get(&seq) {
             match (wants, reply) {
-                (Wants::Write(_), Outcome::NeverApplies) => self.rare.fenced += 1,
-                (Wants::Write(_), _) => self.rare.duplicates += 1,
                 (Wants::Fence(_), _) => self.rare.resolved += 1,
+                (_, Outcome::NeverApplies) => self.rare.fenced += 1,
+                _ => self.rare.duplicates += 1,
             }
             return reply.clone();
         }
         if is_foreign {
             return wrong_group;
         }
+        if wants.keys().into_iter().any(|key| self.locks.contains_key(key)) {
+            self.rare.blocked += 1;
+            return Outcome::Refused(Refusal::Overloaded);
+        }
         let (outcome, floor) = match wants {
             Wants::Write(write) => {
                 let effect = self.write(index, write);
                 self.writes.push(Effective { index, session: id, seq, write: write.clone() });
-                let at = Version { group: self.group, index: LogIndex(index) };
-                (Outcome::Applied { at, effect }, floor)
+                (Outcome::Applied { at: self.version(index), effect }, floor)
             }
+            Wants::Execute(transaction, remote) => (self.execute(index, transaction, remote), floor),
             Wants::Fence(_) => {
                 self.rare.never_applies += 1;
                 (Outcome::NeverApplies, floor.max((seq + 1).saturating_sub(SESSION_WINDOW)))
@@ -261,7 +350,7 @@ impl Model {
 
     fn write(&mut self, index: u64, write: &Write) -> Effect {
         let key = write.key();
-        let found = self.get(key, index);
+        let found = self.get(key, index + 1);
         let (value, effect) = match write {
             Write::Put { value, .. } => (Some(value.clone()), Effect::Written),
             Write::Delete { .. } => (None, Effect::Deleted { previous: found.map(|found| found.version) }),
@@ -277,8 +366,17 @@ impl Model {
                 (Some(value.clone()), Effect::Written)
             }
         };
-        let version = Version { group: self.group, index: LogIndex(index) };
-        self.keys.entry(key.clone()).or_default().push((version, value));
+        let change = value.map_or(Change::Delete, |value| Change::Put { value, expiry: Expiry::Never });
+        self.change(index, key, &change);
         effect
+    }
+
+    const fn version(&self, index: u64) -> Version {
+        Version { group: self.group, index: LogIndex(index) }
+    }
+
+    fn record(&mut self, index: u64, key: &Bytes, kind: EventKind) {
+        let change = Changed { version: self.version(index), kind, time: crate::run::time() };
+        self.keys.entry(key.clone()).or_default().push(change);
     }
 }

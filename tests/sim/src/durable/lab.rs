@@ -22,7 +22,7 @@ use crate::verdict::{self, Looked};
 pub(super) const SEGMENT: u64 = 32 << 10;
 
 /// Small files, so that checkpoints and recycling happen within a second.
-pub(super) fn scenario(founders: usize, partitions: u32) -> Scenario {
+pub(crate) fn scenario(founders: usize, partitions: u32) -> Scenario {
     let mut scenario = crate::drill::calm(founders, partitions, false);
     let limits = StorageLimits {
         segment: SEGMENT,
@@ -47,7 +47,7 @@ pub(super) fn new(seed: u64, scenario: Scenario, mutations: Mutations) -> Cluste
 }
 
 /// A cluster that has taken writes for a second.
-pub(super) fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Result<Cluster, Violation> {
+pub(crate) fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Result<Cluster, Violation> {
     let mut sim = new(seed, scenario, mutations);
     sim.await_state("the cluster serves", Cluster::serves)?;
     sim.pass(SECONDS)?;
@@ -55,11 +55,11 @@ pub(super) fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Resu
 }
 
 impl Cluster {
-    pub(super) fn pass(&mut self, nanos: u64) -> Check {
+    pub(crate) fn pass(&mut self, nanos: u64) -> Check {
         self.run(self.queue.now() + nanos)
     }
 
-    pub(super) fn await_state(&mut self, what: &str, reached: impl Fn(&Self) -> bool) -> Check {
+    pub(crate) fn await_state(&mut self, what: &str, reached: impl Fn(&Self) -> bool) -> Check {
         ensure!(self.reach(90 * SECONDS, reached)?, Live, "it never happens that {what}: {}", self.scene());
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// The host that leads the first partition.
-    pub(super) fn leading_host(&self) -> usize {
+    pub(crate) fn leading_host(&self) -> usize {
         self.daemons().find(|at| self.replica(*at, GroupId(1)).is_some_and(|own| own.leads())).unwrap_or(0)
     }
 
@@ -98,7 +98,7 @@ impl Cluster {
         Ok(false)
     }
 
-    pub(super) fn order(&mut self, order: &Order) -> Check {
+    pub(crate) fn order(&mut self, order: &Order) -> Check {
         let request = AdminRequest::Order { order: order.clone(), dry: false };
         let is_done =
             self.administer(|core, now, due| core.submit_admin(now, AdminTarget::Any, request.clone(), due))?;
@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     /// Requires every group to be repaired and writable, and checks the history, which ends with a read of every key.
-    pub(super) fn finish(&mut self) -> Check {
+    pub(crate) fn finish(&mut self) -> Check {
         self.restore_power()?;
         self.heal(|_| true);
         self.await_state("all groups have leaders", |sim| {

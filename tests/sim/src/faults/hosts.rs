@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use haystack_core::directory::placement::directory_replicas;
 use haystack_core::node::Command;
+use haystack_kit::LinkFault;
 use haystack_wire::ids::{GroupId, NodeId};
 
 use super::{Fault, Ongoing};
@@ -31,7 +32,9 @@ impl Cluster {
         for at in &victims {
             let host = &mut self.hosts[*at];
             host.pauses += 1;
-            host.stood_at.get_or_insert(host.clock.at(now));
+            // Only expiry relies on the clock being read after a datagram has arrived.
+            let stale = if self.scenario.operations.is_some() { host.inbox.len() as u64 } else { u64::MAX };
+            host.stood_at.get_or_insert((host.clock.at(now), stale));
         }
         Some(Some(Ongoing::Paused(victims)))
     }
@@ -89,6 +92,32 @@ impl Cluster {
         Some(None)
     }
 
+    /// A client crashes, stalls or loses a daemon in the middle of a transaction.
+    pub(super) fn interrupt(&mut self, at: usize, fault: Fault) {
+        if self.hosts[at].actor().is_none() {
+            return;
+        }
+        let nanos = self.nemesis.dice.magnitude(200 * MILLIS, 8 * SECONDS);
+        self.coverage.add("operations", "clients_interrupted", 1);
+        match fault {
+            Fault::CrashClient => {
+                self.kill(at);
+                self.start_at(at, self.queue.now() + nanos / 8);
+                self.hit(fault);
+            }
+            Fault::PauseClient => {
+                self.hosts[at].pauses += 1;
+                self.lasts(Ongoing::Paused(vec![at]), nanos, Some(fault));
+            }
+            _ => {
+                let Some(daemon) = self.victim() else { return };
+                let (from, to) = if self.nemesis.dice.coin() { (at, daemon) } else { (daemon, at) };
+                self.net.inject(from, to, LinkFault::Cut);
+                self.lasts(Ongoing::Links(vec![(from, to, LinkFault::Cut)]), nanos, Some(fault));
+            }
+        }
+    }
+
     pub(super) const fn is_keeper(&self, at: usize) -> bool {
         self.nemesis.keeper % self.scenario.shape.founders as u64 == at as u64
     }
@@ -120,7 +149,11 @@ impl Cluster {
                 let first = if self.scenario.lease.is_zero() { 0 } else { self.clients().start };
                 let all: Vec<usize> = (first..self.ghost()).collect();
                 let at = self.nemesis.dice.pick(&all)?;
-                self.hosts[at].clock.jump(self.nemesis.dice.magnitude(MILLIS, 10 * SECONDS));
+                let nanos = self.nemesis.dice.magnitude(MILLIS, 10 * SECONDS);
+                self.hosts[at].clock.jump(nanos);
+                if self.daemons().contains(&at) {
+                    self.record.observed.borrow_mut().jumps.push((self.queue.now(), nanos));
+                }
                 self.schedule_turn(at);
                 self.hit(fault);
                 Some(None)

@@ -47,6 +47,7 @@ impl Cluster {
             Fault::Turnover => return self.overturn(at),
             Fault::AimedCut => return self.cut_aimed(at),
             Fault::Meddle => return self.hurry(at),
+            Fault::CrashClient | Fault::PauseClient | Fault::CutClient => return self.interrupt(at, fault),
             _ => {}
         }
         let now = self.queue.now();

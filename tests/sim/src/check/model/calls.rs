@@ -1,0 +1,131 @@
+//! What the calls of feature level 3 mean. Unlike the store, the model removes a key as soon as it expires.
+
+use bytes::Bytes;
+use haystack_wire::codec::{decode_whole, encode_whole};
+use haystack_wire::ids::{LogIndex, SessionId, Version};
+use haystack_wire::message::client::Outcome;
+use haystack_wire::message::data::{
+    Call, Change, Decision, EventKind, Expiry, Item, Remote, Transaction, TransactionId, Update,
+};
+use haystack_wire::slot::slot_of;
+
+use super::{Model, Wants};
+
+impl Model {
+    /// Applies a call. Subscriptions and freeing change nothing that clients can read.
+    pub(super) fn call(&mut self, index: u64, call: Call) {
+        let is_own = |key: &Bytes| slot_of(key) <= self.last;
+        match call {
+            Call::Execute { session, seq, ack_below, transaction, remote } => {
+                self.numbered(index, session, seq, Some(ack_below), Wants::Execute(&transaction, &remote));
+            }
+            Call::Prepare { id, keys, .. } => {
+                let is_free = |key| self.locks.get(key).is_none_or(|(holder, _)| *holder == id);
+                if keys.iter().all(|wanted| is_own(&wanted.key) && is_free(&wanted.key)) {
+                    let lock = (id, self.version(index));
+                    keys.into_iter().for_each(|wanted| _ = self.locks.entry(wanted.key).or_insert(lock));
+                    self.rare.prepares += 1;
+                }
+            }
+            Call::Finish { id, updates, unchanged } => {
+                if updates.iter().map(|update| &update.key).chain(&unchanged).all(is_own) {
+                    self.finish(index, id, &updates, &unchanged);
+                }
+            }
+            Call::Recover { id } if id.home <= self.last => {
+                match self.numbered(index, id.session, id.seq, None, Wants::Fence(id.home)) {
+                    Outcome::Executed { .. } => self.rare.recovered_commits += 1,
+                    _ => self.rare.recovered_aborts += 1,
+                }
+            }
+            Call::EndSession { session, below } => {
+                if self.decisions(session).all(|at| at < below) {
+                    self.rare.decisions_delivered += u64::from(self.sessions.remove(&session).is_some());
+                }
+            }
+            Call::Recover { .. } | Call::Subscribe { .. } | Call::Tick { .. } => {}
+        }
+    }
+
+    /// The positions of a session's remembered decisions that have updates.
+    pub(super) fn decisions(&self, session: SessionId) -> impl Iterator<Item = LogIndex> {
+        let replies = self.sessions.get(&session).into_iter().flat_map(|session| session.replies.values());
+        replies.filter_map(|(_, reply)| match reply {
+            Outcome::Executed { at, decision } => {
+                let decision: Decision = decode_whole(decision, "decision").expect("the model encoded it");
+                (!decision.updates.is_empty()).then_some(at.index)
+            }
+            _ => None,
+        })
+    }
+
+    pub(super) fn execute(&mut self, index: u64, transaction: &Transaction, remote: &[Remote]) -> Outcome {
+        let locked =
+            |key: &Bytes| remote.iter().find(|remote| remote.key == key).map(|remote| &remote.locked);
+        let (verdict, changes) = transaction.evaluate(|key, _| match locked(key) {
+            Some(locked) => locked.item.clone(),
+            None => self.get(key, index + 1).map(|found| Item {
+                value: found.value,
+                version: found.version,
+                ttl_ms: self.deadlines.get(key).map(|deadline| (deadline - self.clock).div_ceil(1000)),
+            }),
+        });
+        let mut updates = Vec::new();
+        for (key, change) in changes {
+            match locked(key) {
+                Some(locked) => updates.push(Update { key: key.clone(), lock: locked.lock, change }),
+                None => self.change(index, key, &change),
+            }
+        }
+        self.executed.insert(LogIndex(index), (transaction.clone(), verdict.clone()));
+        Outcome::Executed { at: self.version(index), decision: encode_whole(&Decision { updates, verdict }) }
+    }
+
+    fn finish(&mut self, index: u64, id: TransactionId, updates: &[Update], unchanged: &[Bytes]) {
+        for Update { key, lock, change } in updates {
+            match self.unlock(id, key) {
+                Some(held) if held == *lock => self.change(index, key, change),
+                Some(_) => self.rare.duplicate_locks += 1,
+                None => {}
+            }
+        }
+        unchanged.iter().for_each(|key| _ = self.unlock(id, key));
+        self.expire(index);
+    }
+
+    fn unlock(&mut self, id: TransactionId, key: &Bytes) -> Option<Version> {
+        self.locks.get(key).filter(|(holder, _)| *holder == id)?;
+        self.locks.remove(key).map(|(_, lock)| lock)
+    }
+
+    pub(super) fn change(&mut self, index: u64, key: &Bytes, change: &Change) {
+        let exists = self.get(key, index + 1).is_some();
+        let expiry = match change {
+            Change::Put { value, expiry } => {
+                self.record(index, key, EventKind::Put(value.clone()));
+                *expiry
+            }
+            _ if !exists => return,
+            Change::Expire(expiry) => *expiry,
+            Change::Delete => {
+                self.record(index, key, EventKind::Deleted);
+                Expiry::Never
+            }
+        };
+        match expiry {
+            Expiry::Keep => {}
+            Expiry::Never => _ = self.deadlines.remove(key),
+            Expiry::After(ms) => _ = self.deadlines.insert(key.clone(), self.clock + 1000 * ms),
+        }
+    }
+
+    /// Removes the unlocked keys whose deadlines the clock has reached.
+    pub(super) fn expire(&mut self, index: u64) {
+        let is_due =
+            |key: &Bytes, deadline: &mut u64| *deadline <= self.clock && !self.locks.contains_key(key);
+        for (key, _) in self.deadlines.extract_if(.., is_due).collect::<Vec<_>>() {
+            self.record(index, &key, EventKind::Expired);
+            self.rare.keys_expired += 1;
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The history of transactions. A plain GET, PUT, DELETE or CAS is recorded as the transaction that it equals.
+
+use bytes::Bytes;
+use haystack_client::core::Operation;
+use haystack_wire::ids::Version;
+use haystack_wire::message::client::{Expect, Write};
+use haystack_wire::message::data::{
+    Action, Condition, Expiry, Item, Op, OpResult, Test, Transaction, Verdict,
+};
+
+use super::Workload;
+
+/// How a transaction ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// It was not answered, and may apply at any time.
+    Unknown,
+    /// The client reported that it never applies.
+    Failed,
+    /// It was evaluated.
+    Done(Verdict),
+}
+
+impl Outcome {
+    /// The results, if the conditions held.
+    pub(super) fn then(&self) -> Option<&[OpResult]> {
+        match self {
+            Self::Done(Verdict::Then(results)) => Some(results),
+            _ => None,
+        }
+    }
+
+    /// What it read, if the conditions held.
+    pub(super) fn items(&self) -> impl Iterator<Item = Option<&Item>> {
+        self.then().into_iter().flatten().filter_map(|result| match result {
+            OpResult::Got(item) => Some(item.as_ref()),
+            _ => None,
+        })
+    }
+}
+
+/// A transaction and its outcome. Times are true simulated times.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub(crate) workload: Workload,
+    pub(crate) transaction: Transaction,
+    pub(crate) start: u64,
+    /// `u64::MAX` while the outcome is unknown.
+    pub(crate) end: u64,
+    pub(crate) outcome: Outcome,
+}
+
+impl Call {
+    /// The operations that ran, with their results.
+    pub(super) fn results(&self) -> impl Iterator<Item = (&Op, &OpResult)> {
+        let (ops, results): (&[Op], &[OpResult]) = match &self.outcome {
+            Outcome::Done(Verdict::Then(results)) => (&self.transaction.then, results),
+            Outcome::Done(Verdict::Otherwise(results)) => (&self.transaction.otherwise, results),
+            _ => (&[], &[]),
+        };
+        ops.iter().zip(results)
+    }
+
+    /// The keys that it read, with what they held.
+    pub(super) fn reads(&self) -> impl Iterator<Item = (&Bytes, Option<&Item>)> {
+        self.results().filter_map(|(op, result)| match result {
+            OpResult::Got(item) => Some((&op.key, item.as_ref())),
+            _ => None,
+        })
+    }
+
+    /// Whether its first branch is known to have run.
+    pub(super) fn has_applied(&self) -> bool {
+        self.outcome.then().is_some()
+    }
+
+    /// Whether its first branch has run, or may.
+    pub(super) fn may_apply(&self) -> bool {
+        self.has_applied() || self.outcome == Outcome::Unknown
+    }
+}
+
+pub(super) fn op(key: &Bytes, action: Action) -> Op {
+    Op { key: key.clone(), action }
+}
+
+pub(super) fn condition(key: &Bytes, test: Test) -> Condition {
+    Condition { key: key.clone(), test }
+}
+
+/// What a plain PUT does.
+pub(super) fn put(value: impl Into<Bytes>) -> Action {
+    Action::Put { value: value.into(), expiry: Expiry::Never }
+}
+
+/// An unconditional transaction.
+pub(super) fn all(ops: impl IntoIterator<Item = Op>) -> Transaction {
+    Transaction { then: ops.into_iter().collect(), ..Transaction::default() }
+}
+
+/// What a plain CAS does.
+pub(super) fn cas(key: &Bytes, test: Test, value: impl Into<Bytes>) -> Transaction {
+    Transaction {
+        conditions: vec![condition(key, test)],
+        then: vec![op(key, put(value))],
+        otherwise: vec![op(key, Action::Get)],
+    }
+}
+
+/// The condition that a key is still as it was read.
+pub(super) fn unchanged(version: Option<Version>) -> Test {
+    version.map_or(Test::Absent, Test::Version)
+}
+
+/// The transaction that a plain write equals.
+pub(super) fn of_write(write: &Write) -> Transaction {
+    match write {
+        Write::Put { key, value } => all([op(key, put(value.clone()))]),
+        Write::Delete { key } => all([op(key, Action::Delete)]),
+        Write::Cas { key, expect, value } => {
+            let test = match expect {
+                Expect::Absent => Test::Absent,
+                Expect::Value(value) => Test::Value(value.clone()),
+                Expect::Version(version) => Test::Version(*version),
+            };
+            cas(key, test, value.clone())
+        }
+    }
+}
+
+/// The plain operation that a transaction equals, if there is one.
+pub(super) fn as_plain(transaction: &Transaction) -> Option<Operation> {
+    let [Op { key, action }] = &transaction.then[..] else { return None };
+    let (key, test) = (key.clone(), transaction.conditions.first().map(|condition| condition.test.clone()));
+    let write = match (action.clone(), test) {
+        (Action::Get, None) => return transaction.otherwise.is_empty().then(|| Operation::get(key)),
+        (Action::Delete, None) => Write::Delete { key },
+        (Action::Put { value, .. }, None) => Write::Put { key, value },
+        (Action::Put { value, .. }, Some(Test::Absent)) => Write::Cas { key, expect: Expect::Absent, value },
+        (Action::Put { value, .. }, Some(Test::Value(old))) => {
+            Write::Cas { key, expect: Expect::Value(old), value }
+        }
+        (Action::Put { value, .. }, Some(Test::Version(old))) => {
+            Write::Cas { key, expect: Expect::Version(old), value }
+        }
+        _ => return None,
+    };
+    (of_write(&write) == *transaction).then_some(Operation::Write(write))
+}

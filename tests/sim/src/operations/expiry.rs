@@ -1,0 +1,139 @@
+//! Keys with a time to live: none expires early in true time, and none returns.
+//!
+//! Each key is created once. Only its creator changes it, on condition that it exists, until an outcome is unknown.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::message::data::{Action, Expiry, Test, Transaction, Verdict};
+
+use super::Workload::Expiry as Expiring;
+use super::calls::{self, Call, Outcome, condition, op};
+use super::io::Io;
+use super::{Clocks, mixed};
+use crate::check::{Check, ensure};
+use crate::scenario::MILLIS;
+
+/// The longest time to live of any workload.
+pub(super) const TTL_MAX_MS: u64 = 8_000;
+const PREFIX: &str = "e/";
+/// Readers choose among so many of the newest keys.
+const RECENT: usize = 6;
+
+pub(super) fn key(number: u64) -> Bytes {
+    format!("{PREFIX}{number}").into()
+}
+
+pub(super) fn create(key: &Bytes, ttl_ms: u64) -> Transaction {
+    calls::all([op(key, Action::Put { value: "0".into(), expiry: Expiry::After(ttl_ms) })])
+}
+
+pub(super) fn change(key: &Bytes, action: Action) -> Transaction {
+    Transaction { conditions: vec![condition(key, Test::Present)], ..calls::all([op(key, action)]) }
+}
+
+pub(super) fn read(key: &Bytes) -> Transaction {
+    calls::all([op(key, Action::Get)])
+}
+
+/// Sometimes adds another key, so that the expiring one may be locked across its deadline.
+async fn run(io: &mut Io, mut transaction: Transaction) -> Result<Outcome, crate::check::Violation> {
+    if io.dice.chance(250_000) {
+        transaction.then.push(op(&mixed::key(&mut io.dice), Action::Inspect));
+    }
+    io.run(Expiring, transaction).await
+}
+
+/// Creates keys and renews them, often just before they expire.
+pub(super) async fn work(mut io: Io) -> Check {
+    while io.think().await {
+        let (key, mut ttl_ms) = (key(io.unique()), io.dice.magnitude(20, TTL_MAX_MS));
+        io.observed().expiring.push(key.clone());
+        let mut next = create(&key, ttl_ms);
+        loop {
+            let due = io.now() + ttl_ms * MILLIS;
+            if run(&mut io, next).await?.then().is_none() || io.dice.chance(300_000) {
+                break;
+            }
+            let margin = io.dice.magnitude(MILLIS / 10, ttl_ms * MILLIS);
+            io.sleep(due.saturating_sub(io.now() + margin)).await;
+            if !io.is_active() {
+                break;
+            }
+            if io.dice.coin() {
+                run(&mut io, read(&key)).await?;
+            }
+            ttl_ms = io.dice.magnitude(20, TTL_MAX_MS);
+            let action = match io.dice.below(8) {
+                0 => Action::Expire(Expiry::Never),
+                1 => Action::Increment(1),
+                2 => Action::Put { value: "0".into(), expiry: Expiry::After(ttl_ms) },
+                _ => Action::Expire(Expiry::After(ttl_ms)),
+            };
+            next = change(&key, action);
+        }
+    }
+    Ok(())
+}
+
+/// Reads the keys of other tasks.
+pub(super) async fn observe(mut io: Io) -> Check {
+    while io.think().await {
+        let age = io.dice.index(RECENT);
+        let key = io.observed().expiring.iter().rev().nth(age).cloned();
+        if let Some(key) = key {
+            run(&mut io, read(&key)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a call found its key, if it tells.
+fn found(call: &Call) -> Option<bool> {
+    match (&call.outcome, call.transaction.conditions.is_empty()) {
+        (Outcome::Done(verdict), false) => Some(matches!(verdict, Verdict::Then(_))),
+        _ if call.transaction.is_read_only() => call.reads().next().map(|(_, item)| item.is_some()),
+        _ => None,
+    }
+}
+
+/// The expiry that a call sets, if it may have set one.
+fn sets(call: &Call) -> Option<Expiry> {
+    match call.transaction.then[0].action {
+        Action::Put { expiry, .. } | Action::Expire(expiry) => call.may_apply().then_some(expiry),
+        _ => None,
+    }
+}
+
+pub(super) fn check(calls: &[&Call], clocks: &Clocks) -> Check {
+    let mut keys: BTreeMap<&Bytes, Vec<&Call>> = BTreeMap::new();
+    for call in calls {
+        keys.entry(&call.transaction.then[0].key).or_default().push(call);
+    }
+    for (key, calls) in keys {
+        let writes: Vec<(&Call, Expiry)> =
+            calls.iter().filter_map(|call| Some((*call, sets(call)?))).collect();
+        // Before a key is known to exist, finding it absent says nothing.
+        let evidence = calls.iter().filter(|call| call.has_applied() && found(call) != Some(false));
+        let Some(created) = evidence.map(|call| call.end).min() else { continue };
+        let absent = calls.iter().filter(|call| call.start > created && found(call) == Some(false));
+        let Some(gone) = absent.min_by_key(|call| call.end) else { continue };
+
+        let revived = calls.iter().find(|call| call.start > gone.end && found(call) == Some(true));
+        ensure!(revived.is_none(), Expiry, "{key:?} had expired in {gone:?}, and is back in {revived:?}");
+
+        // The last acknowledged write found the key alive, so only its deadline or a later one can have ended it.
+        let last = writes.iter().rposition(|(call, _)| call.has_applied()).unwrap_or(0);
+        let may_be_due = |(call, expiry): &(&Call, Expiry)| match expiry {
+            Expiry::After(ttl_ms) => clocks.may_count(call.start, gone.end) >= ttl_ms * MILLIS,
+            Expiry::Keep | Expiry::Never => false,
+        };
+        ensure!(
+            writes[last..].iter().any(may_be_due),
+            Expiry,
+            "{key:?} expired early: it is absent in {gone:?} after {:?}",
+            &writes[last..]
+        );
+    }
+    Ok(())
+}

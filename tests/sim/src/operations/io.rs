@@ -1,0 +1,295 @@
+//! What a workload uses to act. Workloads are `async` functions, which their [`User`](super::user::User) polls in virtual
+//! time.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use haystack_client::Error;
+use haystack_client::core::{Answer, Operation, data};
+use haystack_kit::Dice;
+use haystack_wire::Instant;
+use haystack_wire::message::client::{Effect, Refusal, Versioned};
+use haystack_wire::message::data::{Item, OpResult, Transaction, Verdict};
+use haystack_wire::message::directory::PartitionMap;
+
+use super::calls::{self, Call, Outcome};
+use super::{Mix, Observed, Workload};
+use crate::check::{Property, Violation};
+use crate::host::Clock;
+use crate::scenario::{MILLIS, SECONDS};
+
+/// Time that a resolve has.
+const RESOLVE_PATIENCE: u64 = 3 * SECONDS;
+
+#[derive(Clone, Debug)]
+pub(super) enum Request {
+    Plain(Operation),
+    Data(data::Request),
+}
+
+#[derive(Debug)]
+pub(super) enum Reply {
+    Plain(Answer),
+    Data(data::Answer),
+}
+
+/// What a task and its user exchange.
+#[derive(Debug)]
+pub(super) struct Mailbox {
+    pub(super) now: u64,
+    pub(super) clock: Clock,
+    pub(super) map: Option<Rc<PartitionMap>>,
+    /// Whether workloads begin new work.
+    pub(super) is_active: bool,
+    /// When the task wants to be polled, unless a reply comes first.
+    pub(super) wakes: u64,
+    /// With their numbers and deadlines.
+    pub(super) requests: Vec<(u64, Request, Instant)>,
+    pub(super) replies: VecDeque<(u64, Result<Reply, Error>)>,
+}
+
+/// A task's access to its client, to time and to the record.
+pub(crate) struct Io {
+    pub(super) dice: Dice,
+    pub(super) mix: Mix,
+    pub(super) mailbox: Rc<RefCell<Mailbox>>,
+    pub(super) observed: Rc<RefCell<Observed>>,
+    pub(super) sent: u64,
+}
+
+impl Io {
+    /// The true time.
+    pub(super) fn now(&self) -> u64 {
+        self.mailbox.borrow().now
+    }
+
+    pub(super) fn clock(&self) -> Clock {
+        self.mailbox.borrow().clock
+    }
+
+    /// The time by the client's clock.
+    pub(super) fn local(&self) -> Instant {
+        self.clock().at(self.now())
+    }
+
+    pub(super) fn observed(&self) -> RefMut<'_, Observed> {
+        self.observed.borrow_mut()
+    }
+
+    pub(super) fn count(&self, name: &'static str) {
+        self.observed().count(name, 1);
+    }
+
+    /// A positive number that no other call returns.
+    pub(super) fn unique(&self) -> u64 {
+        let mut observed = self.observed();
+        observed.numbers += 1;
+        observed.numbers
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.mailbox.borrow().is_active
+    }
+
+    /// The client's map, as soon as it has one.
+    pub(super) async fn map(&self) -> Rc<PartitionMap> {
+        loop {
+            if let Some(map) = self.mailbox.borrow().map.clone() {
+                return map;
+            }
+            self.sleep(50 * MILLIS).await;
+        }
+    }
+
+    pub(super) async fn sleep(&self, nanos: u64) {
+        let until = self.now() + nanos;
+        poll_fn(|_| {
+            let mut mailbox = self.mailbox.borrow_mut();
+            mailbox.wakes = until;
+            if mailbox.now >= until { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Pauses between two pieces of work, and says whether there is to be another.
+    pub(super) async fn think(&mut self) -> bool {
+        let nanos = self.dice.wait(self.mix.think);
+        self.sleep(nanos).await;
+        self.is_active()
+    }
+
+    pub(super) fn patience(&mut self) -> u64 {
+        self.dice.range(self.mix.patience.0, self.mix.patience.1)
+    }
+
+    /// Submits a request, and returns the number that its reply will have.
+    fn send(&mut self, request: Request, deadline: Instant) -> u64 {
+        self.sent += 1;
+        self.mailbox.borrow_mut().requests.push((self.sent, request, deadline));
+        self.sent
+    }
+
+    /// The next reply, or the one with this number, unless the time `until` comes first.
+    async fn receive(&self, until: u64, number: Option<u64>) -> Option<(u64, Result<Reply, Error>)> {
+        poll_fn(|_| {
+            let mut mailbox = self.mailbox.borrow_mut();
+            mailbox.wakes = until;
+            let at = mailbox.replies.iter().position(|(to, _)| number.is_none_or(|number| number == *to));
+            match at.and_then(|at| mailbox.replies.remove(at)) {
+                None if mailbox.now < until => Poll::Pending,
+                reply => Poll::Ready(reply),
+            }
+        })
+        .await
+    }
+
+    /// Submits a request and waits for its reply.
+    pub(super) async fn ask(&mut self, request: Request, patience: u64) -> Result<Reply, Error> {
+        let number = self.send(request, self.clock().at(self.now() + patience));
+        loop {
+            if let Some((_, reply)) = self.receive(u64::MAX, Some(number)).await {
+                return reply;
+            }
+        }
+    }
+
+    /// Runs a transaction and records it. One that equals a plain operation is often sent as that.
+    pub(super) async fn run(
+        &mut self,
+        workload: Workload,
+        transaction: Transaction,
+    ) -> Result<Outcome, Violation> {
+        let plain = calls::as_plain(&transaction).filter(|_| self.dice.chance(self.mix.plain));
+        let is_plain = plain.is_some();
+        self.count(if is_plain { "plain_operations" } else { "transactions" });
+        let request = plain
+            .map_or_else(|| Request::Data(data::Request::Transaction(transaction.clone())), Request::Plain);
+        let (number, is_read) = (self.observed().calls.len(), transaction.is_read_only());
+        let call =
+            Call { workload, transaction, start: self.now(), end: u64::MAX, outcome: Outcome::Unknown };
+        self.observed().calls.push(call);
+
+        let patience = self.patience();
+        let mut reply = self.ask(request, patience).await;
+        if let Err(Error::Unknown(ticket)) = &reply
+            && self.dice.chance(self.mix.resolve)
+        {
+            let resolve = if is_plain {
+                Request::Plain(Operation::Resolve(ticket.clone()))
+            } else {
+                Request::Data(data::Request::Resolve(ticket.clone()))
+            };
+            if let Ok(resolved) = self.ask(resolve, RESOLVE_PATIENCE).await {
+                self.count("resolved");
+                reply = Ok(resolved);
+            }
+        }
+        let outcome = outcome(reply, is_read)?;
+        let mut observed = self.observed();
+        if outcome != Outcome::Unknown {
+            observed.calls[number].end = self.now();
+        }
+        observed.calls[number].outcome = outcome.clone();
+        Ok(outcome)
+    }
+
+    /// Repeats a transaction until it is answered.
+    pub(super) async fn insist(
+        &mut self,
+        workload: Workload,
+        transaction: Transaction,
+    ) -> Result<Outcome, Violation> {
+        loop {
+            if let done @ Outcome::Done(_) = self.run(workload, transaction.clone()).await? {
+                return Ok(done);
+            }
+            self.sleep(50 * MILLIS).await;
+        }
+    }
+}
+
+fn outcome(reply: Result<Reply, Error>, is_read: bool) -> Result<Outcome, Violation> {
+    let got = |found: Option<Versioned>| {
+        vec![OpResult::Got(found.map(|Versioned { value, version }| Item { value, version, ttl_ms: None }))]
+    };
+    Ok(match reply {
+        Ok(Reply::Data(data::Answer::Executed { verdict, .. })) => Outcome::Done(verdict),
+        Ok(Reply::Plain(Answer::Read { found, .. })) => Outcome::Done(Verdict::Then(got(found))),
+        Ok(Reply::Plain(Answer::Applied { effect, .. })) => Outcome::Done(match effect {
+            Effect::Written => Verdict::Then(vec![OpResult::Done { previous: None }]),
+            Effect::Deleted { previous } => Verdict::Then(vec![OpResult::Done { previous }]),
+            Effect::Mismatch { actual } => Verdict::Otherwise(got(actual)),
+        }),
+        Ok(Reply::Data(data::Answer::NeverApplies) | Reply::Plain(Answer::NeverApplies)) => Outcome::Failed,
+        Ok(Reply::Data(data::Answer::Expired) | Reply::Plain(Answer::Expired)) => Outcome::Unknown,
+        Ok(_) | Err(Error::Protocol(_) | Error::Usage(_) | Error::Refused(Refusal::Malformed)) => {
+            return Err(Violation::new(
+                Property::Integrity,
+                format!("a valid transaction ended in {reply:?}"),
+            ));
+        }
+        Err(error) if is_read || error.is_definite() => Outcome::Failed,
+        Err(_) => Outcome::Unknown,
+    })
+}
+
+/// A state machine of the client that needs many requests.
+pub(super) trait Machine {
+    fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(data::Tag, data::Request)>;
+    fn handle_outcome(&mut self, tag: data::Tag, outcome: Result<data::Answer, Error>, now: Instant);
+    fn poll_timeout(&self) -> Option<Instant>;
+}
+
+macro_rules! machines {
+    ($($machine:ty),*) => {$(
+        impl Machine for $machine {
+            fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(data::Tag, data::Request)> {
+                self.poll_request(map, now)
+            }
+            fn handle_outcome(&mut self, tag: data::Tag, outcome: Result<data::Answer, Error>, now: Instant) {
+                self.handle_outcome(tag, outcome, now);
+            }
+            fn poll_timeout(&self) -> Option<Instant> {
+                self.poll_timeout()
+            }
+        }
+    )*};
+}
+
+machines!(data::Lister, data::Watcher, data::Lease);
+
+/// Runs a [`Machine`].
+pub(super) struct Driver<M> {
+    pub(super) machine: M,
+    tags: BTreeMap<u64, data::Tag>,
+}
+
+impl<M: Machine> Driver<M> {
+    pub(super) const fn new(machine: M) -> Self {
+        Self { machine, tags: BTreeMap::new() }
+    }
+
+    /// Submits its requests, and waits for one outcome, for its timeout, or until the time `until`.
+    pub(super) async fn step(&mut self, io: &mut Io, until: u64) {
+        let map = io.map().await;
+        while let Some((tag, request)) = self.machine.poll_request(&map, io.local()) {
+            let deadline = io.local() + request.wait() + Duration::from_nanos(io.patience());
+            self.tags.insert(io.send(Request::Data(request), deadline), tag);
+        }
+        let timeout = self.machine.poll_timeout().map_or(u64::MAX, |due| io.clock().when(due));
+        // Time passes in any case, so that a machine which is always due shows as a lack of progress.
+        let Some((number, reply)) = io.receive(timeout.min(until).max(io.now() + 1), None).await else {
+            return;
+        };
+        let Some(tag) = self.tags.remove(&number) else { return };
+        let outcome = reply.map(|reply| match reply {
+            Reply::Data(answer) => answer,
+            Reply::Plain(_) => unreachable!("a data request has a data answer"),
+        });
+        self.machine.handle_outcome(tag, outcome, io.local());
+    }
+}

@@ -1,0 +1,135 @@
+//! Named locks: holders exclude each other in true time, tokens rise, and fenced writes do not interleave.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::core::data::{Lease, LeaseState};
+use haystack_wire::message::data::{Action, OpResult, Test, Transaction};
+
+use super::Clocks;
+use super::Workload::Locks;
+use super::calls::{self, Outcome, condition, op};
+use super::io::{Driver, Io};
+use crate::check::{Check, ensure};
+use crate::scenario::{MILLIS, SECONDS};
+
+const LOCKS: u64 = 2;
+
+/// The time during which a client believed that it held a lock.
+#[derive(Debug)]
+pub(crate) struct Tenure {
+    lock: u64,
+    token: u64,
+    ttl: u64,
+    from: u64,
+    until: u64,
+    /// The positions of its writes among all writes that the lock protects.
+    writes: Vec<i64>,
+    /// When the first of its writes was refused.
+    refused: Option<u64>,
+}
+
+/// A write to the resource that a lock protects. One resource compares tokens, and the other looks at the lock's key.
+fn fenced_write(lock: u64, name: &Bytes, owner: &Bytes, token: u64) -> Transaction {
+    let (count, fence) = (format!("r/{lock}").into(), format!("r/{lock}/token").into());
+    let guard = match lock {
+        0 => condition(name, Test::Value(owner.clone())),
+        _ => condition(&fence, Test::AtMost(token.cast_signed())),
+    };
+    let writes = [op(&count, Action::Increment(1)), op(&fence, calls::put(token.to_string()))];
+    Transaction { conditions: vec![guard], ..calls::all(writes) }
+}
+
+pub(super) async fn work(mut io: Io) -> Check {
+    while io.think().await {
+        let (lock, ttl) = (io.dice.below(LOCKS), io.dice.magnitude(200, 3_000) * MILLIS);
+        let (name, owner): (Bytes, Bytes) = (format!("n/{lock}").into(), io.unique().to_string().into());
+        let lease =
+            Lease::new(name.clone(), owner.clone(), Duration::from_nanos(ttl), io.dice.chance(900_000));
+        let mut driver = Driver::new(lease.expect("the time to live is valid"));
+
+        let gives_up = io.now() + io.dice.magnitude(50 * MILLIS, 8 * SECONDS);
+        while driver.machine.state(io.local()) == LeaseState::Acquiring && io.now() < gives_up {
+            driver.step(&mut io, gives_up).await;
+        }
+        if let LeaseState::Held { fencing_token: token, .. } = driver.machine.state(io.local()) {
+            let (from, writes) = (io.now(), Vec::new());
+            io.observed().tenures.push(Tenure { lock, token, ttl, from, until: from, writes, refused: None });
+            hold(&mut io, &mut driver, fenced_write(lock, &name, &owner, token), ttl).await?;
+            if io.dice.chance(150_000) {
+                io.count("locks_abandoned");
+                continue;
+            }
+            let mut observed = io.observed();
+            let mut own =
+                observed.tenures.iter_mut().filter(|tenure| (tenure.lock, tenure.from) == (lock, from));
+            own.next().into_iter().for_each(|tenure| tenure.until = tenure.until.min(io.now()));
+        }
+        driver.machine.release();
+        while driver.machine.state(io.local()) == LeaseState::Releasing {
+            driver.step(&mut io, u64::MAX).await;
+        }
+    }
+    Ok(())
+}
+
+/// Renews the newest tenure's lease for a while, and writes. It may stall between checking the lease and writing.
+async fn hold(io: &mut Io, driver: &mut Driver<Lease>, write: Transaction, ttl: u64) -> Check {
+    let number = io.observed().tenures.len() - 1;
+    let ends = io.now() + io.dice.magnitude(10 * MILLIS, 3 * ttl);
+    let mut next_write = io.now();
+    while let LeaseState::Held { valid_until, .. } = driver.machine.state(io.local()) {
+        io.observed().tenures[number].until = io.clock().when(valid_until);
+        if io.now() >= ends {
+            return Ok(());
+        }
+        if io.now() < next_write {
+            driver.step(io, ends.min(next_write)).await;
+            continue;
+        }
+        if io.dice.chance(50_000) {
+            io.sleep(2 * ttl).await;
+        }
+        let outcome = io.run(Locks, write.clone()).await?;
+        next_write = io.now() + io.dice.wait(ttl / 4);
+        let tenure = &mut io.observed().tenures[number];
+        match (outcome.then(), &outcome) {
+            (Some([OpResult::Number(position), _]), _) => tenure.writes.push(*position),
+            (_, Outcome::Done(_)) => drop(tenure.refused.get_or_insert(io.now())),
+            _ => {}
+        }
+    }
+    io.count("locks_lost");
+    Ok(())
+}
+
+impl Tenure {
+    pub(super) const fn was_fenced_off(&self) -> bool {
+        self.refused.is_some()
+    }
+}
+
+pub(super) fn check(tenures: &[Tenure], clocks: &Clocks) -> Check {
+    for lock in 0..LOCKS {
+        let mut tenures: Vec<&Tenure> = tenures.iter().filter(|tenure| tenure.lock == lock).collect();
+        tenures.sort_by_key(|tenure| tenure.token);
+        let mut last_write = 0;
+        for (at, tenure) in tenures.iter().enumerate() {
+            // Beyond the tolerated drift, the holder's clock may be as slow as the partition's is fast.
+            let excess = 2 * clocks.excess(tenure.from.saturating_sub(tenure.ttl), tenure.until);
+            let until = tenure.until.saturating_sub(excess);
+            let next = tenures[at + 1..].iter().find(|next| next.token == tenure.token || next.from < until);
+            ensure!(next.is_none(), Lock, "{next:?} began before the end of {tenure:?}");
+            ensure!(tenure.refused.is_none_or(|at| at >= until), Lock, "a holder was fenced off: {tenure:?}");
+            for write in &tenure.writes {
+                ensure!(
+                    *write > last_write,
+                    Lock,
+                    "{tenure:?} wrote before an earlier holder's write {last_write}"
+                );
+                last_write = *write;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Compares the answers of all workloads with the reference log.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_client::core::{Answer, Completion, Operation, data};
+use haystack_wire::codec::encode_whole;
+use haystack_wire::message::client::Pair;
+use haystack_wire::message::data::{Item, OpResult, Query, Response, Transaction, Verdict};
+
+use super::calls::{self, Call, Outcome};
+use crate::check::canons::Canons;
+use crate::check::{Check, ensure};
+
+pub(super) fn check_plain(who: &str, canons: &mut Canons, asked: &Operation, told: &Completion) -> Check {
+    match (asked, &told.outcome, told.session) {
+        (Operation::Get { key, .. }, Ok(Answer::Read { at, found }), _) => {
+            canons.group(told.group).read(who, key, *at, found.as_ref())
+        }
+        (Operation::Scan { after, .. }, Ok(Answer::Page { at, pairs, more }), _) => {
+            canons.group(told.group).page(who, after.as_deref(), *at, pairs, *more)
+        }
+        (Operation::Write(_), Ok(Answer::Applied { at, effect }), Some(session)) => {
+            canons.group(at.group).answered(who, session, *at, effect)
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn check_data(
+    who: &str,
+    canons: &mut Canons,
+    asked: &data::Request,
+    told: &data::Completion,
+) -> Check {
+    match (asked, &told.outcome) {
+        (data::Request::Transaction(transaction), Ok(data::Answer::Executed { at, verdict })) => {
+            let model = &canons.group(at.group).model;
+            let logged = model.executed.get(&at.index).filter(|(logged, _)| logged == transaction);
+            if let Some((_, logged)) = logged.filter(|_| told.session.is_some()) {
+                ensure!(
+                    logged == verdict,
+                    Once,
+                    "{who} was told {verdict:?} at {at}, but the log says {logged:?}"
+                );
+                return Ok(());
+            }
+            ensure!(
+                transaction.is_read_only(),
+                Once,
+                "{who} was told {verdict:?} at {at}, where it is not logged"
+            );
+            let (expected, _) = transaction.evaluate(|key, _| {
+                let found = model.get(key, at.index.0)?;
+                Some(Item { value: found.value, version: found.version, ttl_ms: None })
+            });
+            ensure!(
+                without_ttl(verdict.clone()) == expected,
+                Linearizable,
+                "{who} read {verdict:?} at {at}, but the log says {expected:?}"
+            );
+        }
+        (
+            data::Request::Query(Query::List { prefix, after, values, .. }),
+            Ok(data::Answer::Response(Response::Page { at, entries, more })),
+        ) => {
+            let model = &canons.group(told.group).model;
+            let mut there = model.pairs(after.as_deref(), at.0).filter(|(key, _)| key.starts_with(prefix));
+            for entry in entries {
+                let expected = there.next().map(|(key, found)| Pair {
+                    key: key.clone(),
+                    value: if *values { found.value } else { Bytes::new() },
+                    version: found.version,
+                });
+                let is_same = expected == Some(entry.clone().into());
+                ensure!(is_same, Linearizable, "{who} listed {:?} at {at} and not {expected:?}", entry.key);
+            }
+            ensure!(
+                *more || there.next().is_none(),
+                Linearizable,
+                "{who} was told at {at} that no keys follow"
+            );
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// A read reports the time to live by the leader's estimate, which is not in the log.
+fn without_ttl(mut verdict: Verdict) -> Verdict {
+    if let Verdict::Then(results) | Verdict::Otherwise(results) = &mut verdict {
+        for result in results {
+            if let OpResult::Got(Some(item)) = result {
+                item.ttl_ms = None;
+            }
+        }
+    }
+    verdict
+}
+
+/// Every acknowledged write took effect in exactly one entry, and no failed one did. Equal transactions are counted together.
+pub(super) fn check_once(calls: &[Call], canons: &Canons) -> Check {
+    let mut logged: BTreeMap<Bytes, usize> = BTreeMap::new();
+    for (_, canon) in canons.iter() {
+        let plain =
+            canon.model.writes.iter().map(|effective| encode_whole(&calls::of_write(&effective.write)));
+        let executed = canon.model.executed.values().map(|(transaction, _)| encode_whole(transaction));
+        plain.chain(executed).for_each(|transaction| *logged.entry(transaction).or_default() += 1);
+    }
+    let mut asked: BTreeMap<Bytes, Vec<&Call>> = BTreeMap::new();
+    for call in calls.iter().filter(|call| !call.transaction.is_read_only()) {
+        asked.entry(encode_whole::<Transaction>(&call.transaction)).or_default().push(call);
+    }
+    for (transaction, calls) in asked {
+        let entries = logged.get(&transaction).copied().unwrap_or(0);
+        let done = calls.iter().filter(|call| matches!(call.outcome, Outcome::Done(_))).count();
+        let possible = calls.iter().filter(|call| call.outcome != Outcome::Failed).count();
+        ensure!((done..=calls.len()).contains(&entries), Once, "{entries} entries applied {calls:?}");
+        ensure!(entries <= possible, Definite, "{entries} entries applied {calls:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Adds the workloads of feature level 3 to any scenario.
+
+use std::time::Duration;
+
+use haystack_core::broadcast::Limits;
+use haystack_kit::{Dice, Ppm};
+
+use crate::admin::Deed;
+use crate::scenario::{Losses, MILLIS, SECONDS, Scenario};
+
+/// A group of keys with its own tasks and checker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    Counters,
+    Bank,
+    Appends,
+    Expiry,
+    Listings,
+    Locks,
+    Mixed,
+    Watches,
+}
+
+impl Workload {
+    /// All of them, with the names that `--without` takes.
+    pub(super) const ALL: [(Self, &str); 8] = [
+        (Self::Counters, "counters"),
+        (Self::Bank, "bank"),
+        (Self::Appends, "appends"),
+        (Self::Expiry, "expiry"),
+        (Self::Listings, "listings"),
+        (Self::Locks, "locks"),
+        (Self::Mixed, "mixed"),
+        (Self::Watches, "watches"),
+    ];
+}
+
+/// The names of the workloads.
+pub fn workloads() -> impl Iterator<Item = &'static str> {
+    Workload::ALL.into_iter().map(|(_, name)| name)
+}
+
+/// What clients do with the operations of feature level 3.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Mix {
+    /// Which of [`Workload::ALL`] every client runs.
+    pub(super) workloads: [bool; Workload::ALL.len()],
+    /// Nanoseconds between two pieces of work of one task, on average.
+    pub(super) think: u64,
+    /// Time that a request has.
+    pub(super) patience: (u64, u64),
+    /// The share of transactions that are sent as plain operations, of those that can be.
+    pub(super) plain: Ppm,
+    /// The share of unknown outcomes that are resolved.
+    pub(super) resolve: Ppm,
+    /// The share of transactions across partitions during which the client crashes, stalls or is cut off.
+    pub(super) interrupts: Ppm,
+    /// Whether large values overflow the history of changes.
+    pub(super) has_bulk: bool,
+    /// Whether answers are compared with the reference log. Without that, only each workload's own checker is left.
+    pub(super) has_reference: bool,
+}
+
+/// The draws are a stream of their own, so the faults are those of the same seed without these workloads.
+pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
+    let dice = &mut Dice::new(seed, "operations");
+    let is_drawn = Workload::ALL.map(|(_, name)| (dice.chance(600_000), enabled(name)));
+    let is_idle = !is_drawn.contains(&(true, true));
+    let workloads = is_drawn.map(|(is_drawn, is_enabled)| (is_drawn || is_idle) && is_enabled);
+    let load = &mut scenario.load;
+    (load.clients, load.think) = (load.clients.clamp(2, 4), 4 * load.think);
+    let tasks = (load.clients * workloads.iter().filter(|is_on| **is_on).count()) as u64;
+    let mix = Mix {
+        workloads,
+        think: tasks.max(1) * SECONDS / dice.magnitude(20, 120),
+        patience: (load.patience.0, load.patience.1 * dice.range(1, 2)),
+        plain: dice.pick(&[0, 500_000, 900_000]).unwrap_or(0),
+        resolve: dice.pick(&[0, 500_000, 1_000_000]).unwrap_or(0),
+        interrupts: if dice.chance(750_000) & enabled("interrupts") {
+            dice.magnitude(3_000, 60_000) as Ppm
+        } else {
+            0
+        },
+        has_bulk: dice.chance(80_000) && enabled("bulk") && workloads[Workload::Watches as usize],
+        has_reference: enabled("reference"),
+    };
+    scenario.operations = Some(mix);
+    if !mix.has_reference {
+        // Scans compare the keys of all workloads with the reference log.
+        load.mix[5] = 0;
+    }
+    if mix.has_bulk {
+        // With 16 partitions each has the smallest history.
+        (scenario.shape.partitions, load.large) = (16, (1, 100 << 10));
+        (scenario.limits, scenario.network.bandwidth) = (Limits::default(), 1_000_000_000);
+    }
+    // A forced recovery voids the guarantees.
+    scenario.losses = Losses::Minority;
+    scenario.storm = scenario.storm.min(dice.range(12, 30) * SECONDS);
+    if dice.chance(300_000) {
+        scenario.session_ttl = Duration::from_millis(dice.range(1_500, 6_000));
+    }
+    if dice.chance(700_000) & enabled("orders") {
+        let admins = &mut scenario.admins;
+        (admins.administrators, admins.think) =
+            (admins.administrators.max(1), dice.range(500, 5_000) * MILLIS);
+        for (deed, weight) in Deed::ALL.iter().zip(&mut admins.deeds) {
+            *weight += match deed {
+                Deed::Split => 6,
+                Deed::Lead | Deed::Rebalance => 2,
+                _ => 0,
+            };
+        }
+    }
+}

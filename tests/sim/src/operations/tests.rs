@@ -1,0 +1,63 @@
+//! The history checkers, on histories with known anomalies.
+
+use haystack_wire::message::data::{Action, Item, OpResult, UNCOMMITTED, Verdict};
+
+use super::calls::{self, Call, Outcome, op};
+use super::{Workload, appends};
+
+/// A transaction of steps such as `x=1 ` (reads that list) and `x+1 2 ` (writes it).
+fn call((start, end): (u64, u64), steps: &[&'static str]) -> Call {
+    let step = |step: &&'static str| {
+        let (key, list) = (step[..1].into(), &step[2..]);
+        if &step[1..2] == "+" {
+            return (op(&key, calls::put(list)), OpResult::Done { previous: None });
+        }
+        let item = Item { value: list.into(), version: UNCOMMITTED, ttl_ms: None };
+        (op(&key, Action::Get), OpResult::Got(Some(item)))
+    };
+    let (ops, results): (Vec<_>, Vec<_>) = steps.iter().map(step).unzip();
+    let outcome = Outcome::Done(Verdict::Then(results));
+    Call { workload: Workload::Appends, transaction: calls::all(ops), start, end, outcome }
+}
+
+fn anomaly(calls: &[Call]) -> Option<String> {
+    appends::check(&calls.iter().collect::<Vec<_>>()).err().map(|violation| violation.what)
+}
+
+const AT_ONCE: (u64, u64) = (0, 9);
+
+#[test]
+fn a_serial_history_has_no_cycle() {
+    let history =
+        [call((0, 1), &["x+1 ", "y="]), call((2, 5), &["x+1 2 ", "y+2 "]), call((3, 4), &["x=1 ", "y="])];
+    assert_eq!(anomaly(&history), None);
+}
+
+#[test]
+fn each_kind_of_edge_closes_a_cycle() {
+    let cycles = [
+        ("WriteWrite", vec![call(AT_ONCE, &["x+1 ", "y+2 1 "]), call(AT_ONCE, &["x+1 2 ", "y+2 "])]),
+        ("WriteRead", vec![call(AT_ONCE, &["x+1 ", "y=2 "]), call(AT_ONCE, &["x=1 ", "y+2 "])]),
+        ("ReadWrite", vec![call(AT_ONCE, &["x+1 ", "y="]), call(AT_ONCE, &["x=", "y+2 "])]),
+        ("RealTime", vec![call((0, 1), &["x+1 "]), call((2, 3), &["z="]), call((4, 5), &["x="])]),
+    ];
+    for (edge, history) in cycles {
+        assert!(anomaly(&history).is_some_and(|what| what.contains(edge)), "{edge}");
+    }
+}
+
+#[test]
+fn a_lost_update_is_found() {
+    let history = [call(AT_ONCE, &["x+1 "]), call(AT_ONCE, &["x+2 "])];
+    assert!(anomaly(&history).is_some_and(|what| what.contains("held both")));
+}
+
+#[test]
+fn an_unknown_transaction_applies_whole_or_not_at_all_and_a_failed_one_never() {
+    let write = |outcome| Call { outcome, ..call((0, u64::MAX), &["x+1 ", "y+1 "]) };
+    let read = |steps: &[&'static str]| call((5, 6), steps);
+    assert_eq!(anomaly(&[write(Outcome::Unknown), read(&["x=", "y="])]), None);
+    assert_eq!(anomaly(&[write(Outcome::Unknown), read(&["x=1 ", "y=1 "])]), None);
+    assert!(anomaly(&[write(Outcome::Unknown), read(&["x=1 ", "y="])]).is_some());
+    assert!(anomaly(&[write(Outcome::Failed), read(&["x=1 ", "y=1 "])]).is_some());
+}

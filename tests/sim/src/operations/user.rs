@@ -1,0 +1,177 @@
+//! The tasks of one client process, which share its `Client` with the plain workload.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use haystack_client::Error;
+use haystack_client::core::{Client, Completion, OpId, data};
+use haystack_kit::Dice;
+
+use super::io::{Io, Mailbox, Reply, Request};
+use super::{Mix, Observed, reference};
+use crate::actor::Record;
+use crate::check::{Check, ensure};
+use crate::host::Clock;
+
+/// Rounds of one turn after which tasks and client count as a busy loop.
+const ROUNDS_MAX: usize = 1_000;
+
+struct Task {
+    future: Pin<Box<dyn Future<Output = Check>>>,
+    mailbox: Rc<RefCell<Mailbox>>,
+    /// Whether it runs until the simulation ends.
+    is_endless: bool,
+}
+
+/// A request in flight.
+struct Sent {
+    mailbox: Rc<RefCell<Mailbox>>,
+    number: u64,
+    request: Request,
+}
+
+impl Sent {
+    fn deliver(&self, reply: Result<Reply, Error>) {
+        let mut mailbox = self.mailbox.borrow_mut();
+        mailbox.replies.push_back((self.number, reply));
+        mailbox.wakes = 0;
+    }
+}
+
+pub(crate) struct User {
+    dice: Dice,
+    mix: Mix,
+    observed: Rc<RefCell<Observed>>,
+    tasks: Vec<Task>,
+    plain: BTreeMap<OpId, Sent>,
+    data: BTreeMap<OpId, Sent>,
+    /// Whether it has begun a transaction across partitions since this was last reset.
+    pub(super) has_begun_transaction: bool,
+}
+
+impl User {
+    pub(super) fn new(dice: Dice, mix: Mix, observed: Rc<RefCell<Observed>>) -> Self {
+        let (plain, data) = (BTreeMap::new(), BTreeMap::new());
+        Self { dice, mix, observed, tasks: Vec::new(), plain, data, has_begun_transaction: false }
+    }
+
+    /// Adds a task, which starts in the next turn.
+    pub(super) fn spawn<F>(&mut self, is_endless: bool, task: impl FnOnce(Io) -> F)
+    where
+        F: Future<Output = Check> + 'static,
+    {
+        let mailbox = Rc::new(RefCell::new(Mailbox {
+            now: 0,
+            clock: Clock::new(0, 0),
+            map: None,
+            is_active: false,
+            wakes: 0,
+            requests: Vec::new(),
+            replies: VecDeque::new(),
+        }));
+        let (dice, observed) = (self.dice.fork(), Rc::clone(&self.observed));
+        let io = Io { dice, mix: self.mix, mailbox: Rc::clone(&mailbox), observed, sent: 0 };
+        self.tasks.push(Task { future: Box::pin(task(io)), mailbox, is_endless });
+    }
+
+    /// When a task next wants to run, unless a reply comes first.
+    pub(crate) fn wakes(&self) -> u64 {
+        self.tasks.iter().map(|task| task.mailbox.borrow().wakes).min().unwrap_or(u64::MAX)
+    }
+
+    /// Whether all tasks that end have ended.
+    pub(super) fn is_idle(&self) -> bool {
+        self.tasks.iter().all(|task| task.is_endless)
+    }
+
+    /// Its requests in flight, for reports.
+    pub(crate) fn waits_for(&self) -> impl Iterator<Item = String> {
+        let sent = self.plain.values().chain(self.data.values());
+        sent.map(|sent| format!("{:.200}", format!("{:?}", sent.request)))
+    }
+
+    /// Whether a task submitted this plain operation.
+    pub(crate) fn awaits(&self, op: OpId) -> bool {
+        self.plain.contains_key(&op)
+    }
+
+    pub(crate) fn handle_completion(
+        &mut self,
+        who: &str,
+        record: &mut Record,
+        completion: Completion,
+    ) -> Check {
+        let Some(sent) = self.plain.remove(&completion.op) else { return Ok(()) };
+        if let (Request::Plain(operation), true) = (&sent.request, self.mix.has_reference) {
+            reference::check_plain(who, &mut record.canons, operation, &completion)?;
+        }
+        sent.deliver(completion.outcome.map(Reply::Plain));
+        Ok(())
+    }
+
+    /// Delivers completions, runs the tasks that are due, and submits their requests.
+    pub(crate) fn turn(
+        &mut self,
+        who: &str,
+        (now, clock): (u64, Clock),
+        is_active: bool,
+        core: &mut Client,
+        record: &mut Record,
+    ) -> Check {
+        for round in 0.. {
+            ensure!(round < ROUNDS_MAX, Live, "{who} submits requests that fail at once, without pause");
+            while let Some(completion) = core.poll_data_completion() {
+                let sent = self.data.remove(&completion.op);
+                let Some(sent @ Sent { request: Request::Data(request), .. }) = &sent else {
+                    ensure!(false, Integrity, "{who} got an answer that it did not wait for, or got twice");
+                    continue;
+                };
+                if self.mix.has_reference {
+                    reference::check_data(who, &mut record.canons, request, &completion)?;
+                }
+                sent.deliver(completion.outcome.map(Reply::Data));
+            }
+            let Some(at) = self.tasks.iter().position(|task| task.mailbox.borrow().wakes <= now) else {
+                break;
+            };
+            let mailbox = Rc::clone(&self.tasks[at].mailbox);
+            {
+                let mut mailbox = mailbox.borrow_mut();
+                (mailbox.now, mailbox.clock, mailbox.is_active) = (now, clock, is_active);
+                if mailbox.map.as_deref() != core.map() {
+                    mailbox.map = core.map().cloned().map(Rc::new);
+                }
+            }
+            let mut context = Context::from_waker(Waker::noop());
+            if let Poll::Ready(result) = self.tasks[at].future.as_mut().poll(&mut context) {
+                self.tasks.remove(at);
+                result?;
+            }
+            let requests = std::mem::take(&mut mailbox.borrow_mut().requests);
+            for (number, request, deadline) in requests {
+                self.has_begun_transaction |= spans_partitions(&request, core);
+                let (submitted, in_flight) = match request.clone() {
+                    Request::Plain(plain) => (core.submit(clock.at(now), plain, deadline), &mut self.plain),
+                    Request::Data(data) => (core.submit_data(clock.at(now), data, deadline), &mut self.data),
+                };
+                let sent = Sent { mailbox: Rc::clone(&mailbox), number, request };
+                match submitted {
+                    Ok(op) => drop(in_flight.insert(op, sent)),
+                    Err(error) => sent.deliver(Err(error)),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn spans_partitions(request: &Request, core: &Client) -> bool {
+    let (Request::Data(data::Request::Transaction(transaction)), Some(map)) = (request, core.map()) else {
+        return false;
+    };
+    let mut groups = transaction.keys().map(|(key, _)| map.group_of(haystack_wire::slot::slot_of(key)));
+    groups.next().is_some_and(|first| groups.any(|group| group != first))
+}

@@ -1,0 +1,201 @@
+//! Watchers that stall, crash and resume from tokens: each sees every change once, in order per key.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_client::core::data::{TaskError, Watcher};
+use haystack_wire::message::data::{Event, EventKind, Pattern};
+
+use super::Workload::Mixed;
+use super::calls::{self, op};
+use super::io::{Driver, Io};
+use crate::check::canons::Canons;
+use crate::check::model::Changed;
+use crate::check::{Check, Property, Violation, ensure};
+use crate::scenario::{MILLIS, SECONDS};
+
+/// How long a partition keeps changes, unless it needs their bytes.
+pub(super) const HISTORY_AGE: u64 = 300 * SECONDS;
+/// The key whose large values overflow the history.
+pub(super) const BULK_KEY: &str = "z";
+const BULK_BYTES: usize = 96 << 10;
+
+/// A watch, which outlives its client's processes.
+#[derive(Debug)]
+pub(crate) struct Watch {
+    /// The host that runs it.
+    host: usize,
+    pattern: Pattern,
+    start: u64,
+    /// From this time on it must see every change.
+    pub(super) established: Option<u64>,
+    pub(super) events: Vec<Event>,
+    /// The saved resume token, and how many events it covers.
+    token: Option<(String, usize)>,
+    /// Whether it has ended with `HistoryLost`.
+    pub(super) is_lost: bool,
+}
+
+/// How a watcher misbehaves.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Habits {
+    /// The chance per step that it stalls, and that it starts again from its saved token.
+    pub(super) stalls: u32,
+    pub(super) stall_max: u64,
+}
+
+/// Watches a random pattern.
+pub(super) async fn work(mut io: Io, host: usize) -> Check {
+    let patterns = [("", false), ("m/", false), ("m/", false), ("b/", false), ("e/", false), ("m/0", true)];
+    let (name, is_key) =
+        if io.mix.has_bulk { (BULK_KEY, io.dice.coin()) } else { patterns[io.dice.index(6)] };
+    let pattern = if is_key { Pattern::Key(name.into()) } else { Pattern::Prefix(name.into()) };
+    let stall_max = if io.mix.has_bulk { 20 * SECONDS } else { 4 * SECONDS };
+    let habits = Habits { stalls: io.dice.magnitude(5_000, 100_000) as u32, stall_max };
+    follow(io, host, pattern, habits).await
+}
+
+/// Continues the host's watch, or begins one. After `HistoryLost` it begins another.
+pub(super) async fn follow(mut io: Io, host: usize, pattern: Pattern, habits: Habits) -> Check {
+    loop {
+        let (number, watcher) = open(&io, host, &pattern)?;
+        let mut driver = Driver::new(watcher);
+        loop {
+            let event = driver.machine.poll_event();
+            let is_drained = event == Ok(None);
+            let saves = io.dice.chance(200_000);
+            {
+                let watch = &mut io.observed().watches[number];
+                if driver.machine.is_established() {
+                    watch.established.get_or_insert(io.now());
+                }
+                match event {
+                    Ok(event) => watch.events.extend(event),
+                    Err(TaskError::HistoryLost) if io.mix.has_bulk || io.now() > HISTORY_AGE => {
+                        watch.is_lost = true;
+                        break;
+                    }
+                    Err(error) => ensure!(false, Watch, "the watch of {:?} failed: {error}", watch.pattern),
+                }
+                if saves || watch.token.is_none() {
+                    watch.token =
+                        driver.machine.resume_token().map(|token| (token.to_string(), watch.events.len()));
+                }
+            }
+            if io.is_active() && io.dice.chance(habits.stalls) {
+                let nanos = io.dice.magnitude(10 * MILLIS, habits.stall_max);
+                io.sleep(nanos).await;
+                if io.dice.coin() {
+                    break;
+                }
+            }
+            if is_drained {
+                driver.step(&mut io, u64::MAX).await;
+            }
+        }
+    }
+}
+
+fn open(io: &Io, host: usize, pattern: &Pattern) -> Result<(usize, Watcher), Violation> {
+    let mut observed = io.observed();
+    let own = observed.watches.iter().position(|watch| watch.host == host && !watch.is_lost);
+    let number = own.unwrap_or_else(|| {
+        let (pattern, start, events) = (pattern.clone(), io.now(), Vec::new());
+        observed.watches.push(Watch {
+            host,
+            pattern,
+            start,
+            established: None,
+            events,
+            token: None,
+            is_lost: false,
+        });
+        observed.watches.len() - 1
+    });
+    let watch = &mut observed.watches[number];
+    let Some((text, covered)) = watch.token.clone() else {
+        return Ok((number, Watcher::new(watch.pattern.clone())));
+    };
+    watch.events.truncate(covered);
+    let resumed = text.parse().ok().and_then(|token| Watcher::resume(watch.pattern.clone(), &token).ok());
+    observed.count("watches_resumed", 1);
+    let watcher = resumed.ok_or_else(|| Violation::new(Property::Watch, format!("{text} is refused")))?;
+    Ok((number, watcher))
+}
+
+/// Overwrites one key with a large value.
+pub(super) async fn write_bulk(io: &mut Io) -> Check {
+    let value = crate::value::encode(io.unique(), BULK_BYTES);
+    io.run(Mixed, calls::all([op(&BULK_KEY.into(), calls::put(value))])).await.map(drop)
+}
+
+pub(super) async fn flood(mut io: Io) -> Check {
+    while io.is_active() {
+        write_bulk(&mut io).await?;
+        io.sleep(80 * MILLIS).await;
+    }
+    Ok(())
+}
+
+/// Whether an event reports the first of these changes. A key expires in the reference log when the clock passes its
+/// deadline, and in a watch when it is freed, which is before its next change at the latest.
+fn reports(event: &Event, changes: &[Changed]) -> bool {
+    match changes {
+        [] => false,
+        [change, later @ ..] if change.kind == EventKind::Expired => {
+            let next = later.first().map_or(u64::MAX, |next| next.version.index.0);
+            event.kind == change.kind && (change.version.index.0..=next).contains(&event.version.index.0)
+        }
+        [change, ..] => event.kind == change.kind && event.version == change.version,
+    }
+}
+
+/// Per key, a watch's events are consecutive changes that begin in time. If `is_settled`, none is left.
+pub(super) fn check(watches: &[Watch], canons: &Canons, is_settled: bool) -> Check {
+    // A split copies a key's past to its new partition.
+    let mut pasts: BTreeMap<&Bytes, &[Changed]> = BTreeMap::new();
+    for (key, past) in canons.iter().flat_map(|(_, canon)| canon.model.pasts()) {
+        let longest = pasts.entry(key).or_default();
+        *longest = if past.len() > longest.len() { past } else { longest };
+    }
+    for watch in watches {
+        let what = format!("the watch of {:?} on host {}", watch.pattern, watch.host);
+        let Some(established) = watch.established else {
+            ensure!(!is_settled, Live, "{what} is never established");
+            continue;
+        };
+        let matching = pasts.keys().filter(|key| watch.pattern.matches(key));
+        let mut seen: BTreeMap<&Bytes, Vec<&Event>> = matching.map(|key| (*key, Vec::new())).collect();
+        for event in &watch.events {
+            ensure!(seen.contains_key(&event.key), Watch, "{what} reports {:?}", event.key);
+            seen.entry(&event.key).or_default().push(event);
+        }
+        for (key, events) in seen {
+            let past = pasts[key];
+            let required = past.partition_point(|change| change.time <= established);
+            let may_begin =
+                |at: &usize| past[*at].time >= watch.start || past[*at].kind == EventKind::Expired;
+            let first = events
+                .first()
+                .and_then(|event| (0..required).filter(may_begin).find(|at| reports(event, &past[*at..])));
+            let first = first.unwrap_or(required);
+            for (at, event) in (first..).zip(&events) {
+                ensure!(
+                    reports(event, &past[at..]),
+                    Watch,
+                    "{what} reports {key:?} at {}, but its next change is at {:?}",
+                    event.version,
+                    past.get(at).map(|change| change.version)
+                );
+            }
+            let missed = past.get(first + events.len()).filter(|_| is_settled && !watch.is_lost);
+            ensure!(
+                missed.is_none(),
+                Watch,
+                "{what} misses {key:?} at {:?}",
+                missed.map(|change| change.version)
+            );
+        }
+    }
+    Ok(())
+}
