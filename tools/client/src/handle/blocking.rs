@@ -1,5 +1,6 @@
 //! The blocking form of the handle.
 
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -94,6 +95,7 @@ impl BlockingClient {
         fn txn(txn: Txn) -> TxnOutcome;
         fn resolve(ticket: &Ticket) -> Resolution;
         fn delete_prefix(prefix: impl AsRef<[u8]>) -> u64;
+        fn delete_prefix_with(prefix: impl AsRef<[u8]>, progress: impl FnMut(u64) -> ControlFlow<()>) -> u64;
         fn watch(key: impl AsRef<[u8]>) -> BlockingWatch => BlockingWatch;
         fn watch_prefix(prefix: impl AsRef<[u8]>) -> BlockingWatch => BlockingWatch;
         fn watch_with(options: WatchOptions) -> BlockingWatch => BlockingWatch;
@@ -171,6 +173,11 @@ impl BlockingLockGuard {
     /// See [`LockGuard::is_held`].
     pub fn is_held(&self) -> bool {
         self.0.is_held()
+    }
+
+    /// See [`LockGuard::remaining`].
+    pub fn remaining(&self) -> Duration {
+        self.0.remaining()
     }
 
     /// Waits up to `timeout` for the lock to be lost, and returns whether it is. See [`LockGuard::lost`].

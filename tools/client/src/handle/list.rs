@@ -1,6 +1,7 @@
 //! Listing and deleting by prefix.
 
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use haystack_wire::message::data::{Listed, OPERATIONS_MAX};
 use haystack_wire::slot::slot_of;
 
 use super::shared::Owned;
-use super::{Client, ClientError, Op, OpResult, own};
+use super::{Client, ClientError, Op, OpResult, Txn, own};
 use crate::core::data::Lister;
 
 /// Keys that `delete_prefix` collects before it deletes them, by count and by bytes. The latter also keeps each
@@ -137,34 +138,47 @@ impl Client {
     /// # Errors
     /// After any error, even a definite one, some keys may have been deleted. Call it again to delete the rest.
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, ClientError> {
-        let mut list = self.list_with(ListOptions::prefix(prefix).keys_only());
-        let (mut keys, mut bytes, mut deleted) = (Vec::new(), 0, 0);
-        while let Some(entry) = list.next().await {
-            let key = entry?.key;
-            bytes += key.len();
-            keys.push(key);
-            if keys.len() >= DELETE_KEYS_MAX || bytes >= DELETE_BYTES_MAX {
-                deleted += self.delete_keys(std::mem::take(&mut keys)).await?;
-                bytes = 0;
-            }
-        }
-        Ok(deleted + self.delete_keys(keys).await?)
+        self.delete_prefix_with(prefix, |_| ControlFlow::Continue(())).await
     }
 
-    /// Deletes keys partition by partition, so that no transaction takes locks.
-    async fn delete_keys(&self, keys: Vec<Bytes>) -> Result<u64, ClientError> {
-        let map = self.map().await?;
-        let mut keys: Vec<_> = keys.into_iter().map(|key| (map.group_of(slot_of(&key)), key)).collect();
-        keys.sort_by_key(|(group, _)| *group);
+    /// Like [`delete_prefix`](Self::delete_prefix). After each batch, `progress` gets the number of keys deleted so far, and
+    /// may end the call early.
+    pub async fn delete_prefix_with(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        mut progress: impl FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<u64, ClientError> {
+        let mut list = self.list_with(ListOptions::prefix(prefix).keys_only());
         let mut deleted = 0;
-        for partition in keys.chunk_by(|a, b| a.0 == b.0) {
-            for batch in partition.chunks(OPERATIONS_MAX) {
-                let txn = batch.iter().map(|(_, key)| Op::delete(key)).collect();
+        loop {
+            let (mut keys, mut bytes) = (Vec::new(), 0);
+            while keys.len() < DELETE_KEYS_MAX
+                && bytes < DELETE_BYTES_MAX
+                && let Some(entry) = list.next().await
+            {
+                let key = entry?.key;
+                bytes += key.len();
+                keys.push(key);
+            }
+            if keys.is_empty() {
+                return Ok(deleted);
+            }
+            // Each transaction stays within one partition, so that it takes no locks.
+            let map = self.map().await?;
+            let mut keys: Vec<_> = keys.into_iter().map(|key| (map.group_of(slot_of(&key)), key)).collect();
+            keys.sort_by_key(|(group, _)| *group);
+            let partitions = keys.chunk_by(|a, b| a.0 == b.0);
+            let batches = partitions.flat_map(|partition| partition.chunks(OPERATIONS_MAX));
+            let txns: Vec<Txn> =
+                batches.map(|batch| batch.iter().map(|(_, key)| Op::delete(key)).collect()).collect();
+            for txn in txns {
                 let results = self.txn(txn).await?.results;
                 let existed = |result: &&OpResult| matches!(result, OpResult::Done { previous: Some(_) });
                 deleted += results.iter().filter(existed).count() as u64;
+                if progress(deleted).is_break() {
+                    return Ok(deleted);
+                }
             }
         }
-        Ok(deleted)
     }
 }

@@ -87,6 +87,17 @@ impl LockGuard {
         self.task.with(|state| matches!(state.machine.state(self.task.now()), LeaseState::Held { .. }))
     }
 
+    /// How long nobody else can hold the lock, even if no further renewal succeeds. Zero once it is lost.
+    pub fn remaining(&self) -> Duration {
+        self.task.with(|state| {
+            let now = self.task.now();
+            match state.machine.state(now) {
+                LeaseState::Held { valid_until, .. } => valid_until.saturating_since(now),
+                _ => Duration::ZERO,
+            }
+        })
+    }
+
     /// Completes when the lock is lost. If renewals fail, that is shortly before the lock expires. If another client
     /// changes or deletes the key, the next renewal finds out.
     pub async fn lost(&self) {
