@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use haystack_core::store::Listing;
+use haystack_wire::message::data::{Item, Listed, TTL_MAX_MS};
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::source::{self, Replica};
@@ -64,16 +66,18 @@ impl Selection {
         let mut count = 0;
         for (index, replica) in self.replicas.iter().enumerate() {
             let Some(Replica { store, .. }) = replica else { continue };
-            let (mut page, mut more) = store.scan(None, usize::MAX);
+            let list = |after: Option<&[u8]>| {
+                store.list(Listing { prefix: &[], after, limit: usize::MAX, values: true })
+            };
+            let (mut page, mut more) = list(None);
             while let Some(last) = page.last() {
-                for pair in &page {
-                    if self.best(slot_of(&pair.key).0.into()).is_some_and(|(best, _)| best == index) {
-                        write_record(out, &pair.key, &pair.value)?;
+                for Listed { key, item } in &page {
+                    if self.best(slot_of(key).0.into()).is_some_and(|(best, _)| best == index) {
+                        write_record(out, key, item)?;
                         count += 1;
                     }
                 }
-                (page, more) =
-                    if more { store.scan(Some(&last.key), usize::MAX) } else { (Vec::new(), false) };
+                (page, more) = if more { list(Some(&last.key)) } else { (Vec::new(), false) };
             }
         }
         out.flush().map(|()| count)
@@ -118,8 +122,9 @@ fn note(text: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "haystackd: {text}");
 }
 
-fn write_record(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> {
-    for (name, bytes) in [("{\"key", key), (",\"value", value)] {
+/// The time to live is what remained at the replica's last entry.
+fn write_record(out: &mut impl Write, key: &[u8], item: &Item) -> io::Result<()> {
+    for (name, bytes) in [("{\"key", key), (",\"value", &item.value)] {
         match str::from_utf8(bytes) {
             Ok(text) => {
                 write!(out, "{name}\":")?;
@@ -127,6 +132,9 @@ fn write_record(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()
             }
             Err(_) => write!(out, "{name}_b64\":\"{}\"", STANDARD.encode(bytes))?,
         }
+    }
+    if let Some(ms) = item.ttl_ms {
+        write!(out, ",\"ttl_ms\":{}", ms.clamp(1, TTL_MAX_MS))?;
     }
     out.write_all(b"}\n")
 }
