@@ -7,8 +7,9 @@ use std::process::Command;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 
+use haystack_client::{AdminReply, AdminTarget, Connection, Maintenance};
 use haystack_e2e::load::{Load, PERIOD};
-use haystack_e2e::{Cluster, binary, feed, is_whole, json, linear, text};
+use haystack_e2e::{Cluster, binary, feed, is_whole, json, linear, poll, text};
 use serde_json::Value;
 
 const FLAGS: &[&str] = &["--partitions", "4"];
@@ -139,9 +140,9 @@ fn write_until(ctl: &Ctl, stop: &Receiver<()>) -> BTreeSet<String> {
     }
 }
 
-#[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
-fn a_rolling_upgrade_under_load_keeps_every_key() {
+/// Bootstraps the old release, and calls `upgrade` with the old and the new `haystackctl` while clients write. Then checks
+/// that no key was lost.
+fn upgrade_under_load(upgrade: impl FnOnce(&mut Cluster, &Ctl, &Ctl)) -> Cluster {
     let mut cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 3, FLAGS);
     let old = &Ctl::new(old_binary("haystackctl"), &cluster);
     let new = &Ctl::new(binary("haystackctl"), &cluster);
@@ -154,14 +155,7 @@ fn a_rolling_upgrade_under_load_keeps_every_key() {
     thread::scope(|scope| {
         let (stop, stopped) = mpsc::channel();
         let writer = scope.spawn(move || write_until(old, &stopped));
-        old.ok("rolling-check --wait");
-        for (name, ctl) in [("n1", old), ("n2", new), ("n3", old)] {
-            cluster.stop(name);
-            cluster.start(name);
-            ctl.ok("rolling-check --wait");
-            check_data_commands(old);
-            check_data_commands(new);
-        }
+        upgrade(&mut cluster, old, new);
         drop(stop);
         records.extend(writer.join().unwrap());
     });
@@ -175,23 +169,93 @@ fn a_rolling_upgrade_under_load_keeps_every_key() {
     old.assert_data(&records);
     new.assert_data(&records);
     assert_eq!(old.json("get data-initial-0"), versioned);
+    cluster
+}
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn a_rolling_upgrade_under_load_keeps_every_key() {
+    upgrade_under_load(|cluster, old, new| {
+        old.ok("rolling-check --wait");
+        for (name, ctl) in [("n1", old), ("n2", new), ("n3", old)] {
+            cluster.stop(name);
+            cluster.start(name);
+            ctl.ok("rolling-check --wait");
+            check_data_commands(old);
+            check_data_commands(new);
+        }
+    });
+}
+
+/// Each new command names the remedy and changes nothing. Backups work.
+fn check_level_is_too_low(ctl: &Ctl) {
+    for (line, input) in [
+        ("put k v --ttl 1s", ""),
+        ("cas k --absent v --ttl 1s", ""),
+        ("ttl k", ""),
+        ("expire k 1s", ""),
+        ("persist k", ""),
+        ("incr k", ""),
+        (
+            "txn",
+            r#"{"then": [{"op": "incr", "key": "a"}, {"op": "incr", "key": "b"}, {"op": "incr", "key": "c"}]}"#,
+        ),
+        ("list k", ""),
+        ("dump --prefix k", ""),
+        ("delete --prefix k", ""),
+        ("watch k", ""),
+        ("lock k -- true", ""),
+        ("load -", r#"{"key": "k", "value": "v", "ttl_ms": 1000}"#),
+    ] {
+        let output = feed(&mut ctl.command(line), input.as_bytes());
+        let said = text(&output.stderr);
+        assert!(
+            output.status.code() == Some(3) && said.contains("`haystackctl upgrade finalize`"),
+            "{line}: {said}"
+        );
+    }
+    assert_eq!(ctl.ok("dump"), "");
+    ctl.ok("backup -");
+}
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn new_commands_are_refused_until_the_level_is_raised() {
+    let mut cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 3, FLAGS);
+    let ctl = &Ctl::new(binary("haystackctl"), &cluster);
+    check_level_is_too_low(ctl);
+
+    cluster.use_haystackd(binary("haystackd"));
+    for name in ["n1", "n2", "n3"] {
+        ctl.ok("rolling-check --wait");
+        cluster.stop(name);
+        cluster.start(name);
+    }
+    ctl.ok("rolling-check --wait");
+    let mut connection = Connection::connect(cluster.client()).unwrap();
+    poll("feature level 2", || {
+        let reply = connection.maintain(AdminTarget::Any, Maintenance::RaiseLevel { level: 2 });
+        matches!(reply, Ok(AdminReply::Done(_))).then_some(())
+    });
+    check_level_is_too_low(ctl);
+    assert!(text(&ctl.command("status").output().unwrap().stdout).contains("watches and locks need 3"));
+    let backup = include_bytes!("../../fuzz/seeds/backup/format-1-expiry");
+    let said = text(&feed(&mut ctl.command("restore -"), backup).stderr);
+    assert!(said.contains("1 key with a time to live") && said.contains("upgrade finalize"), "{said}");
+    assert_eq!(ctl.ok("dump"), "");
+
+    assert_eq!(ctl.json("upgrade finalize")["level"], 3);
+    // Each node learns of the level a moment after the coordinator.
+    poll("the level to reach the leader", || {
+        ctl.command("incr k").output().unwrap().status.success().then_some(())
+    });
+    assert_eq!(ctl.ok("get k"), "1");
 }
 
 #[test]
 #[ignore = "needs the previous release: run tests/upgrade"]
 fn a_memory_cluster_converted_under_load_survives_the_death_of_all_nodes() {
-    let mut cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 3, FLAGS);
-    let old = &Ctl::new(old_binary("haystackctl"), &cluster);
-    let new = &Ctl::new(binary("haystackctl"), &cluster);
-    let mut records = old.load("initial", 10_000);
-    let versioned = old.json("get data-initial-0");
-    let keys: Vec<String> = (0..8).map(|number| format!("register-{number}")).collect();
-    let load = Load::start(3, &cluster.client(), &keys);
-
-    cluster.use_haystackd(binary("haystackd"));
-    thread::scope(|scope| {
-        let (stop, stopped) = mpsc::channel();
-        let writer = scope.spawn(move || write_until(old, &stopped));
+    let mut cluster = upgrade_under_load(|cluster, old, new| {
         new.ok("rolling-check --wait");
         for name in ["n1", "n2", "n3"] {
             cluster.stop(name);
@@ -203,17 +267,7 @@ fn a_memory_cluster_converted_under_load_survives_the_death_of_all_nodes() {
         cluster.kill_all();
         cluster.start_all();
         check_data_commands(old);
-        drop(stop);
-        records.extend(writer.join().unwrap());
     });
-
-    let seen = load.stop();
-    assert!(seen.failures.is_empty(), "{:#?}", seen.failures);
-    for key in &keys {
-        linear::check(&seen.keys[key]).unwrap_or_else(|why| panic!("{key}: {why}"));
-    }
-    new.assert_data(&records);
-    assert_eq!(old.json("get data-initial-0"), versioned);
 
     // The old release would ignore the data.
     cluster.stop("n1");

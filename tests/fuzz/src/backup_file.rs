@@ -17,7 +17,7 @@ pub fn backup(data: &[u8]) {
         let mut copy = Vec::new();
         let mut writer = Writer::new(&mut copy, summary.header).expect("memory can be written");
         for record in &records {
-            writer.add(&record.key, &record.value).expect("memory can be written");
+            writer.add(record).expect("memory can be written");
         }
         let all = SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
         let written = writer.finish(vec![all]).expect("all slots are covered");

@@ -25,9 +25,9 @@ pub fn lines(data: &[u8]) {
 
 fn dumped(record: &Record) {
     let mut text = Vec::new();
-    write(&record.key, &record.value, &mut text);
+    write(record, &mut text);
     let version = Version { group: GroupId(1), index: LogIndex(2) };
-    write_json(&record.key, &record.value, version, &mut text);
+    write_json(record, version, &mut text);
     let mut lines = Lines::new(&text[..], PIECE);
     let mut line = Vec::new();
     for _ in 0..2 {

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use haystack_client::{ClusterId, SlotRange};
 use haystack_wire::ids::{HistoryId, Slot};
+use haystack_wire::message::data::TTL_MAX_MS;
 use haystack_wire::slot::SLOTS;
 use thiserror::Error;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -25,6 +26,9 @@ const PAYLOAD_MAX: usize = 4 << 20;
 const HEADER: u8 = 1;
 const RECORDS: u8 = 2;
 const TRAILER: u8 = 3;
+
+/// The flag of a record that has a time to live.
+const EXPIRES: u8 = 1;
 
 /// Where and when a backup was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,13 +116,15 @@ impl<W: Write> Writer<W> {
     }
 
     /// Adds a record, which is within the store's limits.
-    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        // The flags announce further fields. None is defined yet.
-        self.pending.put_u8(0);
+    pub(crate) fn add(&mut self, Record { key, value, ttl_ms }: &Record) -> io::Result<()> {
+        self.pending.put_u8(if ttl_ms.is_some() { EXPIRES } else { 0 });
         self.pending.put_u32_le(key.len() as u32);
         self.pending.put_u32_le(value.len() as u32);
         self.pending.put_slice(key);
         self.pending.put_slice(value);
+        if let Some(ms) = ttl_ms {
+            self.pending.put_u64_le(*ms);
+        }
         self.totals.add(key, value);
         if self.pending.len() >= BLOCK_BYTES { self.write_block(RECORDS) } else { Ok(()) }
     }
@@ -197,11 +203,11 @@ impl<R: Read> Reader<R> {
             (RECORDS, mut payload) => {
                 let mut records = Vec::new();
                 while let Ok(flags) = payload.try_get_u8() {
-                    if flags != 0 {
+                    if flags & !EXPIRES != 0 {
                         return Err(Defect::Newer("record flags", flags.into()));
                     }
-                    let record =
-                        decode_record(&mut payload).ok_or(Defect::Damaged(start, "a record is invalid"))?;
+                    let record = decode_record(flags, &mut payload)
+                        .ok_or(Defect::Damaged(start, "a record is invalid"))?;
                     self.totals.add(&record.key, &record.value);
                     records.push(record);
                 }
@@ -311,11 +317,16 @@ fn decode_header(mut payload: Bytes) -> Option<Header> {
     is_valid.then_some(Header { cluster, history, created_ms })
 }
 
-fn decode_record(payload: &mut Bytes) -> Option<Record> {
+fn decode_record(flags: u8, payload: &mut Bytes) -> Option<Record> {
     let key_len = payload.try_get_u32_le().ok()?;
     let value_len = payload.try_get_u32_le().ok()?;
     let mut take = |len: u32| (len as usize <= payload.len()).then(|| payload.split_to(len as usize));
-    Some(Record { key: take(key_len)?, value: take(value_len)? })
+    let (key, value) = (take(key_len)?, take(value_len)?);
+    let ttl_ms = match flags & EXPIRES {
+        0 => None,
+        _ => Some(payload.try_get_u64_le().ok().filter(|ms| (1..=TTL_MAX_MS).contains(ms))?),
+    };
+    Some(Record { key, value, ttl_ms })
 }
 
 fn decode_trailer(mut payload: Bytes) -> Option<(Totals, Vec<SlotRange>)> {

@@ -2,9 +2,13 @@
 
 mod admin;
 mod backup;
+mod data;
 mod init;
 mod key;
 mod load;
+mod lock;
+mod txn;
+mod watch;
 
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
@@ -27,9 +31,13 @@ pub(crate) use admin::{
     Set, SetCommand, Split, TransferLeader, Upgrade,
 };
 pub(crate) use backup::{Backup, Restore};
+pub(crate) use data::{Cas, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
 pub(crate) use init::Init;
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
 pub(crate) use load::{Format, Load};
+pub(crate) use lock::Lock;
+pub(crate) use txn::Txn;
+pub(crate) use watch::Watch;
 
 /// Read, write and administer a stormy-haystack cluster
 #[derive(Debug, StructOpt)]
@@ -62,8 +70,8 @@ pub(crate) struct Options {
     /// Cluster name [default: haystack]
     #[structopt(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Timeout, such as 500ms or 2min; per operation for `load`, `dump`, `backup` and `restore` [default: 10s; with `--wait`, only for the
-    /// first response]
+    /// Timeout, such as 500ms or 2min; per operation for `load`, `dump`, `list`, `delete --prefix`, `backup` and `restore`
+    /// [default: 10s; with `--wait`, `watch` and `lock`, only for the first response]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = timeout), allow_hyphen_values = true)]
     pub(crate) timeout: Option<Duration>,
     /// Print JSON to standard output
@@ -83,10 +91,26 @@ pub(crate) enum Command {
     Get(Get),
     /// Set a key and print its new version
     Put(Put),
-    /// Delete a key; exit 1 if it does not exist
+    /// Delete a key, or all keys with a prefix; exit 1 if the key does not exist
     Delete(Delete),
     /// Compare and swap a key; exit 1 if the comparison fails
     Cas(Cas),
+    /// Add to a counter and print its new value
+    Incr(Incr),
+    /// Print the remaining time to live of a key, or `none`; exit 1 if it does not exist
+    Ttl(OneKey),
+    /// Set the time to live of a key; exit 1 if it does not exist
+    Expire(Expire),
+    /// Remove the time to live of a key; exit 1 if it does not exist
+    Persist(OneKey),
+    /// Run a transaction, read as JSON from standard input; exit 1 if a condition fails
+    Txn(Txn),
+    /// Print the keys that start with a prefix, in key order
+    List(List),
+    /// Print the changes of a key or prefix until interrupted
+    Watch(Watch),
+    /// Run a command while holding a lock
+    Lock(Lock),
     /// Show cluster health; exit 0 if ok, 1 if degraded, 5 if unavailable
     Status(Status),
     /// List the members known to one node
@@ -104,7 +128,7 @@ pub(crate) enum Command {
     /// Import records from a dump, TSV, CSV, JSON, or a Consul or etcd export
     Load(Load),
     /// Export all keys and values in a format that `load` reads
-    Dump(Plain),
+    Dump(Dump),
     /// Write all keys and values to a checksummed file, or verify such a file
     Backup(Backup),
     /// Fill a new, empty cluster from a backup; run it again to resume
@@ -148,74 +172,6 @@ pub(crate) enum Command {
 /// A command without arguments.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Plain {
-    #[structopt(flatten)]
-    options: Options,
-}
-
-/// Arguments of `get`.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Get {
-    /// Key; if it starts with `-`, put `--` before it
-    #[structopt(value_name = "KEY", parse(from_os_str))]
-    pub(crate) key: OsString,
-    /// Read from any replica, even a stale one; print the staleness to standard error
-    #[structopt(long)]
-    pub(crate) stale: bool,
-    #[structopt(flatten)]
-    options: Options,
-}
-
-/// Arguments of `put`.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Put {
-    /// Key; if it starts with `-`, put `--` before it
-    #[structopt(value_name = "KEY", parse(from_os_str))]
-    pub(crate) key: OsString,
-    /// Value, or `-` to read standard input; if it starts with `-`, put `--` before it
-    #[structopt(value_name = "VALUE", parse(from_os_str))]
-    pub(crate) value: OsString,
-    #[structopt(flatten)]
-    options: Options,
-}
-
-/// Arguments of `delete`.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Delete {
-    /// Key; if it starts with `-`, put `--` before it
-    #[structopt(value_name = "KEY", parse(from_os_str))]
-    pub(crate) key: OsString,
-    #[structopt(flatten)]
-    options: Options,
-}
-
-/// Arguments of `cas`.
-#[derive(Debug, StructOpt)]
-#[structopt(
-    usage = "haystackctl cas KEY (--absent | --expect VALUE | --version VERSION) NEW [OPTIONS]",
-    group = ArgGroup::with_name("expected").required(true)
-)]
-pub(crate) struct Cas {
-    /// Key; if it starts with `-`, put `--` before it
-    #[structopt(value_name = "KEY", parse(from_os_str))]
-    pub(crate) key: OsString,
-    /// Require that the key does not exist
-    #[structopt(long = "absent", group = "expected")]
-    _absent: bool,
-    /// Require this current value
-    #[structopt(
-        long,
-        value_name = "VALUE",
-        parse(from_os_str),
-        group = "expected",
-        allow_hyphen_values = true
-    )]
-    pub(crate) expect: Option<OsString>,
-    /// Require this current version, as printed by `put`, `cas` or `get --json`
-    #[structopt(long, value_name = "VERSION", parse(try_from_str = version), group = "expected")]
-    pub(crate) version: Option<Version>,
-    /// New value, or `-` to read standard input; if it starts with `-`, put `--` before it
-    #[structopt(value_name = "NEW", parse(from_os_str))]
-    pub(crate) new: OsString,
     #[structopt(flatten)]
     options: Options,
 }
@@ -327,7 +283,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, F
         return Ok(Asked::Text(concat!("haystackctl ", env!("CARGO_PKG_VERSION")).to_owned()));
     };
     let has_dash = args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"-"));
-    match Cli::from_iter_safe(args) {
+    match Cli::from_iter_safe(&args) {
         Ok(Cli { options, command }) => {
             let options = command.options().over(options);
             Ok(Asked::Command(Box::new(command), options))
@@ -338,12 +294,29 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, F
             ErrorKind::MissingArgumentOrSubcommand => {
                 Err(Failure::usage(format!("missing command\n\n{}", error.message)))
             }
+            ErrorKind::UnknownArgument if let Some(problem) = misplaced(&args, &error) => {
+                Err(Failure::usage(problem))
+            }
             ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument if has_dash => {
                 Err(Failure::usage(format!("{}\n{DASH_HINT}", near_miss(&error))))
             }
             _ => Err(Failure::usage(near_miss(&error))),
         },
     }
+}
+
+/// Explains two mistakes that clap reports as an unknown argument: a negative time to live, and a missing `--`.
+fn misplaced(args: &[OsString], error: &Error) -> Option<String> {
+    let word = error.info.as_ref()?.first()?;
+    if error.message.contains("haystackctl lock ") && !word.starts_with('-') {
+        return Some(format!(
+            "unexpected `{word}`: put `--` before the command, as in `haystackctl lock NAME -- {word}`"
+        ));
+    }
+    let is_negative =
+        word.strip_prefix('-').is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    let duration = args.iter().skip_while(|arg| *arg != "expire").nth(2)?.to_str()?;
+    ttl_ms(duration).err().filter(|_| is_negative && duration.starts_with(word))
 }
 
 /// clap's message, with what was probably meant where a word is unknown.
@@ -375,7 +348,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// What may be meant by what starts with a dash.
-const FLAGS: [&str; 31] = [
+const FLAGS: [&str; 35] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -407,14 +380,26 @@ const FLAGS: [&str; 31] = [
     "--header",
     "--no-header",
     "--verify",
+    "--ttl",
+    "--prefix",
+    "--resume",
+    "--no-wait",
 ];
 
 /// The names of the commands.
-const COMMANDS: [&str; 32] = [
+const COMMANDS: [&str; 40] = [
     "get",
     "put",
     "delete",
     "cas",
+    "incr",
+    "ttl",
+    "expire",
+    "persist",
+    "txn",
+    "list",
+    "watch",
+    "lock",
     "status",
     "members",
     "partitions",
@@ -464,7 +449,15 @@ impl Command {
             | Self::Partitions(Partitions { options, .. })
             | Self::Where(Where { options, .. })
             | Self::Events(Events { options, .. })
-            | Self::Dump(Plain { options })
+            | Self::Dump(Dump { options, .. })
+            | Self::Incr(Incr { options, .. })
+            | Self::Ttl(OneKey { options, .. })
+            | Self::Expire(Expire { options, .. })
+            | Self::Persist(OneKey { options, .. })
+            | Self::Txn(Txn { options })
+            | Self::List(List { options, .. })
+            | Self::Watch(Watch { options, .. })
+            | Self::Lock(Lock { options, .. })
             | Self::Wait(Wait { options, .. })
             | Self::Load(Load { options, .. })
             | Self::Backup(Backup { options, .. })
@@ -540,7 +533,7 @@ fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("invalid event number `{text}`: use a number listed by `events`, or 0"))
 }
 
-fn version(text: &str) -> Result<Version, String> {
+pub(crate) fn version(text: &str) -> Result<Version, String> {
     let parts = text.split_once('.').and_then(|(group, index)| {
         Some(Version { group: GroupId(group.parse().ok()?), index: LogIndex(index.parse().ok()?) })
     });

@@ -14,6 +14,11 @@ pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 
+/// A monotonic time that all processes of this host share.
+pub(crate) fn uptime() -> Duration {
+    Duration::try_from(rustix::time::clock_gettime(crate::platform::CLOCK)).unwrap_or_default()
+}
+
 /// A time limit, from its start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit {

@@ -7,30 +7,38 @@ mod coordinator;
 mod dump;
 mod each;
 mod events;
+mod expiring;
 mod found;
 mod get;
 mod init;
 mod key;
 mod load;
 mod locate;
+mod lock;
 mod members;
 mod meter;
 mod node;
 mod orders;
 mod partitions;
 mod plans;
+mod prefix;
 mod recover;
 mod restore;
 mod rolling;
 mod status;
+mod txn;
 mod until;
 mod upgrade;
 mod walk;
+mod watch;
 mod write;
+
+use haystack_wire::message::data::Expiry;
 
 use crate::cli::Command;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+pub(crate) use lock::run_if_helper;
 
 /// Does a command.
 ///
@@ -42,6 +50,14 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Put(asked) => write::put(asked, context),
         Command::Delete(asked) => write::delete(asked, context),
         Command::Cas(asked) => write::cas(asked, context),
+        Command::Incr(asked) => txn::incr(asked, context),
+        Command::Ttl(asked) => txn::ttl(asked, context),
+        Command::Expire(asked) => txn::expire(&asked.key, Expiry::After(asked.ttl), context),
+        Command::Persist(asked) => txn::expire(&asked.key, Expiry::Never, context),
+        Command::Txn(_) => txn::txn(context),
+        Command::List(asked) => prefix::list(asked, context),
+        Command::Watch(asked) => watch::watch(asked, context),
+        Command::Lock(asked) => lock::lock(asked, context),
         Command::Status(asked) => status::status(asked, context),
         Command::Members(_) => members::members(context),
         Command::Partitions(asked) => partitions::partitions(asked, context),
@@ -50,7 +66,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Events(asked) => events::events(asked, context),
         Command::Wait(_) => status::wait_ready(context),
         Command::Load(asked) => load::load(asked, context),
-        Command::Dump(_) => dump::dump(context),
+        Command::Dump(asked) => dump::dump(asked, context),
         Command::Backup(asked) => backup::backup(asked, context),
         Command::Restore(asked) => restore::restore(asked, context),
         Command::Drain(asked) => orders::drain(asked, context),

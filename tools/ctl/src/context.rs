@@ -1,12 +1,14 @@
 //! What all commands start from: whom to ask, as whom, and for how long.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use haystack_client::{Connection, DEFAULT_CLUSTER_NAME, Error, KeyRing, SendErrors, Timeouts};
+use haystack_client::{
+    BlockingClient, ClientError, Connection, DEFAULT_CLUSTER_NAME, Error, KeyRing, SendErrors, Timeouts,
+};
 
 use crate::cli::{Addresses, Options};
 use crate::failure::{Circumstance, Exit, Failure};
@@ -93,6 +95,24 @@ impl Context {
             .map_err(|error| self.failure(&error, false))
     }
 
+    /// Begins to connect a client for the operations of feature level 3.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub(crate) fn client(&self) -> Result<BlockingClient, Failure> {
+        BlockingClient::open(self.options(&self.addresses))
+            .map_err(|error| self.client_failure(&error, false))
+    }
+
+    /// Like [`failure`](Self::failure), for that client.
+    pub(crate) fn client_failure(&self, error: &ClientError, is_write: bool) -> Failure {
+        match error {
+            ClientError::Request(error) => self.failure(error, is_write),
+            ClientError::OtherCluster | ClientError::OtherPattern => Failure::usage(error.to_string()),
+            _ => Failure::new(Exit::Refused, format!("refused: {error}")),
+        }
+    }
+
     /// A client's error in words, and as an exit status.
     pub(crate) fn failure(&self, error: &Error, is_write: bool) -> Failure {
         let circumstance = Circumstance {
@@ -137,7 +157,27 @@ pub(crate) fn read_key_file(file: &Path) -> Result<(KeyRing, String), Failure> {
     Ok((keys, text))
 }
 
+/// Asks the operator to confirm `what`.
+///
+/// # Errors
+/// A usage failure if it is not confirmed, or there is no terminal to ask on.
+pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::usage(format!("{what}. Pass --yes to confirm")));
+    }
+    let mut error = io::stderr().lock();
+    let asked = write!(error, "haystackctl: {what}.\nType `yes` to continue: ").and_then(|()| error.flush());
+    drop(error);
+    let mut answer = String::new();
+    let read = asked.and_then(|()| io::stdin().lock().read_line(&mut answer));
+    match read {
+        Ok(_) if answer.trim() == "yes" => Ok(()),
+        Ok(_) => Err(Failure::usage("nothing was done: it was not confirmed")),
+        Err(error) => Err(Failure::usage(format!("nothing was done: cannot ask for confirmation: {error}"))),
+    }
+}
+
 /// Says something to people, on standard error. Not `eprintln!`, which would turn a closed one into a crash.
 pub(crate) fn say(text: &str) {
-    let _ = writeln!(std::io::stderr(), "haystackctl: {text}");
+    let _ = writeln!(io::stderr(), "haystackctl: {text}");
 }

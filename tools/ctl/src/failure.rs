@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 /// The exit statuses, for `--help`.
 pub(crate) const EXIT_STATUS: &str = "EXIT STATUS:
     0  success; `status`: ok
-    1  key not found, or comparison failed; `status`: degraded; `--wait`, `rolling-check`: not yet complete
+    1  key not found, comparison failed, or lock held; `status`: degraded; `--wait`, `rolling-check`: not yet complete
     2  invalid command line, invalid or unreadable input, or failed output
     3  refused: nothing was changed
     4  outcome unknown: the write or admin request may have been applied
@@ -93,6 +93,11 @@ impl Failure {
     /// The command line is of no use.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
+    }
+
+    /// The same failure, with `context` before its message.
+    pub(crate) fn prefixed(self, context: &str) -> Self {
+        Self { message: format!("{context}: {}", self.message), ..self }
     }
 
     /// A client's error.

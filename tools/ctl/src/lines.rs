@@ -3,7 +3,7 @@
 //! A line ends with a line feed, and is one of:
 //! - `key<TAB>value`: both are the bytes as they stand; the first TAB ends the key;
 //! - `key`: the value is empty;
-//! - a JSON object with `key` or `key_b64`, `value` or `value_b64`, and perhaps `version`, which is not looked at.
+//! - a JSON object with `key` or `key_b64`, `value` or `value_b64`, and perhaps `ttl_ms`. `version` is ignored.
 //!
 //! A line is taken for JSON if it starts with `{` and then, after blanks, a quotation mark, `}` or its end. Keys with a
 //! hash tag, `{user7}.name`, are therefore plain lines. Nothing is guessed: what looks like JSON and is none is a bad
@@ -20,8 +20,10 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STAN
 use bytes::Bytes;
 use haystack_client::Version;
 use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
+use haystack_wire::message::data::TTL_MAX_MS;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use serde_json::Number;
 
 /// Longest line, in bytes: the longest key and value with every byte as a JSON escape, and the words around them.
 pub(crate) const LINE_LIMIT: usize = 6 * (KEY_LIMIT + VALUE_LIMIT) + 1024;
@@ -42,6 +44,8 @@ pub(crate) struct Record {
     pub(crate) key: Bytes,
     /// The value.
     pub(crate) value: Bytes,
+    /// The remaining time to live, if the key expires.
+    pub(crate) ttl_ms: Option<u64>,
 }
 
 impl Record {
@@ -50,8 +54,15 @@ impl Record {
         match (key.len(), value.len()) {
             (bytes, _) if bytes > KEY_LIMIT => Err(BadLine::Key(bytes)),
             (_, bytes) if bytes > VALUE_LIMIT => Err(BadLine::Value(bytes)),
-            _ => Ok(Self { key, value }),
+            _ => Ok(Self { key, value, ttl_ms: None }),
         }
+    }
+
+    /// Sets the time to live from the text of a `ttl_ms` field, if there is one.
+    pub(crate) fn with_ttl(self, text: Option<impl ToString>) -> Result<Self, BadLine> {
+        let parse =
+            |text: String| text.parse().ok().filter(|ms| (1..=TTL_MAX_MS).contains(ms)).ok_or(BadLine::Ttl);
+        Ok(Self { ttl_ms: text.map(|text| parse(text.to_string())).transpose()?, ..self })
     }
 }
 
@@ -72,6 +83,8 @@ pub(crate) enum BadLine {
     Key(usize),
     /// The value is longer than any configuration allows.
     Value(usize),
+    /// The time to live is not a whole number in range.
+    Ttl,
     /// A problem specific to the input format.
     Other(String),
 }
@@ -90,6 +103,10 @@ impl fmt::Display for BadLine {
                 write!(f, "expected the JSON object {{\"key\": \"...\", \"value\": \"...\"}}: {problem}")
             }
             Self::Other(problem) => f.write_str(problem),
+            Self::Ttl => write!(
+                f,
+                "`ttl_ms` must be a whole number from 1 to {TTL_MAX_MS} (10 years); omit it for a key that does not expire"
+            ),
             Self::Base64(field) => write!(f, "`{field}` is not base64"),
             Self::Fields(plain, base64) => write!(f, "it must have either `{plain}` or `{base64}`"),
             Self::Key(bytes) => {
@@ -113,6 +130,7 @@ struct Fields<'a> {
     value: Option<Cow<'a, str>>,
     #[serde(borrow)]
     value_b64: Option<Cow<'a, str>>,
+    ttl_ms: Option<Number>,
     /// As `dump --json` writes it.
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
@@ -130,6 +148,8 @@ struct Written<'a> {
     value_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
 }
 
 /// Reads a line without its line feed. `None` if it is blank.
@@ -165,7 +185,8 @@ pub(crate) fn parse_json(line: &[u8]) -> Result<Record, BadLine> {
     Record::new(
         field(read.key, read.key_b64, "key", "key_b64")?,
         field(read.value, read.value_b64, "value", "value_b64")?,
-    )
+    )?
+    .with_ttl(read.ttl_ms)
 }
 
 /// Decodes the field called `name`.
@@ -194,10 +215,11 @@ pub(crate) fn looks_like_json(line: &[u8]) -> bool {
 }
 
 /// Appends a record's line, with its line feed. It is plain if that reads back as the same record, else JSON with the
-/// fields in base64 that a plain line could not hold.
-pub(crate) fn write(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
-    let start = out.len();
-    if fits_plain(key) && fits_plain(value) && !key.is_empty() && !key.starts_with(BYTE_ORDER_MARK) {
+/// fields in base64 that a plain line could not hold. A key that expires is always JSON.
+pub(crate) fn write(record: &Record, out: &mut Vec<u8>) {
+    let (key, value, start) = (&record.key[..], &record.value[..], out.len());
+    let has_plain_fields = fits_plain(key) && fits_plain(value) && record.ttl_ms.is_none();
+    if has_plain_fields && !key.is_empty() && !key.starts_with(BYTE_ORDER_MARK) {
         out.extend_from_slice(key);
         if !value.is_empty() {
             out.push(b'\t');
@@ -211,7 +233,24 @@ pub(crate) fn write(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
     }
     let plain_key = Some(key).filter(|key| fits_plain(key) && !looks_like_json(key));
     let plain_value = Some(value).filter(|value| fits_plain(value));
-    write_fields(key, plain_key, value, plain_value, None, out);
+    write_fields(record, plain_key, plain_value, None, out);
+}
+
+/// Appends a key's line: the key itself, or a JSON object if that would be ambiguous or has control characters.
+pub(crate) fn write_key(key: &[u8], out: &mut Vec<u8>) {
+    if fits_plain(key) && !is_blank(key) && !looks_like_json(key) {
+        out.extend_from_slice(key);
+    } else {
+        let object = match str::from_utf8(key) {
+            // JSON escapes only the control characters below the space.
+            Ok(text) if !text.contains(|c: char| c.is_control() && c > ' ') => {
+                serde_json::json!({ "key": text })
+            }
+            _ => serde_json::json!({ "key_b64": STANDARD.encode(key) }),
+        };
+        out.extend_from_slice(object.to_string().as_bytes());
+    }
+    out.push(b'\n');
 }
 
 /// Writes a dump that format detection cannot mistake for CSV or JSON.
@@ -227,9 +266,9 @@ pub(crate) struct DumpWriter {
 
 impl DumpWriter {
     /// Appends a record's line.
-    pub(crate) fn write(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
-        let start = out.len();
-        write(key, value, out);
+    pub(crate) fn write(&mut self, record: &Record, out: &mut Vec<u8>) {
+        let (Record { key, value, .. }, start) = (record, out.len());
+        write(record, out);
         if self.has_tab || looks_like_json(&out[start..]) {
             return;
         }
@@ -243,14 +282,13 @@ impl DumpWriter {
 }
 
 /// Appends a record's line as JSON, with text as text.
-pub(crate) fn write_json(key: &[u8], value: &[u8], version: Version, out: &mut Vec<u8>) {
-    write_fields(key, Some(key), value, Some(value), Some(version), out);
+pub(crate) fn write_json(record: &Record, version: Version, out: &mut Vec<u8>) {
+    write_fields(record, Some(&record.key), Some(&record.value), Some(version), out);
 }
 
 fn write_fields(
-    key: &[u8],
+    Record { key, value, ttl_ms }: &Record,
     plain_key: Option<&[u8]>,
-    value: &[u8],
     plain_value: Option<&[u8]>,
     version: Option<Version>,
     out: &mut Vec<u8>,
@@ -264,6 +302,7 @@ fn write_fields(
         value: value_text.as_deref(),
         value_b64: value_text.is_none().then(|| STANDARD.encode(value)),
         version: version.map(|version| version.to_string()),
+        ttl_ms: *ttl_ms,
     };
     // A vector takes everything, and none of these fields can fail.
     if serde_json::to_writer(&mut *out, &written).is_ok() {

@@ -11,6 +11,7 @@ mod context;
 mod failure;
 mod lines;
 mod output;
+mod platform;
 #[cfg(test)]
 #[allow(unreachable_pub, reason = "a library for the fuzz targets")]
 #[path = "../../../tests/fuzz/src/seeds.rs"]
@@ -22,9 +23,11 @@ use std::process::ExitCode;
 use cli::Asked;
 use context::{Context, say};
 use failure::{Exit, Failure};
-use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 fn main() -> ExitCode {
+    if let Some(exit) = commands::run_if_helper() {
+        return exit;
+    }
     disable_core_dumps();
     let (ended, json) = match cli::parse(std::env::args_os()) {
         Ok(Asked::Text(text)) => (output::line(&text).map(|()| Exit::Done), false),
@@ -43,11 +46,10 @@ fn main() -> ExitCode {
     ended.unwrap_or_else(|failure| tell(&failure, json)).into()
 }
 
-/// Keeps keys and data out of core dumps. `RLIMIT_CORE` cannot: the kernel ignores it when dumps are piped to a
-/// program such as systemd-coredump (core(5)).
+/// Keeps keys and data out of core dumps.
 fn disable_core_dumps() {
     if std::env::var_os("HAYSTACK_DUMPABLE").is_none_or(|value| value != "1")
-        && let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        && let Err(error) = platform::disable_core_dumps()
     {
         say(&format!("cannot disable core dumps: {error}"));
     }

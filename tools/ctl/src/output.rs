@@ -91,6 +91,11 @@ pub(crate) fn stored(found: Option<&Versioned>) -> Value {
     })
 }
 
+/// A time to live, as JSON and files have it.
+pub(crate) fn millis(ttl: Option<Duration>) -> Option<u64> {
+    ttl.map(|ttl| ttl.as_millis() as u64)
+}
+
 /// Bytes for people, in a sentence: quoted, and cut if they are many.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     const MOST: usize = 60;

@@ -17,7 +17,7 @@ const RECORDS_AT: usize = 73;
 const TRAILER_AT: usize = 131;
 
 fn record(key: &[u8], value: &[u8]) -> Record {
-    Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) }
+    Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value), ttl_ms: None }
 }
 
 fn golden_records() -> Vec<Record> {
@@ -31,7 +31,7 @@ fn ranges(partitions: u32) -> Vec<SlotRange> {
 fn write(records: &[Record], scanned: Vec<SlotRange>) -> io::Result<(Vec<u8>, Summary)> {
     let mut file = Vec::new();
     let mut writer = Writer::new(&mut file, GOLDEN_HEADER)?;
-    records.iter().try_for_each(|record| writer.add(&record.key, &record.value))?;
+    records.iter().try_for_each(|record| writer.add(record))?;
     let summary = writer.finish(scanned)?;
     Ok((file, summary))
 }
@@ -49,6 +49,19 @@ fn the_golden_file_is_written_and_read() {
     assert_eq!(file, GOLDEN);
     assert_eq!(summary.totals, Totals { records: 3, bytes: 18 });
     assert_eq!(read(GOLDEN).unwrap(), (golden_records(), summary));
+}
+
+#[test]
+fn the_golden_file_with_expiry_is_written_and_read() {
+    let golden = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1-expiry");
+    let with = |ttl_ms| [Record { ttl_ms: Some(ttl_ms), ..record(b"lease", b"n1") }, record(b"key", b"")];
+    let (file, summary) = write(&with(1), ranges(1)).unwrap();
+    assert_eq!(file, golden);
+    assert_eq!(read(golden).unwrap(), (with(1).to_vec(), summary));
+    for ttl_ms in [0, TTL_MAX_MS + 1] {
+        let (file, _) = write(&with(ttl_ms), ranges(1)).unwrap();
+        assert!(matches!(read(&file), Err(Defect::Damaged(_, "a record is invalid"))));
+    }
 }
 
 #[test]
@@ -92,7 +105,7 @@ fn missing_repeated_and_trailing_blocks_are_detected() {
 fn extensions_of_a_newer_release_are_refused_by_name() {
     assert!(defect_with(MAGIC.len(), 2).contains("newer release (format version 2)"));
     assert!(defect_with(RECORDS_AT, 9).contains("newer release (block type 9)"));
-    assert!(defect_with(RECORDS_AT + 5, 1).contains("newer release (record flags 1)"));
+    assert!(defect_with(RECORDS_AT + 5, 2).contains("newer release (record flags 2)"));
 }
 
 #[test]

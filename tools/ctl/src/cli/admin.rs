@@ -238,7 +238,8 @@ pub(crate) struct Upgrade {
 /// Complete an upgrade of the cluster
 #[derive(Debug, StructOpt)]
 enum UpgradeCommand {
-    /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards
+    /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards. Level 2
+    /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks
     Finalize(Plain),
 }
 

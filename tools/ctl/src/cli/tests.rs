@@ -201,6 +201,69 @@ fn the_commands_that_administrators_are_told_exist() {
 }
 
 #[test]
+fn a_time_to_live_needs_a_unit_and_is_in_range() {
+    for (text, ms) in
+        [("1ms", 1), ("1.5ms", 2), ("0.1s", 100), ("1m30s", 90_000), ("3653d", 3653 * 86_400_000)]
+    {
+        assert_eq!(ttl_ms(text), Ok(ms), "{text}");
+    }
+    for (text, problem) in [
+        ("30", "needs a unit, as in 30s"),
+        ("0", "zero"),
+        ("0s", "zero"),
+        ("-5s", "negative"),
+        ("-5", "negative"),
+        ("999us", "too short"),
+        ("3654d", "too long"),
+        ("99999999999999999999d", "1ms to 10 years"),
+        ("soon", "1ms to 10 years"),
+    ] {
+        for command in ["put k v --ttl T", "cas k --absent v --ttl T", "expire k T", "lock k --ttl T -- true"]
+        {
+            let message = refusal(&format!("haystackctl {}", command.replace('T', text))).message;
+            assert!(message.contains(problem), "{command} {text}: {message}");
+        }
+    }
+}
+
+#[test]
+fn an_increment_may_be_negative() {
+    for (line, by) in
+        [("k", 1), ("k -5", -5), ("k -5 --json", -5), ("--timeout 1 k -1", -1), ("-- k -5", -5), ("k +2", 2)]
+    {
+        let (Command::Incr(incr), _) = asked(&format!("haystackctl incr {line}")) else { panic!("no incr") };
+        assert_eq!((incr.key, incr.by), ("k".into(), by), "{line}");
+    }
+    for amount in ["1.5", "-1.5", "9223372036854775808"] {
+        assert!(
+            refusal(&format!("haystackctl incr k {amount}")).message.contains("whole number"),
+            "{amount}"
+        );
+    }
+    assert!(refusal("haystackctl incr k -5 --jsno").message.contains("--jsno"));
+}
+
+#[test]
+fn a_key_and_a_prefix_exclude_each_other_and_a_locked_command_keeps_its_options() {
+    for line in [
+        "delete",
+        "delete k --prefix p",
+        "watch",
+        "watch k --prefix p",
+        "lock k",
+        "lock k --ttl 10ms -- true",
+    ] {
+        assert_eq!(refusal(&format!("haystackctl {line}")).exit, Exit::Usage, "{line}");
+    }
+    assert!(refusal("haystackctl lock k sleep 1").message.contains("put `--` before the command"));
+    let (Command::Lock(lock), options) = asked("haystackctl lock k --ttl 2s -- ls -h --json -- x") else {
+        panic!("no lock")
+    };
+    assert_eq!((lock.ttl, options.json), (Duration::from_secs(2), false));
+    assert_eq!(lock.command, ["ls", "-h", "--json", "--", "x"]);
+}
+
+#[test]
 fn a_wrong_number_is_told_with_what_is_right() {
     let events = refusal("haystackctl events --from x");
     assert!(events.message.contains("invalid event number `x`"), "{}", events.message);

@@ -107,7 +107,7 @@ fn copy(
         if interrupted.load(Ordering::Relaxed) {
             return Err(Failure::new(Exit::No, "interrupted"));
         }
-        page.pairs.iter().try_for_each(|pair| writer.add(&pair.key, &pair.value)).map_err(cannot_write)?;
+        page.records.iter().try_for_each(|(record, _)| writer.add(record)).map_err(cannot_write)?;
         scanned.extend((!page.more).then_some(slots));
         meter.show(|| format!("backed up {} so far", describe(writer.totals())));
     }

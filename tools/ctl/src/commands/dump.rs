@@ -1,23 +1,29 @@
 //! `dump`: writes all keys and values as `load` reads them.
 //!
-//! Partition after partition, and within one in the order of keys.
+//! Partition after partition, and within one in the order of keys. With a prefix, all in the order of keys.
 
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::os::unix::ffi::OsStrExt as _;
 
-use haystack_client::{Error, SlotRange};
+use haystack_client::{Error, SlotRange, Version};
 use indicatif::ProgressBar;
 
-use super::walk::{Order, Pages, Walk, slots_of};
+use super::walk::{Order, Pages, Walk, record, slots_of};
+use crate::cli::Dump;
 use crate::clock::now;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::{lines, output};
+use crate::lines::{self, DumpWriter, Record};
+use crate::output;
 
 /// Writes all keys and values.
 ///
 /// # Errors
 /// If a page cannot be read in time, or standard output cannot be written.
-pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
+pub(crate) fn dump(asked: &Dump, context: &Context) -> Result<Exit, Failure> {
+    if let Some(prefix) = &asked.prefix {
+        return dump_prefix(prefix.as_bytes(), context);
+    }
     let start = now();
     let mut connection = context.open()?;
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
@@ -39,16 +45,14 @@ pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
         bar.finish_and_clear();
     }
     let seconds = (now() - start).as_secs_f64();
-    let done = format!("{} keys ({} bytes of keys and values)", tally.keys, tally.bytes);
+    let done = tally.text();
     match ended {
         Ok(()) => {
             say(&format!("dumped {done} from {} partitions in {seconds:.2} s", tally.parts));
             Ok(Exit::Done)
         }
         Err(Ended::PipeClosed) => Ok(Exit::Done),
-        Err(Ended::Output(error)) => {
-            Err(Failure::usage(format!("the dump is NOT complete: {}", output::cannot_write(&error).message)))
-        }
+        Err(Ended::Output(error)) => unwritable(error),
         Err(Ended::Cluster(SlotRange { first, last }, error)) => {
             let mut failure = context.failure(&error, false);
             failure.message = format!(
@@ -57,6 +61,40 @@ pub(crate) fn dump(context: &Context) -> Result<Exit, Failure> {
             );
             Err(failure)
         }
+    }
+}
+
+fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
+    let start = now();
+    let (mut out, mut line) = (BufWriter::new(io::stdout().lock()), Vec::new());
+    let (mut writer, mut tally) = (DumpWriter::default(), Tally::default());
+    for entry in context.client()?.list(prefix) {
+        let entry = entry.map_err(|error| {
+            let stopped = format!("the dump is NOT complete: it stopped after {}", tally.text());
+            context.client_failure(&error, false).prefixed(&stopped)
+        })?;
+        let record = record(entry.key, entry.value, output::millis(entry.ttl));
+        line.clear();
+        write_record(&record, entry.version, context.json, &mut writer, &mut line);
+        if let Err(error) = out.write_all(&line) {
+            return unwritable(error);
+        }
+        tally.add(&record);
+    }
+    out.flush().map_or_else(unwritable, |()| {
+        say(&format!("dumped {} in {:.2} s", tally.text(), (now() - start).as_secs_f64()));
+        Ok(Exit::Done)
+    })
+}
+
+fn write_record(record: &Record, version: Version, json: bool, writer: &mut DumpWriter, out: &mut Vec<u8>) {
+    if json { lines::write_json(record, version, out) } else { writer.write(record, out) }
+}
+
+fn unwritable(error: io::Error) -> Result<Exit, Failure> {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Ok(Exit::Done),
+        _ => Err(output::cannot_write(&error).prefixed("the dump is NOT complete")),
     }
 }
 
@@ -74,6 +112,17 @@ struct Tally {
     keys: u64,
     /// Bytes of keys and values.
     bytes: u64,
+}
+
+impl Tally {
+    const fn add(&mut self, record: &Record) {
+        self.keys += 1;
+        self.bytes += (record.key.len() + record.value.len()) as u64;
+    }
+
+    fn text(&self) -> String {
+        format!("{} keys ({} bytes of keys and values)", self.keys, self.bytes)
+    }
 }
 
 /// Why a dump ended early.
@@ -103,20 +152,15 @@ fn write_all(
     mut progress: impl FnMut(&Tally),
 ) -> Result<(), Ended> {
     let mut text = Vec::new();
-    let mut writer = lines::DumpWriter::default();
+    let mut writer = DumpWriter::default();
     let mut walk = Walk::new(parts, Order::Sequential);
     while let Some((_, page)) = walk.next(pages).map_err(|(slots, error)| Ended::Cluster(slots, error))? {
         text.clear();
-        for pair in &page.pairs {
-            if json {
-                lines::write_json(&pair.key, &pair.value, pair.version, &mut text);
-            } else {
-                writer.write(&pair.key, &pair.value, &mut text);
-            }
-            tally.bytes += (pair.key.len() + pair.value.len()) as u64;
+        for (record, version) in &page.records {
+            write_record(record, *version, json, &mut writer, &mut text);
+            tally.add(record);
         }
         out.write_all(&text)?;
-        tally.keys += page.pairs.len() as u64;
         tally.parts += usize::from(!page.more);
         progress(tally);
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use haystack_client::{AdminTarget, Connection, Error, NodeId, Status};
 use haystack_wire::message::admin::EventRecord;
-use signal_hook::consts::SIGINT;
+use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
 use crate::cli::Events;
@@ -24,8 +24,6 @@ pub(crate) use show::time;
 const PERIOD: Duration = Duration::from_millis(200);
 /// How long the daemon that is followed, or another in its place, may take for an answer (judgement: many round trips).
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Exit status of a program that Ctrl-C ended, by the custom of shells.
-const INTERRUPTED: i32 = 130;
 
 /// Shows what happened, and goes on if that is asked for.
 ///
@@ -55,11 +53,25 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
 /// # Errors
 /// If signals cannot be caught.
 pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
+    on_signals(&[SIGINT])
+}
+
+/// The same for Ctrl-C and SIGTERM.
+///
+/// # Errors
+/// As [`on_interrupt`].
+pub(crate) fn on_interrupt_or_termination() -> Result<Arc<AtomicBool>, Failure> {
+    on_signals(&[SIGINT, SIGTERM])
+}
+
+fn on_signals(signals: &[i32]) -> Result<Arc<AtomicBool>, Failure> {
     let stop = Arc::new(AtomicBool::new(false));
-    let second = flag::register_conditional_shutdown(SIGINT, INTERRUPTED, Arc::clone(&stop));
-    second
-        .and_then(|_| flag::register(SIGINT, Arc::clone(&stop)))
-        .map_err(|error| Failure::usage(format!("cannot install the Ctrl-C handler: {error}")))?;
+    for &signal in signals {
+        // Shells report this status for a program that the signal ended.
+        flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&stop))
+            .and_then(|_| flag::register(signal, Arc::clone(&stop)))
+            .map_err(|error| Failure::usage(format!("cannot install the Ctrl-C handler: {error}")))?;
+    }
     Ok(stop)
 }
 

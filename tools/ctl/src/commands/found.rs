@@ -1,7 +1,6 @@
 //! `found --abandon-old-data`: after all daemons of a cluster in memory mode were lost at once, the new processes find in their life
 //! files that they belonged to a cluster, and wait for it. This tells every one of them to give it up.
 
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use serde_json::{Value, json};
 use super::each::ask_each;
 use crate::cli::Found;
 use crate::clock::Limit;
-use crate::context::{Context, say};
+use crate::context::{self, Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
@@ -162,19 +161,7 @@ fn confirm(yes: bool, addresses: &[String]) -> Result<(), Failure> {
         "this permanently discards the previous cluster of the daemons at {}, and all its data",
         addresses.join(", ")
     );
-    if !io::stdin().is_terminal() {
-        return Err(Failure::usage(format!("{what}. Pass --yes to confirm")));
-    }
-    let mut error = io::stderr().lock();
-    let asked = write!(error, "haystackctl: {what}.\nType `yes` to continue: ").and_then(|()| error.flush());
-    drop(error);
-    let mut answer = String::new();
-    let read = asked.and_then(|()| io::stdin().lock().read_line(&mut answer));
-    match read {
-        Ok(_) if answer.trim() == "yes" => Ok(()),
-        Ok(_) => Err(Failure::usage("nothing was done: it was not confirmed")),
-        Err(error) => Err(Failure::usage(format!("nothing was done: cannot ask for confirmation: {error}"))),
-    }
+    context::confirm(&what)
 }
 
 /// A daemon that was not told leaves more undone than one that refused, which knows of a living cluster.
@@ -205,6 +192,8 @@ fn shape(answers: &[(&String, &Said)], exit: Exit) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{self, IsTerminal as _};
+
     use super::*;
 
     #[test]

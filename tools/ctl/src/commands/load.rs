@@ -6,6 +6,7 @@ mod engine;
 mod flight;
 mod input;
 mod json;
+mod pipe;
 mod progress;
 mod report;
 mod source;
@@ -14,7 +15,7 @@ mod table;
 use std::fs::File;
 use std::io::{self, Read};
 
-use haystack_client::Connection;
+use haystack_client::{ClientError, Connection, Error, Refusal};
 
 use crate::cli::Load;
 use crate::context::{Context, say};
@@ -23,6 +24,7 @@ use crate::output;
 use detect::Parser;
 pub(super) use engine::{Engine, Watcher};
 pub(super) use input::{Batch, Content, Line};
+pub(super) use pipe::ConnectionPipe;
 use progress::Progress;
 pub(super) use report::Report;
 
@@ -59,13 +61,18 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     }
     let size = size.filter(|_| !source.is_decoded);
     let mut progress = Progress::new(size);
-    let mut report =
-        Engine::new(&mut connection, input::start(source.reader, source.parser), &mut progress).run();
+    let mut pipe = ConnectionPipe::new(&mut connection);
+    let mut report = Engine::new(&mut pipe, input::start(source.reader, source.parser), &mut progress).run();
     if let (Parser::Lines { syntax, .. }, Some(_)) = (source.parser, size) {
         report.resume_format = Some(syntax.name());
     }
     progress.finish();
-    let stop = report.stop.as_ref().map(|stop| context.failure(&stop.error, true));
+    let stop = report.stop.as_ref().map(|stop| match &stop.error {
+        Error::Refused(Refusal::Malformed) => {
+            context.client_failure(&ClientError::FeatureLevel, true).prefixed("the record has a time to live")
+        }
+        error => context.failure(error, true),
+    });
     let exit = report.exit(stop.as_ref());
     say(&report.text(stop.as_ref(), &name));
     if context.json {

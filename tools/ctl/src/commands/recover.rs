@@ -66,7 +66,7 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
         return Err(Failure::new(Exit::Refused, format!("{what}: there is nothing to recover")));
     }
     if asked.apply || context.json {
-        durable_warning(&view, &lost).iter().for_each(|warning| say(warning));
+        warnings(&view, &lost).for_each(|warning| say(&warning));
     }
     if !asked.apply {
         if context.json {
@@ -208,6 +208,14 @@ fn silent(view: &View, group: &GroupStatus) -> Vec<String> {
     silent.map(called).collect()
 }
 
+fn warnings(view: &View, lost: &[Lost<'_>]) -> impl Iterator<Item = String> {
+    // The level that one node knows may be outdated while the directory has no majority.
+    let has_partition = lost.iter().any(|lost| lost.group.group != GroupId::DIRECTORY);
+    let transactions = "warning: after a recovery, transactions across partitions that were in flight may be applied in \
+                        part. Check any invariants that span keys";
+    durable_warning(view, lost).into_iter().chain(has_partition.then(|| transactions.to_owned()))
+}
+
 /// The warning about missing nodes that have their replicas on disk, if there are any.
 fn durable_warning(view: &View, lost: &[Lost<'_>]) -> Option<String> {
     let absent = lost.iter().flat_map(|lost| &lost.group.replicas).filter(|replica| replica.report.is_none());
@@ -240,7 +248,7 @@ fn explain(view: &View, lost: &[Lost<'_>], asked: Option<GroupId>) {
         "Missing replicas: {missing}.{memory} If any are only disconnected or paused, bring them back first: with a \
          majority, no recovery is needed"
     ));
-    durable_warning(view, lost).iter().for_each(|warning| say(warning));
+    warnings(view, lost).for_each(|warning| say(&warning));
     let which = asked.map_or(String::new(), |group| match group {
         GroupId::DIRECTORY => " directory".to_owned(),
         group => format!(" {group}"),

@@ -63,7 +63,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
             .map_err(|failure| if target.release() { not_begun(failure) } else { unfinished(failure) }),
     }?;
     target.write(&source, &summary).map_err(unfinished)?;
-    target.end(summary.totals.records).map_err(unfinished)?;
+    target.end(summary.totals.records, sizes.expiring).map_err(unfinished)?;
 
     let elapsed = now() - start;
     say(&format!("restored {} from {name} in {:.2} s", describe(summary.totals), elapsed.as_secs_f64()));

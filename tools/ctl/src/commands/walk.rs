@@ -6,10 +6,26 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use haystack_client::{Connection, Error, Page, PartitionMap, SlotRange, Usage};
+use haystack_client::core::data::{Answer, Request};
+use haystack_client::{Connection, Error, PartitionMap, Refusal, SlotRange, Usage, Version};
+use haystack_wire::message::data::{Listed, Query, Response, TTL_MAX_MS};
+
+use crate::lines::Record;
 
 /// Bytes of keys and values of a page, about: 256 KiB, a few milliseconds of a daemon's time.
 const PAGE_BYTES: u32 = 256 * 1024;
+
+/// Keys of one partition, in order.
+pub(super) struct Page {
+    pub(super) records: Vec<(Record, Version)>,
+    /// Whether more may follow.
+    pub(super) more: bool,
+}
+
+/// A stored key as a record that can be loaded again.
+pub(super) fn record(key: Bytes, value: Bytes, ttl_ms: Option<u64>) -> Record {
+    Record { key, value, ttl_ms: ttl_ms.map(|ms| ms.clamp(1, TTL_MAX_MS)) }
+}
 
 /// What is read: a cluster, or a test.
 pub(super) trait Pages {
@@ -21,7 +37,33 @@ pub(super) trait Pages {
 
 impl Pages for Connection {
     fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error> {
-        self.scan(slots, after, PAGE_BYTES)
+        let list = Query::List {
+            slots,
+            prefix: Bytes::new(),
+            after: after.clone(),
+            limit: PAGE_BYTES,
+            values: true,
+        };
+        self.submit_data(Request::Query(list))?;
+        let outcome = loop {
+            if let Some(completion) = self.data_completion(self.timeout())? {
+                break completion.outcome;
+            }
+        };
+        match outcome {
+            Ok(Answer::Response(Response::Page { entries, more, .. })) => {
+                let convert = |Listed { key, item }| (record(key, item.value, item.ttl_ms), item.version);
+                Ok(Page { records: entries.into_iter().map(convert).collect(), more })
+            }
+            // Below feature level 3 no key expires. Every page asks again, since the level may be raised meanwhile.
+            Err(Error::Refused(Refusal::Malformed)) => self.scan(slots, after, PAGE_BYTES).map(|page| {
+                let records =
+                    page.pairs.into_iter().map(|pair| (record(pair.key, pair.value, None), pair.version));
+                Page { records: records.collect(), more: page.more }
+            }),
+            Ok(other) => Err(Error::Protocol(format!("{other:?}"))),
+            Err(error) => Err(error),
+        }
     }
 
     fn partitions(&mut self) -> Result<Vec<SlotRange>, Error> {
@@ -77,7 +119,7 @@ impl Walk {
             };
             if page.more {
                 // Without a pair the same page would be asked for for ever, and to stop here would leave the rest out.
-                let last = page.pairs.last().ok_or_else(|| failed(empty_page()))?;
+                let (last, _) = page.records.last().ok_or_else(|| failed(empty_page()))?;
                 // A copy, or the key would keep its whole page in memory.
                 let rest = (slots, Some(Bytes::copy_from_slice(&last.key)));
                 match self.order {

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::{
-    Answer, Connection, Effect, Error, Expect, Operation, Refusal, Resolved, Ticket, Version, Versioned,
-    Write,
+    Answer, BlockingClient, ClientError, Connection, Effect, Error, Expect, OpResult, Operation, Refusal,
+    Resolution, Resolved, Ticket, TxnOutcome, Version, Versioned, Write,
 };
 use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::Transaction;
 use serde_json::{Value, json};
 
+use super::{expiring, prefix};
 use crate::cli::{Cas, Delete, Put};
 use crate::clock::Limit;
 use crate::context::{Context, say};
@@ -26,7 +28,7 @@ use crate::output;
 pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
     let key = Bytes::copy_from_slice(asked.key.as_bytes());
     let value = argument(&asked.value)?;
-    let (at, _) = write(Write::Put { key: key.clone(), value }, context)?;
+    let (at, _) = write(Write::Put { key: key.clone(), value }, asked.ttl, context)?;
     if context.json {
         let mut object = output::about(&key);
         object.insert("version".into(), at.to_string().into());
@@ -42,8 +44,11 @@ pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
 /// # Errors
 /// If it is not known to be removed, or to have been absent.
 pub(crate) fn delete(asked: &Delete, context: &Context) -> Result<Exit, Failure> {
-    let key = Bytes::copy_from_slice(asked.key.as_bytes());
-    let (at, effect) = write(Write::Delete { key: key.clone() }, context)?;
+    if let Some(prefix) = &asked.prefix {
+        return prefix::delete(prefix.as_bytes(), asked.yes, context);
+    }
+    let key = Bytes::copy_from_slice(asked.key.as_deref().unwrap_or_default().as_bytes());
+    let (at, effect) = write(Write::Delete { key: key.clone() }, None, context)?;
     let Effect::Deleted { previous } = effect else { return Err(out_of_turn()) };
     if context.json {
         output::json(&deleted(&key, at, previous)).map_err(applied(at))?;
@@ -65,7 +70,7 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
         (None, None) => Expect::Absent,
     };
     let value = argument(&asked.new)?;
-    let (at, effect) = write(Write::Cas { key: key.clone(), expect, value }, context)?;
+    let (at, effect) = write(Write::Cas { key: key.clone(), expect, value }, asked.ttl, context)?;
     match effect {
         Effect::Written if context.json => output::json(&swapped(&key, at)).map_err(applied(at))?,
         Effect::Written => output::line(&at.to_string()).map_err(applied(at))?,
@@ -123,7 +128,7 @@ fn found_instead(key: &[u8], actual: Option<&Versioned>) -> String {
     }
 }
 
-fn out_of_turn() -> Failure {
+pub(super) fn out_of_turn() -> Failure {
     Failure::new(Exit::Unknown, "unexpected response; check that haystackd and haystackctl versions match")
 }
 
@@ -147,16 +152,37 @@ fn argument(value: &OsStr) -> Result<Bytes, Failure> {
     Ok(bytes.into())
 }
 
-/// Does a write within the time limit.
-fn write(write: Write, context: &Context) -> Result<(Version, Effect), Failure> {
-    let mut connection = context.open()?;
-    settle(&mut connection, &write, context.timeout).map_err(|unsettled| match unsettled {
+/// Does a write within the time limit. Without a time to live, it works at every feature level.
+fn write(write: Write, ttl_ms: Option<u64>, context: &Context) -> Result<(Version, Effect), Failure> {
+    let Some(ttl_ms) = ttl_ms else {
+        return settle(&mut context.open()?, &write, context.timeout).map_err(|why| failure(why, context));
+    };
+    let outcome = execute(expiring::transaction(write, ttl_ms), context)?;
+    let found = outcome.results.first().and_then(OpResult::record);
+    let actual = found.map(|found| Versioned { value: found.value.clone(), version: found.version });
+    Ok((outcome.at, if outcome.succeeded { Effect::Written } else { Effect::Mismatch { actual } }))
+}
+
+/// Runs a transaction within the time limit.
+///
+/// # Errors
+/// If it is refused, or is not known to have run.
+pub(super) fn execute(transaction: Transaction, context: &Context) -> Result<TxnOutcome, Failure> {
+    let settled = settle(&mut context.client()?, &transaction, context.timeout);
+    settled.map_err(|why| failure(why, context))?.map_err(|error| context.client_failure(&error, true))
+}
+
+fn failure(unsettled: Unsettled, context: &Context) -> Failure {
+    match unsettled {
         Unsettled::Error(error) => context.failure(&error, true),
         Unsettled::GivenUp(ticket) => Failure {
             ticket: Some(ticket),
             ..Failure::new(
                 Exit::Unreachable,
-                format!("the write was not applied within {:?} and never will be; try again", context.timeout),
+                format!(
+                    "the write was not applied within {:?} and never will be; try again",
+                    context.timeout
+                ),
             )
         },
         Unsettled::Expired(ticket) => Failure {
@@ -170,18 +196,62 @@ fn write(write: Write, context: &Context) -> Result<(Version, Effect), Failure> 
                 ),
             )
         },
-    })
+    }
 }
 
 /// What writes are settled with: a connection, or a test.
 trait Writer {
+    type Write;
+    /// A final answer.
+    type Done;
     /// Does a write, once.
-    fn write(&mut self, write: &Write, limit: Duration) -> Result<(Version, Effect), Error>;
+    fn write(&mut self, write: &Self::Write, limit: Duration) -> Result<Self::Done, Error>;
     /// Settles one of unknown outcome.
-    fn resolve(&mut self, ticket: &Ticket, limit: Duration) -> Result<Resolved, Error>;
+    fn resolve(&mut self, ticket: &Ticket, limit: Duration) -> Result<Settled<Self::Done>, Error>;
+}
+
+/// What became of a write of unknown outcome.
+enum Settled<T> {
+    Applied(T),
+    NeverApplies,
+    Expired,
+}
+
+impl From<Resolved> for Settled<(Version, Effect)> {
+    fn from(resolved: Resolved) -> Self {
+        match resolved {
+            Resolved::Applied { at, effect } => Self::Applied((at, effect)),
+            Resolved::NeverApplies => Self::NeverApplies,
+            Resolved::Expired => Self::Expired,
+        }
+    }
+}
+
+impl Writer for BlockingClient {
+    type Write = Transaction;
+    type Done = Result<TxnOutcome, ClientError>;
+
+    fn write(&mut self, write: &Transaction, limit: Duration) -> Result<Self::Done, Error> {
+        match self.with_timeout(limit).txn(write.clone().into()) {
+            Err(ClientError::Request(error)) => Err(error),
+            done => Ok(done),
+        }
+    }
+
+    fn resolve(&mut self, ticket: &Ticket, limit: Duration) -> Result<Settled<Self::Done>, Error> {
+        match Self::resolve(&self.with_timeout(limit), ticket) {
+            Ok(Resolution::Applied(outcome)) => Ok(Settled::Applied(Ok(outcome))),
+            Ok(Resolution::NeverApplies) => Ok(Settled::NeverApplies),
+            Ok(Resolution::Expired) => Ok(Settled::Expired),
+            _ => Err(Error::Unknown(ticket.clone())),
+        }
+    }
 }
 
 impl Writer for Connection {
+    type Write = Write;
+    type Done = (Version, Effect);
+
     fn write(&mut self, write: &Write, limit: Duration) -> Result<(Version, Effect), Error> {
         self.set_timeout(limit);
         match self.call(Operation::Write(write.clone()))? {
@@ -190,9 +260,9 @@ impl Writer for Connection {
         }
     }
 
-    fn resolve(&mut self, ticket: &Ticket, limit: Duration) -> Result<Resolved, Error> {
+    fn resolve(&mut self, ticket: &Ticket, limit: Duration) -> Result<Settled<Self::Done>, Error> {
         self.set_timeout(limit);
-        Self::resolve(self, ticket)
+        Self::resolve(self, ticket).map(Settled::from)
     }
 }
 
@@ -214,22 +284,18 @@ const TRY_LEAST: Duration = Duration::from_millis(50);
 
 /// Does a write; where the outcome is unknown, asks what became of it. What surely was not and will not be applied, is
 /// tried again while there is time.
-fn settle(
-    writer: &mut impl Writer,
-    write: &Write,
-    timeout: Duration,
-) -> Result<(Version, Effect), Unsettled> {
+fn settle<W: Writer>(writer: &mut W, write: &W::Write, timeout: Duration) -> Result<W::Done, Unsettled> {
     let limit = Limit::of(timeout);
     loop {
         match writer.write(write, limit.left().mul_f64(WRITE_SHARE)) {
             Ok(done) => return Ok(done),
             Err(Error::Unknown(ticket)) => match writer.resolve(&ticket, limit.left()) {
-                Ok(Resolved::Applied { at, effect }) => return Ok((at, effect)),
-                Ok(Resolved::NeverApplies) if limit.left() < TRY_LEAST => {
+                Ok(Settled::Applied(done)) => return Ok(done),
+                Ok(Settled::NeverApplies) if limit.left() < TRY_LEAST => {
                     return Err(Unsettled::GivenUp(ticket));
                 }
-                Ok(Resolved::NeverApplies) => {}
-                Ok(Resolved::Expired) => return Err(Unsettled::Expired(ticket)),
+                Ok(Settled::NeverApplies) => {}
+                Ok(Settled::Expired) => return Err(Unsettled::Expired(ticket)),
                 // What kept it from being settled matters less than that it is unknown.
                 Err(_) => return Err(Unsettled::Error(Error::Unknown(ticket))),
             },

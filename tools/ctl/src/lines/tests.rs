@@ -8,7 +8,7 @@ use crate::seeds;
 mod target;
 
 fn record(key: &[u8], value: &[u8]) -> Record {
-    Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) }
+    Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value), ttl_ms: None }
 }
 
 fn loaded(text: &[u8]) -> Vec<Result<Option<Record>, BadLine>> {
@@ -30,7 +30,7 @@ fn good(text: &[u8]) -> Vec<Record> {
 
 fn dumped(key: &[u8], value: &[u8]) -> String {
     let mut out = Vec::new();
-    write(key, value, &mut out);
+    write(&record(key, value), &mut out);
     String::from_utf8(out).unwrap()
 }
 
@@ -134,9 +134,39 @@ fn json_lines_of_a_dump_have_the_documented_shape() {
     use haystack_client::{GroupId, LogIndex};
     let at = Version { group: GroupId(3), index: LogIndex(17) };
     let mut out = Vec::new();
-    write_json(b"a\tb", b"\xff", at, &mut out);
+    write_json(&record(b"a\tb", b"\xff"), at, &mut out);
     assert_eq!(out, b"{\"key\":\"a\\tb\",\"value_b64\":\"/w==\",\"version\":\"3.17\"}\n");
     assert_eq!(good(&out), [record(b"a\tb", b"\xff")]);
+}
+
+#[test]
+fn a_key_that_expires_is_a_json_line_with_its_time_to_live() {
+    let expiring = Record { ttl_ms: Some(1500), ..record(b"a", b"b") };
+    let mut out = Vec::new();
+    write(&expiring, &mut out);
+    assert_eq!(out, b"{\"key\":\"a\",\"value\":\"b\",\"ttl_ms\":1500}\n");
+    assert_eq!(good(&out), [expiring]);
+    let with = |ttl: &str| parse(format!(r#"{{"key":"a","value":"b","ttl_ms":{ttl}}}"#).as_bytes());
+    assert_eq!(with("null"), Ok(Some(record(b"a", b"b"))));
+    for ttl in ["0", "-1", "1.5", "1e30", &(TTL_MAX_MS + 1).to_string()] {
+        assert_eq!(with(ttl), Err(BadLine::Ttl), "{ttl}");
+    }
+}
+
+#[test]
+fn a_listed_key_is_one_unambiguous_line() {
+    for (key, line) in [
+        (&b"app/{tag} x"[..], "app/{tag} x"),
+        (b"a\nb", r#"{"key":"a\nb"}"#),
+        (br#"{"key":"a"}"#, r#"{"key":"{\"key\":\"a\"}"}"#),
+        (b"", r#"{"key":""}"#),
+        (b"\xff", r#"{"key_b64":"/w=="}"#),
+        (b"\x7f", r#"{"key_b64":"fw=="}"#),
+    ] {
+        let mut out = Vec::new();
+        write_key(key, &mut out);
+        assert_eq!(String::from_utf8(out).unwrap(), format!("{line}\n"));
+    }
 }
 
 /// Bytes that are mostly the ones that lines are made of.
@@ -153,8 +183,8 @@ proptest! {
         let mut json = Vec::new();
         let at = Version { group: haystack_client::GroupId(1), index: haystack_client::LogIndex(2) };
         for (key, value) in &pairs {
-            write(key, value, &mut plain);
-            write_json(key, value, at, &mut json);
+            write(&record(key, value), &mut plain);
+            write_json(&record(key, value), at, &mut json);
         }
         let expected: Vec<Record> = pairs.iter().map(|(key, value)| record(key, value)).collect();
         prop_assert_eq!(good(&plain), expected.clone());

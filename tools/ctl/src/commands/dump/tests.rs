@@ -1,12 +1,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use haystack_client::{GroupId, LogIndex, Page, Pair, Usage, Version, Wait};
+use haystack_client::{GroupId, LogIndex, Usage, Wait};
 use haystack_wire::ids::Slot;
 use haystack_wire::slot::{SLOTS, even_partitions, slot_of};
 
+use super::super::walk::Page;
 use super::*;
-use crate::lines::{Record, parse};
+use crate::lines::parse;
 
 enum Asked {
     Page(SlotRange, Option<Bytes>),
@@ -57,10 +58,10 @@ impl Store {
             after.as_ref().is_none_or(|after| *key > after) && (first..=last).contains(&slot_of(key))
         });
         let version = Version { group: GroupId(1), index: LogIndex(1) };
-        let all: Vec<Pair> =
-            rest.map(|(key, value)| Pair { key: key.clone(), value: value.clone(), version }).collect();
+        let all: Vec<_> =
+            rest.map(|(key, value)| (record(key.clone(), value.clone(), None), version)).collect();
         let more = all.len() > 3;
-        Ok(Told::Page(Page { at: LogIndex(9), pairs: all.into_iter().take(3).collect(), more }))
+        Ok(Told::Page(Page { records: all.into_iter().take(3).collect(), more }))
     }
 
     /// Divides the partition that has a slot there.
@@ -81,7 +82,7 @@ fn records(out: &[u8]) -> Vec<Record> {
 }
 
 fn all(store: &Store) -> Vec<Record> {
-    store.data.iter().map(|(key, value)| Record { key: key.clone(), value: value.clone() }).collect()
+    store.data.iter().map(|(key, value)| record(key.clone(), value.clone(), None)).collect()
 }
 
 #[test]
@@ -128,7 +129,7 @@ fn an_interleaved_walk_reads_every_key_and_slot_once_across_splits() {
     let (mut keys, mut pages, mut scanned) = (Vec::new(), Vec::new(), Vec::new());
     while let Some((slots, page)) = walk.next(&mut |asked| store.answer(asked)).unwrap() {
         pages.push(slots);
-        keys.extend(page.pairs.into_iter().map(|pair| pair.key));
+        keys.extend(page.records.into_iter().map(|(record, _)| record.key));
         scanned.extend((!page.more).then_some(slots));
         if [10, 31, 32].contains(&pages.len()) {
             store.split(Slot(400 * pages.len() as u16));
@@ -187,7 +188,7 @@ fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
 
 #[test]
 fn a_page_that_leaves_keys_out_does_not_pass_for_the_end() {
-    let mut ask = |_| Ok(Told::Page(Page { at: LogIndex(9), pairs: Vec::new(), more: true }));
+    let mut ask = |_| Ok(Told::Page(Page { records: Vec::new(), more: true }));
     let parts = store(1).parts;
     let ended = write_all(&parts, &mut ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});
     assert!(matches!(ended, Err(Ended::Cluster(_, Error::Protocol(_)))), "{ended:?}");

@@ -240,7 +240,7 @@ fn detect_json(sample: &Sample<'_>, extension: &str) -> Option<Result<Format, St
 fn is_dumped(line: &[u8]) -> bool {
     lines::parse_json(line).is_ok_and(|record| {
         let mut dumped = Vec::new();
-        lines::write(&record.key, &record.value, &mut dumped);
+        lines::write(&record, &mut dumped);
         dumped.trim_ascii_end() == line.trim_ascii_end()
     })
 }

@@ -6,13 +6,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use haystack_client::{Answer, Connection, Error, OpId, Operation};
+use haystack_client::{Answer, Error, Operation};
 
 use super::flight::{Flight, Next, Step};
 use super::input::{Batch, Content, Line};
 use super::report::{Report, Stop, UnknownLine};
 use crate::clock::now;
-use crate::lines::Record;
 
 /// Lines under way at a time: as many as the client library holds. Eight times what the sessions of eight partitions
 /// take, so that few partitions wait for one that changes its leader.
@@ -35,23 +34,10 @@ pub(crate) type End<I> = (I, Result<Answer, Error>, u32);
 pub(crate) trait Pipe {
     /// Names an operation.
     type Id: Copy + Eq + Hash;
-    /// Begins an operation.
-    fn submit(&mut self, operation: Operation) -> Result<Self::Id, Error>;
+    /// Begins an operation for a record with this time to live.
+    fn submit(&mut self, operation: Operation, ttl_ms: Option<u64>) -> Result<Self::Id, Error>;
     /// Waits for the end of any.
     fn completion(&mut self, wait: Duration) -> Result<Option<End<Self::Id>>, Error>;
-}
-
-impl Pipe for Connection {
-    type Id = OpId;
-
-    fn submit(&mut self, operation: Operation) -> Result<OpId, Error> {
-        Self::submit(self, operation)
-    }
-
-    fn completion(&mut self, wait: Duration) -> Result<Option<End<OpId>>, Error> {
-        let completion = Self::completion(self, wait)?;
-        Ok(completion.map(|completion| (completion.op, completion.outcome, completion.attempts)))
-    }
 }
 
 /// Who is told how the load goes on.
@@ -171,10 +157,10 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
                 self.report.input_bytes += span;
             }
             Content::Bad(bad) => self.refuse(number, span, &bad.to_string(), false),
-            Content::Record(Record { key, value }) => {
-                let (flight, put) = Flight::new(number, key.clone(), value, span);
+            Content::Record(record) => {
+                let (flight, put) = Flight::new(number, record, span);
                 self.bytes += flight.key.len() + flight.value.len();
-                self.keys.insert(key);
+                self.keys.insert(flight.key.clone());
                 if self.flights.is_empty() {
                     self.last = Some(now());
                 }
@@ -186,7 +172,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
 
     /// Asks something for a line. What cannot be asked has an end all the same.
     fn submit(&mut self, mut flight: Flight, operation: Operation) -> Result<(), Error> {
-        let error = match self.pipe.submit(operation) {
+        let error = match self.pipe.submit(operation, flight.ttl_ms) {
             Ok(id) => {
                 flight.written_before = self.report.lines;
                 self.flights.insert(id, flight);

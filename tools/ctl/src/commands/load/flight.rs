@@ -13,6 +13,8 @@
 use bytes::Bytes;
 use haystack_client::{Answer, Effect, Error, Expect, Operation, Refusal, Ticket, Usage, Versioned, Wait};
 
+use crate::lines::Record;
+
 /// Times that a line is begun again before the load gives up: each takes a fault of its own (judgement).
 const TRIES: u32 = 16;
 
@@ -25,6 +27,8 @@ pub(crate) struct Flight {
     pub(crate) key: Bytes,
     /// Its value.
     pub(crate) value: Bytes,
+    /// Its time to live.
+    pub(crate) ttl_ms: Option<u64>,
     /// Bytes of the input that it takes.
     pub(crate) span: u64,
     /// Lines that the load had written when this one was last submitted.
@@ -72,9 +76,9 @@ pub(crate) enum Next {
 
 impl Flight {
     /// A line, and its first write.
-    pub(crate) fn new(number: u64, key: Bytes, value: Bytes, span: u64) -> (Self, Operation) {
+    pub(crate) fn new(number: u64, Record { key, value, ttl_ms }: Record, span: u64) -> (Self, Operation) {
         let put = Operation::put(key.clone(), value.clone());
-        (Self { number, key, value, span, written_before: 0, stage: Stage::Put, tries: 0 }, put)
+        (Self { number, key, value, ttl_ms, span, written_before: 0, stage: Stage::Put, tries: 0 }, put)
     }
 
     /// Takes the answer to what was asked last.
@@ -160,7 +164,8 @@ impl Flight {
     }
 
     fn swap(&mut self, found: Option<Versioned>) -> Step {
-        if found.as_ref().is_some_and(|found| found.value == self.value) {
+        // An equal value does not prove that the time to live was set.
+        if self.ttl_ms.is_none() && found.as_ref().is_some_and(|found| found.value == self.value) {
             return Step::Done;
         }
         if self.is_last_try() {

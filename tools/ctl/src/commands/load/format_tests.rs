@@ -9,7 +9,7 @@ use structopt::StructOpt as _;
 use super::input::{self, Content};
 use super::source;
 use crate::cli::Load;
-use crate::lines::DumpWriter;
+use crate::lines::{DumpWriter, Record};
 
 const TSV: &str = "oslo\tno\nköln\t🏰\n";
 const RECORDS: [&str; 2] = ["oslo=no", "köln=🏰"];
@@ -37,8 +37,10 @@ fn stream(line: &str, reader: impl Read + Send + 'static, is_pipe: bool) -> (Vec
     for batch in input::start(source.reader, source.parser) {
         for line in batch.map_err(|error| errors += &error).unwrap_or_default() {
             match line.content {
-                Content::Record(record) => records
-                    .push(String::from_utf8_lossy(&[record.key, record.value].join(&b'=')).into_owned()),
+                Content::Record(Record { key, value, ttl_ms }) => {
+                    let ttl = ttl_ms.map_or_else(String::new, |ms| format!(" for {ms}"));
+                    records.push(String::from_utf8_lossy(&[key, value].join(&b'=')).into_owned() + &ttl);
+                }
                 Content::Bad(bad) => errors += &format!("line {}: {bad}", line.number),
                 Content::Blank => {}
             }
@@ -53,6 +55,22 @@ fn load(line: &str, bytes: impl Into<Vec<u8>>) -> (Vec<String>, String) {
 
 fn clean(records: &[&str]) -> (Vec<String>, String) {
     (records.iter().map(ToString::to_string).collect(), String::new())
+}
+
+#[test]
+fn json_and_csv_records_may_have_a_time_to_live() {
+    let record = r#"{"key":"a","value":"1","ttl_ms":500}"#;
+    for (line, text) in [
+        ("-", format!("{record}\nb\t2\n")),
+        ("x.json", format!(r#"[{record}, {{"key":"b","value":"2","ttl_ms":null}}]"#)),
+        ("x.csv", "key,value,ttl_ms\na,1,500\nb,2,\n".to_owned()),
+        ("x.csv --header", "TTL_ms;note;key;value\n500;x;a;1\n;y;b;2\n".to_owned()),
+    ] {
+        assert_eq!(load(line, text), clean(&["a=1 for 500", "b=2"]), "{line}");
+    }
+    let (records, errors) = load("x.csv", "key,value,ttl_ms\na,1,30s\nb,2\n");
+    assert_eq!(records, ["b=2"]);
+    assert!(errors.starts_with("line 2: `ttl_ms` must be a whole number"), "{errors}");
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -222,7 +240,7 @@ proptest! {
     fn a_dump_is_never_ambiguous(pairs in prop::collection::vec((r#"[\[\]{}",; a1]{0,4}"#, "[ \t]?"), 0..5)) {
         let (mut writer, mut dump) = (DumpWriter::default(), Vec::new());
         for (key, value) in &pairs {
-            writer.write(key.as_bytes(), value.as_bytes(), &mut dump);
+            writer.write(&Record::new(key.to_string().into(), value.to_string().into()).unwrap(), &mut dump);
         }
         let expected = pairs.iter().map(|(key, value)| format!("{key}={value}")).collect();
         prop_assert_eq!(load("-", dump), (expected, String::new()));

@@ -8,8 +8,10 @@ use bytes::Bytes;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use serde_json::{Number, Value};
 
 use super::input::Sink;
+use crate::context::say;
 use crate::lines::{BadLine, LINE_LIMIT, Record, decode_base64, field};
 
 /// The layout of a JSON document.
@@ -30,6 +32,7 @@ struct Entry {
     key_b64: Option<String>,
     value: Option<String>,
     value_b64: Option<String>,
+    ttl_ms: Option<Number>,
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
     #[serde(rename = "flags", default, deserialize_with = "is_present")]
@@ -48,7 +51,7 @@ impl Entry {
         } else {
             field(self.value.map(Into::into), self.value_b64.map(Into::into), "value", "value_b64")
         };
-        Record::new(key, value?)
+        Record::new(key, value?)?.with_ttl(self.ttl_ms)
     }
 }
 
@@ -59,9 +62,16 @@ struct EtcdEntry {
     /// etcd omits empty values.
     #[serde(default)]
     value: String,
+    /// The ID of the key's lease. The export does not have the lease's time to live.
+    #[serde(default)]
+    lease: Value,
 }
 
 impl EtcdEntry {
+    fn has_lease(&self) -> bool {
+        !(self.lease.is_null() || self.lease == 0 || self.lease == "0")
+    }
+
     fn record(self) -> Result<Record, BadLine> {
         Record::new(decode_base64(&self.key, "key")?, decode_base64(&self.value, "value")?)
     }
@@ -157,9 +167,19 @@ impl<'de> Visitor<'de> for Document<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
+        let mut has_warned = false;
         loop {
             let record = match self.schema {
-                Schema::Etcd => array.next_element()?.map(EtcdEntry::record),
+                Schema::Etcd => array.next_element()?.map(|entry: EtcdEntry| {
+                    if entry.has_lease() && !std::mem::replace(&mut has_warned, true) {
+                        say(&format!(
+                            "warning: JSON record {} has an etcd lease, but the export lacks its time to live. Such \
+                             keys are loaded without expiry; set one with `haystackctl expire`",
+                            self.position.records.get() + 1
+                        ));
+                    }
+                    entry.record()
+                }),
                 schema => array.next_element::<Entry>()?.map(|entry| entry.record(schema)),
             };
             let Some(record) = record else { return Ok(()) };

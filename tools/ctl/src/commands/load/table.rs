@@ -22,6 +22,7 @@ pub(super) struct Layout {
     pub(super) has_header: bool,
     key: usize,
     value: usize,
+    ttl_ms: Option<usize>,
     columns: usize,
 }
 
@@ -62,7 +63,8 @@ pub(super) fn resembles(sample: &[u8]) -> bool {
 pub(super) fn layout(sample: &[u8], delimiter: Option<u8>, header: Option<bool>) -> Result<Layout, String> {
     let is_detected = delimiter.is_none();
     let delimiter = delimiter.map_or_else(|| detect_delimiter(sample), Ok)?;
-    let layout = Layout { delimiter, has_header: header == Some(true), key: 0, value: 1, columns: 2 };
+    let layout =
+        Layout { delimiter, has_header: header == Some(true), key: 0, value: 1, ttl_ms: None, columns: 2 };
     let rows = rows(sample, delimiter);
     let Some((first, rest)) = rows.split_first() else { return Ok(layout) };
     if is_detected && first.get(1).is_some_and(|field| field.starts_with(b" ")) {
@@ -71,9 +73,11 @@ pub(super) fn layout(sample: &[u8], delimiter: Option<u8>, header: Option<bool>)
             char::from(delimiter)
         ));
     }
-    let named = named_columns(first).filter(|_| header.unwrap_or(width(first) == 2));
+    let ttl_ms = column(first, "ttl_ms");
+    let has_only_known_columns = width(first) == 2 + usize::from(ttl_ms.is_some());
+    let named = named_columns(first).filter(|_| header.unwrap_or(has_only_known_columns));
     if let Some((key, value)) = named {
-        return Ok(Layout { has_header: true, key, value, columns: width(first), ..layout });
+        return Ok(Layout { has_header: true, key, value, ttl_ms, columns: width(first), ..layout });
     }
     let has_title = rest.iter().take(TITLE_ROWS_MAX).any(|row| named_columns(row).is_some());
     if first.as_slice().starts_with(b"sep=") || (header != Some(false) && has_title) {
@@ -146,7 +150,9 @@ fn record(row: &ByteRecord, layout: Layout) -> Result<Record, BadLine> {
             "invalid UTF-8; save the CSV file as UTF-8, or convert it with `iconv`".to_owned(),
         ));
     }
-    Record::new(Bytes::copy_from_slice(&row[layout.key]), Bytes::copy_from_slice(&row[layout.value]))
+    let ttl_ms = layout.ttl_ms.and_then(|column| row.get(column)).map(<[u8]>::trim_ascii);
+    Record::new(Bytes::copy_from_slice(&row[layout.key]), Bytes::copy_from_slice(&row[layout.value]))?
+        .with_ttl(ttl_ms.filter(|text| !text.is_empty()).map(String::from_utf8_lossy))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -152,7 +152,7 @@ impl Fake {
 impl Pipe for Fake {
     type Id = u64;
 
-    fn submit(&mut self, operation: Operation) -> Result<u64, Error> {
+    fn submit(&mut self, operation: Operation, _: Option<u64>) -> Result<u64, Error> {
         self.next += 1;
         self.pending.push((self.next, operation));
         self.most = self.most.max(self.pending.len());

@@ -17,14 +17,17 @@ pub(super) struct Sizes {
     slots: Vec<Totals>,
     /// The length and key of the longest value.
     longest: (u64, Vec<u8>),
+    /// The number of records with a time to live.
+    pub(super) expiring: u64,
 }
 
 impl Sizes {
     pub(super) fn new() -> Self {
-        Self { slots: vec![Totals::default(); SLOTS.into()], longest: (0, Vec::new()) }
+        Self { slots: vec![Totals::default(); SLOTS.into()], longest: (0, Vec::new()), expiring: 0 }
     }
 
-    pub(super) fn add(&mut self, Record { key, value }: &Record) {
+    pub(super) fn add(&mut self, Record { key, value, ttl_ms }: &Record) {
+        self.expiring += u64::from(ttl_ms.is_some());
         self.slots[usize::from(slot_of(key).0)].add(key, value);
         if value.len() as u64 > self.longest.0 {
             self.longest = (value.len() as u64, key.to_vec());
@@ -76,8 +79,9 @@ mod tests {
     #[test]
     fn each_limit_is_checked_against_the_share_of_the_node() {
         let mut sizes = Sizes::new();
-        (0..100)
-            .for_each(|n| sizes.add(&Record { key: format!("k{n:02}").into(), value: vec![0; 63].into() }));
+        (0..100).for_each(|n| {
+            sizes.add(&Record { key: format!("k{n:02}").into(), value: vec![0; 63].into(), ttl_ms: None })
+        });
         let status = |value, memory, free| {
             let mut status = status_of(1);
             status.counters.extend(MemoryUsage { used: 0, limit: memory }.to_counters(node(1)));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use haystack_client::{Connection, Error, Refusal};
 
 use super::super::backup::source::{Source, unusable};
-use super::super::load::{Batch, Content, Engine, Line, Report, Watcher};
+use super::super::load::{Batch, ConnectionPipe, Content, Engine, Line, Report, Watcher};
 use super::super::meter::Meter;
 use crate::archive::{Item, Summary};
 use crate::context::Context;
@@ -36,7 +36,7 @@ pub(super) fn write_all(
     let mut progress = Progress { meter: Meter::new(), total: summary.totals.records };
     let (report, read) = thread::scope(|scope| {
         let reader = scope.spawn(move || read(source, summary, interrupted, &sender));
-        let report = Engine::new(connection, receiver, &mut progress).run();
+        let report = Engine::new(&mut ConnectionPipe::new(connection), receiver, &mut progress).run();
         (report, reader.join().expect("the reader does not panic"))
     });
     if let Some(stop) = report.stop {

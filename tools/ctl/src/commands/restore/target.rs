@@ -1,14 +1,15 @@
 //! The cluster's side of a restore. All steps use one connection, as the daemons serve only its client id.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use haystack_client::{AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, Status};
 use haystack_wire::ids::HistoryId;
+use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
-use haystack_wire::message::maintenance::LEVEL_RESTORE;
+use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_RESTORE};
 
 use super::super::ask::{self, Denial};
 use super::super::backup::source::Source;
@@ -60,7 +61,20 @@ impl<'a> Target<'a> {
                 Ok(statuses) => statuses,
                 Err(pending) => return Ok(Some(pending)),
             };
-            if statuses.iter().all(|status| Levels::current(status) < Some(LEVEL_RESTORE)) {
+            let is_below = |status: &Status, level| Levels::current(status) < Some(level);
+            if sizes.expiring > 0
+                && let Some(behind) = statuses.iter().find(|status| is_below(status, LEVEL_DATA))
+            {
+                if statuses.iter().any(|status| !is_below(status, LEVEL_DATA)) {
+                    return Ok(Some(format!("{} has not learned of the feature level", behind.name)));
+                }
+                return Err(refused(&format!(
+                    "it has {} with a time to live, which needs feature level {LEVEL_DATA}. Upgrade all nodes, then run \
+                     `haystackctl upgrade finalize`",
+                    count(sizes.expiring, "key")
+                )));
+            }
+            if statuses.iter().all(|status| is_below(status, LEVEL_RESTORE)) {
                 return Err(refused(
                     "the cluster's feature level is too low. Run `haystackctl upgrade finalize`",
                 ));
@@ -127,14 +141,27 @@ impl<'a> Target<'a> {
         feed::write_all(&mut self.connection, source, summary, &self.interrupted, self.context)
     }
 
-    /// Waits until all replicas have all `records`, and serves other clients again.
-    pub(super) fn end(&mut self, records: u64) -> Result<(), Failure> {
+    /// Waits until all replicas have all `records`, and serves other clients again. The `expiring` ones may be gone already.
+    pub(super) fn end(&mut self, records: u64, expiring: u64) -> Result<(), Failure> {
+        // While keys expire, replicas never report equal counts. Each must reach the position that followed the last write.
+        let mut written = BTreeMap::new();
         self.wait(self.stall_timeout(), |_, view| {
-            let lagging = names(view.partitions().filter(|group| {
-                let keys = view.facts(group).best.map(|led| led.keys);
-                group.replicas.iter().any(|replica| replica.report.map(|report| report.keys) != keys)
-            }));
-            let miscounted = (view.keys() != records)
+            let lagging = names(
+                view.partitions()
+                    .filter(|group| {
+                        let Some(led) = view.facts(group).best.filter(|_| group.leader.is_some()) else {
+                            return true;
+                        };
+                        let end = *written.entry(group.group).or_insert(led.len);
+                        let has_all = |report: ReplicaReport| {
+                            if expiring > 0 { report.applied >= end } else { report.keys == led.keys }
+                        };
+                        !group.replicas.iter().all(|replica| replica.report.is_some_and(has_all))
+                    })
+                    .collect::<Vec<_>>()
+                    .into_iter(),
+            );
+            let miscounted = (!(records - expiring..=records).contains(&view.keys()))
                 .then(|| format!("the cluster has {}, and the backup {records}", count(view.keys(), "key")));
             Ok(unreplicated(view).or(lagging.map(|names| format!("{names}: a replica lags"))).or(miscounted))
         })?;

@@ -1,6 +1,7 @@
 //! The cluster's feature level, and how far its nodes would let it be raised.
 
 use haystack_client::Status;
+use haystack_wire::message::maintenance::LEVEL_DATA;
 use serde_json::{Value, json};
 
 use super::view::{View, counter};
@@ -51,7 +52,12 @@ pub(super) fn line(view: &View) -> Option<String> {
         }
         None => String::new(),
     };
-    Some(format!("feature level: {}{advice}", levels.current))
+    let missing = if levels.current < LEVEL_DATA {
+        format!(" (expiry, counters, transactions, prefixes, watches and locks need {LEVEL_DATA})")
+    } else {
+        String::new()
+    };
+    Some(format!("feature level: {}{advice}{missing}", levels.current))
 }
 
 /// The `feature_level` field.

@@ -27,15 +27,18 @@ struct Script {
 }
 
 impl Writer for Script {
+    type Write = Write;
+    type Done = (Version, Effect);
+
     fn write(&mut self, _: &Write, limit: Duration) -> Result<(Version, Effect), Error> {
         self.limits.push(limit);
         self.writes.pop_front().expect("one write more than expected")
     }
 
-    fn resolve(&mut self, asked: &Ticket, limit: Duration) -> Result<Resolved, Error> {
+    fn resolve(&mut self, asked: &Ticket, limit: Duration) -> Result<Settled<Self::Done>, Error> {
         assert_eq!(*asked, ticket());
         self.limits.push(limit);
-        self.resolves.pop_front().expect("one resolve more than expected")
+        self.resolves.pop_front().expect("one resolve more than expected").map(Settled::from)
     }
 }
 

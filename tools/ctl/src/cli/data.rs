@@ -1,0 +1,178 @@
+//! Arguments of the commands that read and write keys.
+
+use std::ffi::OsString;
+
+use haystack_client::Version;
+use haystack_input::units;
+use haystack_wire::message::data::TTL_MAX_MS;
+use structopt::StructOpt;
+use structopt::clap::{AppSettings, ArgGroup};
+
+use super::{Options, version};
+
+/// Arguments of `get`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Get {
+    /// Key; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "KEY", parse(from_os_str))]
+    pub(crate) key: OsString,
+    /// Read from any replica, even a stale one; print the staleness to standard error
+    #[structopt(long)]
+    pub(crate) stale: bool,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `put`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Put {
+    /// Key; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "KEY", parse(from_os_str))]
+    pub(crate) key: OsString,
+    /// Value, or `-` to read standard input; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "VALUE", parse(from_os_str))]
+    pub(crate) value: OsString,
+    /// Delete the key after this time, such as 30s or 12h [default: never, even if the key had a time to live]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
+    pub(crate) ttl: Option<u64>,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `delete`.
+#[derive(Debug, StructOpt)]
+#[structopt(
+    usage = "haystackctl delete (KEY | --prefix PREFIX [--yes]) [OPTIONS]",
+    group = ArgGroup::with_name("keys").required(true)
+)]
+pub(crate) struct Delete {
+    /// Key; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "KEY", parse(from_os_str), group = "keys")]
+    pub(crate) key: Option<OsString>,
+    /// Delete all keys that start with PREFIX, and print their number. Not atomic
+    #[structopt(long, value_name = "PREFIX", parse(from_os_str), group = "keys")]
+    pub(crate) prefix: Option<OsString>,
+    /// Do not ask for confirmation of an empty prefix, which deletes every key
+    #[structopt(long)]
+    pub(crate) yes: bool,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `cas`.
+#[derive(Debug, StructOpt)]
+#[structopt(
+    usage = "haystackctl cas KEY (--absent | --expect VALUE | --version VERSION) NEW [OPTIONS]",
+    group = ArgGroup::with_name("expected").required(true)
+)]
+pub(crate) struct Cas {
+    /// Key; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "KEY", parse(from_os_str))]
+    pub(crate) key: OsString,
+    /// Require that the key does not exist
+    #[structopt(long = "absent", group = "expected")]
+    _absent: bool,
+    /// Require this current value
+    #[structopt(
+        long,
+        value_name = "VALUE",
+        parse(from_os_str),
+        group = "expected",
+        allow_hyphen_values = true
+    )]
+    pub(crate) expect: Option<OsString>,
+    /// Require this current version, as printed by `put`, `cas` or `get --json`
+    #[structopt(long, value_name = "VERSION", parse(try_from_str = version), group = "expected")]
+    pub(crate) version: Option<Version>,
+    /// New value, or `-` to read standard input; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "NEW", parse(from_os_str))]
+    pub(crate) new: OsString,
+    /// Delete the key after this time, such as 30s or 12h [default: never, even if the key had a time to live]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
+    pub(crate) ttl: Option<u64>,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `ttl` and `persist`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct OneKey {
+    /// Key; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "KEY", parse(from_os_str))]
+    pub(crate) key: OsString,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `expire`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Expire {
+    /// Key; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "KEY", parse(from_os_str))]
+    pub(crate) key: OsString,
+    /// Time to live from now, such as 30s or 12h
+    #[structopt(value_name = "DURATION", parse(try_from_str = ttl_ms))]
+    pub(crate) ttl: u64,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `incr`.
+#[derive(Debug, StructOpt)]
+#[structopt(setting = AppSettings::AllowNegativeNumbers)]
+pub(crate) struct Incr {
+    /// Key; if it starts with `-`, put `--` before it
+    #[structopt(value_name = "KEY", parse(from_os_str))]
+    pub(crate) key: OsString,
+    /// Amount to add; may be negative
+    #[structopt(value_name = "BY", default_value = "1", parse(try_from_str = amount))]
+    pub(crate) by: i64,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `list`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct List {
+    /// List only keys that start with this [default: all keys]
+    #[structopt(value_name = "PREFIX", parse(from_os_str))]
+    pub(crate) prefix: Option<OsString>,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Arguments of `dump`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Dump {
+    /// Export only keys that start with PREFIX, in key order
+    #[structopt(long, value_name = "PREFIX", parse(from_os_str))]
+    pub(crate) prefix: Option<OsString>,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// Parses a time to live, and rounds it up to milliseconds. It needs a unit: other stores disagree on the default one.
+pub(crate) fn ttl_ms(text: &str) -> Result<u64, String> {
+    let invalid = |problem: &str| format!("invalid time to live `{text}`: {problem}");
+    let range = "use a duration from 1ms to 10 years, such as 30s, 5min, 12h or 7d";
+    if text.trim().parse::<f64>().is_ok_and(|number| number.is_finite() && number > 0.0) {
+        return Err(invalid(&format!("it needs a unit, as in {0}s or {0}ms", text.trim())));
+    }
+    if text.trim().starts_with('-') {
+        return Err(invalid(&format!("it is negative; {range}")));
+    }
+    let nanos = units::seconds(text).map_err(|_| invalid(range))?.as_nanos();
+    match u64::try_from(nanos.div_ceil(1_000_000)) {
+        Ok(0) => Err(invalid(&format!(
+            "it is zero; {range}. `delete` removes a key now, and `persist` its expiry"
+        ))),
+        _ if nanos < 1_000_000 => Err(invalid(&format!("it is too short; {range}"))),
+        Ok(ms) if ms <= TTL_MAX_MS => Ok(ms),
+        _ => Err(invalid(&format!("it is too long; {range}"))),
+    }
+}
+
+fn amount(text: &str) -> Result<i64, String> {
+    text.parse()
+        .map_err(|_| format!("invalid amount `{text}`: use a whole number from {} to {}", i64::MIN, i64::MAX))
+}

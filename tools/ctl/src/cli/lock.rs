@@ -1,0 +1,53 @@
+//! Arguments of `lock`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use structopt::StructOpt;
+
+use super::{Options, ttl_ms};
+
+/// A shorter lock would be lost in every change of leaders.
+const TTL_MIN: Duration = Duration::from_secs(1);
+
+const HELP: &str = "ENVIRONMENT OF THE COMMAND:
+    HAYSTACK_FENCING_TOKEN  A number that is higher for each later holder of this lock
+
+EXIT STATUS:
+    any       that of the command, or 128 plus the signal that ended it
+    1         the lock is held, with --no-wait or after --timeout; the command did not run
+    2, 3, 5   as for other commands; the command did not run
+    4         the lock was lost, and the command was stopped
+    126, 127  the command is not executable, or was not found";
+
+/// Arguments of `lock`.
+#[derive(Debug, StructOpt)]
+#[structopt(usage = "haystackctl lock NAME [OPTIONS] -- COMMAND [ARGUMENT...]", after_help = HELP)]
+pub(crate) struct Lock {
+    /// Name of the lock, which is the key that holds it
+    #[structopt(value_name = "NAME", parse(from_os_str))]
+    pub(crate) name: OsString,
+    /// Time after which the lock of a dead or disconnected holder expires; at least 1s
+    #[structopt(
+        long,
+        value_name = "DURATION",
+        default_value = "15s",
+        parse(try_from_str = ttl),
+        allow_hyphen_values = true
+    )]
+    pub(crate) ttl: Duration,
+    /// Exit 1 if the lock is held [default: wait for it, for at most --timeout if that is given]
+    #[structopt(long)]
+    pub(crate) no_wait: bool,
+    /// Program to run, and its arguments
+    #[structopt(value_name = "COMMAND", parse(from_os_str), required = true, last = true)]
+    pub(crate) command: Vec<OsString>,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+fn ttl(text: &str) -> Result<Duration, String> {
+    Some(Duration::from_millis(ttl_ms(text)?)).filter(|ttl| *ttl >= TTL_MIN).ok_or_else(|| {
+        format!("invalid time to live `{text}`: a lock needs at least 1s, so that it can be renewed")
+    })
+}

@@ -1,0 +1,43 @@
+//! Arguments of `txn`.
+
+use structopt::StructOpt;
+
+use super::Options;
+
+/// The input format, for `--help`. A test runs the example.
+pub(crate) const TXN_HELP: &str = r#"EXAMPLE:
+    haystackctl txn <<'END'
+    {
+      "conditions": [
+        {"key": "alice", "at_least": 10},
+        {"key": "transfer/7", "exists": false}
+      ],
+      "then": [
+        {"op": "incr", "key": "alice", "by": -10},
+        {"op": "incr", "key": "bob", "by": 10},
+        {"op": "put", "key": "transfer/7", "value": "done", "ttl": "24h"}
+      ],
+      "else": [
+        {"op": "get", "key": "alice"}
+      ]
+    }
+    END
+
+INPUT:
+    conditions  Also `if`. Each has `key` and tests: `exists` or `absent` (true or false), `value`, `version`,
+                `at_least` or `at_most` (an absent key counts as 0)
+    then, else  Operations. Each has `op` and `key`: get, put (`value`, optional `ttl`), delete,
+                incr (optional `by`), ttl, expire (`ttl`) or persist. Each sees the earlier ones
+    key_b64, value_b64  Binary data in base64, instead of `key` and `value`
+
+OUTPUT:
+    standard output  One line for each get, incr and ttl: the key, a tab and the result, as in a dump
+    exit status      0 if all conditions held and `then` ran; 1 if `else` ran"#;
+
+/// Arguments of `txn`.
+#[derive(Debug, StructOpt)]
+#[structopt(usage = "haystackctl txn [OPTIONS] < FILE", after_help = TXN_HELP)]
+pub(crate) struct Txn {
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}

@@ -1,0 +1,78 @@
+//! The engine's connection. Records that expire travel as transactions, and all others as the writes of every release.
+
+use std::time::Duration;
+
+use haystack_client::core::data::{self, Request};
+use haystack_client::{Answer, Connection, Effect, Error, OpId, Operation, Versioned};
+use haystack_wire::message::data::{OpResult, Verdict};
+
+use super::super::expiring;
+use super::engine::{End, Pipe};
+
+/// Longest wait for one kind of result while the other kind may arrive.
+const WAIT_MIXED: Duration = Duration::from_millis(1);
+
+pub(crate) struct ConnectionPipe<'a> {
+    connection: &'a mut Connection,
+    /// Plain operations and transactions in flight.
+    plain: usize,
+    transactions: usize,
+    /// The kind of result to look for first. It changes when there is none.
+    prefers_transactions: bool,
+}
+
+impl<'a> ConnectionPipe<'a> {
+    pub(crate) const fn new(connection: &'a mut Connection) -> Self {
+        Self { connection, plain: 0, transactions: 0, prefers_transactions: false }
+    }
+
+    fn take(&mut self, wait: Duration) -> Result<Option<End<OpId>>, Error> {
+        if self.prefers_transactions {
+            let done = self.connection.data_completion(wait)?.inspect(|_| self.transactions -= 1);
+            Ok(done.map(|done| (done.op, done.outcome.and_then(plain_answer), 1)))
+        } else {
+            let done = self.connection.completion(wait)?.inspect(|_| self.plain -= 1);
+            Ok(done.map(|done| (done.op, done.outcome, done.attempts)))
+        }
+    }
+}
+
+impl Pipe for ConnectionPipe<'_> {
+    type Id = OpId;
+
+    fn submit(&mut self, operation: Operation, ttl_ms: Option<u64>) -> Result<OpId, Error> {
+        let request = match (operation, ttl_ms) {
+            (Operation::Write(write), Some(ms)) => Request::Transaction(expiring::transaction(write, ms)),
+            (Operation::Resolve(ticket), Some(_)) => Request::Resolve(ticket),
+            (operation, _) => return self.connection.submit(operation).inspect(|_| self.plain += 1),
+        };
+        self.connection.submit_data(request).inspect(|_| self.transactions += 1)
+    }
+
+    fn completion(&mut self, wait: Duration) -> Result<Option<End<OpId>>, Error> {
+        let wait = if self.plain > 0 && self.transactions > 0 { wait.min(WAIT_MIXED) } else { wait };
+        if let Some(end) = self.take(wait)? {
+            return Ok(Some(end));
+        }
+        self.prefers_transactions = !self.prefers_transactions;
+        self.take(wait)
+    }
+}
+
+/// The answer that the same write would have got without its time to live.
+fn plain_answer(answer: data::Answer) -> Result<Answer, Error> {
+    match answer {
+        data::Answer::Executed { at, verdict: Verdict::Then(_) } => {
+            Ok(Answer::Applied { at, effect: Effect::Written })
+        }
+        data::Answer::Executed { at, verdict: Verdict::Otherwise(ref results) }
+            if let [OpResult::Got(item)] = &results[..] =>
+        {
+            let actual = item.clone().map(|item| Versioned { value: item.value, version: item.version });
+            Ok(Answer::Applied { at, effect: Effect::Mismatch { actual } })
+        }
+        data::Answer::NeverApplies => Ok(Answer::NeverApplies),
+        data::Answer::Expired => Ok(Answer::Expired),
+        other => Err(Error::Protocol(format!("{other:?}"))),
+    }
+}

@@ -1,0 +1,147 @@
+//! `lock`: runs a command while holding a named lock.
+
+mod descendants;
+mod supervisor;
+
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use haystack_client::{BlockingClient, BlockingLockGuard, ClientError, LockOptions};
+use rustix::process::Signal;
+use signal_hook::consts::SIGINT;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+use signal_hook::low_level::emulate_default_handler;
+
+use crate::cli::Lock;
+use crate::clock::uptime;
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+use crate::{output, platform};
+pub(crate) use supervisor::run_if_helper;
+use supervisor::{Order, Outcome, Schedule, Supervisor, forwarded_signals};
+
+/// Acquires the lock, runs the command, releases the lock, and exits this process with the command's status.
+///
+/// # Errors
+/// If the command was not started, or was stopped.
+pub(crate) fn lock(asked: &Lock, context: &Context) -> Result<Exit, Failure> {
+    let name = output::quoted(asked.name.as_bytes());
+    let guard = acquire(&context.client()?, asked, context).map_err(|error| match error {
+        ClientError::LockHeld { owner, .. } => Failure::new(
+            Exit::No,
+            format!("the lock {name} is held by {}; the command did not run", holder(&owner)),
+        ),
+        ClientError::LockTimeout { waited, .. } => Failure::new(
+            Exit::No,
+            format!("the lock {name} is still held after {waited:?}; the command did not run"),
+        ),
+        // An acquisition that was applied after all expires.
+        error => match context.client_failure(&error, false) {
+            Failure { exit: Exit::Unknown, message, .. } => Failure::new(Exit::Unreachable, message),
+            failure => failure,
+        },
+    })?;
+    let (outcome, was_interrupted) =
+        run(&guard, asked).unwrap_or_else(|error| (Some(Outcome::NotStarted(error.to_string())), false));
+    let stopped =
+        |what: &str| Failure::new(Exit::Unknown, format!("{what}; it may have done part of its work"));
+    let status = match outcome {
+        Some(Outcome::Exited(status)) => status,
+        Some(Outcome::NotStarted(why)) => {
+            return Err(Failure::usage(format!("cannot start the command: {why}")));
+        }
+        Some(Outcome::Stopped) => {
+            return Err(stopped(&format!(
+                "the lock {name} was lost: it was not renewed in time (see `haystackctl status`, or raise --ttl), or \
+                 its key was changed. The command was stopped"
+            )));
+        }
+        None => return Err(stopped("the supervising process was killed, so the command was stopped")),
+        Some(Outcome::Survived) => {
+            // Letting the lock expire keeps the next holder out for as long as possible.
+            std::mem::forget(guard);
+            let message = format!(
+                "the command could not be stopped, and may still run without the lock {name}: end its processes"
+            );
+            return Err(Failure::new(Exit::Unknown, message));
+        }
+    };
+    match guard.release() {
+        Ok(()) => {}
+        Err(ClientError::LockLost) => say(&format!("warning: the lock {name} was lost as the command ended")),
+        Err(error) => say(&format!(
+            "warning: cannot release the lock {name}, which expires within {:?}: {error}",
+            asked.ttl
+        )),
+    }
+    if was_interrupted && status == 128 + SIGINT {
+        // A shell aborts its script on Ctrl-C only if its child died of the signal.
+        let _ = emulate_default_handler(SIGINT);
+    }
+    std::process::exit(status)
+}
+
+fn acquire(
+    client: &BlockingClient,
+    asked: &Lock,
+    context: &Context,
+) -> Result<BlockingLockGuard, ClientError> {
+    let host = rustix::system::uname();
+    let label = format!("pid {} on {}", std::process::id(), host.nodename().to_string_lossy());
+    let (name, options) = (asked.name.as_bytes(), LockOptions::new().ttl(asked.ttl).label(label));
+    // The first try fails if the cluster does not answer. The wait that follows outlasts outages.
+    match client.lock(name, options.clone().no_wait()) {
+        Err(ClientError::LockHeld { owner, .. }) if !asked.no_wait => {
+            say(&format!(
+                "waiting for the lock {}, which is held by {}",
+                output::quoted(name),
+                holder(&owner)
+            ));
+            client.lock(name, context.limit.into_iter().fold(options, LockOptions::wait))
+        }
+        result => result,
+    }
+}
+
+/// The label in a lock's value, without its random suffix.
+fn holder(owner: &[u8]) -> String {
+    output::quoted(&owner[..owner.iter().rposition(|byte| *byte == b' ').unwrap_or(owner.len())])
+}
+
+/// Runs the command to its end. Returns the supervisor's outcome, unless that was killed, and whether Ctrl-C was pressed.
+fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, bool)> {
+    let schedule = || {
+        // In this order, a pause in between makes the schedule early, never late.
+        let now = uptime();
+        Schedule::new(now + guard.remaining(), asked.ttl)
+    };
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(forwarded_signals())?;
+    platform::adopt_orphans()?;
+    let mut supervisor = Supervisor::start(&asked.command, guard.fencing_token())?;
+    let mut was_interrupted = false;
+    loop {
+        if guard.remaining() == Duration::ZERO {
+            supervisor.stop();
+        } else {
+            supervisor.send(Order::Renewed(schedule()));
+        }
+        for info in signals.pending() {
+            // The terminal has signaled the command too.
+            if Signal::from_named_raw(info.si_signo)
+                .is_some_and(|signal| platform::is_from_terminal(signal, info.si_code))
+            {
+                was_interrupted = true;
+            } else {
+                supervisor.send(Order::Signal(info.si_signo));
+            }
+        }
+        if supervisor.has_exited() {
+            break;
+        }
+    }
+    was_interrupted |= signals.pending().any(|info| platform::is_from_terminal(Signal::INT, info.si_code));
+    let outcome = supervisor.outcome().or_else(|| (!schedule().stop(None)).then_some(Outcome::Survived));
+    Ok((outcome, was_interrupted))
+}

@@ -1,0 +1,266 @@
+//! The process between `haystackctl lock` and its command.
+//!
+//! It knows when the lock can expire, and stops the command before then, even if `haystackctl` is killed or suspended. It
+//! is this program with a private first argument, and talks to `haystackctl` over a socket on its standard input. The
+//! command stays in the process group of `haystackctl`, so the terminal and job control treat it as usual.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, BufReader, ErrorKind, IoSlice, IoSliceMut, Read as _, Write as _};
+use std::mem::MaybeUninit;
+use std::net::Shutdown;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, ExitCode};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags, recvmsg, sendmsg,
+};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, kill_process, setpgid, wait};
+use serde::{Deserialize, Serialize};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use signal_hook::iterator::Signals;
+
+use super::descendants;
+use crate::clock::uptime;
+use crate::context::say;
+use crate::platform;
+
+/// The first argument of the supervisor.
+const SUPERVISE: &str = "__supervise-lock";
+/// The first argument of the process that becomes the command.
+const EXECUTE: &str = "__execute-locked";
+/// Longest wait without a look at the clock: timeouts do not count the time that the host is suspended.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+/// Orders and exits that wait for the supervisor's main thread.
+const QUEUE: usize = 16;
+
+/// From `haystackctl` to the supervisor. Closing the socket stops the command.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) enum Order {
+    /// Replaces the schedule. The first one starts the command.
+    Renewed(Schedule),
+    /// Forwards a signal to the command.
+    Signal(i32),
+}
+
+/// When to stop the command unless the lock is renewed.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Schedule {
+    /// The [`uptime`] at which to send SIGTERM.
+    term_at: Duration,
+    /// The time from SIGTERM to SIGKILL.
+    grace: Duration,
+}
+
+impl Schedule {
+    /// The schedule for a lock that can expire at the [`uptime`] `expiry`.
+    pub(super) fn new(expiry: Duration, ttl: Duration) -> Self {
+        let grace = (ttl / 6).min(Duration::from_secs(5));
+        Self { term_at: expiry.saturating_sub(grace + grace / 2), grace }
+    }
+
+    /// Stops all descendants of this process, and returns whether they have exited.
+    pub(super) fn stop(self, command: Option<Pid>) -> bool {
+        let reap = || while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {};
+        descendants::stop(getpid(), command, self.term_at.min(uptime()) + self.grace, reap)
+    }
+}
+
+/// From the supervisor to `haystackctl`, as its last act.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) enum Outcome {
+    /// The command exited with this status, as a shell reports it.
+    Exited(i32),
+    /// The command was stopped for the sake of the lock.
+    Stopped,
+    /// Some of its processes survived SIGKILL.
+    Survived,
+    /// It was not started, for this reason.
+    NotStarted(String),
+}
+
+/// A running supervisor, as `haystackctl` sees it.
+pub(super) struct Supervisor {
+    process: Child,
+    socket: UnixStream,
+    received: Vec<u8>,
+}
+
+impl Supervisor {
+    /// Starts a supervisor, which runs `command` once it has a schedule.
+    pub(super) fn start(command: &[OsString], fencing_token: u64) -> io::Result<Self> {
+        let (socket, theirs) = UnixStream::pair()?;
+        socket.set_read_timeout(Some(WAIT_MAX / 4))?;
+        socket.set_write_timeout(Some(WAIT_MAX))?;
+        let stdin = io::stdin();
+        let (descriptors, mut space) =
+            ([stdin.as_fd()], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+        let mut rights = SendAncillaryBuffer::new(&mut space);
+        rights.push(SendAncillaryMessage::ScmRights(&descriptors));
+        sendmsg(&socket, &[IoSlice::new(&[0])], &mut rights, SendFlags::empty())?;
+        let process = helper(SUPERVISE)?
+            .args(command)
+            .env("HAYSTACK_FENCING_TOKEN", fencing_token.to_string())
+            .stdin(OwnedFd::from(theirs))
+            .spawn()?;
+        Ok(Self { process, socket, received: Vec::new() })
+    }
+
+    /// Sends an order. If it is lost, the supervisor has exited or keeps its earlier schedule.
+    pub(super) fn send(&self, order: Order) {
+        send(&self.socket, &order);
+    }
+
+    /// Has the command stopped now.
+    pub(super) fn stop(&self) {
+        let _ = self.socket.shutdown(Shutdown::Write);
+    }
+
+    /// Waits briefly, and returns whether the supervisor has exited.
+    pub(super) fn has_exited(&mut self) -> bool {
+        let is_pending = |kind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut);
+        !self.socket.read_to_end(&mut self.received).is_err_and(|error| is_pending(error.kind()))
+    }
+
+    /// The outcome, or `None` if the supervisor was killed.
+    pub(super) fn outcome(mut self) -> Option<Outcome> {
+        let _ = self.process.wait();
+        serde_json::from_slice(&self.received).ok()
+    }
+}
+
+/// The signals that `haystackctl` passes on. A handler for SIGHUP would undo `nohup` for the command.
+pub(super) fn forwarded_signals() -> Vec<i32> {
+    let hangup = (!platform::ignores_hangup()).then_some(SIGHUP);
+    [SIGINT, SIGTERM, SIGQUIT, SIGUSR1, SIGUSR2].into_iter().chain(hangup).collect()
+}
+
+/// Runs this process as a helper of `lock`, if its arguments say so.
+pub(crate) fn run_if_helper() -> Option<ExitCode> {
+    let mut args = std::env::args_os().skip(1);
+    match args.next()?.to_str()? {
+        SUPERVISE => {
+            let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
+            let outcome =
+                supervise(&socket, args).unwrap_or_else(|error| Outcome::NotStarted(error.to_string()));
+            send(&socket, &outcome);
+            Some(ExitCode::SUCCESS)
+        }
+        EXECUTE => execute(args),
+        _ => None,
+    }
+}
+
+fn helper(role: &str) -> io::Result<Command> {
+    let mut command = Command::new(platform::own_program()?);
+    command.arg0("haystackctl").arg(role);
+    Ok(command)
+}
+
+fn send(mut socket: &UnixStream, message: &impl Serialize) {
+    if let Ok(line) = serde_json::to_string(message) {
+        let _ = socket.write_all(format!("{line}\n").as_bytes());
+    }
+}
+
+enum Event {
+    Order(Order),
+    Closed,
+    /// A child may have exited.
+    Signaled,
+}
+
+/// Fails only before the command starts.
+fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io::Result<Outcome> {
+    let stdin = receive_stdin(socket)?;
+    let events = listen(socket.try_clone()?)?;
+    let mut schedule = loop {
+        match events.recv() {
+            Ok(Event::Order(Order::Renewed(schedule))) if uptime() < schedule.term_at => break schedule,
+            Ok(Event::Signaled) => {}
+            _ => return Err(io::Error::other("the lock is about to expire; raise --ttl")),
+        }
+    };
+    platform::adopt_orphans()?;
+    let command = helper(EXECUTE)?.arg(std::process::id().to_string()).args(command).stdin(stdin).spawn()?;
+    let command = Pid::from_child(&command);
+    // Outside the job's process group, neither Ctrl-Z nor a kill of the job affects the supervisor.
+    let _ = setpgid(None, None);
+    let mut was_asked_to_end = false;
+    loop {
+        if let Some(status) = reap(command) {
+            let signal = status.terminating_signal();
+            // An interrupted script leaves its children behind, which must not go on without the lock.
+            if (was_asked_to_end || signal.is_some()) && !schedule.stop(None) {
+                return Ok(Outcome::Survived);
+            }
+            return Ok(Outcome::Exited(status.exit_status().unwrap_or(128 + signal.unwrap_or(0))));
+        }
+        let left = schedule.term_at.saturating_sub(uptime());
+        match events.recv_timeout(left.min(WAIT_MAX)) {
+            Ok(Event::Order(Order::Renewed(renewed))) => schedule = renewed,
+            Ok(Event::Order(Order::Signal(signal))) => {
+                was_asked_to_end |= !matches!(signal, SIGUSR1 | SIGUSR2);
+                let _ = Signal::from_named_raw(signal).map(|signal| kill_process(command, signal));
+            }
+            Ok(Event::Closed) => break,
+            Err(_) if left.is_zero() => break,
+            Ok(Event::Signaled) | Err(_) => {}
+        }
+    }
+    Ok(if schedule.stop(Some(command)) { Outcome::Stopped } else { Outcome::Survived })
+}
+
+/// Receives the standard input of `haystackctl`.
+fn receive_stdin(socket: &UnixStream) -> io::Result<OwnedFd> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut rights = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(socket, &mut [IoSliceMut::new(&mut [0])], &mut rights, RecvFlags::empty())?;
+    let stdin = rights.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    let stdin = stdin.ok_or_else(|| io::Error::other("standard input was not passed on"))?;
+    fcntl_setfd(&stdin, FdFlags::CLOEXEC)?;
+    Ok(stdin)
+}
+
+/// Starts the threads that wait for orders and for exits. The other signals are caught only to survive them.
+fn listen(socket: UnixStream) -> io::Result<Receiver<Event>> {
+    let (orders, events) = sync_channel(QUEUE);
+    let exits = orders.clone();
+    let mut signals = Signals::new(forwarded_signals().into_iter().chain([SIGCHLD]))?;
+    thread::Builder::new().spawn(move || signals.forever().try_for_each(|_| exits.send(Event::Signaled)))?;
+    thread::Builder::new().spawn(move || {
+        let received =
+            BufReader::new(socket).lines().map_while(|line| serde_json::from_str(&line.ok()?).ok());
+        received.map(Event::Order).chain([Event::Closed]).try_for_each(|event| orders.send(event))
+    })?;
+    Ok(events)
+}
+
+/// Collects the children that have exited, and returns the command's status if it is among them.
+fn reap(command: Pid) -> Option<WaitStatus> {
+    std::iter::from_fn(|| wait(WaitOptions::NOHANG).ok()?)
+        .find(|(pid, _)| *pid == command)
+        .map(|(_, status)| status)
+}
+
+/// Becomes the command. A separate step, since code between `fork` and `exec` would be unsafe.
+fn execute(mut args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
+    let supervisor = Pid::from_raw(args.next()?.to_str()?.parse::<u32>().ok()?.try_into().ok()?);
+    let program = args.next()?;
+    let error = match platform::die_with_parent() {
+        Ok(()) if getppid() == supervisor => Command::new(&program).args(args).exec(),
+        Ok(()) => io::Error::other("its supervisor has exited"),
+        Err(error) => error,
+    };
+    say(&format!("cannot run `{}`: {error}", program.display()));
+    Some(ExitCode::from(if error.kind() == ErrorKind::NotFound { 127 } else { 126 }))
+}

@@ -1,0 +1,100 @@
+//! `list` and `delete --prefix`.
+
+use std::io::{self, BufWriter, ErrorKind, Write as _};
+use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::atomic::Ordering;
+
+use haystack_client::{Entry, ListOptions};
+use serde_json::Value;
+
+use super::events::on_interrupt_or_termination;
+use super::meter::Meter;
+use crate::cli::List;
+use crate::context::{Context, confirm};
+use crate::failure::{Exit, Failure};
+use crate::lines;
+use crate::output::{self, count};
+
+/// Prints the keys with a prefix, in key order.
+///
+/// # Errors
+/// If a page cannot be read, or standard output cannot be written.
+pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
+    let prefix = asked.prefix.as_deref().unwrap_or_default().as_bytes();
+    let (mut out, mut line) = (BufWriter::new(io::stdout().lock()), Vec::new());
+    let unwritable = |error: io::Error| match error.kind() {
+        ErrorKind::BrokenPipe => Ok(Exit::Done),
+        _ => Err(output::cannot_write(&error)),
+    };
+    for (entry, listed) in context.client()?.list_with(ListOptions::prefix(prefix).keys_only()).zip(0..) {
+        let entry = entry.map_err(|error| match context.client_failure(&error, false) {
+            failure if listed == 0 => failure,
+            failure => failure
+                .prefixed(&format!("the list is NOT complete: it stopped after {}", count(listed, "key"))),
+        })?;
+        line.clear();
+        if context.json {
+            line.extend(format!("{}\n", shape(&entry)).bytes());
+        } else {
+            lines::write_key(&entry.key, &mut line);
+        }
+        if let Err(error) = out.write_all(&line) {
+            return unwritable(error);
+        }
+    }
+    out.flush().map_or_else(unwritable, |()| Ok(Exit::Done))
+}
+
+fn shape(entry: &Entry) -> Value {
+    let mut object = output::about(&entry.key);
+    object.insert("version".into(), entry.version.to_string().into());
+    object.insert("ttl_ms".into(), output::millis(entry.ttl).into());
+    Value::Object(object)
+}
+
+/// Deletes the keys with a prefix, and prints their number.
+///
+/// # Errors
+/// If it is not confirmed or not complete. The message says how many keys were deleted.
+pub(crate) fn delete(prefix: &[u8], is_confirmed: bool, context: &Context) -> Result<Exit, Failure> {
+    if prefix.is_empty() && !is_confirmed {
+        confirm(&format!(
+            "an empty prefix deletes ALL keys of the cluster at {}",
+            context.addresses.join(", ")
+        ))?;
+    }
+    let client = context.client()?;
+    client.map().map_err(|error| context.client_failure(&error, false))?;
+    let stop = on_interrupt_or_termination()?;
+    let (mut deleted, mut is_interrupted, mut meter) = (0, false, Meter::new());
+    let result = client.delete_prefix_with(prefix, |so_far| {
+        (deleted, is_interrupted) = (so_far, stop.load(Ordering::Relaxed));
+        meter.show(|| format!("deleted {} so far", count(so_far, "key")));
+        if is_interrupted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    drop(meter);
+    let unfinished = |exit, amount: &str, cause: &str| {
+        let keys = count(deleted, "key");
+        Failure::new(
+            exit,
+            format!("{cause}\ndeleted {amount}{keys}, and others may remain. Run the same command again"),
+        )
+    };
+    let deleted = match result.map_err(|error| context.client_failure(&error, true)) {
+        Ok(_) if is_interrupted => return Err(unfinished(Exit::No, "", "interrupted")),
+        Ok(deleted) => deleted,
+        Err(failure) if deleted == 0 && failure.exit != Exit::Unknown => return Err(failure),
+        // Statuses 3 and 5 would promise that nothing has changed.
+        Err(Failure { message, ticket, .. }) => {
+            return Err(Failure { ticket, ..unfinished(Exit::Unknown, "at least ", &message) });
+        }
+    };
+    let mut object = serde_json::Map::new();
+    output::insert(&mut object, "prefix", prefix);
+    object.insert("deleted".into(), deleted.into());
+    let printed =
+        if context.json { output::json(&Value::Object(object)) } else { output::line(&deleted.to_string()) };
+    printed.map_err(|failure| failure.prefixed(&format!("deleted {}", count(deleted, "key"))))?;
+    Ok(Exit::Done)
+}

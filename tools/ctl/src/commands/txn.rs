@@ -1,0 +1,170 @@
+//! `txn`, and the commands that are a transaction of one operation: `incr`, `ttl`, `expire` and `persist`.
+
+mod input;
+
+use std::ffi::OsStr;
+use std::io::{self, IsTerminal as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::{OpResult, Ttl, TxnOutcome};
+use haystack_wire::message::data::{Action, Expiry, Op, Transaction, UNCOMMITTED};
+use serde_json::{Map, Value, json};
+
+use super::write::{execute, out_of_turn};
+use crate::cli::{Incr, OneKey};
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+use crate::lines::{self, Record};
+use crate::output;
+
+/// Runs the transaction on standard input.
+///
+/// # Errors
+/// If it is invalid, is refused, or is not known to have run.
+pub(crate) fn txn(context: &Context) -> Result<Exit, Failure> {
+    if io::stdin().is_terminal() {
+        say("reading a transaction as JSON; end it with Ctrl-D. `haystackctl txn --help` shows an example");
+    }
+    let transaction = input::read(io::stdin().lock()).map_err(|problem| {
+        Failure::usage(format!(
+            "invalid transaction on standard input: {problem}\nNothing was changed. `haystackctl txn --help` shows the format"
+        ))
+    })?;
+    let TxnOutcome { succeeded, results, .. } = execute(transaction.clone(), context)?;
+    let (branch, ops) =
+        if succeeded { ("then", &transaction.then) } else { ("else", &transaction.otherwise) };
+    let results = ops.iter().zip(&results);
+    let printed = if context.json {
+        let results: Vec<Value> = results.map(|(op, result)| shape(op, result)).collect();
+        output::json(&json!({ "succeeded": succeeded, "branch": branch, "results": results }))
+    } else {
+        if !succeeded {
+            say(if ops.is_empty() {
+                "nothing was changed: a condition does not hold"
+            } else {
+                "a condition does not hold, so `else` ran"
+            });
+        }
+        let mut text = Vec::new();
+        results.for_each(|(op, result)| write_line(op, result, &mut text));
+        output::write(&text)
+    };
+    printed.map_err(|failure| failure.prefixed(&format!("the transaction ran its `{branch}` branch")))?;
+    Ok(if succeeded { Exit::Done } else { Exit::No })
+}
+
+/// Appends what an operation has read or counted.
+fn write_line(Op { key, action }: &Op, result: &OpResult, out: &mut Vec<u8>) {
+    let value = match result {
+        OpResult::Read(None) => return say(&format!("there is no key {}", output::quoted(key))),
+        OpResult::Read(Some(found)) if *action == Action::Inspect => ttl_text(found.ttl).into(),
+        OpResult::Read(Some(found)) => found.value.clone(),
+        OpResult::Number(number) => number.to_string().into(),
+        _ => return,
+    };
+    lines::write(&Record { key: key.clone(), value, ttl_ms: None }, out);
+}
+
+/// The result of an operation in a transaction.
+fn shape(op: &Op, result: &OpResult) -> Value {
+    let name = match op.action {
+        Action::Get => "get",
+        Action::Inspect => "ttl",
+        Action::Put { .. } => "put",
+        Action::Delete => "delete",
+        Action::Increment(_) => "incr",
+        Action::Expire(Expiry::After(_)) => "expire",
+        Action::Expire(_) => "persist",
+    };
+    let mut object = fields(op, result);
+    object.insert("op".into(), name.into());
+    Value::Object(object)
+}
+
+fn fields(Op { key, action }: &Op, result: &OpResult) -> Map<String, Value> {
+    let mut object = output::about(key);
+    let (name, value): (_, Value) = match (result, action) {
+        (OpResult::Number(number), _) => ("value", (*number).into()),
+        (OpResult::Done { previous }, Action::Put { .. }) => ("created", previous.is_none().into()),
+        (OpResult::Done { previous }, Action::Delete) => ("deleted", previous.is_some().into()),
+        (OpResult::Done { previous }, _) => ("found", previous.is_some().into()),
+        (result, _) => ("found", result.record().is_some().into()),
+    };
+    object.insert(name.into(), value);
+    if let Some(found) = result.record() {
+        let version = (found.version != UNCOMMITTED).then(|| found.version.to_string());
+        object.insert("version".into(), version.into());
+        object.insert("ttl_ms".into(), output::millis(found.ttl).into());
+        if *action == Action::Get {
+            output::insert(&mut object, "value", &found.value);
+        }
+    }
+    object
+}
+
+/// Adds to a counter.
+///
+/// # Errors
+/// If it is refused, or is not known to be applied.
+pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
+    let (result, object) = single(&asked.key, Action::Increment(asked.by), context)?;
+    let OpResult::Number(number) = result else { return Err(out_of_turn()) };
+    let printed = if context.json { output::json(&object) } else { output::line(&number.to_string()) };
+    printed.map_err(|failure| failure.prefixed(&format!("the counter was set to {number}")))?;
+    Ok(Exit::Done)
+}
+
+/// Sets or removes the time to live of a key.
+///
+/// # Errors
+/// If it is refused, or is not known to be applied.
+pub(crate) fn expire(key: &OsStr, expiry: Expiry, context: &Context) -> Result<Exit, Failure> {
+    let (result, object) = single(key, Action::Expire(expiry), context)?;
+    let exists = result != OpResult::Done { previous: None };
+    if context.json {
+        output::json(&object).map_err(|failure| failure.prefixed("the request was applied"))?;
+    } else if !exists {
+        say(&format!("there is no key {}", output::quoted(key.as_bytes())));
+    }
+    Ok(if exists { Exit::Done } else { Exit::No })
+}
+
+/// Prints the remaining time to live of a key.
+///
+/// # Errors
+/// If it cannot be read.
+pub(crate) fn ttl(asked: &OneKey, context: &Context) -> Result<Exit, Failure> {
+    let key = asked.key.as_bytes();
+    let (exists, ttl) =
+        match context.client()?.ttl(key).map_err(|error| context.client_failure(&error, false))? {
+            Ttl::Remaining(ttl) => (true, Some(ttl)),
+            other => (other != Ttl::Absent, None),
+        };
+    if context.json {
+        let mut object = output::about(key);
+        object.insert("found".into(), exists.into());
+        object.extend(exists.then(|| ("ttl_ms".into(), output::millis(ttl).into())));
+        output::json(&Value::Object(object))?;
+    } else if exists {
+        output::line(&ttl_text(ttl))?;
+    } else {
+        say(&format!("there is no key {}", output::quoted(key)));
+    }
+    Ok(if exists { Exit::Done } else { Exit::No })
+}
+
+/// Seconds with three decimals, which `--ttl` and `expire` accept.
+fn ttl_text(ttl: Option<Duration>) -> String {
+    ttl.map_or_else(|| "none".to_owned(), |ttl| format!("{}.{:03}s", ttl.as_secs(), ttl.subsec_millis()))
+}
+
+/// Runs one operation, and returns its result and the object for `--json`.
+fn single(key: &OsStr, action: Action, context: &Context) -> Result<(OpResult, Value), Failure> {
+    let op = Op { key: Bytes::copy_from_slice(key.as_bytes()), action };
+    let transaction = Transaction { then: vec![op.clone()], ..Transaction::default() };
+    let result = execute(transaction, context)?.results.pop().ok_or_else(out_of_turn)?;
+    let object = Value::Object(fields(&op, &result));
+    Ok((result, object))
+}

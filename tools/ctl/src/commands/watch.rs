@@ -1,0 +1,96 @@
+//! `watch`: prints changes until it is interrupted, and a token from which to continue.
+
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
+use serde_json::Value;
+
+use super::events::on_interrupt_or_termination;
+use crate::cli::Watch;
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+use crate::lines::{self, Record};
+use crate::output;
+
+/// Longest wait for a change before looking for Ctrl-C and a closed pipe.
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// Prints the changes of a key or prefix.
+///
+/// # Errors
+/// If the watch cannot be established or has missed changes, or standard output cannot be written.
+pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
+    let (mut options, what) = match (&asked.prefix, asked.key.as_deref().unwrap_or_default()) {
+        (Some(prefix), _) => {
+            (WatchOptions::prefix(prefix.as_bytes()), format!("prefix {}", output::quoted(prefix.as_bytes())))
+        }
+        (None, key) => (WatchOptions::key(key.as_bytes()), format!("key {}", output::quoted(key.as_bytes()))),
+    };
+    if let Some(text) = &asked.resume {
+        options = options
+            .resume(text.trim().parse().map_err(|error| Failure::usage(format!("--resume: {error}")))?);
+    }
+    let failed = |error| match error {
+        ClientError::HistoryLost => Failure::new(
+            Exit::Refused,
+            "changes were missed: the watch fell too far behind, its token is too old, or a partition was recovered. \
+             Start a new watch without --resume, then read the keys again with `get` or `dump --prefix`",
+        ),
+        error => context.client_failure(&error, false),
+    };
+    let mut watch = context.client()?.watch_with(options).map_err(failed)?;
+    let stop = on_interrupt_or_termination()?;
+    // It covers exactly the events that were printed.
+    let mut token = watch.resume_token();
+    say(&format!("watching {what}; resume token: {token}"));
+    let ended = loop {
+        if stop.load(Ordering::Relaxed) {
+            break Ok(Exit::Done);
+        }
+        let event = match watch.next_timeout(PERIOD) {
+            Ok(None) if !output::is_read_for(Duration::ZERO) => return Ok(Exit::Done),
+            Ok(event) => event,
+            Err(error @ ClientError::HistoryLost) => return Err(failed(error)),
+            Err(error) => break Err(failed(error)),
+        };
+        let next = watch.resume_token();
+        match event.map_or(Ok(()), |event| print(&event, &next, context.json)) {
+            Ok(()) => token = next,
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Exit::Done),
+            Err(error) => break Err(output::cannot_write(&error)),
+        }
+    };
+    say(&format!("stopped watching; resume token: {token}"));
+    ended
+}
+
+fn print(event: &Event, token: &ResumeToken, json: bool) -> io::Result<()> {
+    let name = match event.kind {
+        EventKind::Put(_) => "put",
+        EventKind::Expired => "expire",
+        _ => "delete",
+    };
+    let line = if json {
+        let mut object = output::about(&event.key);
+        object.insert("event".into(), name.into());
+        object.insert("version".into(), event.version.to_string().into());
+        object.insert("resume_token".into(), token.to_string().into());
+        if let Some(value) = event.value() {
+            output::insert(&mut object, "value", value);
+        }
+        format!("{}\n", Value::Object(object)).into_bytes()
+    } else {
+        let mut line = format!("{name}\t").into_bytes();
+        match event.value().map(Bytes::clone) {
+            Some(value) => lines::write(&Record { key: event.key.clone(), value, ttl_ms: None }, &mut line),
+            None => lines::write_key(&event.key, &mut line),
+        }
+        line
+    };
+    let mut out = io::stdout().lock();
+    out.write_all(&line).and_then(|()| out.flush())
+}

@@ -1,0 +1,73 @@
+//! Any Unix system. The functions are documented in `linux.rs`.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::time::ClockId;
+
+use super::Process;
+
+pub(crate) const CLOCK: ClockId = ClockId::Monotonic;
+
+pub(crate) fn disable_core_dumps() -> io::Result<()> {
+    Ok(setrlimit(Resource::Core, Rlimit { current: Some(0), ..getrlimit(Resource::Core) })?)
+}
+
+/// POSIX has no such call, so a descendant whose parent has exited is not found.
+pub(crate) const fn adopt_orphans() -> io::Result<()> {
+    Ok(())
+}
+
+/// POSIX has no such call, so a command survives if both `haystackctl` and its supervisor are killed.
+pub(crate) const fn die_with_parent() -> io::Result<()> {
+    Ok(())
+}
+
+pub(crate) fn own_program() -> io::Result<PathBuf> {
+    std::env::current_exe()
+}
+
+/// The code does not tell the sender, so this assumes the terminal if there is one.
+pub(crate) fn is_from_terminal(signal: Signal, _code: i32) -> bool {
+    matches!(signal, Signal::INT | Signal::QUIT) && File::open("/dev/tty").is_ok()
+}
+
+/// A shell inherits the disposition, and survives its own SIGHUP only if that is ignored.
+pub(crate) fn ignores_hangup() -> bool {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "kill -s HUP $$"]).stdin(Stdio::null()).status().is_ok_and(|status| status.success())
+}
+
+/// Leaves out zombies: they may belong to an init process that never reaps them.
+pub(crate) fn processes() -> io::Result<Vec<Process>> {
+    let ps = Command::new("ps")
+        .args(["-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="])
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let own = ps.id();
+    let output = ps.wait_with_output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!("ps failed with {}", output.status)));
+    }
+    let parse = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let process = Process { id: fields.next()?.parse().ok()?, parent: fields.next()?.parse().ok()? };
+        (!fields.next()?.starts_with('Z') && process.id.cast_unsigned() != own).then_some(process)
+    };
+    Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(parse).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn children_inherit_the_ban_on_core_dumps() {
+        disable_core_dumps().unwrap();
+        assert_eq!(Command::new("sh").args(["-c", "ulimit -c"]).output().unwrap().stdout, b"0\n");
+    }
+}
