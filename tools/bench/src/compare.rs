@@ -127,7 +127,7 @@ impl System for Cluster {
     }
 }
 
-fn ours(cluster: &Cluster, what: &str, shape: &Shape, mix: (u32, u32, u32)) -> Load {
+fn ours(cluster: &Cluster, what: &str, shape: &Shape, (get, put, cas): (u32, u32, u32)) -> Load {
     Load {
         name: format!("haystack: {what}"),
         connections: shape.connections,
@@ -136,7 +136,7 @@ fn ours(cluster: &Cluster, what: &str, shape: &Shape, mix: (u32, u32, u32)) -> L
         keys: shape.keys,
         random: shape.random,
         operations: shape.operations,
-        mix,
+        mix: load::Mix::Plain(get, put, cas),
         duration: shape.duration,
         warm_up: shape.warm_up,
         client: Config::new(cluster.addresses().to_vec()),

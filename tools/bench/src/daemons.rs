@@ -110,11 +110,15 @@ impl Daemons {
             keys,
             random: true,
             operations: u64::MAX,
-            mix: (0, 1, 0),
+            mix: load::Mix::Plain(0, 1, 0),
             duration: PATIENCE,
             warm_up: Duration::ZERO,
-            client: Config { keys: self.keys.clone(), ..Config::new(self.addresses.clone()) },
+            client: self.client(),
         }
+    }
+
+    pub(crate) fn client(&self) -> Config {
+        Config { keys: self.keys.clone(), ..Config::new(self.addresses.clone()) }
     }
 
     /// Writes each of this many keys.

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant as Wall};
 
 use bytes::{Bytes, BytesMut};
-use haystack_client::core::{Answer, Client, Config, OpId, Operation};
+use haystack_client::core::{Answer, Client, Config, OpId, Operation, data};
 use haystack_wire::Instant;
 use haystack_wire::message::client::{Effect, Expect};
+use haystack_wire::message::data::{Action, Expiry, Op, Transaction, Verdict};
 use haystack_wire::rng::Rng;
-use haystack_wire::slot::slot_of;
+use haystack_wire::slot::{SLOTS, slot_of};
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
@@ -55,14 +56,27 @@ pub(crate) struct Load {
     pub(crate) random: bool,
     /// Operations after which it ends, even before its time.
     pub(crate) operations: u64,
-    /// Shares of get, put and cas, which add up to anything above 0.
-    pub(crate) mix: (u32, u32, u32),
+    /// The operations.
+    pub(crate) mix: Mix,
     /// How long.
     pub(crate) duration: Duration,
     /// How long it runs before that without being counted.
     pub(crate) warm_up: Duration,
     /// How to reach the cluster.
     pub(crate) client: Config,
+}
+
+/// The operations of a load.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Mix {
+    /// Shares of get, put and cas, which add up to anything above 0.
+    Plain(u32, u32, u32),
+    /// Increments.
+    Increments,
+    /// Transactions that put a key and its [`partner`].
+    Pairs,
+    /// Puts of new keys that all expire at this time.
+    Expiring(Wall),
 }
 
 struct Member {
@@ -118,12 +132,7 @@ impl Member {
         now: Instant,
     ) -> Result<(), String> {
         while let Some(completion) = self.client.poll_completion() {
-            let is_it = |(op, ..): &(OpId, _, _)| *op == completion.op;
-            let first = self.sent.pop_front_if(|first| is_it(first));
-            let Some((_, sent, slot)) = first.or_else(|| self.sent.remove(self.sent.iter().position(is_it)?))
-            else {
-                continue;
-            };
+            let Some((_, sent, slot)) = self.take_sent(completion.op) else { continue };
             match completion.outcome {
                 Ok(Answer::Applied { effect: Effect::Mismatch { actual }, .. }) => {
                     measured.failed += 1;
@@ -134,13 +143,38 @@ impl Member {
             }
             self.submit(source, slot, now)?;
         }
+        while let Some(completion) = self.client.poll_data_completion() {
+            let Some((_, sent, slot)) = self.take_sent(completion.op) else { continue };
+            match completion.outcome {
+                Ok(data::Answer::Executed { verdict: Verdict::Then(_), .. }) => {
+                    measured.record(now.saturating_since(sent));
+                }
+                _ => measured.failed += 1,
+            }
+            self.submit(source, slot, now)?;
+        }
         Ok(())
     }
 
+    fn take_sent(&mut self, op: OpId) -> Option<(OpId, Instant, usize)> {
+        let is_it = |(other, ..): &(OpId, _, _)| *other == op;
+        let first = self.sent.pop_front_if(|first| is_it(first));
+        first.or_else(|| self.sent.remove(self.sent.iter().position(is_it)?))
+    }
+
     fn submit(&mut self, source: &mut Source<'_>, slot: usize, now: Instant) -> Result<(), String> {
-        let operation = source.next(&mut self.owned[slot]);
-        let op = self.client.submit(now, operation, now + PATIENCE).map_err(|error| error.to_string())?;
-        self.sent.push_back((op, now, slot));
+        let deadline = now + PATIENCE;
+        let mut run =
+            |transaction| self.client.submit_data(now, data::Request::Transaction(transaction), deadline);
+        let op = match source.load.mix {
+            Mix::Plain(get, put, cas) => {
+                self.client.submit(now, source.next((get, put, cas), &mut self.owned[slot]), deadline)
+            }
+            Mix::Increments => run(Transaction::single(source.key(), Action::Increment(1))),
+            Mix::Pairs => run(source.pair()),
+            Mix::Expiring(at) => run(source.expiring(at)),
+        };
+        self.sent.push_back((op.map_err(|error| error.to_string())?, now, slot));
         Ok(())
     }
 }
@@ -158,8 +192,11 @@ struct Source<'l> {
 
 impl Source<'_> {
     /// The next operation of a place, which owns a key.
-    fn next(&mut self, (own, held): &mut (Bytes, Option<Bytes>)) -> Operation {
-        let (get, put, cas) = self.load.mix;
+    fn next(
+        &mut self,
+        (get, put, cas): (u32, u32, u32),
+        (own, held): &mut (Bytes, Option<Bytes>),
+    ) -> Operation {
         let all = get + put + cas;
         let pick = if [get, put, cas].contains(&all) { 0 } else { self.rng.below(all.into()) as u32 };
         self.counter += 1;
@@ -172,6 +209,20 @@ impl Source<'_> {
             let expect = held.replace(value.clone()).map_or(Expect::Absent, Expect::Value);
             Operation::cas(own.clone(), expect, value)
         }
+    }
+
+    fn pair(&mut self) -> Transaction {
+        let key = self.key();
+        let put = |key| Op { key, action: Action::Put { value: self.usual.clone(), expiry: Expiry::Never } };
+        Transaction { then: [partner(&key).into(), key].map(put).into(), ..Transaction::default() }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
+    fn expiring(&mut self, at: Wall) -> Transaction {
+        self.counter += 1;
+        let expiry = Expiry::After(at.saturating_duration_since(Wall::now()).as_millis().max(1) as u64);
+        let key = format!("bench-e-{:08}", self.counter);
+        Transaction::single(key.into(), Action::Put { value: self.usual.clone(), expiry })
     }
 
     fn key(&mut self) -> Bytes {
@@ -209,6 +260,16 @@ pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
         number /= 10;
     }
     (u128::from_be_bytes(*b"bench-k-00000000") | u128::from(digits)).to_be_bytes()
+}
+
+/// A key of the same length in the other half of the slots, and so in another partition.
+pub(crate) fn partner(key: &[u8]) -> Vec<u8> {
+    let is_low = |key: &[u8]| slot_of(key).0 < SLOTS / 2;
+    let mut other = key.to_vec();
+    while is_low(&other) == is_low(key) {
+        other[0] = other[0].wrapping_add(1);
+    }
+    other
 }
 
 /// Runs the load to its end.
@@ -374,7 +435,8 @@ impl Fleet {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
         let (mut watch, mut shown) = (Stopwatch::start(load.warm_up), Wall::now());
-        let usual = vec![b'v'; load.value].into();
+        // Digits, so that a short value can be incremented.
+        let usual = vec![b'1'; load.value].into();
         let mut source = Source { load, rng: self.rng.fork(), counter: 0, piece: BytesMut::new(), usual };
         for member in 0..self.members.len() {
             (0..load.outstanding)

@@ -11,6 +11,7 @@ mod floor;
 mod links;
 mod load;
 mod messages;
+mod operations;
 mod others;
 mod path;
 mod process;
@@ -21,6 +22,7 @@ mod scale;
 mod stream;
 mod transfer;
 mod turns;
+mod watch;
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -48,6 +50,8 @@ enum Command {
     Compare(CompareOptions),
     /// Compare durable mode with memory mode and a bare sync, and with Redis and etcd on the same disk if installed
     Durable(DurableOptions),
+    /// Compare counters, transactions, watches and expiry with plain writes and with etcd, which must be installed
+    Operations(OperationsOptions),
     /// Measure how long a durable cluster takes to restart, and its disk use while the data is overwritten
     Restart(RestartOptions),
     /// Measure the baseline: a raw UDP relay with the message pattern of a replicated write
@@ -141,6 +145,19 @@ struct DurableOptions {
     #[structopt(long, default_value = "/var/tmp")]
     dir: PathBuf,
     /// First of nine TCP ports on 127.0.0.1, for the other systems
+    #[structopt(long, default_value = "7480")]
+    port: u16,
+    /// Seconds per measurement
+    #[structopt(long, default_value = "3")]
+    duration: f64,
+}
+
+#[derive(StructOpt)]
+struct OperationsOptions {
+    /// Measure durable mode on the disk of this directory, instead of memory mode
+    #[structopt(long)]
+    dir: Option<PathBuf>,
+    /// First of six TCP ports on 127.0.0.1, for etcd
     #[structopt(long, default_value = "7480")]
     port: u16,
     /// Seconds per measurement
@@ -246,6 +263,9 @@ fn main() -> ExitCode {
         Command::Durable(options) => {
             durable::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
         }
+        Command::Operations(options) => {
+            operations::run(options.dir.as_deref(), options.port, Duration::from_secs_f64(options.duration))
+        }
         Command::Restart(options) => restart::run(&options.dir, &options.records, options.overwrites),
         Command::Floor(options) => floor(&options),
         Command::Transfer(options) => transfer::run(&transfer::Transfer {
@@ -319,7 +339,7 @@ fn load(options: &LoadOptions) -> Result<(), String> {
         keys: options.keys,
         random: options.random,
         operations: u64::MAX,
-        mix: (options.get, options.put, options.cas),
+        mix: load::Mix::Plain(options.get, options.put, options.cas),
         warm_up: Duration::ZERO,
         duration: Duration::from_secs_f64(options.duration),
         client,

@@ -14,12 +14,13 @@ use tempfile::TempDir;
 
 use crate::process::Process;
 use crate::report::Measured;
+use crate::watch::{Audience, Watched};
 pub(crate) use drive::{Operation, Shape};
 
 /// A system that does not serve by then is taken for broken (judgement: etcd elects within two seconds).
 const PATIENCE: Duration = Duration::from_secs(20);
 /// A file system in memory, which every Linux has.
-const MEMORY: &str = "/dev/shm";
+pub(crate) const MEMORY: &str = "/dev/shm";
 
 /// A system to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +114,15 @@ impl Running {
                 drive::run(&name, etcd::leader(self.port)?, shape, etcd::Grpc::default, over)
             }
         }
+    }
+
+    /// Watchers at etcd's leader.
+    ///
+    /// # Errors
+    /// If this is not etcd, or it does not serve.
+    pub(crate) fn watchers(&self, audience: Audience) -> Result<impl Watched + use<>, String> {
+        let watchers = etcd::watch::Watchers::start(etcd::leader(self.port)?, audience);
+        watchers.map_err(|error| format!("starting etcd's watchers: {error}"))
     }
 
     /// Resident memory of its largest process, in MB.

@@ -66,7 +66,7 @@ fn put(cluster: &Cluster, clients: usize, value: usize, duration: Duration) -> R
         keys: (STORED / value).min(10_000) as u64,
         random: false,
         operations: u64::MAX,
-        mix: (0, 1, 0),
+        mix: load::Mix::Plain(0, 1, 0),
         duration,
         warm_up: Duration::ZERO,
         client: Config::new(cluster.addresses().to_vec()),

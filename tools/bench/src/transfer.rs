@@ -116,7 +116,7 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
         keys,
         random: false,
         operations,
-        mix: (0, 1, 0),
+        mix: load::Mix::Plain(0, 1, 0),
         duration,
         warm_up: Duration::ZERO,
         client: Config::new(cluster.addresses().to_vec()),

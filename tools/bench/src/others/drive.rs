@@ -25,6 +25,8 @@ pub(crate) enum Operation {
     Get,
     /// To take a new value.
     Put,
+    /// To take a new value together with its [partner](crate::load::partner), atomically.
+    PutPair,
 }
 
 /// How requests and answers look on one connection.

@@ -1,4 +1,6 @@
-//! etcd: its calls `Put` and `Range` in gRPC, with as much of HTTP/2 (RFC 9113) as they need, and three members.
+//! etcd: its calls `Put`, `Range`, `Txn` and `Watch` in gRPC, with as much of HTTP/2 (RFC 9113) as they need, and three members.
+
+pub(super) mod watch;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -8,6 +10,7 @@ use std::process::Stdio;
 
 use super::drive::{Dialect, Operation};
 use super::{PATIENCE, addr};
+use crate::load::partner;
 use crate::process::{Process, serve};
 
 /// Members.
@@ -69,6 +72,25 @@ fn field(number: u8, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
+/// The complete headers of a call.
+fn header_block(path: &str) -> Vec<u8> {
+    let mut block = AGAIN[..2].to_vec();
+    // Names by their places in the static table, but for `te`, which is not there.
+    for (name, value) in
+        [(&b"\x44"[..], path), (b"\x41", "etcd"), (b"\x5f", "application/grpc"), (b"\x40\x02te", "trailers")]
+    {
+        block.extend_from_slice(name);
+        block.push(value.len() as u8);
+        block.extend_from_slice(value.as_bytes());
+    }
+    block
+}
+
+/// A gRPC message.
+fn message(encoded: &[u8]) -> Vec<u8> {
+    [&[0][..], &(encoded.len() as u32).to_be_bytes(), encoded].concat()
+}
+
 impl Grpc {
     /// The headers of a call: whole the first time, by their places in the other side's table from then on.
     fn headers(&mut self, operation: Operation) -> Vec<u8> {
@@ -78,20 +100,9 @@ impl Grpc {
         let path = match operation {
             Operation::Get => "/etcdserverpb.KV/Range",
             Operation::Put => "/etcdserverpb.KV/Put",
+            Operation::PutPair => "/etcdserverpb.KV/Txn",
         };
-        let mut block = AGAIN[..2].to_vec();
-        // Names by their places in the static table, but for `te`, which is not there.
-        for (name, value) in [
-            (&b"\x44"[..], path),
-            (b"\x41", "etcd"),
-            (b"\x5f", "application/grpc"),
-            (b"\x40\x02te", "trailers"),
-        ] {
-            block.extend_from_slice(name);
-            block.push(value.len() as u8);
-            block.extend_from_slice(value.as_bytes());
-        }
-        block
+        header_block(path)
     }
 
     /// Says what every connection begins with.
@@ -112,15 +123,26 @@ impl Dialect for Grpc {
         let stream = 2 * self.asked + 1;
         self.asked += 1;
         frame(HEADERS, END_HEADERS, stream, &self.headers(operation), out);
-        let mut message = Vec::with_capacity(key.len() + value.len() + 16);
-        field(1, key, &mut message);
-        if operation == Operation::Put {
-            field(2, value, &mut message);
+        let single = |key: &[u8]| {
+            let mut request = Vec::with_capacity(key.len() + value.len() + 16);
+            field(1, key, &mut request);
+            if operation != Operation::Get {
+                field(2, value, &mut request);
+            }
+            request
+        };
+        let mut request = Vec::new();
+        if operation == Operation::PutPair {
+            for key in [key, &partner(key)] {
+                // `TxnRequest.success`, of `RequestOp.request_put`.
+                let mut op = Vec::new();
+                field(2, &single(key), &mut op);
+                field(2, &op, &mut request);
+            }
+        } else {
+            request = single(key);
         }
-        let mut body = vec![0];
-        body.extend_from_slice(&(message.len() as u32).to_be_bytes());
-        body.extend_from_slice(&message);
-        frame(DATA, END_STREAM, stream, &body, out);
+        frame(DATA, END_STREAM, stream, &message(&request), out);
     }
 
     fn hear(&mut self, inbound: &[u8], out: &mut Vec<u8>, done: &mut Vec<u64>) -> Result<usize, String> {

@@ -37,6 +37,7 @@ impl Dialect for Resp {
     fn ask(&mut self, operation: Operation, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
         match operation {
             Operation::Get => command(&[b"GET", key], out),
+            Operation::PutPair => unreachable!("only etcd is compared on transactions"),
             Operation::Put => {
                 command(&[b"SET", key, value], out);
                 self.asked += 1;

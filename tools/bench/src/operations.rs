@@ -1,0 +1,134 @@
+//! Counters, transactions, watches and expiry in the default configuration, beside etcd.
+
+mod expiry;
+mod watchers;
+
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use crate::daemons::{Daemons, VALUE};
+use crate::load::{self, Load, Mix};
+use crate::others::{MEMORY, Operation, Other, Running, Shape};
+use crate::report::{Measured, machine};
+use crate::turns::{self, Run, WARM_UP};
+use crate::watch::{self, Audience};
+use watchers::Watchers;
+
+/// Keys that transactions and PUTs are drawn from, and keys that expire at once.
+const KEYS: u64 = 1_000_000;
+const CLIENTS: usize = 64;
+
+struct Systems<'a> {
+    ours: Daemons,
+    etcd: Running,
+    duration: Duration,
+    over: &'a AtomicBool,
+}
+
+/// Measures everything and prints the table. With `dir`, both systems sync to its disk; otherwise neither does.
+pub(crate) fn run(dir: Option<&Path>, port: u16, duration: Duration) -> Result<(), String> {
+    let over = &*turns::catch_signals()?;
+    let parent = dir.unwrap_or(Path::new(MEMORY));
+    let etcd = Other::Etcd.start_durable(parent, port)?.ok_or("etcd is not installed")?;
+    let systems = Systems { ours: Daemons::bootstrap(parent, dir.is_some(), over)?, etcd, duration, over };
+    let [increments, puts] = systems.counters()?;
+    let [pairs, etcd_pairs] = systems.transactions()?;
+    let [own_key, etcd_own_key] = systems.watches(Audience::OwnKeys)?;
+    let [one_key, etcd_one_key] = systems.watches(Audience::OneKey)?;
+    let Systems { ours, etcd, .. } = systems;
+    println!(
+        "{}; {} mode; etcd {}",
+        machine(),
+        if dir.is_some() { "durable" } else { "memory" },
+        etcd.version
+    );
+    drop(etcd);
+    let [before, during] = expiry::measure(&ours, CLIENTS, KEYS, duration, over)?;
+
+    println!("\n| workload | measured | compared with | ratio | target | |\n|---|---|---|---|---|---|");
+    print_rates("increments of one key, to PUTs of it", [&increments, &puts], 0.9);
+    print_rates("two-key transactions across partitions, to etcd", [&pairs, &etcd_pairs], 2.0);
+    print_p99s("write to watcher, 1,000 watchers of their own keys, to etcd", [&own_key, &etcd_own_key], 1.0);
+    print_p99s("write to watcher, 1,000 watchers of one key, to etcd", [&one_key, &etcd_one_key], 1.0);
+    print_p99s("PUT while 1M keys expire, to before", [&during, &before], 3.0);
+    println!("\nthe expired keys were freed in {:.1} s", during.took.as_secs_f64());
+    let failed: u64 = [increments, puts, pairs, before, during].iter().map(|measured| measured.failed).sum();
+    println!("failed operations: {failed}");
+    Ok(())
+}
+
+impl Systems<'_> {
+    fn run_of(&self, load: Load) -> Run<'_> {
+        Box::new(move |duration| {
+            load::run_until(&Load { duration, warm_up: WARM_UP, ..load.clone() }, self.over)
+        })
+    }
+
+    fn compare(&self, runs: &[Run<'_>; 2]) -> Result<[Measured; 2], String> {
+        turns::exactly(turns::alternate(runs, self.duration, self.over)?)
+    }
+
+    fn counters(&self) -> Result<[Measured; 2], String> {
+        let puts = Load { value: 8, ..self.ours.puts("PUT of one key", (CLIENTS, 1), 1) };
+        let increments =
+            Load { name: "increment of one key".to_owned(), mix: Mix::Increments, ..puts.clone() };
+        self.compare(&[self.run_of(increments), self.run_of(puts)])
+    }
+
+    fn transactions(&self) -> Result<[Measured; 2], String> {
+        let what = "two-key transaction";
+        let etcd = move |duration| {
+            let shape = Shape {
+                connections: CLIENTS,
+                outstanding: 1,
+                operation: Operation::PutPair,
+                value: VALUE,
+                keys: KEYS,
+                random: true,
+                operations: u64::MAX,
+                duration,
+                warm_up: WARM_UP,
+            };
+            self.etcd.load(what, &shape, self.over)
+        };
+        let ours = Load { mix: Mix::Pairs, ..self.ours.puts(what, (CLIENTS, 1), KEYS) };
+        self.compare(&[self.run_of(ours), Box::new(etcd)])
+    }
+
+    fn watches(&self, audience: Audience) -> Result<[Measured; 2], String> {
+        let ours =
+            watch::run_of("watch", Watchers::start(&self.ours.client(), audience)?, audience, self.over);
+        let etcd = watch::run_of("etcd: watch", self.etcd.watchers(audience)?, audience, self.over);
+        self.compare(&[ours, etcd])
+    }
+}
+
+fn print_row(what: &str, figures: [String; 2], ratio: f64, target: &str, is_met: bool) {
+    let verdict = if is_met { "met" } else { "missed" };
+    println!("| {what} | {} | {ratio:.2} | {target} | {verdict} |", figures.join(" | "));
+}
+
+fn print_rates(what: &str, pair: [&Measured; 2], min: f64) {
+    let rates = pair.map(Measured::rate);
+    let ratio = rates[0] / rates[1];
+    print_row(
+        what,
+        rates.map(|rate| format!("{:.1}k/s", rate / 1e3)),
+        ratio,
+        &format!("at least {min}"),
+        ratio >= min,
+    );
+}
+
+fn print_p99s(what: &str, pair: [&Measured; 2], max: f64) {
+    let p99s = pair.map(|measured| measured.percentile(0.99));
+    let (what, ratio) = (format!("p99 of {what}"), p99s[0] / p99s[1]);
+    print_row(
+        &what,
+        p99s.map(|p99| format!("{:.2} ms", p99 / 1e3)),
+        ratio,
+        &format!("below {max}"),
+        ratio < max,
+    );
+}

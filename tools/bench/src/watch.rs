@@ -1,0 +1,94 @@
+//! The time from sending a write until its watchers have the change. One write is in flight at a time.
+#![expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
+
+use std::cell::RefCell;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use haystack_wire::rng::Rng;
+
+use crate::load::numbered;
+use crate::report::{Measured, Stopwatch};
+use crate::turns::{self, Run, WARM_UP};
+
+/// Connections of watchers. The writer has one more.
+pub(crate) const CONNECTIONS: usize = 10;
+/// Watchers on each.
+pub(crate) const PER_CONNECTION: usize = 100;
+const WATCHERS: usize = CONNECTIONS * PER_CONNECTION;
+/// A system that keeps a watcher waiting for this long is broken.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+
+/// What the watchers watch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Audience {
+    /// Each watches a key of its own, and a random one is written.
+    OwnKeys,
+    /// All watch the key that is written.
+    OneKey,
+}
+
+impl Audience {
+    /// The key of a watcher.
+    pub(crate) fn key(self, watcher: usize) -> Vec<u8> {
+        match self {
+            Self::OwnKeys => numbered(watcher as u64).to_vec(),
+            Self::OneKey => numbered(WATCHERS as u64).to_vec(),
+        }
+    }
+
+    const fn events_per_write(self) -> usize {
+        match self {
+            Self::OwnKeys => 1,
+            Self::OneKey => WATCHERS,
+        }
+    }
+}
+
+/// What has arrived.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Arrived {
+    pub(crate) events: usize,
+    pub(crate) is_acknowledged: bool,
+}
+
+/// A system with its watchers established.
+pub(crate) trait Watched {
+    /// Sends a write.
+    fn write(&mut self, key: &[u8]) -> Result<(), String>;
+
+    /// Waits briefly for input, and takes it in.
+    fn poll(&mut self) -> Result<Arrived, String>;
+}
+
+/// Measures each delivery to a watcher.
+pub(crate) fn run_of<'a>(
+    name: &'a str,
+    system: impl Watched + 'a,
+    audience: Audience,
+    over: &'a AtomicBool,
+) -> Run<'a> {
+    let state = RefCell::new((system, Rng::from_u64(0)));
+    Box::new(move |duration| {
+        let (system, rng) = &mut *state.borrow_mut();
+        let (mut measured, mut watch) = (Measured::new(name), Stopwatch::start(WARM_UP));
+        while watch.read(&mut measured) < duration {
+            let sent = Instant::now();
+            system.write(&audience.key(rng.below(WATCHERS as u64) as usize))?;
+            let (mut missing, mut is_acknowledged) = (audience.events_per_write(), false);
+            while missing > 0 || !is_acknowledged {
+                let arrived = system.poll()?;
+                let latency = sent.elapsed();
+                (0..arrived.events).for_each(|_| measured.record(latency));
+                missing = missing.checked_sub(arrived.events).ok_or(format!("{name}: too many events"))?;
+                is_acknowledged |= arrived.is_acknowledged;
+                turns::check(over)?;
+                if latency > PATIENCE {
+                    return Err(format!("{name}: {missing} events did not arrive"));
+                }
+            }
+        }
+        measured.took = watch.read(&mut measured);
+        Ok(measured)
+    })
+}
