@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use haystack_wire::codec::{Encode, decode_whole, encode_whole};
+use haystack_wire::codec::{Decode as _, Encode, Reader, decode_whole, encode_whole};
 use haystack_wire::ids::{Epoch, LogIndex, SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Effect, Outcome, Refusal};
@@ -48,7 +48,8 @@ impl Store {
             self.advance_clock(time);
             return Some(self.write_tracked(index, &write));
         }
-        let call = decode_whole(&Bytes::copy_from_slice(body), "call").ok()?;
+        let mut reader = Reader::new(body);
+        let call = Call::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)?;
         self.advance_clock(time);
         Some(match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
@@ -146,6 +147,16 @@ impl Store {
 
     /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
     fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
+        // Counters and writes with a time to live need no map of changes, which is costly to allocate.
+        if let Some(op) = transaction.as_single().filter(|_| remotes.is_empty()) {
+            let (verdict, change) = match op.perform(self.item(&op.key, op.action.needs_value(), self.clock))
+            {
+                Ok((result, change)) => (Verdict::Then(vec![result]), change),
+                Err(failure) => (Verdict::Failed(failure), None),
+            };
+            return self
+                .decide(&Decision { updates: Vec::new(), verdict }, change.map(|change| (&op.key, change)));
+        }
         let (verdict, mut changes) = transaction.evaluate(|key, needs_value| match remotes.get(key) {
             Some(locked) => locked.item.clone(),
             None => self.item(key, needs_value, self.clock),
@@ -153,7 +164,15 @@ impl Store {
         let updates = changes.extract_if(.., |key, _| remotes.contains_key(key));
         let updates =
             updates.map(|(key, change)| Update { key: key.clone(), lock: remotes[key].lock, change });
-        let decision = Decision { updates: updates.collect(), verdict };
+        self.decide(&Decision { updates: updates.collect(), verdict }, changes)
+    }
+
+    /// Applies a decision's local changes and encodes it, unless it is too large.
+    fn decide<'k>(
+        &mut self,
+        decision: &Decision,
+        changes: impl IntoIterator<Item = (&'k Bytes, Change)>,
+    ) -> Bytes {
         if decision.encoded_len() > TRANSACTION_BYTES_MAX {
             return encode_whole(&Decision {
                 updates: Vec::new(),
@@ -161,16 +180,16 @@ impl Store {
             });
         }
         let mut deadlines = 0;
-        for (key, change) in &changes {
+        for (key, change) in changes {
             self.free_if_expired(key);
-            self.change(key, change);
+            self.change(key, &change);
             deadlines += usize::from(matches!(
                 change,
                 Change::Put { expiry: Expiry::After(_), .. } | Change::Expire(Expiry::After(_))
             ));
         }
         self.free_due(deadlines * FREED_PER_DEADLINE);
-        encode_whole(&decision)
+        encode_whole(decision)
     }
 
     /// Changes an unlocked key.

@@ -55,10 +55,7 @@ impl Store {
     }
 
     pub(super) fn deadline(&self, key: &[u8]) -> Option<u64> {
-        if self.clock == 0 {
-            return None;
-        }
-        self.table(Table::Deadlines).get(key).map(|row| leading_number(row.value))
+        self.row(Table::Deadlines, key).map(|row| leading_number(row.value))
     }
 
     /// Whether a key that may still be stored counts as absent.

@@ -120,7 +120,7 @@ impl Store {
 
     /// Records a change by the current entry, if the key is watched.
     pub(super) fn record(&mut self, key: &[u8], happened: Happened<'_>) {
-        if self.subscriptions.matching(key).next().is_none() {
+        if self.subscriptions.is_empty() || self.subscriptions.matching(key).next().is_none() {
             return;
         }
         let index = self.current_version().index;

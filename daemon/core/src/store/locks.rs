@@ -32,7 +32,7 @@ impl Store {
 
     /// Whether a transaction has locked the key.
     pub fn is_locked(&self, key: &[u8]) -> bool {
-        self.clock != 0 && self.table(Table::Locks).get(key).is_some()
+        self.row(Table::Locks, key).is_some()
     }
 
     /// The transactions whose patience has ended at `time`.

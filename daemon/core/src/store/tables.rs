@@ -9,7 +9,7 @@ use super::Store;
 use super::apply::Changing;
 use super::digest::KeyHash;
 use super::records::Records;
-use super::tree::Change;
+use super::tree::{Change, Record};
 
 /// Most bytes that a row has beside a user's key, and beside a user's value.
 pub(super) const ROW_EXTRA_MAX: usize = 16;
@@ -53,6 +53,12 @@ pub(super) fn leading_number(bytes: &[u8]) -> u64 {
 impl Store {
     pub(super) fn table(&self, table: Table) -> &Records {
         &self.tables[table as usize]
+    }
+
+    /// A row. Every read and write asks, and the table is usually empty.
+    #[inline]
+    pub(super) fn row(&self, table: Table, key: &[u8]) -> Option<Record<'_>> {
+        if self.clock == 0 || self.table(table).len() == 0 { None } else { self.table(table).get(key) }
     }
 
     /// The version of whatever the entry that is being applied writes.

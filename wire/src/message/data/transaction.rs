@@ -170,7 +170,8 @@ impl Test {
 }
 
 impl Action {
-    const fn needs_value(&self) -> bool {
+    /// Whether its result depends on the stored value.
+    pub const fn needs_value(&self) -> bool {
         matches!(self, Self::Get | Self::Increment(_))
     }
 
@@ -231,6 +232,14 @@ impl Transaction {
         Self { then: vec![Op { key, action }], ..Self::default() }
     }
 
+    /// Its operation, if it always runs exactly one.
+    pub fn as_single(&self) -> Option<&Op> {
+        match &self.then[..] {
+            [op] if self.conditions.is_empty() => Some(op),
+            _ => None,
+        }
+    }
+
     /// The operations of both branches.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
         self.then.iter().chain(&self.otherwise)
@@ -262,13 +271,13 @@ impl Transaction {
         let ops = if succeeded { &self.then } else { &self.otherwise };
         let mut changes: BTreeMap<&Bytes, Change> = BTreeMap::new();
         let mut results = Vec::with_capacity(ops.len());
-        for Op { key, action } in ops {
+        for op @ Op { key, action } in ops {
             let stored = read(key, action.needs_value());
             let item = match changes.get(key) {
                 Some(change) => change.applied_to(stored),
                 None => stored,
             };
-            let (result, change) = match perform(key, action, item) {
+            let (result, change) = match op.perform(item) {
                 Ok(effect) => effect,
                 Err(failure) => return (Verdict::Failed(failure), BTreeMap::new()),
             };
@@ -285,20 +294,31 @@ impl Transaction {
     }
 }
 
-fn perform(key: &Bytes, action: &Action, item: Option<Item>) -> Result<(OpResult, Option<Change>), Failure> {
-    let done = OpResult::Done { previous: item.as_ref().map(|item| item.version) };
-    Ok(match action {
-        Action::Get => (OpResult::Got(item), None),
-        Action::Inspect => (OpResult::Got(item.map(|item| Item { value: Bytes::new(), ..item })), None),
-        Action::Put { value, expiry } => (done, Some(Change::Put { value: value.clone(), expiry: *expiry })),
-        Action::Delete => (done, item.map(|_| Change::Delete)),
-        Action::Expire(expiry) => (done, item.map(|_| Change::Expire(*expiry))),
-        Action::Increment(by) => {
-            let old = number_in(item.as_ref()).ok_or_else(|| Failure::NotANumber(key.clone()))?;
-            let new = old.checked_add(*by).ok_or_else(|| Failure::Overflow(key.clone()))?;
-            (OpResult::Number(new), Some(Change::Put { value: new.to_string().into(), expiry: Expiry::Keep }))
-        }
-    })
+impl Op {
+    /// The result and the change, given the stored item.
+    ///
+    /// # Errors
+    /// If an increment fails.
+    #[inline]
+    pub fn perform(&self, item: Option<Item>) -> Result<(OpResult, Option<Change>), Failure> {
+        let Self { key, action } = self;
+        let done = OpResult::Done { previous: item.as_ref().map(|item| item.version) };
+        Ok(match action {
+            Action::Get => (OpResult::Got(item), None),
+            Action::Inspect => (OpResult::Got(item.map(|item| Item { value: Bytes::new(), ..item })), None),
+            Action::Put { value, expiry } => {
+                (done, Some(Change::Put { value: value.clone(), expiry: *expiry }))
+            }
+            Action::Delete => (done, item.map(|_| Change::Delete)),
+            Action::Expire(expiry) => (done, item.map(|_| Change::Expire(*expiry))),
+            Action::Increment(by) => {
+                let old = number_in(item.as_ref()).ok_or_else(|| Failure::NotANumber(key.clone()))?;
+                let new = old.checked_add(*by).ok_or_else(|| Failure::Overflow(key.clone()))?;
+                let value = Bytes::copy_from_slice(itoa::Buffer::new().format(new).as_bytes());
+                (OpResult::Number(new), Some(Change::Put { value, expiry: Expiry::Keep }))
+            }
+        })
+    }
 }
 
 #[cfg(test)]
