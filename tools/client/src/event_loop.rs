@@ -99,10 +99,12 @@ impl EventLoop {
 impl Drop for EventLoop {
     /// Without this, the daemons would keep the sessions and links for minutes.
     fn drop(&mut self) {
-        let now = self.now();
-        let until = now + CLOSE_TIMEOUT;
-        self.client.close_sessions(now, until);
-        while self.client.closing() > 0 && self.now() < until && self.turn(until).is_ok() {}
+        let until = self.now() + CLOSE_TIMEOUT;
+        // The session of a transaction can be closed only after its keys are unlocked, so in the second round.
+        for _ in 0..2 {
+            self.client.close_sessions(self.now(), until);
+            while self.client.closing() > 0 && self.now() < until && self.turn(until).is_ok() {}
+        }
         self.client.close(self.now());
         // If this fails, the daemons time the links out.
         drop(self.flush());

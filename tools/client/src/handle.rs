@@ -163,7 +163,7 @@ impl Client {
         self.plain(Operation::cas(own(key), expect, own(value)), answer::compared).await
     }
 
-    /// Like [`cas`](Self::cas), for a value that expires after `ttl`.
+    /// Like [`cas`](Self::cas), for a value that expires after `ttl`. It needs the rights to read and to write.
     pub async fn cas_with_ttl(
         &self,
         key: impl AsRef<[u8]>,
@@ -218,6 +218,8 @@ impl Client {
     }
 
     /// Runs a transaction. A condition that does not hold is not an error: see [`TxnOutcome::succeeded`].
+    ///
+    /// A transaction across partitions locks its keys, so it needs the right to write even if it only reads.
     ///
     /// # Errors
     /// Also [`ClientError::Invalid`] and [`ClientError::TooLarge`] if it exceeds a limit, and those of

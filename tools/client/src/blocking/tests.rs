@@ -129,6 +129,25 @@ fn connected() -> (Daemon, Connection) {
 }
 
 #[test]
+fn threads_share_a_handle_whose_last_drop_closes_its_sessions() {
+    let daemon = Daemon::start("127.0.0.1:0", KeyRing::empty());
+    let client = crate::BlockingClient::connect(options(&daemon)).unwrap();
+    let write_and_read = |client: crate::BlockingClient, key: String| {
+        let version = client.put(&key, vec![7; 100_000]).unwrap();
+        let found = client.get(&key).unwrap().unwrap();
+        assert_eq!((found.value.len(), found.version), (100_000, version));
+    };
+    std::thread::scope(|scope| {
+        for (client, number) in std::iter::repeat_n(client.clone(), 4).zip(0..) {
+            scope.spawn(move || write_and_read(client, format!("key{number}")));
+        }
+    });
+    assert!(daemon.sessions.load(Ordering::Relaxed) > 0);
+    drop(client);
+    assert_eq!(daemon.sessions.load(Ordering::Relaxed), 0);
+}
+
+#[test]
 fn daemons_that_have_all_moved_are_found_by_their_name() {
     static PLACE: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
     let start = || {
