@@ -83,8 +83,12 @@ fn crates_depend_only_downwards() {
     for (dir, allowed) in DIRECTIONS {
         let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = manifest.parse().unwrap();
-        for section in ["dependencies", "build-dependencies"] {
-            let Some(dependencies) = manifest.get(section).and_then(toml::Value::as_table) else { continue };
+        let targets = manifest.get("target").and_then(toml::Value::as_table).into_iter().flatten();
+        let conditional = targets.map(|(_, target)| target.get("dependencies"));
+        let sections = ["dependencies", "build-dependencies"].map(|section| manifest.get(section));
+        for dependencies in
+            sections.into_iter().chain(conditional).flatten().filter_map(toml::Value::as_table)
+        {
             for name in dependencies.keys().filter(|name| name.starts_with("haystack")) {
                 if !allowed.contains(&name.as_str()) {
                     breaches.push(format!("{dir}/Cargo.toml: may not depend on {name}"));
