@@ -10,7 +10,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use haystack_client::{KeyRing, Options};
-use haystack_wire::keys::new_cluster_key;
+use haystack_wire::keys::{Rights, new_cluster_key};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -312,6 +312,14 @@ impl Cluster {
             Some(key) => options.keys(KeyRing::from_file_text(key).unwrap()),
             None => options,
         }
+    }
+
+    /// The text of a client key with these rights.
+    ///
+    /// # Panics
+    /// If the cluster has no key.
+    pub fn client_key(&self, rights: Rights) -> String {
+        KeyRing::from_file_text(self.key.as_ref().unwrap()).unwrap().client_key(rights).unwrap()
     }
 
     /// The address of a daemon, whether it runs or not.

@@ -7,6 +7,7 @@ mod cluster;
 pub mod linear;
 pub mod load;
 pub mod metrics;
+pub mod operations;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -31,7 +32,11 @@ pub fn binary(name: &str) -> PathBuf {
         dir.pop();
     }
     let path = dir.join(name);
-    assert!(path.exists(), "{} is missing: build it first, `cargo build --workspace --bins`", path.display());
+    assert!(
+        path.exists(),
+        "{} is missing: build it first, `cargo build --workspace --bins --examples`",
+        path.display()
+    );
     path
 }
 

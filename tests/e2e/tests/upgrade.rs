@@ -125,6 +125,36 @@ fn the_old_haystackctl_works_with_new_daemons() {
 
 #[test]
 #[ignore = "needs the previous release: run tests/upgrade"]
+fn the_handle_works_with_old_daemons_and_says_what_needs_an_upgrade() {
+    use haystack_client::{BlockingClient, CasOutcome, ClientError, Expect, LockOptions, Op, Resolution};
+    use std::time::Duration;
+
+    let cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 1, &["--partitions=4", "--replicas=1"]);
+    let minute = Duration::from_secs(60);
+    let client = BlockingClient::connect(cluster.client().timeout(minute)).unwrap();
+    let version = client.put("k", "1").unwrap();
+    assert!(matches!(client.cas("k", Expect::Version(version), "2"), Ok(CasOutcome::Written(_))));
+    let errors = [
+        client.put_with_ttl("k", "3", minute).err(),
+        client.ttl("k").err(),
+        client.incr("k", 1).err(),
+        client.txn((0..16).map(|key| Op::delete([key])).collect()).err(),
+        client.list("").next().unwrap().err(),
+        client.watch("k").err(),
+        client.lock("l", LockOptions::new()).err(),
+    ];
+    assert_eq!(errors.to_vec(), vec![Some(ClientError::FeatureLevel); 7]);
+    assert_eq!(client.get("k").unwrap().unwrap().value, "2");
+
+    cluster.signal("n1", "STOP");
+    let unknown = client.with_timeout(Duration::from_millis(500)).delete("k").unwrap_err();
+    cluster.signal("n1", "CONT");
+    let is_deleted = matches!(client.resolve(unknown.ticket().unwrap()).unwrap(), Resolution::Applied(_));
+    assert_eq!(client.get("k").unwrap().is_none(), is_deleted);
+}
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
 fn the_new_haystackctl_works_with_old_daemons() {
     check_commands(old_binary("haystackd"), binary("haystackctl"));
 }
