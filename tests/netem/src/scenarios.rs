@@ -3,6 +3,7 @@
 mod cuts;
 mod drawn;
 mod hosts;
+mod operations;
 mod weather;
 
 use crate::report::Row;
@@ -44,6 +45,11 @@ pub(crate) const ALL: &[Scenario] = &[
     scenario("pause", "a daemon stands still, and goes on", hosts::pause),
     scenario("address", "a host gets another address", hosts::address),
     scenario("clock", "a host's clock is set", hosts::clock),
+    scenario(
+        "operations",
+        "counters, transactions, locks and a watch under loss, reordering, a cut and a kill",
+        operations::operations,
+    ),
     Scenario { draws: true, ..scenario("drawn", "combinations of faults, drawn from --seed", drawn::drawn) },
 ];
 

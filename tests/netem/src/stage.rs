@@ -128,6 +128,17 @@ fn yield_processor() {
     assert!(yielded.success(), "renice: {yielded}");
 }
 
+/// Starts clients, whose threads inherit a low priority.
+pub(crate) fn with_low_priority<T: Send>(start: impl FnOnce() -> T + Send) -> T {
+    thread::scope(|scope| {
+        let started = scope.spawn(|| {
+            yield_processor();
+            start()
+        });
+        started.join().unwrap()
+    })
+}
+
 fn clock_file(host: &str) -> PathBuf {
     std::env::temp_dir().join(format!("clock-{host}"))
 }
@@ -183,13 +194,7 @@ impl Stage {
         let metrics = format!("--metrics=0.0.0.0:{METRICS_PORT}");
         let flags = [replicas.as_str(), &partitions, &metrics];
         let cluster = Cluster::found_at((1..=hosts).map(place).collect(), &flags);
-        let load = thread::scope(|scope| {
-            let begun = scope.spawn(|| {
-                yield_processor();
-                load(&cluster)
-            });
-            begun.join().unwrap()
-        });
+        let load = with_low_priority(|| load(&cluster));
         Self { network, cluster, load, faults: Vec::new() }
     }
 
