@@ -38,7 +38,7 @@ fn keys_expire_and_counters_count() {
 fn the_example_transaction_runs_each_branch_and_a_refused_one_changes_nothing() {
     let cluster = &cluster();
     let help = text(&Command::new(binary("haystackctl")).args(["txn", "--help"]).output().unwrap().stdout);
-    let example = help.split("END").nth(1).unwrap().trim_start_matches('\'');
+    let example = help.split_once("echo '").unwrap().1.split_once('\'').unwrap().0;
     ok(cluster, "put alice 25");
     assert_eq!(run(cluster, "txn", example, 0).0, "alice\t15\nbob\t10\n");
     assert!(ttl(cluster, "transfer/7") > 80_000.0);
@@ -101,7 +101,7 @@ fn prefixes_are_listed_dumped_and_deleted_in_key_order() {
     assert_eq!(cluster.ask(&["delete", "--prefix", "app/"]), json!({ "prefix": "app/", "deleted": 0 }));
     let everything = ["delete", "--prefix", ""];
     assert!(checked(&cluster.ctl(&everything), 2).1.contains("Pass --yes"));
-    assert_eq!(ok(cluster, "list"), "app\napq\n");
+    assert_eq!(ok(cluster, "list --prefix ap"), "app\napq\n");
     assert_eq!(cluster.order(&[&everything[..], &["--yes"]].concat()).trim(), "2");
     assert_eq!(ok(cluster, "list"), "");
 }

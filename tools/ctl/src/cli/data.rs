@@ -1,6 +1,6 @@
 //! Arguments of the commands that read and write keys.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use haystack_client::Version;
 use haystack_input::units;
@@ -136,9 +136,19 @@ pub(crate) struct Incr {
 pub(crate) struct List {
     /// List only keys that start with this [default: all keys]
     #[structopt(value_name = "PREFIX", parse(from_os_str))]
-    pub(crate) prefix: Option<OsString>,
+    operand: Option<OsString>,
+    /// The same, spelled as for `dump`, `delete` and `watch`
+    #[structopt(long, value_name = "PREFIX", parse(from_os_str), conflicts_with = "operand")]
+    prefix: Option<OsString>,
     #[structopt(flatten)]
     pub(super) options: Options,
+}
+
+impl List {
+    /// The prefix, in either spelling.
+    pub(crate) fn prefix(&self) -> &OsStr {
+        self.operand.as_deref().or(self.prefix.as_deref()).unwrap_or_default()
+    }
 }
 
 /// Arguments of `dump`.

@@ -6,8 +6,7 @@ use super::Options;
 
 /// The input format, for `--help`. A test runs the example.
 pub(crate) const TXN_HELP: &str = r#"EXAMPLE:
-    haystackctl txn <<'END'
-    {
+    echo '{
       "conditions": [
         {"key": "alice", "at_least": 10},
         {"key": "transfer/7", "exists": false}
@@ -20,8 +19,7 @@ pub(crate) const TXN_HELP: &str = r#"EXAMPLE:
       "else": [
         {"op": "get", "key": "alice"}
       ]
-    }
-    END
+    }' | haystackctl txn
 
 INPUT:
     conditions  Also `if`. Each has `key` and tests: `exists` or `absent` (true or false), `value`, `version`,

@@ -5,6 +5,8 @@ mod supervisor;
 
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
+use std::sync::mpsc::sync_channel;
+use std::thread;
 use std::time::Duration;
 
 use haystack_client::{BlockingClient, BlockingLockGuard, ClientError, LockOptions};
@@ -68,14 +70,7 @@ pub(crate) fn lock(asked: &Lock, context: &Context) -> Result<Exit, Failure> {
             return Err(Failure::new(Exit::Unknown, message));
         }
     };
-    match guard.release() {
-        Ok(()) => {}
-        Err(ClientError::LockLost) => say(&format!("warning: the lock {name} was lost as the command ended")),
-        Err(error) => say(&format!(
-            "warning: cannot release the lock {name}, which expires within {:?}: {error}",
-            asked.ttl
-        )),
-    }
+    release(guard, &name, asked.ttl);
     if was_interrupted && status == 128 + SIGINT {
         // A shell aborts its script on Ctrl-C only if its child died of the signal.
         let _ = emulate_default_handler(SIGINT);
@@ -102,6 +97,24 @@ fn acquire(
             client.lock(name, context.limit.into_iter().fold(options, LockOptions::wait))
         }
         result => result,
+    }
+}
+
+/// Waits for the release only until the lock expires anyway, since `--timeout` may be far longer.
+fn release(guard: BlockingLockGuard, name: &str, ttl: Duration) {
+    let (sender, released) = sync_channel(1);
+    thread::spawn(move || sender.send(guard.release()));
+    match released.recv_timeout(ttl) {
+        Ok(Ok(())) => {}
+        Ok(Err(ClientError::LockLost)) => {
+            say(&format!("warning: the lock {name} was lost as the command ended"))
+        }
+        Ok(Err(error)) => {
+            say(&format!("warning: cannot release the lock {name}, which expires within {ttl:?}: {error}"))
+        }
+        Err(_) => say(&format!(
+            "warning: the release of the lock {name} was not confirmed, so it is left to expire"
+        )),
     }
 }
 

@@ -21,7 +21,7 @@ use crate::output::{self, count};
 /// # Errors
 /// If a page cannot be read, or standard output cannot be written.
 pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
-    let prefix = asked.prefix.as_deref().unwrap_or_default().as_bytes();
+    let prefix = asked.prefix().as_bytes();
     let (mut out, mut line) = (BufWriter::new(io::stdout().lock()), Vec::new());
     let unwritable = |error: io::Error| match error.kind() {
         ErrorKind::BrokenPipe => Ok(Exit::Done),

@@ -209,7 +209,6 @@ fn silent(view: &View, group: &GroupStatus) -> Vec<String> {
 }
 
 fn warnings(view: &View, lost: &[Lost<'_>]) -> impl Iterator<Item = String> {
-    // The level that one node knows may be outdated while the directory has no majority.
     let has_partition = lost.iter().any(|lost| lost.group.group != GroupId::DIRECTORY);
     let transactions = "warning: after a recovery, transactions across partitions that were in flight may be applied in \
                         part. Check any invariants that span keys";

@@ -72,6 +72,10 @@ fn one_refusal_keeps_no_other_partition_waiting() {
     daemon.script(|cluster| cluster.refuses = Some("n2 answers".to_owned()));
     let (status, _, said) = ctl(&daemon, "recover --apply --accept-data-loss");
     assert!(status == 3 && said.contains("partition 1: n1 refused: n2 answers"), "{status}: {said}");
+    assert!(
+        said.contains("transactions across partitions that were in flight may be applied in part"),
+        "{said}"
+    );
     assert_eq!(recovered(&daemon), [0, 2]);
 }
 

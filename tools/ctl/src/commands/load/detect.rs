@@ -148,6 +148,12 @@ fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
              such as --format tsv, to skip it".to_owned());
     }
     let Some(first) = sample.lines.first() else { return Ok(Format::Tsv) };
+    // A dump has at most one tab in a line.
+    let mut columns = first.split(|byte| *byte == b'\t').map(<[u8]>::trim_ascii);
+    if columns.clone().count() > 2 && columns.any(|name| name.eq_ignore_ascii_case(b"ttl_ms")) {
+        return Err("line 1 names a `ttl_ms` column, which TSV does not have. Use --delimiter tab to read it as the time \
+                    to live, or --format tsv to load it as part of the values".to_owned());
+    }
     // The cut-off last line counts, since a value may be longer than the sample.
     let is_cut_in_pair = is_pair(&sample.bytes[sample.text.len()..]);
     let pairs = sample.count(is_pair) + usize::from(is_cut_in_pair);

@@ -64,10 +64,13 @@ fn json_and_csv_records_may_have_a_time_to_live() {
         ("-", format!("{record}\nb\t2\n")),
         ("x.json", format!(r#"[{record}, {{"key":"b","value":"2","ttl_ms":null}}]"#)),
         ("x.csv", "key,value,ttl_ms\na,1,500\nb,2,\n".to_owned()),
+        ("x.tsv --delimiter tab", "key\tvalue\tttl_ms\na\t1\t500\nb\t2\t\n".to_owned()),
         ("x.csv --header", "TTL_ms;note;key;value\n500;x;a;1\n;y;b;2\n".to_owned()),
     ] {
         assert_eq!(load(line, text), clean(&["a=1 for 500", "b=2"]), "{line}");
     }
+    let (records, errors) = load("x.tsv --header", "key\tvalue\tttl_ms\na\t1\t500\n");
+    assert!(records.is_empty() && errors.contains("--delimiter tab"), "{errors}");
     let (records, errors) = load("x.csv", "key,value,ttl_ms\na,1,30s\nb,2\n");
     assert_eq!(records, ["b=2"]);
     assert!(errors.starts_with("line 2: `ttl_ms` must be a whole number"), "{errors}");

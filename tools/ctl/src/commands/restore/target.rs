@@ -146,21 +146,16 @@ impl<'a> Target<'a> {
         // While keys expire, replicas never report equal counts. Each must reach the position that followed the last write.
         let mut written = BTreeMap::new();
         self.wait(self.stall_timeout(), |_, view| {
-            let lagging = names(
-                view.partitions()
-                    .filter(|group| {
-                        let Some(led) = view.facts(group).best.filter(|_| group.leader.is_some()) else {
-                            return true;
-                        };
-                        let end = *written.entry(group.group).or_insert(led.len);
-                        let has_all = |report: ReplicaReport| {
-                            if expiring > 0 { report.applied >= end } else { report.keys == led.keys }
-                        };
-                        !group.replicas.iter().all(|replica| replica.report.is_some_and(has_all))
-                    })
-                    .collect::<Vec<_>>()
-                    .into_iter(),
-            );
+            let lagging = names(view.partitions().filter(|group| {
+                let Some(led) = view.facts(group).best.filter(|_| group.leader.is_some()) else {
+                    return true;
+                };
+                let end = *written.entry(group.group).or_insert(led.decided);
+                let has_all = |report: ReplicaReport| {
+                    if expiring > 0 { report.applied >= end } else { report.keys == led.keys }
+                };
+                !group.replicas.iter().all(|replica| replica.report.is_some_and(has_all))
+            }));
             let miscounted = (!(records - expiring..=records).contains(&view.keys()))
                 .then(|| format!("the cluster has {}, and the backup {records}", count(view.keys(), "key")));
             Ok(unreplicated(view).or(lagging.map(|names| format!("{names}: a replica lags"))).or(miscounted))
