@@ -5,7 +5,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
 use serde_json::Value;
 
@@ -85,7 +84,7 @@ fn print(event: &Event, token: &ResumeToken, json: bool) -> io::Result<()> {
         format!("{}\n", Value::Object(object)).into_bytes()
     } else {
         let mut line = format!("{name}\t").into_bytes();
-        match event.value().map(Bytes::clone) {
+        match event.value().cloned() {
             Some(value) => lines::write(&Record { key: event.key.clone(), value, ttl_ms: None }, &mut line),
             None => lines::write_key(&event.key, &mut line),
         }
