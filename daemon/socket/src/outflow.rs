@@ -8,7 +8,7 @@ use haystack_wire::link::base_mtu;
 use quinn_udp::UdpSocketState;
 
 use crate::errors::{exceeds_loopback_mtu, is_mtu_probe_failure, may_be_bad_source};
-use crate::pktinfo::Headers;
+use crate::pktinfo::send_from;
 use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 
 /// Bytes of all datagrams that travel together: what fits into the largest one of UDP over either IP.
@@ -42,7 +42,6 @@ pub struct Outflow {
     trains: Vec<Train>,
     /// How many of the trains have left.
     gone: usize,
-    headers: Headers,
 }
 
 /// What became of datagrams.
@@ -60,7 +59,7 @@ impl Default for Outflow {
     /// Nothing to send yet.
     fn default() -> Self {
         let trains = Vec::with_capacity(CALL);
-        Self { offload: offload(), bytes: Vec::new(), trains, gone: 0, headers: Headers::new() }
+        Self { offload: offload(), bytes: Vec::new(), trains, gone: 0 }
     }
 }
 
@@ -175,13 +174,13 @@ impl Outflow {
     }
 
     /// Sends the next single datagrams that share `source` in one call. Returns how many the kernel took.
-    fn send_singles(&mut self, socket: &Socket, source: Option<IpAddr>) -> io::Result<usize> {
+    fn send_singles(&self, socket: &Socket, source: Option<IpAddr>) -> io::Result<usize> {
         let rest = &self.trains[self.gone..];
         let singles =
             rest.iter().take_while(|train| train.is_single() && socket.source_for(train.to) == source);
         let singles = singles.map(|train| (&self.bytes[train.start..train.end], train.to));
         match source {
-            Some(source) => socket.with_sender(|sender| self.headers.send(sender, source, singles.clone())),
+            Some(source) => socket.with_sender(|sender| send_from(sender, source, singles.clone())),
             None if rest.len() > FEW => socket.send_each::<CALL>(singles),
             None => socket.send_each::<FEW>(singles),
         }
@@ -189,11 +188,11 @@ impl Outflow {
 
     /// Sends the next single datagram over a loopback interface whose MTU is too small for it.
     #[cold]
-    fn send_fragmented(&mut self, socket: &Socket, source: Option<IpAddr>) -> io::Result<usize> {
+    fn send_fragmented(&self, socket: &Socket, source: Option<IpAddr>) -> io::Result<usize> {
         let Train { to, start, end, .. } = self.trains[self.gone];
         let datagram = &self.bytes[start..end];
         let Some(source) = source else { return socket.send(datagram, to).map(|()| 1) };
-        socket.with_fragmentation(|sender| self.headers.send(sender, source, std::iter::once((datagram, to))))
+        socket.with_fragmentation(|sender| send_from(sender, source, std::iter::once((datagram, to))))
     }
 
     /// Makes each datagram of the first train that is left a train of its own.

@@ -1,5 +1,6 @@
 //! `sendmmsg` with a source address (`IP_PKTINFO` in ip(7), `IPV6_PKTINFO` in RFC 3542).
 
+use std::cell::RefCell;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
@@ -13,47 +14,40 @@ use nix::sys::socket::{
 
 use crate::socket::CALL;
 
-/// Message headers, allocated once.
-#[derive(Debug)]
-pub(crate) struct Headers {
-    v4: MultiHeaders<SockaddrIn>,
-    v6: MultiHeaders<SockaddrIn6>,
+thread_local! {
+    // Message headers, allocated once per thread: they hold raw pointers, so their owner could not move to another.
+    static V4: RefCell<MultiHeaders<SockaddrIn>> = MultiHeaders::preallocate(CALL, Some(cmsg_space!(in_pktinfo))).into();
+    static V6: RefCell<MultiHeaders<SockaddrIn6>> = MultiHeaders::preallocate(CALL, Some(cmsg_space!(in6_pktinfo))).into();
 }
 
-impl Headers {
-    pub(crate) fn new() -> Self {
-        Self {
-            v4: MultiHeaders::preallocate(CALL, Some(cmsg_space!(in_pktinfo))),
-            v6: MultiHeaders::preallocate(CALL, Some(cmsg_space!(in6_pktinfo))),
+/// Sends up to [`CALL`] datagrams from `source`, to addresses of its family. Returns how many the kernel took.
+pub(crate) fn send_from<'d>(
+    socket: &UdpSocket,
+    source: IpAddr,
+    datagrams: impl Iterator<Item = (&'d [u8], SocketAddr)>,
+) -> io::Result<usize> {
+    match source {
+        // A dual-stack socket accepts IPv4 addresses and control messages too.
+        IpAddr::V4(ip) => {
+            let ipi_spec_dst = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };
+            let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: in_addr { s_addr: 0 } };
+            let datagrams = datagrams.map(|(bytes, to)| match to {
+                SocketAddr::V4(to) => (bytes, Some(to.into())),
+                SocketAddr::V6(_) => (bytes, None),
+            });
+            V4.with_borrow_mut(|headers| {
+                send(socket, headers, ControlMessage::Ipv4PacketInfo(&info), datagrams)
+            })
         }
-    }
-
-    /// Sends up to [`CALL`] datagrams from `source`, to addresses of its family. Returns how many the kernel took.
-    pub(crate) fn send<'d>(
-        &mut self,
-        socket: &UdpSocket,
-        source: IpAddr,
-        datagrams: impl Iterator<Item = (&'d [u8], SocketAddr)>,
-    ) -> io::Result<usize> {
-        match source {
-            // A dual-stack socket accepts IPv4 addresses and control messages too.
-            IpAddr::V4(ip) => {
-                let ipi_spec_dst = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };
-                let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: in_addr { s_addr: 0 } };
-                let datagrams = datagrams.map(|(bytes, to)| match to {
-                    SocketAddr::V4(to) => (bytes, Some(to.into())),
-                    SocketAddr::V6(_) => (bytes, None),
-                });
-                send(socket, &mut self.v4, ControlMessage::Ipv4PacketInfo(&info), datagrams)
-            }
-            IpAddr::V6(ip) => {
-                let info = in6_pktinfo { ipi6_ifindex: 0, ipi6_addr: in6_addr { s6_addr: ip.octets() } };
-                let datagrams = datagrams.map(|(bytes, to)| match to {
-                    SocketAddr::V4(_) => (bytes, None),
-                    SocketAddr::V6(to) => (bytes, Some(to.into())),
-                });
-                send(socket, &mut self.v6, ControlMessage::Ipv6PacketInfo(&info), datagrams)
-            }
+        IpAddr::V6(ip) => {
+            let info = in6_pktinfo { ipi6_ifindex: 0, ipi6_addr: in6_addr { s6_addr: ip.octets() } };
+            let datagrams = datagrams.map(|(bytes, to)| match to {
+                SocketAddr::V4(_) => (bytes, None),
+                SocketAddr::V6(to) => (bytes, Some(to.into())),
+            });
+            V6.with_borrow_mut(|headers| {
+                send(socket, headers, ControlMessage::Ipv6PacketInfo(&info), datagrams)
+            })
         }
     }
 }
