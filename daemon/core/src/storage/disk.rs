@@ -11,6 +11,10 @@ pub trait Disk {
     fn create(&mut self, path: &str) -> io::Result<()>;
     /// Writes all bytes to an existing file.
     fn write(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Like [`Self::write`], for whole 4 KiB pages that are synced next and need not be cached.
+    fn write_pages(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write(path, offset, bytes)
+    }
     /// Makes a file's contents and size durable.
     fn sync(&mut self, path: &str) -> io::Result<()>;
     /// Fills `buffer`, or fails with [`io::ErrorKind::UnexpectedEof`]. Unreadable sectors are [`io::ErrorKind::InvalidData`].

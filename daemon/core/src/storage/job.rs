@@ -63,6 +63,13 @@ pub struct Completion {
     pub(super) quarantined: Option<u64>,
 }
 
+impl Completion {
+    /// The lane that the job ran on.
+    pub const fn lane(&self) -> Lane {
+        self.lane
+    }
+}
+
 impl Job {
     /// The lane to run the job on.
     pub const fn lane(&self) -> Lane {
@@ -87,7 +94,7 @@ impl Job {
             Work::Append { file, offset, batch } => {
                 let path = layout::segment(dir, *file);
                 let sectors = sector::encode(batch, *file, *offset, sector::padded(batch.header.len));
-                disk.write(&path, *offset, &sectors).map_err(Error::io("write", &path))?;
+                disk.write_pages(&path, *offset, &sectors).map_err(Error::io("write", &path))?;
                 if mutated!(self, TwoBatchesUnsynced) && !batch.header.ends {
                     return Ok(());
                 }
@@ -106,7 +113,7 @@ impl Job {
                 for offset in (0..*size).step_by(SYNC_STEP as usize) {
                     let blank =
                         sector::encode(&Batch::default(), *file, offset, SYNC_STEP.min(size - offset));
-                    disk.write(&path, offset, &blank)
+                    disk.write_pages(&path, offset, &blank)
                         .and_then(|()| disk.sync(&path))
                         .map_err(Error::io("write", &path))?;
                 }

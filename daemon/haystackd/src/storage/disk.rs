@@ -1,4 +1,4 @@
-//! The state directory as a [`Disk`]: buffered writes and `fdatasync`.
+//! The state directory as a [`Disk`]: direct writes for the log, buffered ones for all else, and `fdatasync` for both.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -10,16 +10,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use haystack_core::storage::{Disk, Shard};
+use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::Errno;
 
 /// Every shard of a replay reads the whole log, so more of them gain little.
 const SHARDS_MAX: usize = 8;
+/// The alignment of memory for direct writes.
+const PAGE: usize = 4096;
 
 /// A file that is open for writing.
 #[derive(Debug)]
 struct Written {
     file: File,
     is_synced: bool,
+    is_direct: bool,
+}
+
+impl Written {
+    fn write(&mut self, offset: u64, bytes: &[u8], is_direct: bool) -> io::Result<()> {
+        if self.is_direct != is_direct {
+            fcntl_setfl(&self.file, if is_direct { OFlags::DIRECT } else { OFlags::empty() })?;
+            self.is_direct = is_direct;
+        }
+        self.is_synced = false;
+        self.file.write_all_at(bytes, offset)
+    }
 }
 
 /// One thread's access to a state directory.
@@ -32,11 +47,19 @@ pub(crate) struct FileDisk {
     /// The file read last.
     reading: Option<(String, File)>,
     bytes_read: Arc<AtomicU64>,
+    /// False once the file system has refused a direct write.
+    may_write_direct: bool,
 }
 
 impl FileDisk {
     pub(crate) fn new(root: &Path) -> Self {
-        Self { root: root.to_owned(), written: BTreeMap::new(), reading: None, bytes_read: Arc::default() }
+        Self {
+            root: root.to_owned(),
+            written: BTreeMap::new(),
+            reading: None,
+            bytes_read: Arc::default(),
+            may_write_direct: true,
+        }
     }
 
     /// The bytes that this disk and its shards have read, for another thread to watch.
@@ -48,7 +71,7 @@ impl FileDisk {
         if !self.written.contains_key(path) {
             let file = File::options().write(true).open(self.root.join(path))?;
             self.written.retain(|_, other| !other.is_synced);
-            self.written.insert(path.to_owned(), Written { file, is_synced: true });
+            self.written.insert(path.to_owned(), Written { file, is_synced: true, is_direct: false });
         }
         Ok(self.written.get_mut(path).expect("inserted above"))
     }
@@ -73,9 +96,22 @@ impl Disk for FileDisk {
     }
 
     fn write(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let written = self.writable(path)?;
-        written.is_synced = false;
-        written.file.write_all_at(bytes, offset)
+        self.writable(path)?.write(offset, bytes, false)
+    }
+
+    fn write_pages(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if self.may_write_direct {
+            let mut aligned = Vec::<u8>::with_capacity(PAGE + bytes.len());
+            let start = aligned.as_ptr().addr().wrapping_neg() % PAGE;
+            aligned.resize(start, 0);
+            aligned.extend_from_slice(bytes);
+            match self.writable(path)?.write(offset, &aligned[start..], true) {
+                // The file system has no direct I/O, or needs another alignment (fcntl(2), write(2)).
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.may_write_direct = false,
+                result => return result,
+            }
+        }
+        self.write(path, offset, bytes)
     }
 
     fn sync(&mut self, path: &str) -> io::Result<()> {
@@ -200,6 +236,32 @@ mod tests {
         disk.remove("a").and_then(|()| disk.remove("a")).unwrap();
         assert_eq!(get(disk, "a/file"), Err(io::ErrorKind::NotFound));
         assert!(disk.write("a/file", 0, &[4]).is_err());
+    }
+
+    #[test]
+    fn pages_and_cached_writes_see_each_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = &mut FileDisk::new(dir.path());
+        put(disk, "file", 1);
+        assert_eq!(get(disk, "file"), Ok(1));
+        disk.write_pages("file", 0, &[2; PAGE]).unwrap();
+        assert_eq!(get(disk, "file"), Ok(2));
+        disk.write("file", 0, &[3]).unwrap();
+        assert_eq!((get(disk, "file"), disk.size("file").unwrap()), (Ok(3), PAGE as u64));
+    }
+
+    #[test]
+    fn a_refused_direct_write_goes_through_the_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = &mut FileDisk::new(dir.path());
+        // This device has no direct I/O.
+        std::os::unix::fs::symlink("/dev/null", dir.path().join("null")).unwrap();
+        disk.write_pages("null", 0, &[1; PAGE]).unwrap();
+        assert!(!disk.may_write_direct);
+        // No disk takes a direct write with this alignment.
+        let disk = &mut FileDisk::new(dir.path());
+        disk.create("file").and_then(|()| disk.write_pages("file", 1, &[4, 5, 6])).unwrap();
+        assert_eq!(fs::read(dir.path().join("file")).unwrap(), [0, 4, 5, 6]);
     }
 
     #[test]
