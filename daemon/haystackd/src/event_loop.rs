@@ -1,4 +1,4 @@
-//! The event loop: one thread, one socket, one deadline.
+//! The event loop: one thread at a time, one socket, one deadline.
 //!
 //! Each turn reads what is ready up to a bound, wakes the node if its time has come, hands its records to the disk
 //! thread, and then sends all that came of it. Nothing waits for a timer that could go now, nothing is polled that is
@@ -6,8 +6,10 @@
 
 mod durable;
 mod reload;
+mod standby;
 mod stop;
 mod tell;
+mod threads;
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +20,7 @@ use std::time::Duration;
 use haystack_core::config::Config;
 use haystack_core::node::{Node, Wakeup};
 use haystack_core::stats::{Durations, counters};
-use haystack_core::storage::Exit;
+use haystack_core::storage::{Exit, Job};
 use haystack_socket::{Departure, Outflow, Socket, send_error_hint};
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
@@ -40,6 +42,7 @@ use crate::resolver::Resolver;
 use crate::storage::Lanes;
 use reload::Reload;
 pub(crate) use reload::Source;
+use threads::LogWrites;
 
 /// The socket's mark among the event sources.
 const SOCKET: Token = Token(0);
@@ -160,6 +163,7 @@ pub(crate) struct EventLoop {
     writer: Writer,
     /// `None` in memory mode.
     lanes: Option<Lanes>,
+    log_writes: LogWrites,
     /// Why the node cannot go on, from the turn that reports it until the loop acts on it.
     exit: Option<Exit>,
     /// When the node was recently replaced.
@@ -222,6 +226,7 @@ impl EventLoop {
             next_send_warning: now,
             writer,
             lanes,
+            log_writes: LogWrites::default(),
             exit: None,
             rejoins: Vec::new(),
             counters: Counters::default(),
@@ -239,20 +244,30 @@ impl EventLoop {
     /// # Errors
     /// If the system fails, or what must survive cannot be written.
     pub(crate) fn run(mut self) -> Result<End, Failure> {
-        while self.phase != Phase::Over {
-            let next = self.parts.node.poll_wakeup(self.now);
-            if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
-                // Whoever else wants this core, other daemons or a client, is waited for by somebody.
-                std::thread::yield_now();
-            }
-            let due = next.map(|(at, _)| at);
-            self.wait(due)?;
-            self.turn(due)?;
-            if let Some(exit) = self.exit.take() {
-                let Some(rejoined) = self.on_exit(exit)? else { return Ok(End::Stopped) };
-                self = rejoined;
-            }
+        if self.lanes.is_some() {
+            return self.run_durable();
         }
+        while self.phase != Phase::Over {
+            self.iterate(false)?;
+        }
+        self.finish()
+    }
+
+    /// Runs one iteration, and first waits for work unless it is known to have some. Returns a write to the log that the
+    /// caller must start.
+    fn iterate(&mut self, has_work: bool) -> Result<Option<Job>, Failure> {
+        let next = self.parts.node.poll_wakeup(self.now);
+        if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
+            // Whoever else wants this core, other daemons or a client, is waited for by somebody.
+            std::thread::yield_now();
+        }
+        let due = next.map(|(at, _)| at);
+        self.wait(if has_work { Some(Duration::ZERO) } else { self.timeout(due) })?;
+        self.turn(due)
+    }
+
+    /// Sends and writes what is left.
+    fn finish(mut self) -> Result<End, Failure> {
         // What the node said last should leave too, also what came of its last events; the kernel keeps it when this
         // process is gone.
         self.unsent = true;
@@ -267,20 +282,23 @@ impl EventLoop {
         Ok(self.end)
     }
 
-    /// Sleeps until something is ready or due.
-    fn wait(&mut self, due: Option<Instant>) -> Result<(), Failure> {
+    /// How long the loop may sleep if the node is `due` then.
+    fn timeout(&self, due: Option<Instant>) -> Option<Duration> {
         let stop = match self.phase {
             Phase::Leaving(limit, _) | Phase::Stopping(limit) => Some(limit),
             Phase::Running | Phase::Over => None,
         };
         let feed = self.watchdog.as_ref().map(Watchdog::next);
         let more = self.inflow.is_waiting() || self.unsent;
-        // The poller rounds up to whole milliseconds: never early, so no turn finds nothing due.
-        let timeout = match (more, earliest([due, stop, feed])) {
+        match (more, earliest([due, stop, feed])) {
             (true, _) => Some(Duration::ZERO),
             (false, Some(at)) => Some(at.saturating_since(self.now)),
             (false, None) => None,
-        };
+        }
+    }
+
+    /// Sleeps until something is ready or due. The poller rounds up to whole milliseconds, so no turn finds nothing due.
+    fn wait(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
         let patience = self.parts.busy_poll.patience().min(timeout.unwrap_or(Duration::MAX));
         if !patience.is_zero() {
             let until = self.now + patience;
@@ -307,7 +325,7 @@ impl EventLoop {
     }
 
     /// One turn: in, decide, to disk, out.
-    fn turn(&mut self, due: Option<Instant>) -> Result<(), Failure> {
+    fn turn(&mut self, due: Option<Instant>) -> Result<Option<Job>, Failure> {
         self.counters.turns += 1;
         let (mut signalled, mut orphaned, mut woken) = (false, false, false);
         for event in &self.events {
@@ -341,8 +359,8 @@ impl EventLoop {
         self.persist(now)?;
         let jobs = self.poll_disk();
         self.transmit();
-        // The log's thread may take this core, and would hold up the Accepts that start the followers' syncs.
-        self.start_jobs(jobs);
+        // A disk thread may take this core, and would hold up the Accepts that start the followers' syncs.
+        let log_job = self.start_background_jobs(jobs);
         // After sending: nobody waits for what is told here.
         self.tell();
         let now = self.parts.clock.now();
@@ -357,7 +375,7 @@ impl EventLoop {
             watchdog.feed(now);
         }
         self.now = now;
-        Ok(())
+        Ok(log_job)
     }
 
     fn snapshot(&self, now: Instant) -> Snapshot {

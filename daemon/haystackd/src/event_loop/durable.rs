@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use haystack_core::node::Node;
-use haystack_core::storage::{Exit, Job};
+use haystack_core::storage::{Completion, Exit, Job, Lane};
 use haystack_wire::rng::Rng;
 use slog::warn;
 
+use super::threads::LogWrites;
 use super::{EventLoop, Parts, Phase, start_lanes, start_writer};
 use crate::error::Failure;
+use crate::storage::Lanes;
 use crate::{random, storage};
 
 /// How long a stop waits for the log. Acknowledged writes are synced already; the rest only shortens the next catch-up.
@@ -20,16 +22,31 @@ const REJOIN_WINDOW: Duration = Duration::from_secs(600);
 impl EventLoop {
     /// Reports finished jobs to the node, and takes its new ones.
     pub(super) fn poll_disk(&mut self) -> Vec<Job> {
-        let (Some(lanes), Parts { node, clock, .. }) = (&self.lanes, &mut self.parts) else {
+        if self.lanes.is_none() {
             return Vec::new();
-        };
-        while let Some(completion) = lanes.poll() {
-            node.handle_disk(clock.now(), completion);
         }
+        while let Some(completion) = self.lanes.as_ref().and_then(Lanes::poll) {
+            self.handle_disk(completion);
+        }
+        let Parts { node, clock, .. } = &mut self.parts;
         std::iter::from_fn(|| node.poll_disk(clock.now())).collect()
     }
 
-    pub(super) fn start_jobs(&self, jobs: Vec<Job>) {
+    pub(super) fn handle_disk(&mut self, completion: Completion) {
+        if completion.lane() == Lane::Log {
+            self.log_writes.finish(self.inflow.arrivals.received);
+        }
+        self.parts.node.handle_disk(self.parts.clock.now(), completion);
+    }
+
+    /// Returns the job of the log's lane.
+    pub(super) fn start_background_jobs(&self, mut jobs: Vec<Job>) -> Option<Job> {
+        let log_job = jobs.iter().position(|job| job.lane() == Lane::Log).map(|at| jobs.remove(at));
+        self.start_jobs(jobs);
+        log_job
+    }
+
+    pub(super) fn start_jobs(&self, jobs: impl IntoIterator<Item = Job>) {
         if let Some(lanes) = &self.lanes {
             jobs.into_iter().for_each(|job| lanes.submit(job));
         }
@@ -75,6 +92,7 @@ impl EventLoop {
         }
         self.rejoins.push(now);
         self.ready = false;
+        self.log_writes = LogWrites::default();
         self.parts.reporter.waits("reopening the state directory");
 
         // The replay needs the old node's memory, and none of its writes may still be under way.
@@ -82,7 +100,7 @@ impl EventLoop {
         let quiesce = move || {
             drop(node);
             writer.join();
-            lanes.into_iter().for_each(storage::Lanes::join);
+            lanes.into_iter().for_each(Lanes::join);
         };
         let (config, reporter, log) =
             (self.parts.config.clone(), self.parts.reporter, self.parts.log.clone());

@@ -2,8 +2,8 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -17,24 +17,52 @@ pub(crate) struct Lanes {
     log: SyncSender<Job>,
     background: SyncSender<Job>,
     completions: Receiver<Completion>,
+    log_runner: Runner,
+}
+
+/// Runs a lane's jobs on the calling thread.
+#[derive(Clone)]
+pub(crate) struct Runner {
+    disk: Arc<Mutex<FileDisk>>,
+    done: SyncSender<Completion>,
+    waker: Arc<Waker>,
+}
+
+impl Runner {
+    /// Blocks until the job has finished.
+    pub(crate) fn run(&self, job: Job) -> Completion {
+        job.run(&mut *self.disk.lock().expect("a lane runs no job after a panic"))
+    }
+
+    /// Passes a result to the event loop, and wakes it. Both fail only once the loop is gone.
+    pub(crate) fn report(&self, completion: Completion) {
+        let _ = self.done.send(completion);
+        let _ = self.waker.wake();
+    }
 }
 
 impl Lanes {
     /// Starts the threads, which wake the event loop after each job.
     pub(crate) fn start(state_dir: &Path, waker: &Arc<Waker>) -> io::Result<Self> {
         let (done, completions) = mpsc::sync_channel(2);
-        let spawn = |name: &str| {
+        let runner = || Runner {
+            disk: Arc::new(Mutex::new(FileDisk::new(state_dir))),
+            done: done.clone(),
+            waker: Arc::clone(waker),
+        };
+        let spawn = |name: &str, runner: Runner| {
             let (submit, jobs) = mpsc::sync_channel::<Job>(1);
-            let (done, waker, mut disk) = (done.clone(), Arc::clone(waker), FileDisk::new(state_dir));
-            let run = move || {
-                while jobs.recv().is_ok_and(|job| done.send(job.run(&mut disk)).is_ok()) {
-                    // It fails only once the loop is gone.
-                    let _ = waker.wake();
-                }
-            };
+            let run = move || jobs.iter().for_each(|job| runner.report(runner.run(job)));
             thread::Builder::new().name(name.to_owned()).spawn(run).map(|_| submit)
         };
-        Ok(Self { log: spawn("wal")?, background: spawn("checkpoint")?, completions })
+        let log_runner = runner();
+        let (log, background) = (spawn("wal", log_runner.clone())?, spawn("checkpoint", runner())?);
+        Ok(Self { log, background, completions, log_runner })
+    }
+
+    /// For running a job of the log's lane without its thread. [`Self::join`] waits until the runner is dropped.
+    pub(crate) fn log_runner(&self) -> Runner {
+        self.log_runner.clone()
     }
 
     /// Starts a job. Never blocks.
@@ -58,7 +86,7 @@ impl Lanes {
 
     /// Waits until the threads have ended, however long that takes.
     pub(crate) fn join(self) {
-        drop((self.log, self.background));
+        drop((self.log, self.background, self.log_runner));
         self.completions.iter().for_each(drop);
     }
 }

@@ -1,0 +1,121 @@
+//! Lets a thread block without stalling the event loop that it runs.
+//!
+//! The thread parks the loop before it blocks, and takes it back afterwards. A second thread sleeps meanwhile, and takes the
+//! loop over as soon as that has an event or reaches its deadline. If neither happens, no thread is woken.
+
+use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
+use rustix::io::retry_on_intr;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+};
+
+const NO_DATA: EventData = EventData::new_u64(0);
+/// A timer of zero would be disarmed (timerfd_settime(2)).
+const TIMEOUT_MIN: Duration = Duration::from_nanos(1);
+
+/// The place where a loop `T` is parked.
+pub(super) struct Standby<T> {
+    parked: Mutex<Option<T>>,
+    /// Watches `timer`, and `events` while the loop is parked.
+    poller: OwnedFd,
+    events: OwnedFd,
+    timer: OwnedFd,
+}
+
+impl<T> Standby<T> {
+    /// `events` is readable when the loop has work.
+    pub(super) fn new(events: BorrowedFd<'_>) -> io::Result<Self> {
+        let (poller, events) = (epoll::create(CreateFlags::CLOEXEC)?, events.try_clone_to_owned()?);
+        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+        epoll::add(&poller, &events, NO_DATA, EventFlags::empty())?;
+        epoll::add(&poller, &timer, NO_DATA, EventFlags::IN | EventFlags::ET)?;
+        Ok(Self { parked: Mutex::new(None), poller, events, timer })
+    }
+
+    /// Parks the loop until it has an event, or for `timeout`.
+    pub(super) fn park(&self, event_loop: T, timeout: Duration) -> io::Result<()> {
+        let it_value = Timespec::try_from(timeout.max(TIMEOUT_MIN)).map_err(io::Error::other)?;
+        // Held to the end, or this deadline could replace that of a later call.
+        let mut parked = self.lock();
+        *parked = Some(event_loop);
+        let once = Itimerspec { it_interval: Timespec::default(), it_value };
+        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once)?;
+        Ok(epoll::modify(&self.poller, &self.events, NO_DATA, EventFlags::IN | EventFlags::ONESHOT)?)
+    }
+
+    /// Takes the loop, unless another thread has.
+    pub(super) fn take(&self) -> io::Result<Option<T>> {
+        let Some(event_loop) = self.lock().take() else { return Ok(None) };
+        // The timer stays: stopping it after every sync costs more than one needless wake-up after the last.
+        epoll::modify(&self.poller, &self.events, NO_DATA, EventFlags::empty())?;
+        Ok(Some(event_loop))
+    }
+
+    /// Sleeps until a parked loop has work, and takes it.
+    pub(super) fn wait(&self) -> io::Result<T> {
+        loop {
+            let mut ready = [Event { flags: EventFlags::empty(), data: NO_DATA }; 2];
+            retry_on_intr(|| epoll::wait(&self.poller, &mut ready[..], None))?;
+            if let Some(event_loop) = self.take()? {
+                return Ok(event_loop);
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<T>> {
+        self.parked.lock().expect("nothing panics under this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::os::fd::AsFd as _;
+    use std::thread;
+
+    use super::*;
+
+    const NEVER: Duration = Duration::from_secs(1_000_000);
+
+    #[test]
+    fn the_other_thread_takes_over_at_an_event_or_the_deadline() {
+        let (mut events, mut sender) = io::pipe().unwrap();
+        let standby = Standby::new(events.as_fd()).unwrap();
+        for round in 0..300 {
+            thread::scope(|scope| {
+                let other = scope.spawn(|| standby.wait().unwrap());
+                let is_event = round % 3 == 0;
+                standby.park(round, if is_event { NEVER } else { Duration::from_micros(round % 2) }).unwrap();
+                if is_event {
+                    sender.write_all(&[0]).unwrap();
+                }
+                assert_eq!((other.join().unwrap(), standby.take().unwrap()), (round, None));
+                if is_event {
+                    events.read_exact(&mut [0]).unwrap();
+                }
+            });
+        }
+    }
+
+    #[test]
+    fn events_wake_the_other_thread_only_while_the_loop_is_parked() {
+        let (events, mut sender) = io::pipe().unwrap();
+        let standby = Standby::new(events.as_fd()).unwrap();
+        let wakes = || {
+            let mut ready = [Event { flags: EventFlags::empty(), data: NO_DATA }];
+            epoll::wait(&standby.poller, &mut ready[..], Some(&Timespec::default())).unwrap() > 0
+        };
+        standby.park("loop", NEVER).unwrap();
+        assert!(!wakes());
+        assert_eq!(standby.take().unwrap(), Some("loop"));
+        sender.write_all(&[0]).unwrap();
+        assert!(!wakes());
+        standby.park("loop", NEVER).unwrap();
+        assert!(wakes(), "an event from before is not lost");
+    }
+}
