@@ -3,6 +3,7 @@
 mod descendants;
 mod supervisor;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::mpsc::sync_channel;
@@ -155,6 +156,7 @@ fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, 
         }
     }
     was_interrupted |= signals.pending().any(|info| platform::is_from_terminal(Signal::INT, info.si_code));
-    let outcome = supervisor.outcome().or_else(|| (!schedule().stop(None)).then_some(Outcome::Survived));
+    let outcome =
+        supervisor.outcome().or_else(|| (!schedule().stop(BTreeSet::new())).then_some(Outcome::Survived));
     Ok((outcome, was_interrupted))
 }

@@ -18,9 +18,8 @@ const KILL_WAIT: Duration = Duration::from_secs(5);
 
 /// Sends SIGTERM to the descendants of `root`, and SIGKILL at the [`uptime`] `kill_at`. Returns whether all have exited.
 ///
-/// `known` is signaled even if the processes cannot be listed. `reap` collects the children that have exited.
-pub(super) fn stop(root: Pid, known: Option<Pid>, kill_at: Duration, mut reap: impl FnMut()) -> bool {
-    let mut left: BTreeSet<i32> = known.iter().map(|pid| pid.as_raw_pid()).collect();
+/// `left` has processes that were found earlier. `reap` collects the children that have exited.
+pub(super) fn stop(root: Pid, mut left: BTreeSet<i32>, kill_at: Duration, mut reap: impl FnMut()) -> bool {
     let give_up = kill_at.max(uptime()) + KILL_WAIT;
     refresh(root, &mut left);
     signal(&left, Signal::TERM);
@@ -38,7 +37,7 @@ pub(super) fn stop(root: Pid, known: Option<Pid>, kill_at: Duration, mut reap: i
 }
 
 /// Removes the processes that have exited, and adds new descendants. A known process stays when it loses its parent.
-fn refresh(root: Pid, known: &mut BTreeSet<i32>) {
+pub(super) fn refresh(root: Pid, known: &mut BTreeSet<i32>) {
     let Ok(all) = platform::processes() else { return };
     known.retain(|id| all.iter().any(|process| process.id == *id));
     let is_new = |process: &&platform::Process, known: &BTreeSet<i32>| {
@@ -70,7 +69,7 @@ mod tests {
         let mut root = Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();
         let (mut out, mut said) = (BufReader::new(root.stdout.take().unwrap()), String::new());
         out.read_line(&mut said).unwrap();
-        assert!(stop(Pid::from_child(&root), None, uptime() + Duration::from_millis(200), || {}));
+        assert!(stop(Pid::from_child(&root), BTreeSet::new(), uptime() + Duration::from_millis(200), || {}));
         // The pipe closes only when `sleep` is gone.
         out.read_to_string(&mut said).unwrap();
         assert_eq!(said, "ready\nstatus 143\n");

@@ -4,6 +4,7 @@
 //! is this program with a private first argument, and talks to `haystackctl` over a socket on its standard input. The
 //! command stays in the process group of `haystackctl`, so the terminal and job control treat it as usual.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -66,9 +67,9 @@ impl Schedule {
     }
 
     /// Stops all descendants of this process, and returns whether they have exited.
-    pub(super) fn stop(self, command: Option<Pid>) -> bool {
+    pub(super) fn stop(self, known: BTreeSet<i32>) -> bool {
         let reap = || while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {};
-        descendants::stop(getpid(), command, self.term_at.min(uptime()) + self.grace, reap)
+        descendants::stop(getpid(), known, self.term_at.min(uptime()) + self.grace, reap)
     }
 }
 
@@ -193,11 +194,16 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
     // Outside the job's process group, neither Ctrl-Z nor a kill of the job affects the supervisor.
     let _ = setpgid(None, None);
     let mut was_asked_to_end = false;
+    // The descendants at the last signal, for systems where orphans are not adopted. Process IDs are reused, so the list expires.
+    let (mut known, mut known_until) = (BTreeSet::new(), Duration::ZERO);
     loop {
+        if uptime() >= known_until {
+            known.clear();
+        }
         if let Some(status) = reap(command) {
             let signal = status.terminating_signal();
             // An interrupted script leaves its children behind, which must not go on without the lock.
-            if (was_asked_to_end || signal.is_some()) && !schedule.stop(None) {
+            if (was_asked_to_end || signal.is_some()) && !schedule.stop(known) {
                 return Ok(Outcome::Survived);
             }
             return Ok(Outcome::Exited(status.exit_status().unwrap_or(128 + signal.unwrap_or(0))));
@@ -207,6 +213,8 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
             Ok(Event::Order(Order::Renewed(renewed))) => schedule = renewed,
             Ok(Event::Order(Order::Signal(signal))) => {
                 was_asked_to_end |= !matches!(signal, SIGUSR1 | SIGUSR2);
+                descendants::refresh(getpid(), &mut known);
+                known_until = uptime() + schedule.grace;
                 let _ = Signal::from_named_raw(signal).map(|signal| kill_process(command, signal));
             }
             Ok(Event::Closed) => break,
@@ -214,7 +222,8 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
             Ok(Event::Signaled) | Err(_) => {}
         }
     }
-    Ok(if schedule.stop(Some(command)) { Outcome::Stopped } else { Outcome::Survived })
+    known.insert(command.as_raw_pid());
+    Ok(if schedule.stop(known) { Outcome::Stopped } else { Outcome::Survived })
 }
 
 /// Receives the standard input of `haystackctl`.
