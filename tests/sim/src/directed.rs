@@ -31,7 +31,7 @@ impl std::fmt::Debug for Schedule {
 
 impl Schedule {
     /// All of them.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 35] = [
         Self::new("decided_before_the_sync", Mutation::DecideUnsynced, schedules::decided_before_the_sync),
         Self::new(
             "a_long_tail_of_an_old_leader",
@@ -102,6 +102,12 @@ impl Schedule {
         }),
         Self::new("a_level_that_waits_for_all", Mutation::LevelRaisedEarly, |mutations| {
             over_seeds(durable::a_level_that_waits_for_all, mutations)
+        }),
+        Self::new("an_expiry_under_changing_leaders", Mutation::ClockFromUptime, |mutations| {
+            over_seeds(operations::an_expiry_under_changing_leaders, mutations)
+        }),
+        Self::new("a_read_between_commit_and_finish", Mutation::ReadIgnoresLock, |mutations| {
+            operations::a_read_between_commit_and_finish(0, mutations)
         }),
         Self::new("an_expiry_before_a_blackout", Mutation::ExpiredWithoutTick, |mutations| {
             over_seeds(operations::an_expiry_before_a_blackout, mutations)

@@ -36,10 +36,8 @@ fn of_views(mutation: Mutation) -> bool {
 /// The workload whose own checker must catch a mutation of feature level 3 that has no schedule.
 const fn workload_for(mutation: Mutation) -> Option<&'static str> {
     match mutation {
-        Mutation::ClockFromUptime => Some("expiry"),
         Mutation::RenewalIgnored => Some("locks"),
         Mutation::ExecutedTwice => Some("counters"),
-        Mutation::ReadIgnoresLock => Some("appends"),
         Mutation::WriteIgnoresLock => Some("bank"),
         _ => None,
     }

@@ -328,8 +328,9 @@ impl Cluster {
                     map.nodes.iter().map(|record| format!("{:?}={:?}", record.info.node, record.state));
                 let nodes = nodes.collect::<Vec<_>>().join(" ");
                 scene += &format!(
-                    "\n    epoch {} {nodes}, degree {}, {:?}, coordinator {:?}",
+                    "\n    epoch {} {nodes}, level {}, degree {}, {:?}, coordinator {:?}",
                     map.epoch,
+                    daemon.node.mode().level,
                     map.degree,
                     map.settings,
                     daemon.node.coordinator()

@@ -1,6 +1,6 @@
 //! Whole clusters under faults: a few seeds of what `haystack-sim --seeds N` runs by the thousand.
 
-use haystack_sim::{Options, Profile, Schedule, first_seeds, run, views_soak};
+use haystack_sim::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
 
 #[test]
 fn what_must_hold_holds_for_the_first_seeds() {
@@ -31,6 +31,24 @@ fn what_must_hold_holds_while_the_cluster_changes() {
     let soak = first_seeds(4, &options);
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
     assert!(soak.coverage.get("plans.done", "repair") > 0, "nothing was repaired");
+}
+
+#[test]
+fn expiry_transactions_watches_and_locks_keep_their_guarantees() {
+    let memory = Options { operations: true, twice: true, ..Options::default() };
+    let durable = Options { operations: true, durable: true, profile: Profile::Churn, ..Options::default() };
+    let mut reached = Coverage::default();
+    for options in [memory, durable] {
+        let soak = first_seeds(3, &options);
+        assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+        reached.merge(&soak.coverage);
+    }
+    for name in
+        ["settled", "keys_expired", "recovered_aborts", "listings", "watches_resumed", "locks_acquired"]
+    {
+        assert!(reached.get("operations", name) > 0, "never reached: {name}");
+    }
+    assert!(reached.get("plans.done", "split") > 0, "nothing was split");
 }
 
 #[test]

@@ -19,7 +19,7 @@ const LISTS: u64 = 4;
 /// After this many attempts to append, the oldest list is replaced by a new one.
 const ROTATION: u64 = 16;
 
-fn key(number: u64) -> Bytes {
+pub(super) fn key(number: u64) -> Bytes {
     format!("l/{number}").into()
 }
 

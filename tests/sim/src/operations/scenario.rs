@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
 use haystack_kit::{Dice, Ppm};
+use haystack_wire::link;
 
 use crate::admin::Deed;
 use crate::scenario::{Losses, MILLIS, SECONDS, Scenario};
@@ -93,9 +94,13 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
         // With 16 partitions each has the smallest history.
         (scenario.shape.partitions, load.large) = (16, (1, 100 << 10));
         (scenario.limits, scenario.network.bandwidth) = (Limits::default(), 1_000_000_000);
+        // A full page of changes does not fit in the small windows that some seeds have.
+        scenario.links.classes = link::Limits::default().classes;
     }
     // A forced recovery voids the guarantees.
     scenario.losses = Losses::Minority;
+    // A cluster starts below feature level 3 if an initial member is unreachable when it bootstraps.
+    scenario.founding_in_storm = false;
     scenario.storm = scenario.storm.min(dice.range(12, 30) * SECONDS);
     if dice.chance(300_000) {
         scenario.session_ttl = Duration::from_millis(dice.range(1_500, 6_000));

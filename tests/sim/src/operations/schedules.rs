@@ -5,14 +5,14 @@ use haystack_core::mutation::Mutations;
 use haystack_core::store::Store;
 use haystack_kit::LinkFault;
 use haystack_wire::ids::GroupId;
-use haystack_wire::message::data::{Pattern, Transaction};
+use haystack_wire::message::data::{Action, Pattern, Transaction};
 use haystack_wire::message::plan::Order;
 use haystack_wire::slot::slot_of;
 
 use super::calls::{self, op};
 use super::io::Io;
 use super::watches::{BULK_KEY, HISTORY_AGE, Habits};
-use super::{Mix, Workload, bank, expiry, listings, watches};
+use super::{Mix, Workload, appends, bank, expiry, listings, watches};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::durable::lab;
@@ -28,6 +28,19 @@ fn scenario(partitions: u32, mutations: Mutations) -> Scenario {
     scenario.operations =
         Some(Mix { patience: (30 * SECONDS, 30 * SECONDS), has_reference, ..Mix::default() });
     scenario
+}
+
+/// Leaders fail one after another during a key's time to live. Their clocks have different origins.
+pub(crate) fn an_expiry_under_changing_leaders(seed: u64, mutations: Mutations) -> Check {
+    let mut sim = lab::start(seed, scenario(1, mutations), mutations)?;
+    let key = expiry::key(0);
+    sim.transact(0, Workload::Expiry, expiry::create(&key, 5_000))?;
+    for _ in 0..3 {
+        sim.cut_power(&[sim.leading_host()]);
+        sim.transact(0, Workload::Expiry, expiry::read(&key))?;
+        sim.restore_power()?;
+    }
+    sim.finish_operations()
 }
 
 /// A key is read just after its deadline. Then all nodes lose power, and the clock continues from its last stamp.
@@ -52,13 +65,27 @@ pub(crate) fn an_expiry_before_a_blackout(seed: u64, mutations: Mutations) -> Ch
     sim.finish_operations()
 }
 
+/// The client stalls at the commit point. Another one reads the home's key, and then the participant's.
+pub(crate) fn a_read_between_commit_and_finish(seed: u64, mutations: Mutations) -> Check {
+    let mut sim = lab::start(seed, scenario(16, mutations), mutations)?;
+    let mut keys = [0, 1].map(appends::key);
+    keys.sort_by_key(|key| std::cmp::Reverse(slot_of(key)));
+    let write = calls::all(keys.iter().map(|key| op(key, calls::put("1 "))));
+    sim.begin_transaction(0, Workload::Appends, write);
+    sim.step_until("the home has decided", |sim| sim.decisions() > 0)?;
+    sim.while_stalled(0, |sim| {
+        ensure!(sim.has_locks(), Live, "the keys are in one partition");
+        keys.iter().try_for_each(|key| sim.transact(1, Workload::Appends, calls::all([op(key, Action::Get)])))
+    })?;
+    sim.finish_operations()
+}
+
 /// A transfer between two partitions with different leaders.
 struct Transfer {
     sim: Cluster,
     /// The participant's account, and the home's.
     accounts: [Bytes; 2],
     participant: GroupId,
-    home: GroupId,
 }
 
 impl Transfer {
@@ -71,7 +98,7 @@ impl Transfer {
         let [participant, home] =
             accounts.each_ref().map(|key| sim.record.canons.group_of(key).unwrap_or(GroupId::DIRECTORY));
         ensure!(sim.leader_of(participant) != sim.leader_of(home), Live, "one node leads both partitions");
-        let mut transfer = Self { sim, accounts, participant, home };
+        let mut transfer = Self { sim, accounts, participant };
         for client in 0..2 {
             transfer.begin(client);
             transfer.sim.await_state("the transfer is done", Cluster::are_users_idle)?;
@@ -107,7 +134,7 @@ pub(crate) fn a_prepare_that_comes_late(seed: u64, mutations: Mutations) -> Chec
     let until = transfer.sim.queue.now() + 2 * SECONDS;
     transfer.sim.net.inject(client, leader, LinkFault::Clogged(until));
     transfer.begin(0);
-    // The link delivers in order, so the Finish must take another way than the Prepare.
+    // The client sends the Prepare again through another node.
     transfer.sim.await_state("the transfer is done", Cluster::are_users_idle)?;
     transfer.begin(1);
     let sim = &mut transfer.sim;
@@ -123,13 +150,10 @@ pub(crate) fn a_participant_that_outsleeps_the_session(seed: u64, mutations: Mut
     let mut scenario = scenario(3, mutations);
     (scenario.shape.degree, scenario.session_ttl) = (1, std::time::Duration::from_secs(2));
     let mut transfer = Transfer::new(seed, scenario, mutations)?;
-    let home = transfer.home;
-    let decisions =
-        move |sim: &Cluster| sim.record.canons.get(home).map_or(0, |canon| canon.model.executed.len());
-    let before = decisions(&transfer.sim);
+    let before = transfer.sim.decisions();
     transfer.begin(0);
     let sim = &mut transfer.sim;
-    sim.step_until("the home has decided", |sim| decisions(sim) > before)?;
+    sim.step_until("the home has decided", |sim| sim.decisions() > before)?;
     let (client, participant) = (sim.clients().start, sim.leader_of(transfer.participant));
     sim.kill(client);
     sim.kill(participant);
@@ -264,6 +288,11 @@ impl Cluster {
 
     fn leader_of(&self, group: GroupId) -> usize {
         self.daemons().find(|at| self.replica(*at, group).is_some_and(|own| own.leads())).unwrap_or(0)
+    }
+
+    /// How many transactions have been evaluated.
+    fn decisions(&self) -> usize {
+        self.record.canons.iter().map(|(_, canon)| canon.model.executed.len()).sum()
     }
 
     fn has_locks(&self) -> bool {
