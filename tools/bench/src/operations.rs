@@ -17,6 +17,8 @@ use watchers::Watchers;
 
 /// Keys that transactions and PUTs are drawn from, and keys that expire at once.
 const KEYS: u64 = 1_000_000;
+/// Keys, each with its partner, that all clients contend for.
+const HOT_KEYS: u64 = 4;
 const CLIENTS: usize = 64;
 
 struct Systems<'a> {
@@ -33,7 +35,8 @@ pub(crate) fn run(dir: Option<&Path>, port: u16, duration: Duration) -> Result<(
     let etcd = Other::Etcd.start_durable(parent, port)?.ok_or("etcd is not installed")?;
     let systems = Systems { ours: Daemons::bootstrap(parent, dir.is_some(), over)?, etcd, duration, over };
     let [increments, puts] = systems.counters()?;
-    let [pairs, etcd_pairs] = systems.transactions()?;
+    let [pairs, etcd_pairs] = systems.transactions(KEYS)?;
+    let [hot_pairs, etcd_hot_pairs] = systems.transactions(HOT_KEYS)?;
     let [own_key, etcd_own_key] = systems.watches(Audience::OwnKeys)?;
     let [one_key, etcd_one_key] = systems.watches(Audience::OneKey)?;
     let Systems { ours, etcd, .. } = systems;
@@ -52,8 +55,14 @@ pub(crate) fn run(dir: Option<&Path>, port: u16, duration: Duration) -> Result<(
     print_p99s("write to watcher, 1,000 watchers of their own keys, to etcd", [&own_key, &etcd_own_key], 1.0);
     print_p99s("write to watcher, 1,000 watchers of one key, to etcd", [&one_key, &etcd_one_key], 1.0);
     print_p99s("PUT while 1M keys expire, to before", [&during, &before], 3.0);
+    let [hot, etcd_hot] = [&hot_pairs, &etcd_hot_pairs].map(|measured| measured.rate() / 1e3);
+    println!(
+        "| two-key transactions that contend for {HOT_KEYS} pairs of keys, to etcd | {hot:.1}k/s | {etcd_hot:.1}k/s | {:.2} | | |",
+        hot / etcd_hot
+    );
     println!("\nthe expired keys were freed in {:.1} s", during.took.as_secs_f64());
-    let failed: u64 = [increments, puts, pairs, before, during].iter().map(|measured| measured.failed).sum();
+    let failed: u64 =
+        [increments, puts, pairs, hot_pairs, before, during].iter().map(|measured| measured.failed).sum();
     println!("failed operations: {failed}");
     Ok(())
 }
@@ -76,7 +85,7 @@ impl Systems<'_> {
         self.compare(&[self.run_of(increments), self.run_of(puts)])
     }
 
-    fn transactions(&self) -> Result<[Measured; 2], String> {
+    fn transactions(&self, keys: u64) -> Result<[Measured; 2], String> {
         let what = "two-key transaction";
         let etcd = move |duration| {
             let shape = Shape {
@@ -84,7 +93,7 @@ impl Systems<'_> {
                 outstanding: 1,
                 operation: Operation::PutPair,
                 value: VALUE,
-                keys: KEYS,
+                keys,
                 random: true,
                 operations: u64::MAX,
                 duration,
@@ -92,7 +101,7 @@ impl Systems<'_> {
             };
             self.etcd.load(what, &shape, self.over)
         };
-        let ours = Load { mix: Mix::Pairs, ..self.ours.puts(what, (CLIENTS, 1), KEYS) };
+        let ours = Load { mix: Mix::Pairs, ..self.ours.puts(what, (CLIENTS, 1), keys) };
         self.compare(&[self.run_of(ours), Box::new(etcd)])
     }
 
