@@ -27,6 +27,8 @@ pub(super) struct Group {
     pub(super) session: Session,
     /// Writes that wait for a session or a place in its window, in the order of submission.
     pub(super) queue: VecDeque<Key>,
+    /// Whether [`Client::pump`] is running for it.
+    is_pumping: bool,
 }
 
 /// The session that writes are numbered in.
@@ -72,6 +74,16 @@ impl Client {
     /// Numbers and sends as many of a group's waiting writes as its session takes; opens one if there is none, or one that
     /// has been idle for so long that it may expire.
     pub(super) fn pump(&mut self, now: Instant, id: GroupId) {
+        // An operation that ends as it is numbered calls this again. Recursing would take a stack frame per waiting write.
+        let Some(group) = self.groups.get_mut(&id).filter(|group| !group.is_pumping) else { return };
+        group.is_pumping = true;
+        self.number_waiting(now, id);
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.is_pumping = false;
+        }
+    }
+
+    fn number_waiting(&mut self, now: Instant, id: GroupId) {
         let idle = self.config.timeouts.session_idle;
         loop {
             let Some(group) = self.groups.get_mut(&id) else { return };

@@ -81,6 +81,9 @@ pub enum ClientError {
     /// A lock's key exists and has no time to live.
     #[error("{}", TaskError::NotALock)]
     NotALock,
+    /// Renewals of a lock keep taking most of its time to live.
+    #[error("{}", TaskError::TtlTooShort)]
+    TtlTooShort,
     /// The lock is held, and [`LockOptions::no_wait`](super::LockOptions::no_wait) was set.
     #[error("the lock is held by `{}`", .owner.escape_ascii())]
     #[non_exhaustive]
@@ -160,6 +163,7 @@ impl From<TaskError> for ClientError {
             TaskError::OtherCluster => Self::OtherCluster,
             TaskError::OtherPattern => Self::OtherPattern,
             TaskError::NotALock => Self::NotALock,
+            TaskError::TtlTooShort => Self::TtlTooShort,
         }
     }
 }

@@ -19,6 +19,8 @@ use crate::error::{Error, Ticket};
 pub const LEASE_TTL_MIN: Duration = Duration::from_millis(100);
 /// The holder gives up this much earlier than the key expires, plus 1 % of the time to live for clock drift.
 const MARGIN: Duration = Duration::from_millis(2);
+/// After this many answers that left no time for a renewal, a lease stops blocking others with a lock that it cannot use.
+const SLOW_ANSWERS_MAX: u32 = 8;
 
 /// Where a [`Lease`] stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +66,7 @@ pub struct Lease {
     may_own: bool,
     /// An acquisition of unknown outcome. It is fenced before anything else, so that it cannot apply after the release.
     unknown: Option<Ticket>,
+    slow_answers: u32,
     in_flight: Option<InFlight>,
     /// When the next request is due.
     due: Option<Instant>,
@@ -109,6 +112,7 @@ impl Lease {
             version: None,
             may_own: false,
             unknown: None,
+            slow_answers: 0,
             in_flight: None,
             due: Some(Instant::ZERO),
             watcher: None,
@@ -248,6 +252,10 @@ impl Lease {
         let valid_until = sent + (self.ttl - self.ttl / 100 - MARGIN);
         // After a slow acquisition, the caller gets the lock only once a renewal has left time for the next one.
         if self.state == LeaseState::Acquiring && now >= sent + self.ttl * 2 / 3 {
+            self.slow_answers += 1;
+            if self.slow_answers == SLOW_ANSWERS_MAX {
+                self.enter(LeaseState::Failed(TaskError::TtlTooShort));
+            }
             return;
         }
         self.enter(LeaseState::Held { fencing_token: version.index.0, valid_until });

@@ -51,6 +51,9 @@ pub enum TaskError {
         "the lock's key exists and never expires, so it is not a lock: choose another name, or delete the key"
     )]
     NotALock,
+    /// Renewals of the lock keep taking most of its time to live.
+    #[error("the cluster answers too slowly to renew the lock in time: use a longer time to live")]
+    TtlTooShort,
 }
 
 impl TaskError {

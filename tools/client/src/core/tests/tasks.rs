@@ -295,3 +295,13 @@ fn a_lease_does_not_wait_for_a_key_that_never_expires_nor_when_told_not_to() {
         assert_eq!((lock.0.state(at(10)), lock.poll(60_000)), (state, None));
     }
 }
+
+#[test]
+fn a_lease_whose_renewals_are_all_too_slow_stops_renewing() {
+    let (mut lock, mut now) = (Locking::new(true), 0);
+    while let Some((tag, _)) = lock.poll(now).filter(|_| now < 100_000) {
+        now += 2500;
+        lock.0.handle_outcome(tag, applied(7), at(now));
+    }
+    assert_eq!(lock.0.state(at(now)), LeaseState::Failed(TaskError::TtlTooShort));
+}
