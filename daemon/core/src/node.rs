@@ -24,7 +24,7 @@ use haystack_wire::ids::{Ballot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{Endpoint, LinkId, Transmit};
 use haystack_wire::message::admin::Status;
-use haystack_wire::message::client::{Refusal, Request, RequestBody};
+use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
@@ -544,11 +544,7 @@ impl Node {
                     self.router.handle_reply(now, &mut self.transport, to, reply);
                     self.drain_responses(now);
                 }
-                Some(Out::Retry { reply_to, request }) => {
-                    if self.worker.handle_request(now, reply_to, Rights::ALL, &request) != Handled::Taken {
-                        self.worker.refuse(reply_to, &request, Refusal::NotLeader);
-                    }
-                }
+                Some(Out::Retry { reply_to, request }) => self.worker.retry(now, reply_to, &request),
                 Some(Out::Call { from, slot, call }) => self.on_call(now, from, slot, call),
                 Some(Out::View { to, message }) => {
                     let local = to.contains(&self.id()).then(|| message.clone());

@@ -99,7 +99,7 @@ pub use admit::Admitted;
 pub use frozen::{CHUNK_LIMIT, Chunk, FrozenId};
 pub use history::Coverage;
 pub use pending::{Admission, Pending};
-pub use read::{Listing, Obstacle, PAGE_LIMIT};
+pub use read::{Listing, Obstacle, PAGE_LIMIT, Page};
 pub use restore::{Restore, RestoreError};
 pub use subscriptions::ByPattern;
 
@@ -212,7 +212,9 @@ pub struct Store {
     clock: u64,
     /// By [`Table`].
     tables: Box<[Records; 4]>,
-    subscriptions: Subscriptions,
+    /// The sum of the bytes that the locks reserve for their updates.
+    reserved: u64,
+    subscriptions: Box<Subscriptions>,
     /// The entry and ordinal of the change that was recorded last. It matters only within one entry.
     last_change: (LogIndex, u16),
     /// Of the slots, the records and the tables.
@@ -240,7 +242,8 @@ impl Store {
             sessions: Sessions::new(group),
             clock: 0,
             tables: Box::new(Table::ALL.map(|table| Records::new(group, shape).with_prefix(table.prefix()))),
-            subscriptions: Subscriptions::default(),
+            reserved: 0,
+            subscriptions: Box::default(),
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(group, first, last),
             frozen: None,
@@ -302,7 +305,7 @@ impl Store {
             return 0;
         }
         let rows = self.tables.iter().map(|rows| rows.bytes() + rows.len() * RECORD_OVERHEAD);
-        rows.sum::<u64>() + self.subscriptions.bytes()
+        rows.sum::<u64>() + self.reserved + self.subscriptions.bytes()
     }
 
     /// Those of keys and values.

@@ -129,8 +129,9 @@ pub fn operations(data: &[u8]) {
     let end = COUNTER_LIMIT / 2;
     for _ in 0..data.len() + 2 {
         let locked = leader.overdue_transactions(end).pop_first();
-        let call =
-            locked.and_then(|id| leader.finish_call(id, Vec::new())).unwrap_or(Call::Tick { free: 1000 });
+        let call = locked
+            .and_then(|(id, keys)| leader.finish_call(id, Vec::new(), keys))
+            .unwrap_or(Call::Tick { free: 1000 });
         // Freeing a key is a change, which becomes outdated in turn.
         let time = end.max(leader.clock()) + 1_000_000_000;
         leader.apply(leader.applied(), &stamp(time, &encode_whole(&call)));

@@ -194,6 +194,8 @@ pub enum Call {
         /// The session stays if it has a decision from this position on.
         below: LogIndex,
     },
+    /// Drops some of the oldest recorded changes, because memory is short. Only leaders propose it.
+    TrimHistory,
 }
 
 /// A read. It needs the right to read, and no session.
@@ -204,7 +206,7 @@ pub enum Query {
         /// The keys.
         keys: Vec<Wanted>,
     },
-    /// Reads a page of a partition's keys in order, atomically. Answered by [`Response::Page`].
+    /// Reads a page of a partition's keys in order, atomically. Answered by [`Response::Page`] or [`Response::Skipped`].
     List {
         /// The partition's slots. If it has others, it refuses with `WrongGroup`.
         slots: SlotRange,
@@ -317,4 +319,6 @@ pub enum Response {
     HistoryLost,
     /// [`WATCHERS_MAX`] or [`PATTERN_BYTES_MAX`] is reached.
     TooManyWatchers,
+    /// Instead of a page: there are only expired keys up to this one. Ask again after it.
+    Skipped(Bytes),
 }

@@ -13,7 +13,9 @@ use super::reads::{Read, What};
 use super::{Group, Out, ReplyTo, Sink};
 use crate::store::Obstacle;
 
-/// How long after its arrival a request may wait. Clients resend after 100 ms of silence.
+/// How long after its arrival a read may wait for a tick. A retry would need a later tick, and might never be served.
+const TICK_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long after its arrival a request may wait for a lock. Clients resend after 100 ms of silence.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// Most requests that wait in one group. Each is checked after every batch of entries.
 const WAITERS_MAX: usize = 1024;
@@ -45,7 +47,8 @@ impl Waiter {
     }
 
     fn deadline(&self) -> Instant {
-        self.reply_to.received + WAIT_MAX
+        self.reply_to.received
+            + if matches!(self.obstacle, Some(Obstacle::Clock(_))) { TICK_WAIT_MAX } else { WAIT_MAX }
     }
 }
 
@@ -81,10 +84,9 @@ impl Group {
     pub(super) fn block(&mut self, now: Instant, waiter: Waiter, sink: &mut Sink) {
         let is_full =
             self.blocked.waiters.len() >= WAITERS_MAX || self.blocked.bytes + waiter.bytes() > BYTES_MAX;
-        if let Some(Obstacle::Clock(time)) = waiter.obstacle {
-            self.advance_clock_to(now, time);
-        }
-        if is_full || waiter.obstacle == Some(Obstacle::Backlog) {
+        let is_hopeless =
+            matches!(waiter.obstacle, Some(Obstacle::Clock(time)) if !self.advance_clock_to(now, time));
+        if is_full || is_hopeless {
             self.refuse(waiter.reply_to, waiter.id, Refusal::Overloaded, sink);
         } else {
             self.blocked.push(waiter);
@@ -108,7 +110,7 @@ impl Group {
                 }
                 (Some(Obstacle::Lock(key)), Work::Read(..)) => store.is_locked(key),
                 (Some(Obstacle::Clock(time)), _) => store.clock() < *time,
-                (Some(Obstacle::Backlog) | None, _) => false,
+                (None, _) => false,
             };
             let Waiter { reply_to, id, .. } = waiter;
             match waiter.work {

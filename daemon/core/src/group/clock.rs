@@ -88,11 +88,22 @@ impl Group {
         self.propose_stamped(now, &encode_whole(call)).ok()
     }
 
-    /// Makes sure that a stamp of at least `time` is on its way.
-    pub(super) fn advance_clock_to(&mut self, now: Instant, time: u64) {
-        if self.clock.stamped < time {
-            self.propose_call(now, &Call::Tick { free: 0 });
+    /// Makes sure that a stamp of at least `time` is on its way. Returns false if the log has no room for it.
+    pub(super) fn advance_clock_to(&mut self, now: Instant, time: u64) -> bool {
+        self.clock.stamped >= time || self.propose_call(now, &Call::Tick { free: 0 }).is_some()
+    }
+
+    /// Frees watch history for data, when memory is short. Returns whether some is about to be freed.
+    pub(super) fn trim_history(&mut self, now: Instant) -> bool {
+        if !self.timed_store().is_some_and(Store::can_trim_history) {
+            return false;
         }
+        if self.broadcast.applied() >= self.clock.tick_end
+            && let Some(index) = self.propose_call(now, &Call::TrimHistory)
+        {
+            self.clock.tick_end = index + 1;
+        }
+        true
     }
 
     /// The store, if this replica must keep its clock going.

@@ -38,7 +38,8 @@ fn returns_values(call: &Bytes) -> bool {
         Ok(Call::Execute { transaction, .. }) => transaction.ops().any(|op| op.action.is_read()),
         Ok(Call::Prepare { keys, .. }) => keys.iter().any(|wanted| wanted.needs_value),
         Ok(Call::Recover { .. } | Call::Subscribe { .. }) => true,
-        Ok(Call::Finish { .. } | Call::Tick { .. } | Call::EndSession { .. }) | Err(_) => false,
+        Ok(Call::Finish { .. } | Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory)
+        | Err(_) => false,
     }
 }
 
@@ -129,7 +130,7 @@ impl Group {
                 let what = reads::What::Page { slots, after, limit, list: Some((prefix, values)) };
                 return self.on_read(now, reply_to, id, what, sink);
             }
-            Ok(Query::Watch { history, from: Some(_), .. }) if history != self.history() => {
+            Ok(Query::Watch { history, .. }) if history != self.history() => {
                 self.reply(reply_to, id, Response::HistoryLost.into(), sink);
             }
             Ok(Query::Watch { slots, pattern, from, wait_ms, .. }) => {
@@ -149,7 +150,13 @@ impl Group {
         mut forgets_reply: impl FnMut() -> bool,
         sink: &mut Sink,
     ) -> Handled {
+        if self.headroom.is_some_and(|headroom| headroom.total < 0) {
+            self.trim_history(now);
+        }
         let admission = match self.admit(command) {
+            Err(Refusal::Full) if self.trim_history(now) => {
+                return self.refuse(reply_to, id, Refusal::Overloaded, sink);
+            }
             Ok(Admitted::Append(admission)) => admission,
             Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if forgets_reply() => Admission::default(),
             Ok(Admitted::Answer(outcome)) => {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{SessionId, Slot};
@@ -27,6 +28,8 @@ pub(super) struct Resolver {
     /// Where the last rounds ended. Both go round, so that one unreachable partition does not hold up the others.
     last_transaction: Option<TransactionId>,
     last_session: Option<SessionId>,
+    /// The overdue transactions and their keys, as of the last round.
+    overdue: BTreeMap<TransactionId, Vec<Bytes>>,
     /// Idle sessions with decisions, and the sequence numbers and slots whose updates are confirmed.
     deliveries: BTreeMap<SessionId, BTreeSet<(u64, Slot)>>,
 }
@@ -45,10 +48,11 @@ impl Resolver {
 
     /// Asks the homes of overdue transactions for their decisions.
     fn recoveries(&mut self, store: &Store, time: u64) -> Vec<(Slot, Call)> {
-        let overdue = store.overdue_transactions(time);
-        let ids: Vec<TransactionId> =
-            overdue.range(after(self.last_transaction)).take(CALLS_MAX).copied().collect();
-        self.last_transaction = ids.last().copied().filter(|last| Some(last) != overdue.last());
+        self.overdue = store.overdue_transactions(time);
+        let next = self.overdue.range(after(self.last_transaction));
+        let ids: Vec<TransactionId> = next.map(|(id, _)| *id).take(CALLS_MAX).collect();
+        self.last_transaction =
+            ids.last().copied().filter(|last| Some(last) != self.overdue.keys().next_back());
         ids.into_iter().map(|id| (id.home, Call::Recover { id })).collect()
     }
 
@@ -80,7 +84,9 @@ impl Resolver {
 
 impl Group {
     pub(super) fn resolver_deadline(&self) -> Option<Instant> {
-        let has_work = self.store()?.locks() > 0 || !self.resolver.deliveries.is_empty();
+        let has_work = self.store()?.locks() > 0
+            || !self.resolver.deliveries.is_empty()
+            || !self.resolver.overdue.is_empty();
         (has_work && self.is_settled()).then_some(self.resolver.next)
     }
 
@@ -104,7 +110,8 @@ impl Group {
     pub fn handle_response(&mut self, now: Instant, response: Response) {
         match response {
             Response::Recovered { id, updates } => {
-                if let Some(call) = self.store().and_then(|store| store.finish_call(id, updates)) {
+                let keys = self.resolver.overdue.remove(&id).unwrap_or_default();
+                if let Some(call) = self.store().and_then(|store| store.finish_call(id, updates, keys)) {
                     self.propose_call(now, &call);
                 }
             }

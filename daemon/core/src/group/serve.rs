@@ -11,7 +11,7 @@ use super::blocked::{Waiter, Work};
 use super::reads::{Asked, Read, What};
 use super::{Group, Sink};
 use crate::mutation::mutated;
-use crate::store::{Listing, Obstacle, Store};
+use crate::store::{Listing, Obstacle, Page, Store};
 
 /// Why a read has no result now.
 enum Unserved {
@@ -54,10 +54,14 @@ fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outco
             let (prefix, values) =
                 list.as_ref().map_or((&[][..], true), |(prefix, values)| (prefix, *values));
             let listing = Listing { prefix, after: after.as_deref(), limit: *limit as usize, values };
-            let (entries, more) = store.read_page(listing, time).map_err(Unserved::Blocked)?;
-            match list {
-                Some(_) => Response::Page { at, entries, more }.into(),
-                None => Outcome::Page { at, pairs: entries.into_iter().map(Pair::from).collect(), more },
+            match (store.read_page(listing, time).map_err(Unserved::Blocked)?, list) {
+                (Page::Entries(entries, more), Some(_)) => Response::Page { at, entries, more }.into(),
+                (Page::Entries(entries, more), None) => {
+                    Outcome::Page { at, pairs: entries.into_iter().map(Pair::from).collect(), more }
+                }
+                (Page::Skipped(key), Some(_)) => Response::Skipped(key).into(),
+                // A scan cannot say so, and is retried until the keys are freed.
+                (Page::Skipped(_), None) => Outcome::Refused(Refusal::Overloaded),
             }
         }
     })

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::codec::encode_whole;
+use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::Refusal;
+use haystack_wire::message::client::{COMMAND_LIMIT, Outcome, Refusal};
 use haystack_wire::message::data::{Call, Pattern, Response, WATCH_WAIT_MAX_MS, WATCHERS_MAX};
 
 use super::{Group, ReplyTo, Sink};
@@ -14,6 +14,9 @@ use crate::store::{ByPattern, Coverage, Store};
 
 /// Requests are answered up to this much early, so that all are looked through only this often.
 const SWEEP_PERIOD: Duration = Duration::from_millis(250);
+/// Most changes that one flush looks at or copies for waiting requests. The other watchers are told to ask again, which spreads
+/// their cost over many loop iterations.
+const WAKE_BUDGET: usize = 16 * 1024;
 
 /// A request for the changes from a position on.
 #[derive(Clone, Copy, Debug)]
@@ -109,6 +112,10 @@ impl Group {
             self.refuse(reply_to, id, Refusal::NotReady, sink);
             return;
         }
+        let is_full = self.watchers.len >= WATCHERS_MAX;
+        if is_full && from.is_none() {
+            return self.reply(reply_to, id, Response::TooManyWatchers.into(), sink);
+        }
         let Some(from) =
             from.filter(|from| store.coverage(&pattern, *from, self.time(now)) != Coverage::Ending)
         else {
@@ -118,14 +125,15 @@ impl Group {
         };
         let response = match self.changes(&pattern, from, from) {
             Response::Changes { next, events } if events.is_empty() && next == applied && wait_ms > 0 => {
-                if self.watchers.len < WATCHERS_MAX {
-                    if self.watchers.len == 0 {
-                        self.watchers.seen = applied;
-                    }
-                    let until = now + Duration::from_millis(wait_ms.min(WATCH_WAIT_MAX_MS).into());
-                    return self.watchers.push(&pattern, Poll { reply_to, id, from: applied, until });
+                // A watcher that has begun is not ended by newcomers: it retries.
+                if is_full {
+                    return self.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded), sink);
                 }
-                Response::TooManyWatchers
+                if self.watchers.len == 0 {
+                    self.watchers.seen = applied;
+                }
+                let until = now + Duration::from_millis(wait_ms.min(WATCH_WAIT_MAX_MS).into());
+                return self.watchers.push(&pattern, Poll { reply_to, id, from: applied, until });
             }
             response => response,
         };
@@ -137,7 +145,9 @@ impl Group {
         match self.store().filter(|store| store.coverage(pattern, from, 0) != Coverage::Lost) {
             Some(store) => {
                 let (events, next) = store.changes(pattern, start);
-                Response::Changes { next: next.unwrap_or(self.broadcast.applied()), events }
+                let response = Response::Changes { next: next.unwrap_or(self.broadcast.applied()), events };
+                // A transaction that replaces megabytes of expired keys changes each twice, and no message holds that.
+                if response.encoded_len() > COMMAND_LIMIT { Response::HistoryLost } else { response }
             }
             None => Response::HistoryLost,
         }
@@ -159,12 +169,22 @@ impl Group {
     }
 
     fn answer_polls(&self, polls: Vec<(Pattern, Vec<Poll>)>, seen: LogIndex, sink: &mut Sink) {
+        let rows = self.store().map_or(0, |store| store.changed_keys(seen).count());
+        let mut budget = WAKE_BUDGET;
         for (pattern, polls) in polls {
             // Watchers of one pattern mostly wait at one position.
             for same in polls.chunk_by(|a, b| a.from == b.from) {
-                let response = self.changes(&pattern, same[0].from, same[0].from.max(seen));
-                same.iter()
-                    .for_each(|poll| self.reply(poll.reply_to, poll.id, response.clone().into(), sink));
+                let from = same[0].from;
+                let response = (budget > 0).then(|| self.changes(&pattern, from, from.max(seen)));
+                let events =
+                    if let Some(Response::Changes { events, .. }) = &response { events.len() } else { 0 };
+                for poll in same {
+                    let copy = response.as_ref().filter(|_| budget > 0).cloned();
+                    let response = copy.unwrap_or(Response::Changes { next: from, events: Vec::new() });
+                    self.reply(poll.reply_to, poll.id, response.into(), sink);
+                    budget = budget.saturating_sub(events);
+                }
+                budget = budget.saturating_sub(rows);
             }
         }
     }

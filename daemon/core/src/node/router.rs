@@ -76,7 +76,7 @@ impl Latencies {
             | Outcome::SessionExpired => &mut self.writes,
             Outcome::Refused(_) => &mut self.refused,
             Outcome::Response(response) => match **response {
-                Response::Items { .. } | Response::Page { .. } => &mut self.reads,
+                Response::Items { .. } | Response::Page { .. } | Response::Skipped(_) => &mut self.reads,
                 Response::Prepared(_) | Response::Finished { .. } | Response::Recovered { .. } => {
                     &mut self.writes
                 }

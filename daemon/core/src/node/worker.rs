@@ -145,6 +145,13 @@ impl Worker {
         handled
     }
 
+    /// Submits the request of an [`Out::Retry`] again.
+    pub(super) fn retry(&mut self, now: Instant, to: ReplyTo, request: &Request) {
+        if self.handle_request(now, to, Rights::ALL, request) != Handled::Taken {
+            self.refuse(to, request, Refusal::NotLeader);
+        }
+    }
+
     /// Whether the feature level allows calls and queries. Only a group's leader judges, and may know it from its own log.
     fn allows_calls(&self, id: GroupId) -> bool {
         let is_unused = |group: &Group| group.leads() && group.store().is_none_or(|store| store.clock() == 0);

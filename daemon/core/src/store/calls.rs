@@ -55,14 +55,18 @@ impl Store {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
                 self.execute(session, seq, ack_below, &transaction, &remotes(&remote))
             }
-            Call::Prepare { id, patience_ms, keys, .. } => self.prepare(id, patience_ms, &keys),
+            Call::Prepare { id, patience_ms, growth, keys } => self.prepare(id, patience_ms, growth, &keys),
             Call::Finish { id, updates, unchanged } => self.finish(id, &updates, &unchanged),
             Call::Recover { id } => self.recover(id),
             Call::Subscribe { slots, pattern, from } => match self.has_slots(slots) {
                 Ok(()) => self.subscribe(&pattern, from).into(),
                 Err(refusal) => self.refuse_slot(refusal),
             },
-            // Nobody waits for these two.
+            // Nobody waits for these three.
+            Call::TrimHistory => {
+                self.trim_history();
+                Outcome::SessionExpired
+            }
             Call::Tick { free } => {
                 self.free_due(free as usize);
                 Outcome::SessionExpired

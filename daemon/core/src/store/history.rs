@@ -13,6 +13,10 @@ use crate::mutation::mutated;
 const SHARED_BYTES: u64 = 64 << 20;
 /// Bytes of history that any partition may keep.
 const PARTITION_BYTES_MIN: u64 = 4 << 20;
+/// Bytes of history that a partition keeps even when memory is short.
+const TRIMMED_BYTES: u64 = 64 << 10;
+/// Most changes that one trim drops.
+const TRIM_LIMIT: usize = 1024;
 /// A change is kept for at least this long, in microseconds, unless its bytes are needed.
 const AGE_MAX: u64 = 300_000_000;
 /// The changes of this period are dropped together, so that steady traffic does not cause steady ticks.
@@ -139,6 +143,19 @@ impl Store {
         let target = self.history_limit().max((2 * before).saturating_sub(self.history_bytes()));
         while self.history_bytes() > target {
             self.drop_oldest_change();
+        }
+    }
+
+    /// Whether a trim would free anything.
+    pub fn can_trim_history(&self) -> bool {
+        self.history_bytes() > TRIMMED_BYTES
+    }
+
+    pub(super) fn trim_history(&mut self) {
+        for _ in 0..TRIM_LIMIT {
+            if self.can_trim_history() {
+                self.drop_oldest_change();
+            }
         }
     }
 

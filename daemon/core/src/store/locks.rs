@@ -1,6 +1,6 @@
 //! A participant's part in a transaction across partitions: locking keys, and applying the home's decision to them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_wire::codec::{Decode, Encode, Reader};
@@ -21,10 +21,20 @@ use crate::mutation::mutated;
 const RELEASE_BYTES_MAX: usize = 64 * 1024;
 
 fn holder(row: &Record<'_>) -> Option<TransactionId> {
-    TransactionId::decode(&mut Reader::new(row.value.get(8..)?)).ok()
+    TransactionId::decode(&mut Reader::new(row.value.get(16..)?)).ok()
+}
+
+/// Bytes that a locked key's update may add.
+fn reserved(row: &Record<'_>) -> u64 {
+    leading_number(row.value.get(8..).unwrap_or_default()).min(u32::MAX.into())
 }
 
 impl Store {
+    /// Recounts the reserved bytes, after the locks were restored or divided.
+    pub(super) fn count_reserved(&mut self) {
+        self.reserved = self.table(Table::Locks).iter(None).map(|row| reserved(&row)).sum();
+    }
+
     /// How many keys transactions have locked.
     pub fn locks(&self) -> u64 {
         self.table(Table::Locks).len()
@@ -35,25 +45,30 @@ impl Store {
         self.row(Table::Locks, key).is_some()
     }
 
-    /// The transactions whose patience has ended at `time`.
-    pub fn overdue_transactions(&self, time: u64) -> BTreeSet<TransactionId> {
-        let rows = self.table(Table::Locks).iter(None);
-        rows.filter(|row| leading_number(row.value) <= time).filter_map(|row| holder(&row)).collect()
+    /// The transactions whose patience has ended at `time`, with their locked keys.
+    pub fn overdue_transactions(&self, time: u64) -> BTreeMap<TransactionId, Vec<Bytes>> {
+        let mut overdue: BTreeMap<TransactionId, Vec<Bytes>> = BTreeMap::new();
+        for row in self.table(Table::Locks).iter(None).filter(|row| leading_number(row.value) <= time) {
+            if let Some(id) = holder(&row) {
+                overdue.entry(id).or_default().push(row.share_key());
+            }
+        }
+        overdue
     }
 
-    /// The call that finishes a recovered transaction here, unless it has no locks. `updates` are those of all partitions.
-    pub fn finish_call(&self, id: TransactionId, mut updates: Vec<Update>) -> Option<Call> {
+    /// The call that finishes a recovered transaction here, unless it has no locks. `updates` are those of all partitions,
+    /// and `keys` are any that it has locked here.
+    pub fn finish_call(&self, id: TransactionId, mut updates: Vec<Update>, keys: Vec<Bytes>) -> Option<Call> {
         updates.retain(|update| self.lock_of(id, &update.key).is_some());
-        let updated: BTreeSet<&[u8]> = updates.iter().map(|update| &*update.key).collect();
+        let updated: BTreeSet<&Bytes> = updates.iter().map(|update| &update.key).collect();
         let mut bytes = 0;
-        let unchanged: Vec<Bytes> = (self.table(Table::Locks).iter(None))
-            .filter(|row| holder(row) == Some(id) && !updated.contains(row.key))
+        let unchanged: Vec<Bytes> = (keys.into_iter())
+            .filter(|key| self.lock_of(id, key).is_some() && !updated.contains(key))
             .take(OPERATIONS_MAX)
-            .take_while(|row| {
-                bytes += row.key.len();
+            .take_while(|key| {
+                bytes += key.len();
                 bytes <= RELEASE_BYTES_MAX
             })
-            .map(|row| row.share_key())
             .collect();
         (!updates.is_empty() || !unchanged.is_empty()).then_some(Call::Finish { id, updates, unchanged })
     }
@@ -70,7 +85,13 @@ impl Store {
             .find(|key| self.is_locked(key) && self.lock_of(id, key).is_none())
     }
 
-    pub(super) fn prepare(&mut self, id: TransactionId, patience_ms: u32, keys: &[Wanted]) -> Outcome {
+    pub(super) fn prepare(
+        &mut self,
+        id: TransactionId,
+        patience_ms: u32,
+        growth: u32,
+        keys: &[Wanted],
+    ) -> Outcome {
         if let Err(refusal) = self.owns_all(keys.iter().map(|wanted| &wanted.key)) {
             return self.refuse_slot(refusal);
         }
@@ -87,12 +108,15 @@ impl Store {
         }
         let mut row =
             (self.clock + u64::from(patience_ms.min(PATIENCE_MAX_MS)) * 1000).to_be_bytes().to_vec();
+        let share = u64::from(growth).div_ceil(keys.len().max(1) as u64);
+        row.extend_from_slice(&share.to_be_bytes());
         id.encode(&mut row);
         for Wanted { key, .. } in keys {
             if !self.is_locked(key) {
                 self.free_if_expired(key);
                 self.set_scheduled(key, false);
                 self.set_row(Some(Table::Locks), key, Some(&row));
+                self.reserved += share;
             }
         }
         self.stats.prepares += 1;
@@ -120,6 +144,7 @@ impl Store {
     /// Releases the transaction's lock on a key, and returns the entry that took it.
     fn unlock(&mut self, id: TransactionId, key: &[u8]) -> Option<Version> {
         let lock = self.lock_of(id, key)?;
+        self.reserved -= self.row(Table::Locks, key).map_or(0, |row| reserved(&row));
         self.set_row(Some(Table::Locks), key, None);
         self.set_scheduled(key, true);
         Some(lock)

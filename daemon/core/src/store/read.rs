@@ -14,8 +14,8 @@ use crate::mutation::mutated;
 pub const PAGE_LIMIT: usize = 1024 * 1024;
 /// What a pair takes of a page beside key and value: their lengths and the version, at most.
 const PAIR_OVERHEAD: usize = 24;
-/// Most expired keys that a client's page skips: a few milliseconds of work.
-const SKIP_LIMIT: usize = 16 * 1024;
+/// A client's page skips one expired key for this many bytes of its limit, which is about the same work.
+const BYTES_PER_SKIP: usize = 64;
 
 /// Why a linearizable read must wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,8 +24,15 @@ pub enum Obstacle {
     Lock(Bytes),
     /// A key is overdue. It has expired only once a stamp of this time is decided.
     Clock(u64),
-    /// The page begins with too many expired keys that are not freed yet.
-    Backlog,
+}
+
+/// What a client's request for a page finds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Page {
+    /// Keys, and whether more may follow.
+    Entries(Vec<Listed>, bool),
+    /// Only expired keys that are not freed yet, up to this one.
+    Skipped(Bytes),
 }
 
 /// A page to read.
@@ -81,46 +88,51 @@ impl Store {
 
     /// A page of the decided state in the order of keys, regardless of locks, and whether more may follow.
     pub fn list(&self, listing: Listing<'_>) -> (Vec<Listed>, bool) {
-        self.page(listing, None, usize::MAX, self.clock)
+        let (entries, end) = self.page(listing, None, usize::MAX, self.clock);
+        (entries, end.is_some())
     }
 
     /// A page for a linearizable read at `time`. It ends before the first locked key.
     ///
     /// # Errors
     /// If the read must wait.
-    pub fn read_page(&self, listing: Listing<'_>, time: u64) -> Result<(Vec<Listed>, bool), Obstacle> {
+    pub fn read_page(&self, listing: Listing<'_>, time: u64) -> Result<Page, Obstacle> {
         if self.has_overdue(time) {
             return Err(Obstacle::Clock(time));
         }
         let lock = self.table(Table::Locks).range(listing.prefix, listing.after).next();
         let lock = lock.filter(|_| !mutated!(self.limits, ReadIgnoresLock));
-        let (entries, more) = self.page(listing, lock.map(|row| row.key), SKIP_LIMIT, time);
-        match lock {
-            _ if !entries.is_empty() => Ok((entries, more || lock.is_some())),
-            _ if more => Err(Obstacle::Backlog),
-            Some(row) => Err(Obstacle::Lock(row.share_key())),
-            None => Ok((entries, false)),
+        let skips = (listing.limit.min(PAGE_LIMIT) / BYTES_PER_SKIP).max(1);
+        let (entries, end) = self.page(listing, lock.map(|row| row.key), skips, time);
+        match (end, lock) {
+            _ if !entries.is_empty() => Ok(Page::Entries(entries, end.is_some() || lock.is_some())),
+            (Some(key), _) => Ok(Page::Skipped(Bytes::copy_from_slice(key))),
+            (None, Some(row)) => Err(Obstacle::Lock(row.share_key())),
+            (None, None) => Ok(Page::Entries(entries, false)),
         }
     }
 
-    /// A page of the keys below `until`, which ends early after `skips` expired keys.
+    /// A page of the keys below `until`, which ends early after `skips` expired keys. Unless it is the last,
+    /// it comes with the last key that it has looked at.
     fn page(
         &self,
         listing: Listing<'_>,
         until: Option<&[u8]>,
         mut skips: usize,
         time: u64,
-    ) -> (Vec<Listed>, bool) {
-        let (mut left, mut page, mut more) = (listing.limit.min(PAGE_LIMIT), Vec::new(), false);
+    ) -> (Vec<Listed>, Option<&[u8]>) {
+        let (mut left, mut page) = (listing.limit.min(PAGE_LIMIT), Vec::new());
+        let (mut last, mut end) = (None, None);
         for record in self.records.range(listing.prefix, listing.after) {
             if until.is_some_and(|until| record.key >= until) {
                 break;
             }
             let size = PAIR_OVERHEAD + if listing.values { record.size() } else { record.key.len() };
             if skips == 0 || size > left && !page.is_empty() {
-                more = true;
+                end = last;
                 break;
             }
+            last = Some(record.key);
             if self.is_expired(record.key) {
                 skips -= 1;
             } else {
@@ -145,6 +157,6 @@ impl Store {
             let ttl_ms = self.ttl_ms(self.deadline(record.key), time);
             Listed { key, item: Item { value, version: record.version, ttl_ms } }
         });
-        (entries.collect(), more)
+        (entries.collect(), end)
     }
 }

@@ -137,6 +137,7 @@ impl Restore {
             run.end(Some(end));
         }
         self.store.records = Records::of(Tree::join(self.store.group, runs.into_values()));
+        self.store.count_reserved();
         Ok(self.store)
     }
 
@@ -171,7 +172,7 @@ impl Restore {
             for rows in &mut self.rows {
                 *rows = reader.varint("rows")?;
             }
-            self.store.subscriptions = Subscriptions::decode(reader)?;
+            *self.store.subscriptions = Subscriptions::decode(reader)?;
         }
         let mut starts = vec![Bytes::new()];
         while reader.remaining() > 0 {

@@ -68,7 +68,7 @@ impl Store {
                 .iter(None)
                 .for_each(|row| moved.remove_record(KeyHash::new(row.key), row.value, row.version));
         }
-        let store = Self {
+        let mut store = Self {
             group: new,
             first: at,
             last: self.last,
@@ -78,7 +78,8 @@ impl Store {
             sessions: self.sessions.split(at, new),
             clock: self.clock,
             tables,
-            subscriptions: self.subscriptions.split(at),
+            reserved: 0,
+            subscriptions: Box::new(self.subscriptions.split(at)),
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(new, at, self.last).with(moved),
             frozen: None,
@@ -86,6 +87,8 @@ impl Store {
             stats: StoreStats::default(),
         };
         self.last = last;
+        self.count_reserved();
+        store.count_reserved();
         Some(store)
     }
 }

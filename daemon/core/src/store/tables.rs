@@ -20,7 +20,7 @@ pub(super) enum Table {
     Deadlines,
     /// Deadline and key: nothing. Locked keys have no row, since they do not expire.
     Schedule,
-    /// Key: the transaction, and when to recover it.
+    /// Key: when to recover the transaction, the bytes reserved for the update, and the transaction.
     Locks,
     /// Log index, ordinal and key: the kind of change, its time and the value.
     History,

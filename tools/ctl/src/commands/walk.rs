@@ -37,17 +37,13 @@ pub(super) trait Pages {
 
 impl Pages for Connection {
     fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error> {
-        let list = Query::List {
-            slots,
-            prefix: Bytes::new(),
-            after: after.clone(),
-            limit: PAGE_BYTES,
-            values: true,
-        };
-        self.submit_data(Request::Query(list))?;
+        let mut start = after.clone();
         let outcome = loop {
-            if let Some(completion) = self.data_completion(self.timeout())? {
-                break completion.outcome;
+            let list =
+                Query::List { slots, prefix: Bytes::new(), after: start, limit: PAGE_BYTES, values: true };
+            match ask(self, list) {
+                Ok(Answer::Response(Response::Skipped(key))) => start = Some(key),
+                outcome => break outcome,
             }
         };
         match outcome {
@@ -68,6 +64,15 @@ impl Pages for Connection {
 
     fn partitions(&mut self) -> Result<Vec<SlotRange>, Error> {
         Ok(slots_of(&self.map()?))
+    }
+}
+
+fn ask(connection: &mut Connection, query: Query) -> Result<Answer, Error> {
+    connection.submit_data(Request::Query(query))?;
+    loop {
+        if let Some(completion) = connection.data_completion(connection.timeout())? {
+            return completion.outcome;
+        }
     }
 }
 

@@ -98,6 +98,13 @@ impl Call {
     }
 }
 
+impl Query {
+    /// Whether these are the bytes of a [`Query::Watch`], the only query that can cause a log entry.
+    pub fn is_watch(encoded: &Bytes) -> bool {
+        encoded.first() == Some(&34)
+    }
+}
+
 impl Decision {
     /// Whether an encoded decision has updates for other partitions.
     pub fn has_updates(encoded: &Bytes) -> bool {
@@ -113,6 +120,7 @@ tagged!(Call {
     20 => Subscribe { slots: Plain, pattern: Plain, from: Maybe(Plain) },
     21 => Tick { free: Amount },
     22 => EndSession { session: Plain, below: Plain },
+    23 => TrimHistory,
 });
 
 tagged!(Query {
@@ -131,6 +139,7 @@ tagged!(Response {
     7 => Changes { next: Plain, events: PAGE },
     8 => HistoryLost,
     9 => TooManyWatchers,
+    10 => Skipped(key: KEY),
 });
 
 tagged!(Test {

@@ -7,7 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, GroupId, NodeId};
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
-use haystack_wire::message::data::Kind;
+use haystack_wire::message::data::{Kind, Query};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::election::LEASE_MOST;
 use haystack_wire::message::maintenance::DiskState;
@@ -164,7 +164,8 @@ impl Worker {
             return Ok(None);
         };
         if Kind::of(command) == Kind::Query {
-            return Ok(None);
+            let must_wait = Query::is_watch(command) && is_backlogged(journal, group);
+            return if must_wait { Err(Refusal::Overloaded) } else { Ok(None) };
         }
         let is_short = 2 * group.replicas().iter().filter(|node| self.lacks_space(**node)).count()
             >= group.replicas().len();

@@ -18,6 +18,10 @@ use crate::store::{Admission, Pending, RECORD_OVERHEAD, REPLY_OVERHEAD, Store};
 const LOCKS_MAX: u64 = 16 * 1024;
 /// A Finish holds a decision's updates, and keys without one.
 const FINISH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 128 * 1024;
+/// Bytes of a result beside its value.
+const RESULT_OVERHEAD: u64 = 24;
+/// A full partition still remembers a reply of this size, so that locks can be released and keys deleted.
+const SMALL_REPLY_BYTES: u64 = 256;
 /// The longest decimal of a counter.
 const NUMBER: &[u8; 20] = b"-9223372036854775808";
 
@@ -63,7 +67,9 @@ impl Store {
                 }
                 0
             }
-            Call::Tick { .. } | Call::EndSession { .. } => return Err(Refusal::Forbidden),
+            Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory => {
+                return Err(Refusal::Forbidden);
+            }
         };
         Ok(Admitted::Append(Admission { growth, ..Admission::default() }))
     }
@@ -98,36 +104,44 @@ impl Store {
             let value = written_value(action);
             self.check_sizes(key, value)?;
             let len = value.map_or(0, <[u8]>::len) as u64;
-            match (remotes.get(key), action) {
+            longest = longest.max(len);
+            // A `Get` may return what an earlier operation has written.
+            pins += match (remotes.get(key), action) {
                 (Some(locked), Action::Get) => {
-                    pins += locked.item.as_ref().map_or(0, |item| item.value.len() as u64)
+                    longest.max(locked.item.as_ref().map_or(0, |item| item.value.len() as u64))
                 }
-                (Some(_), _) => pins += len,
+                (Some(_), _) => key.len() as u64 + len,
                 (None, Action::Get) => {
                     let coming = pending.index().writes(slot_of(key)).map_or(0, |writes| writes.longest);
-                    pins += coming.max(self.records.get(key).map_or(0, |record| record.value.len() as u64));
+                    longest
+                        .max(coming)
+                        .max(self.records.get(key).map_or(0, |record| record.value.len() as u64))
                 }
-                (None, _) => grown += self.growth_of(key, action, false),
-            }
-            longest = longest.max(len);
+                (None, _) => {
+                    grown += self.growth_of(key, action, false);
+                    0
+                }
+            };
         }
         if let Some(key) = local_keys(transaction, &remotes).find(|key| self.blocks_writes(key)) {
             return Ok(Admitted::Wait(key.clone()));
         }
         let pins = pins.min(TRANSACTION_BYTES_MAX as u64);
-        if pins > 0 {
+        let large_reply = if pins > SMALL_REPLY_BYTES { pins } else { 0 };
+        // The oldest operation is exempt: the replies of later ones cannot be acknowledged before it has its own.
+        if large_reply > 0 && seq != ack_below {
             self.check_pins(&Asked { session, id, ack_below, slot }, pins, pending)?;
         }
-        if self.check_growth(grown, pending).is_err() {
+        if self.check_growth(grown + large_reply, pending).is_err() {
             // Only near the limit is it worth looking up what the writes replace.
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
             grown = local.map(|op| self.growth_of(&op.key, &op.action, true)).sum();
-            self.check_growth(grown, pending)?;
+            self.check_growth(grown + large_reply, pending)?;
         }
         Ok(Admitted::Append(Admission {
             slot: Some(slot),
             session: Some(id),
-            growth: grown + pins + 2 * REPLY_OVERHEAD,
+            growth: grown + pins + REPLY_OVERHEAD + RESULT_OVERHEAD * transaction.ops().count() as u64,
             pins,
             sets: Some(longest),
             opens: false,

@@ -69,7 +69,7 @@ fn set(value: &str, expiry: Expiry) -> Action {
 
 fn prepare(key: &Bytes) -> Call {
     let keys = vec![Wanted { key: key.clone(), needs_value: true }];
-    Call::Prepare { id: FOREIGN, patience_ms: 1000, growth: 0, keys }
+    Call::Prepare { id: FOREIGN, patience_ms: 1000, growth: 5000, keys }
 }
 
 fn finish(key: &Bytes, lock: Version, value: &str) -> Call {
@@ -139,13 +139,14 @@ fn a_locked_key_is_not_read_written_or_expired_and_an_update_applies_once() {
     log.run(1, &key, set("old", Expiry::After(1)));
     let lock = log.prepare(1, &key);
     assert_eq!(log.prepare(1, &key), lock);
+    assert!((5000..5200).contains(&log.store.table_bytes()), "its growth stays reserved");
     log.call(10 * SECOND, &Call::Tick { free: 10 });
     assert_eq!(log.store.obstacle(&key, 0), Some(Obstacle::Lock(key.clone())));
     assert_eq!(log.store.read_page(ALL, 0), Err(Obstacle::Lock(key.clone())));
     assert_eq!(log.plain(put(&key, "x")), Outcome::Refused(Refusal::Overloaded));
     assert_eq!(log.run(1, &key, Action::Delete), Outcome::Refused(Refusal::Overloaded));
     assert_eq!(log.store.get(&key), found("old", 1));
-    assert_eq!(log.store.overdue_transactions(2 * SECOND), [FOREIGN].into());
+    assert_eq!(log.store.overdue_transactions(2 * SECOND), [(FOREIGN, vec![key.clone()])].into());
 
     log.call(1, &finish(&key, lock, "new"));
     assert_eq!(log.store.get(&key), None, "it keeps its deadline");
@@ -214,6 +215,48 @@ fn history_is_bounded_and_only_watchers_that_missed_a_change_lose_it() {
 }
 
 #[test]
+fn a_page_passes_expired_keys_in_steps() {
+    let mut log = Log::new();
+    let mut keys: Vec<Bytes> = (0..10).map(|n| key(true, n)).collect();
+    keys.sort();
+    keys[..9].iter().for_each(|key| _ = log.run(1, key, set("v", Expiry::After(1))));
+    log.run(1, &keys[9], set("v", Expiry::Never));
+    log.call(SECOND, &Call::Tick { free: 0 });
+    let page = |after: &Bytes| log.store.read_page(Listing { after: Some(after), limit: 300, ..ALL }, SECOND);
+    assert_eq!(page(&keys[1]), Ok(Page::Skipped(keys[5].clone())));
+    assert!(matches!(page(&keys[5]), Ok(Page::Entries(entries, false)) if entries[0].key == keys[9]));
+}
+
+#[test]
+fn the_oldest_operation_is_admitted_whatever_later_replies_hold() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    log.run(1, &key, set(&"v".repeat(1000), Expiry::Never));
+    log.store.set_limits(Limits { pinned: 1500, ..Limits::default() });
+    let transaction = Transaction::single(key, Action::Get);
+    let get = |seq| Call::Execute {
+        session: id(0),
+        seq,
+        ack_below: 2,
+        transaction: transaction.clone(),
+        remote: Vec::new(),
+    };
+    log.call(1, &get(3));
+    let admits = |seq| log.store.admit(&encode_whole(&get(seq)), &mut Pending::default()).map(drop);
+    assert_eq!([admits(2), admits(4)], [Ok(()), Err(Refusal::Overloaded)]);
+}
+
+#[test]
+fn a_trim_frees_history_and_tells_the_watchers_that_needed_it() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    let from = log.subscribe(1, EVERYTHING);
+    (0..10).for_each(|_| _ = log.plain(put(&key, &"v".repeat(50_000))));
+    log.call(1, &Call::TrimHistory);
+    assert!(!log.store.can_trim_history());
+    let coverage = [from, from + 9].map(|from| log.store.coverage(&EVERYTHING, from, 1));
+    assert_eq!(coverage, [Coverage::Lost, Coverage::Complete]);
+}
+
+#[test]
 fn subscriptions_are_limited() {
     let mut log = Log::new();
     (0..WATCHERS_MAX).for_each(|n| _ = log.subscribe(1, Pattern::Prefix(n.to_string().into())));
@@ -235,6 +278,9 @@ fn a_full_partition_still_counts_renews_and_finishes() {
     assert_eq!(admits(&finish(&new, version(0), "v")), Ok(()));
     assert_eq!(admits(&single(&new, Action::Increment(1))), Err(Refusal::Full));
     assert_eq!(admits(&single(&old, set("longer", Expiry::Never))), Err(Refusal::Full));
+    let reads = vec![Op { key: old.clone(), action: Action::Get }; 300];
+    let large_reply = log.execute(Transaction { then: reads, ..Transaction::default() }, Vec::new());
+    assert_eq!(admits(&large_reply), Err(Refusal::Full));
     assert_eq!(admits(&Call::Tick { free: 1 }), Err(Refusal::Forbidden));
     let stamped = stamp(SECOND, &encode_whole(&single(&old, Action::Delete))).into();
     assert_eq!(log.store.admit(&stamped, &mut Pending::default()), Err(Refusal::Malformed));
@@ -311,6 +357,6 @@ fn the_snapshot_format_with_tables_is_stable() {
     parts.sort_unstable();
     assert_eq!(
         (parts.len(), xxhash_rust::xxh3::xxh3_64(&parts.concat()), id.digest),
-        (7, 0x204b000fe4fad6f7, 0x933f725742e13ac951c89dc10f0929fd)
+        (7, 0x493342c3de319617, 0x9f11bf17e4e3874019ff88216dbc5c44)
     );
 }

@@ -43,7 +43,7 @@ impl Model {
                     self.rare.decisions_delivered += u64::from(self.sessions.remove(&session).is_some());
                 }
             }
-            Call::Recover { .. } | Call::Subscribe { .. } | Call::Tick { .. } => {}
+            Call::Recover { .. } | Call::Subscribe { .. } | Call::Tick { .. } | Call::TrimHistory => {}
         }
     }
 

@@ -124,6 +124,11 @@ impl Lister {
         self.in_flight -= 1;
         match outcome {
             Ok(Answer::Response(Response::Page { entries, more, .. })) => self.on_page(index, entries, more),
+            Ok(Answer::Response(Response::Skipped(key))) => {
+                let cursor = &mut self.cursors[index];
+                (cursor.after, cursor.limit) = (Some(Bytes::copy_from_slice(&key)), cursor.limit * 4);
+                self.empty.push_back(index);
+            }
             Ok(_) => self.error = Some(TaskError::unexpected_answer()),
             Err(Error::Usage(Usage::NoPartition { .. })) => self.empty.push_back(index),
             Err(Error::Busy) => {

@@ -72,6 +72,7 @@ fn calls() -> Vec<(Call, &'static str)> {
         (subscribe, "14 0000 1fff 01 01 'k' 01 09".to_owned()),
         (Call::Tick { free: 32 }, "15 20".to_owned()),
         (Call::EndSession { session: SESSION, below: LogIndex(9) }, "16 05 40c8 09".to_owned()),
+        (Call::TrimHistory, "17".to_owned()),
     ])
 }
 
@@ -135,6 +136,7 @@ pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
         ),
         (Response::HistoryLost, "08"),
         (Response::TooManyWatchers, "09"),
+        (Response::Skipped(text("k")), "0a 01 'k'"),
     ];
     let mut samples = responses.map(|(response, bytes)| (response.into(), format!("0a {bytes}"))).to_vec();
     samples.push((Outcome::Executed { at: VERSION, decision: text("d") }, "09 05 09 01 'd'".to_owned()));
@@ -157,14 +159,20 @@ fn calls_and_queries_have_these_bytes_and_are_no_commands() {
         assert_eq!((Kind::of(&bytes), read::<Command>(&bytes).ok()), (Kind::Call, None));
         assert_eq!(Call::is_prepare(&bytes), matches!(call, Call::Prepare { .. }));
     }
-    assert!(queries().iter().all(|(query, _)| Kind::of(&encode_whole(query)) == Kind::Query));
+    for (query, _) in queries() {
+        let bytes = encode_whole(&query);
+        assert_eq!(
+            (Kind::of(&bytes), Query::is_watch(&bytes)),
+            (Kind::Query, matches!(query, Query::Watch { .. }))
+        );
+    }
 }
 
 #[test]
 fn their_results_have_these_bytes() {
     check(&decisions());
     check(&outcomes());
-    has_all_kinds(&outcomes()[..9], 1, 9);
+    has_all_kinds(&outcomes()[..10], 1, 10);
     for (decision, _) in decisions() {
         assert_eq!(Decision::has_updates(&encode_whole(&decision)), !decision.updates.is_empty());
     }
