@@ -105,6 +105,12 @@ struct LoadOptions {
     /// Share of compare-and-swaps, each on a key that only its connection writes
     #[structopt(long, default_value = "0")]
     cas: u32,
+    /// Increment keys instead. They must be new, or hold numbers
+    #[structopt(long, conflicts_with = "transactions")]
+    increments: bool,
+    /// Put two keys of different partitions in each operation instead
+    #[structopt(long)]
+    transactions: bool,
     /// Duration in seconds
     #[structopt(long, default_value = "5")]
     duration: f64,
@@ -328,18 +334,22 @@ fn load(options: &LoadOptions) -> Result<(), String> {
     if options.get + options.put + options.cas == 0 || options.connections == 0 || options.outstanding == 0 {
         return Err("--connections, --outstanding and one of --get, --put, --cas must be above 0".to_owned());
     }
+    let (mix, what) = match *options {
+        LoadOptions { increments: true, .. } => (load::Mix::Increments, "increments".to_owned()),
+        LoadOptions { transactions: true, .. } => (load::Mix::Pairs, "transactions".to_owned()),
+        LoadOptions { get, put, cas, .. } => {
+            (load::Mix::Plain(get, put, cas), format!("get:put:cas {get}:{put}:{cas}"))
+        }
+    };
     let measured = load::run(&load::Load {
-        name: format!(
-            "{} x {} get:put:cas {}:{}:{}",
-            options.connections, options.outstanding, options.get, options.put, options.cas
-        ),
+        name: format!("{} x {} {what}", options.connections, options.outstanding),
         connections: options.connections,
         outstanding: options.outstanding,
         value: options.value,
         keys: options.keys,
         random: options.random,
         operations: u64::MAX,
-        mix: load::Mix::Plain(options.get, options.put, options.cas),
+        mix,
         warm_up: Duration::ZERO,
         duration: Duration::from_secs_f64(options.duration),
         client,
