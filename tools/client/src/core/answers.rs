@@ -239,10 +239,11 @@ impl Client {
     fn end_refused(&mut self, now: Instant, key: Key, refusal: Refusal) {
         let Some(op) = self.ops.get(key) else { return };
         match op.work {
+            // If an unanswered attempt has opened a session, that expires unused.
+            Work::Open => self.on_open_refused(now, key, &refusal),
             _ if op.may_be_appended() && !op.work.data().is_some_and(Data::is_idempotent) => {
                 self.rest(now, key)
             }
-            Work::Open => self.on_open_refused(now, key, &refusal),
             Work::User(_) | Work::Data(_) | Work::Admin { .. } | Work::Close => {
                 self.complete(now, key, Err(Error::Refused(refusal)))
             }

@@ -394,3 +394,13 @@ fn a_short_value_keeps_nothing_that_arrived_beside_it() {
     };
     assert!(actual.value.is_unique());
 }
+
+#[test]
+fn a_forbidden_session_fails_its_writes_although_an_attempt_to_open_it_is_unanswered() {
+    let mut sim = ClientSim::new(5, 1, 1);
+    sim.daemons[0].script.push_back(Act::Ignore);
+    sim.daemons[0].habit = Act::Refuse(Refusal::Forbidden);
+    let start = sim.now;
+    assert_eq!(sim.call(put("a", "1"), 60_000), Err(Error::Refused(Refusal::Forbidden)));
+    assert!(sim.now - start < ms(1000));
+}
