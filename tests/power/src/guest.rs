@@ -31,7 +31,9 @@ pub(crate) struct Settings {
     pub(crate) haystackd: PathBuf,
     /// The files of `haystackctl init`.
     pub(crate) config_dir: PathBuf,
-    /// The library that disables syncs, in the control run.
+    /// Whether this is the control run, whose syncs do nothing.
+    pub(crate) without_syncs: bool,
+    /// The library that disables direct writes, and syncs in the control run.
     pub(crate) preload: Option<PathBuf>,
     pub(crate) seed: u64,
 }
@@ -56,7 +58,7 @@ pub(crate) fn run(settings: &Settings) -> ! {
         thread::spawn(move || watch(connection, SocketAddr::new(address.parse().unwrap(), DEFAULT_PORT)));
     }
     let mut connection = Connection::open(options(&NODES.map(|(_, address, _)| address))).unwrap();
-    if settings.preload.is_some() {
+    if settings.without_syncs {
         // The control run must fail by losing a write, not by losing its whole state directory.
         while !connection.status().is_ok_and(|status| is_whole(&status)) {}
         shell("sync");

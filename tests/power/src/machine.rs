@@ -48,7 +48,8 @@ impl Machine {
         let settings = Settings {
             haystackd: haystackd.to_owned(),
             config_dir: dir.join("config"),
-            preload: without_syncs.then(|| dir.join("no_sync.so")),
+            without_syncs,
+            preload: Some(dir.join("cached.so")),
             seed: 0,
         };
         run(Command::new(binary("haystackctl"))
@@ -56,8 +57,11 @@ impl Machine {
             .arg(&settings.config_dir)
             .args(NODES.map(|(_, address, _)| address)));
         if let Some(library) = &settings.preload {
-            let source = root().join("tests/power/src/no_sync.c");
-            run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([library, &source]));
+            let source = root().join("tests/power/src/cached.c");
+            run(Command::new("cc")
+                .args(["-shared", "-fPIC", "-o"])
+                .args([library, &source])
+                .args(without_syncs.then_some("-DNO_SYNC")));
         }
         let machine = Self { dir, settings };
         for (image, mib) in machine.images().iter().zip(DISK_MIB) {
@@ -70,8 +74,10 @@ impl Machine {
         machine
     }
 
-    pub(crate) fn boot(&self, seed: u64) -> Boot {
-        let settings = serde_json::to_string(&Settings { seed, ..self.settings.clone() }).unwrap();
+    /// A direct write survives a cut here even without its sync, so only a boot that `is_cached` would notice a missing one.
+    pub(crate) fn boot(&self, seed: u64, is_cached: bool) -> Boot {
+        let preload = self.settings.preload.clone().filter(|_| is_cached || self.settings.without_syncs);
+        let settings = serde_json::to_string(&Settings { seed, preload, ..self.settings.clone() }).unwrap();
         let mut launcher = Command::new("setpriv")
             .args(["--pdeathsig", "TERM"])
             .args([&root().join("tests/netem/uml"), &self.dir, &binary("haystack-power")])

@@ -106,7 +106,7 @@ impl<'a> Trial<'a> {
         let (began, mut aimed) = (now(), BTreeMap::new());
         for (moment, number) in moments.iter().copied().chain([Moment::Recovered]).zip(1..) {
             writeln!(self.log, "--- boot {number}, until {moment:?}").unwrap();
-            let delay = self.boot(moment)?;
+            let delay = self.boot(moment, number % 2 == 0)?;
             let Progress { recovery, writes, reports, .. } = std::mem::take(&mut self.progress);
             let checkpoints: u64 = reports.values().map(|report| report.checkpoints).sum();
             println!(
@@ -135,7 +135,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Boots and cuts the power. Returns how long after the moment.
-    fn boot(&mut self, moment: Moment) -> Result<Duration, Violation> {
+    fn boot(&mut self, moment: Moment, is_cached: bool) -> Result<Duration, Violation> {
         let longest = match moment {
             Moment::Bootstrap | Moment::Checkpoint => Duration::from_millis(100),
             Moment::Start => self.recovery,
@@ -143,7 +143,7 @@ impl<'a> Trial<'a> {
             Moment::Recovered => Duration::ZERO,
         };
         let delay = Duration::from_micros(self.rng.below(longest.as_micros() as u64 + 1));
-        let boot = self.machine.boot(self.rng.u64());
+        let boot = self.machine.boot(self.rng.u64(), is_cached);
         let deadline = now() + PATIENCE;
         while !self.progress.has_reached(moment) {
             if !self.take_next(&boot, deadline)? {
