@@ -164,6 +164,7 @@ impl Member {
 
     fn submit(&mut self, source: &mut Source<'_>, slot: usize, now: Instant) -> Result<(), String> {
         let deadline = now + PATIENCE;
+        source.counter += 1;
         let mut run =
             |transaction| self.client.submit_data(now, data::Request::Transaction(transaction), deadline);
         let op = match source.load.mix {
@@ -199,7 +200,6 @@ impl Source<'_> {
     ) -> Operation {
         let all = get + put + cas;
         let pick = if [get, put, cas].contains(&all) { 0 } else { self.rng.below(all.into()) as u32 };
-        self.counter += 1;
         if pick < get {
             Operation::get(self.key())
         } else if pick < get + put {
@@ -219,7 +219,6 @@ impl Source<'_> {
 
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
     fn expiring(&mut self, at: Wall) -> Transaction {
-        self.counter += 1;
         let expiry = Expiry::After(at.saturating_duration_since(Wall::now()).as_millis().max(1) as u64);
         let key = format!("bench-e-{:08}", self.counter);
         Transaction::single(key.into(), Action::Put { value: self.usual.clone(), expiry })
