@@ -103,7 +103,7 @@ pub(crate) enum Command {
     Expire(Expire),
     /// Remove the time to live of a key; exit 1 if it does not exist
     Persist(OneKey),
-    /// Run a transaction, read as JSON from standard input; exit 1 if a condition fails
+    /// Run a transaction, read as JSON from standard input; exit 1 if its `else` branch ran
     Txn(Txn),
     /// Print the keys that start with a prefix, in key order
     List(List),
@@ -328,7 +328,16 @@ fn near_miss(error: &Error) -> String {
     };
     let Some(word) = word else { return said.to_owned() };
     let known: &[&str] = if word.starts_with('-') { &FLAGS } else { subcommands(said) };
-    let meant = did_you_mean(word, known.iter().copied());
+    let meant = match (word.as_str(), did_you_mean(word, known.iter().copied())) {
+        (flag, _) if FLAGS.contains(&flag) => ". It is an option of another command".to_owned(),
+        ("del", _) if known == COMMANDS => ". Did you mean `delete`?".to_owned(),
+        ("decr", _) if known == COMMANDS => ". Did you mean `incr KEY -1`?".to_owned(),
+        ("keys", _) if known == COMMANDS => ". Did you mean `list`?".to_owned(),
+        (_, near) if near.is_empty() && known == ["replicas"] => {
+            ". To set a key, use `put KEY VALUE`".to_owned()
+        }
+        (_, near) => near,
+    };
     match said.split_once('\n') {
         Some((first, rest)) => format!("{first}{meant}\n{rest}"),
         None => format!("{said}{meant}"),
@@ -348,7 +357,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// What may be meant by what starts with a dash.
-const FLAGS: [&str; 35] = [
+const FLAGS: [&str; 37] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -384,6 +393,8 @@ const FLAGS: [&str; 35] = [
     "--prefix",
     "--resume",
     "--no-wait",
+    "--conflict-exit-code",
+    "--null",
 ];
 
 /// The names of the commands.

@@ -16,7 +16,7 @@ use crate::failure::{Circumstance, Exit, Failure};
 /// The daemons of `haystackd dev`.
 const DEV_CLUSTER: [&str; 3] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"];
 /// Time limit if none is told: ten times what a change of leaders takes.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a daemon may take for a status before another is asked (judgement: twice the 400 ms that it waits for others).
 const STATUS_RETRY: Duration = Duration::from_millis(800);
@@ -180,4 +180,13 @@ pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
 /// Says something to people, on standard error. Not `eprintln!`, which would turn a closed one into a crash.
 pub(crate) fn say(text: &str) {
     let _ = writeln!(io::stderr(), "haystackctl: {text}");
+}
+
+/// Reports the start or the end of an outage that a command waits through.
+pub(crate) fn say_contact(has_contact: bool) {
+    say(if has_contact {
+        "contact with the cluster is back"
+    } else {
+        "lost contact with the cluster, or with a partition's leader; still trying. See `haystackctl status`"
+    });
 }

@@ -117,6 +117,11 @@ pub(crate) fn count(number: u64, what: &str) -> String {
     }
 }
 
+/// What `load` and `restore` say about the keys that have a time to live.
+pub(crate) fn will_expire(keys: u64) -> String {
+    format!("{} will expire; the stored time to live is counted from now", count(keys, "key"))
+}
+
 /// A column of a table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Column {

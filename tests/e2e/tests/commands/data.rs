@@ -31,7 +31,12 @@ fn keys_expire_and_counters_count() {
     let full = command(cluster, "incr n").stdout(File::create("/dev/full").unwrap()).output().unwrap();
     assert!(checked(&full, 2).1.contains("the counter was set to 3"));
     ok(cluster, "put word two");
-    fails(cluster, "incr word", 3, "not a decimal");
+    fails(cluster, "incr word", 3, "a trailing newline, leading zeros and a plus sign");
+
+    assert_eq!(ok(cluster, "incr window 2 --ttl 1h") + &ok(cluster, "incr window --ttl 9h"), "2\n3\n");
+    assert!((3000.0..=3600.0).contains(&ttl(cluster, "window")));
+    assert_eq!(cluster.ask(&["incr", "n", "--ttl", "1h"]), json!({ "key": "n", "value": 4 }));
+    assert_eq!(ok(cluster, "ttl n"), "none\n");
 }
 
 #[test]
@@ -49,6 +54,11 @@ fn the_example_transaction_runs_each_branch_and_a_refused_one_changes_nothing() 
 
     let encoded = r#"{"then": [{"op": "put", "key_b64": "/w==", "value_b64": "AP8="}, {"op": "get", "key_b64": "/w=="}]}"#;
     assert_eq!(run(cluster, "txn", encoded, 0).0, "{\"key_b64\":\"/w==\",\"value_b64\":\"AP8=\"}\n");
+
+    let missing =
+        r#"{"then": [{"op": "get", "key": "no"}, {"op": "ttl", "key": "no"}, {"op": "get", "key": "bob"}]}"#;
+    let (out, _) = run(cluster, "txn", missing, 0);
+    assert_eq!(out, format!("{0}\n{0}\nbob\t10\n", json!({ "key": "no", "found": false })));
 
     let delete = json!({ "op": "delete", "key": "alice" });
     for (then, status, phrase) in [
@@ -97,7 +107,14 @@ fn prefixes_are_listed_dumped_and_deleted_in_key_order() {
     let full = command(cluster, "list apq").stdout(File::create("/dev/full").unwrap()).output().unwrap();
     assert!(checked(&full, 2).1.contains("cannot write"));
 
-    assert_eq!(ok(cluster, "delete --prefix app/"), "3001\n");
+    assert_eq!(ok(cluster, "list -0 app/x"), "app/x\ny\0");
+    fails(cluster, "list -0 --json", 2, "use one of them");
+    run(cluster, "load -", r#"{"key":"app/y\u0000","value":""}"#, 0);
+    fails(cluster, "list -0 app/", 2, "after 3001 keys: the key `app/y\\x00` contains a NUL");
+    fails(cluster, "list app*", 0, "not a glob");
+    assert_eq!(run(cluster, "list zz", "", 0), (String::new(), String::new()));
+
+    assert_eq!(ok(cluster, "delete --prefix app/"), "3002\n");
     assert_eq!(cluster.ask(&["delete", "--prefix", "app/"]), json!({ "prefix": "app/", "deleted": 0 }));
     let everything = ["delete", "--prefix", ""];
     assert!(checked(&cluster.ctl(&everything), 2).1.contains("Pass --yes"));

@@ -30,7 +30,7 @@ fn dumps_and_salvaged_records_keep_the_time_to_live() {
     for line in ["dump", "dump --json", "dump --prefix e"] {
         let dump = ok(&cluster, line);
         assert_eq!(ok(&cluster, "delete --prefix e"), "500\n");
-        run(&cluster, "load -", dump, 0);
+        assert!(run(&cluster, "load -", dump, 0).1.contains("500 keys will expire"));
         assert_records(&ok(&cluster, "dump --json"));
     }
     assert!(ok(&cluster, "dump").lines().any(|line| line == "p7\t7"));
@@ -48,7 +48,7 @@ fn a_restore_keeps_the_time_to_live_and_completes_although_keys_expire_meanwhile
     run(source, "load -", records(), 0);
     let backup = command(source, "backup -").output().unwrap().stdout;
     let target = &Cluster::found(3, &["--partitions=2"]);
-    run(target, "restore -", backup, 0);
+    assert!(run(target, "restore -", backup, 0).1.contains("500 keys will expire"));
     assert_records(&ok(target, "dump --json"));
 
     // It has the key `key`, and `lease` with a time to live of 1 ms.

@@ -31,6 +31,8 @@ fn holders_take_turns_with_rising_tokens_and_pass_on_input_and_status() {
     let token: u64 = first.out.next().parse().unwrap();
     fails(cluster, "lock job --no-wait -- true", 1, &format!("is held by `pid {} on ", first.process.id()));
     fails(cluster, "lock job --timeout 3s -- true", 1, "still held after 3s");
+    fails(cluster, "lock job --no-wait --conflict-exit-code 75 -- true", 75, "is held by");
+    fails(cluster, "lock other --conflict-exit-code 75 -- false", 1, "");
     let mut second = Running::start(&mut lock(cluster, "job --ttl 1h", script));
     assert!(second.err.next().contains("waiting for the lock `job`"));
     type_in(&mut first, "42\n");
@@ -129,4 +131,32 @@ fn the_command_does_not_outlive_a_killed_haystackctl_or_supervisor() {
     haystack_e2e::signal(supervisor, "KILL");
     holder.signal("KILL");
     assert_eq!(holder.out.rest(), "");
+}
+
+#[test]
+fn a_waiter_and_a_watch_report_an_outage_once_and_a_holder_warns_of_its_release() {
+    let cluster = &cluster();
+    ok(cluster, "put job holder --ttl 1h");
+    let mut holder =
+        Running::start(&mut lock(cluster, "other --ttl 1h --timeout 10s", "echo ready; read line"));
+    let waiter = Running::start(&mut lock(cluster, "job", "echo ran"));
+    let watch = Running::start(&mut command(cluster, "watch --prefix app/ --timeout 10s"));
+    for started in [&holder.out, &waiter.err, &watch.err] {
+        started.next();
+    }
+    cluster.signal("n1", "STOP");
+    type_in(&mut holder, "\n");
+    let (_, said) = holder.end(0);
+    assert!(said.contains("warning") && !said.contains("session"), "{said}");
+    for running in [&waiter, &watch] {
+        assert!(running.err.next().contains("lost contact"));
+    }
+    cluster.signal("n1", "CONT");
+    for running in [&waiter, &watch] {
+        assert!(running.err.next().contains("is back"));
+    }
+    ok(cluster, "delete job");
+    assert_eq!(waiter.end(0), ("ran\n".to_owned(), String::new()));
+    watch.signal("TERM");
+    assert_eq!(watch.end(0).1.lines().count(), 1);
 }

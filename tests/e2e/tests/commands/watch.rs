@@ -41,6 +41,15 @@ fn a_watch_prints_each_change_once_and_resumes_from_any_token() {
     assert_eq!(first["value"], "1");
     assert_eq!(next(&resume(first["resume_token"].as_str().unwrap()))["event"], "delete");
 
+    // The test itself may run under `nohup`.
+    let plain = command(cluster, "watch k");
+    let watch = Running::start(
+        Command::new("env").arg("--default-signal=HUP").arg(plain.get_program()).args(plain.get_args()),
+    );
+    watch.err.next();
+    watch.signal("HUP");
+    assert!(watch.end(0).1.contains("stopped watching; resume token: "));
+
     fails(cluster, &format!("watch app/ --resume {}", token(&stopped)), 2, "another key or prefix");
     fails(cluster, &format!("watch --prefix app/ --resume {}", &token(&stopped)[1..]), 2, "damaged");
 }

@@ -100,6 +100,8 @@ impl BlockingClient {
         fn watch_prefix(prefix: impl AsRef<[u8]>) -> BlockingWatch => BlockingWatch;
         fn watch_with(options: WatchOptions) -> BlockingWatch => BlockingWatch;
         fn lock(name: impl AsRef<[u8]>, options: LockOptions) -> BlockingLockGuard => BlockingLockGuard;
+        fn lock_with(name: impl AsRef<[u8]>, options: LockOptions, on_contact: impl FnMut(bool))
+            -> BlockingLockGuard => BlockingLockGuard;
         fn scan(slots: SlotRange, after: Option<Bytes>, limit: u32) -> Page;
         fn map() -> PartitionMap;
         fn status() -> Status;
@@ -143,6 +145,11 @@ impl BlockingWatch {
     /// See [`Watch::resume_token`].
     pub fn resume_token(&self) -> ResumeToken {
         self.0.resume_token()
+    }
+
+    /// See [`Watch::has_contact`].
+    pub fn has_contact(&self) -> bool {
+        self.0.has_contact()
     }
 }
 

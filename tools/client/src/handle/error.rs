@@ -30,7 +30,8 @@ pub enum ClientError {
     Invalid(Invalid),
     /// An increment found a value that is not a number. Nothing was changed.
     #[error(
-        "the value of `{}` is not a decimal 64-bit integer: set it to one, or delete the key",
+        "the value of `{}` is not a decimal 64-bit integer; the usual causes are a trailing newline, leading zeros \
+         and a plus sign. Set it to a plain number such as 42, or delete the key",
         .key.escape_ascii()
     )]
     #[non_exhaustive]

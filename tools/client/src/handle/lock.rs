@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::shared::Owned;
+use super::task::State;
 use super::{Client, ClientError, Condition, own};
 use crate::core::data::{Lease, LeaseState};
 use crate::error::{Error, Wait};
@@ -138,6 +139,17 @@ impl Client {
     /// [`ClientError::LockHeld`] or [`ClientError::LockTimeout`] if the options limit the wait. Otherwise it waits
     /// through outages, provided that it reached the cluster within the timeout.
     pub async fn lock(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<LockGuard, ClientError> {
+        self.lock_with(name, options, |_| {}).await
+    }
+
+    /// Like [`lock`](Self::lock). While it waits, it calls `on_contact` with false when the lock's partition stops
+    /// answering, and with true when it answers again.
+    pub async fn lock_with(
+        &self,
+        name: impl AsRef<[u8]>,
+        options: LockOptions,
+        mut on_contact: impl FnMut(bool),
+    ) -> Result<LockGuard, ClientError> {
         let name = own(name);
         let owner =
             Bytes::from(format!("{} {:032x}", options.label, u128::from_le_bytes(seeded_rng()?.bytes())));
@@ -148,14 +160,19 @@ impl Client {
             .wait
             .map(|limit| if waits { self.shared.clock.now() + limit } else { self.task_deadline() });
         let task = Owned::start(&self.shared, lease, self.timeout, deadline);
-        let acquired = task.until(|state| {
+        // Yields the fencing token once the lock is held, and whether there is contact.
+        let check = |state: &mut State<Lease>, had_contact: bool| {
             let now = task.now();
             let error = match state.machine.state(now) {
-                LeaseState::Held { fencing_token, .. } => return Some(Ok(fencing_token)),
+                LeaseState::Held { fencing_token, .. } => return Some(Ok((Some(fencing_token), true))),
                 LeaseState::Taken { owner } => ClientError::LockHeld { owner },
                 LeaseState::Failed(error) => error.into(),
                 LeaseState::Acquiring if deadline.is_none_or(|deadline| now < deadline) => {
-                    state.map_error.clone()?.into()
+                    let has_contact = state.machine.has_contact();
+                    match state.map_error.clone() {
+                        Some(error) => error.into(),
+                        None => return (has_contact != had_contact).then_some(Ok((None, has_contact))),
+                    }
                 }
                 LeaseState::Acquiring => {
                     match (state.map_error.as_ref().or(state.machine.last_error()), options.wait) {
@@ -168,8 +185,16 @@ impl Client {
                 _ => ClientError::LockLost,
             };
             Some(Err(error))
-        });
-        let fencing_token = acquired.await?;
-        Ok(LockGuard { task, fencing_token, fence })
+        };
+        let mut had_contact = true;
+        loop {
+            let (token, has_contact) = task.until(|state| check(state, had_contact)).await?;
+            if std::mem::replace(&mut had_contact, has_contact) != has_contact {
+                on_contact(has_contact);
+            }
+            if let Some(fencing_token) = token {
+                return Ok(LockGuard { task, fencing_token, fence });
+            }
+        }
     }
 }

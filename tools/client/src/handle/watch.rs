@@ -108,6 +108,11 @@ impl Watch {
         self.task.with(|state| state.machine.resume_token()).expect("the watch was established")
     }
 
+    /// False while the watch waits through an outage: a partition has not answered within the timeout, plus up to 5 s.
+    pub fn has_contact(&self) -> bool {
+        self.task.with(|state| state.map_error.is_none() && state.machine.has_contact())
+    }
+
     /// Like [`next`](Self::next), but repeats the final error.
     pub(super) async fn next_event(&mut self) -> Result<Event, ClientError> {
         poll_fn(|cx| self.poll_event(cx)).await

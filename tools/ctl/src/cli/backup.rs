@@ -6,8 +6,12 @@ use structopt::StructOpt;
 
 use super::Options;
 
+const HELP: &str = "EXPIRY:
+    A backup stores the remaining time to live. After `restore`, a key or a held lock returns with that time";
+
 /// Arguments of `backup`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = HELP)]
 pub(crate) struct Backup {
     /// Backup file, or `-` for standard output (with --verify, standard input)
     #[structopt(value_name = "FILE", parse(from_os_str))]

@@ -32,7 +32,8 @@ pub(crate) struct Put {
     /// Value, or `-` to read standard input; if it starts with `-`, put `--` before it
     #[structopt(value_name = "VALUE", parse(from_os_str))]
     pub(crate) value: OsString,
-    /// Delete the key after this time, such as 30s or 12h [default: never, even if the key had a time to live]
+    /// Delete the key after this time, such as 30s or 12h. The time pauses while all replicas are down
+    /// [default: never, even if the key had a time to live]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
     pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]
@@ -87,7 +88,8 @@ pub(crate) struct Cas {
     /// New value, or `-` to read standard input; if it starts with `-`, put `--` before it
     #[structopt(value_name = "NEW", parse(from_os_str))]
     pub(crate) new: OsString,
-    /// Delete the key after this time, such as 30s or 12h [default: never, even if the key had a time to live]
+    /// Delete the key after this time, such as 30s or 12h. The time pauses while all replicas are down
+    /// [default: never, even if the key had a time to live]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
     pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]
@@ -110,7 +112,7 @@ pub(crate) struct Expire {
     /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
-    /// Time to live from now, such as 30s or 12h
+    /// Time to live from now, such as 30s or 12h. The time pauses while all replicas are down
     #[structopt(value_name = "DURATION", parse(try_from_str = ttl_ms))]
     pub(crate) ttl: u64,
     #[structopt(flatten)]
@@ -127,12 +129,21 @@ pub(crate) struct Incr {
     /// Amount to add; may be negative
     #[structopt(value_name = "BY", default_value = "1", parse(try_from_str = amount))]
     pub(crate) by: i64,
+    /// If this creates the key, delete it after this time, as for a fixed-window rate limit. An existing key keeps its
+    /// expiry. The time pauses while all replicas are down
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
+    pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]
     pub(super) options: Options,
 }
 
+const LIST_HELP: &str = r#"OUTPUT:
+    One key per line. A key that is blank, binary, has control characters or looks like JSON is printed as JSON, such as
+    {"key":"a\nb"}. Scripts should use -0 or --json"#;
+
 /// Arguments of `list`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = LIST_HELP)]
 pub(crate) struct List {
     /// List only keys that start with this [default: all keys]
     #[structopt(value_name = "PREFIX", parse(from_os_str))]
@@ -140,6 +151,9 @@ pub(crate) struct List {
     /// The same, spelled as for `dump`, `delete` and `watch`
     #[structopt(long, value_name = "PREFIX", parse(from_os_str), conflicts_with = "operand")]
     prefix: Option<OsString>,
+    /// Print each key unchanged and end it with a NUL, as for `xargs -0`. Stops at a key that contains a NUL
+    #[structopt(short = "0", long)]
+    pub(crate) null: bool,
     #[structopt(flatten)]
     pub(super) options: Options,
 }
@@ -151,8 +165,16 @@ impl List {
     }
 }
 
+const DUMP_HELP: &str = r#"OUTPUT:
+    One line per key: the key, a tab and the value, or only the key if its value is empty. A record that expires, is
+    binary, has control characters or would be ambiguous is printed as JSON, such as {"key":"k","value":"v","ttl_ms":500}
+
+EXPIRY:
+    A dump stores the remaining time to live. After `load`, a key or a held lock returns with that time"#;
+
 /// Arguments of `dump`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = DUMP_HELP)]
 pub(crate) struct Dump {
     /// Export only keys that start with PREFIX, in key order
     #[structopt(long, value_name = "PREFIX", parse(from_os_str))]
@@ -170,6 +192,9 @@ pub(crate) fn ttl_ms(text: &str) -> Result<u64, String> {
     }
     if text.trim().starts_with('-') {
         return Err(invalid(&format!("it is negative; {range}")));
+    }
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(invalid("`M` could mean minutes or months; use `min` or `d`, as in 1min or 30d"));
     }
     let nanos = units::seconds(text).map_err(|_| invalid(range))?.as_nanos();
     match u64::try_from(nanos.div_ceil(1_000_000)) {

@@ -38,7 +38,7 @@ pub(crate) struct KeyClient {
     /// File containing the cluster key
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) from: PathBuf,
-    /// Any combination of `r` (read), `w` (write) and `a` (administer)
+    /// Any combination of `r` (read), `w` (write) and `a` (administer). `w` also reveals values, through `cas` and `incr`
     #[structopt(long, value_name = "RIGHTS", parse(try_from_str = rights))]
     pub(crate) rights: Rights,
     #[structopt(flatten)]

@@ -15,7 +15,7 @@ const HELP: &str = "ENVIRONMENT OF THE COMMAND:
 
 EXIT STATUS:
     any       that of the command, or 128 plus the signal that ended it
-    1         the lock is held, with --no-wait or after --timeout; the command did not run
+    1         the lock is held, with --no-wait or after --timeout; the command did not run. See --conflict-exit-code
     2, 3, 5   as for other commands; the command did not run
     4         the lock was lost, and the command was stopped
     126, 127  the command is not executable, or was not found";
@@ -27,7 +27,8 @@ pub(crate) struct Lock {
     /// Name of the lock, which is the key that holds it
     #[structopt(value_name = "NAME", parse(from_os_str))]
     pub(crate) name: OsString,
-    /// Time after which the lock of a dead or disconnected holder expires; at least 1s
+    /// Time after which the lock of a dead or disconnected holder expires; at least 1s. The time pauses while all
+    /// replicas are down
     #[structopt(
         long,
         value_name = "DURATION",
@@ -39,6 +40,9 @@ pub(crate) struct Lock {
     /// Exit 1 if the lock is held [default: wait for it, for at most --timeout if that is given]
     #[structopt(long)]
     pub(crate) no_wait: bool,
+    /// Exit with N instead of 1 if the lock is held, to tell that from a failure of the command [default: 1]
+    #[structopt(long, value_name = "N", parse(try_from_str = status), allow_hyphen_values = true)]
+    pub(crate) conflict_exit_code: Option<u8>,
     /// Program to run, and its arguments
     #[structopt(value_name = "COMMAND", parse(from_os_str), required = true, last = true)]
     pub(crate) command: Vec<OsString>,
@@ -50,4 +54,8 @@ fn ttl(text: &str) -> Result<Duration, String> {
     Some(Duration::from_millis(ttl_ms(text)?)).filter(|ttl| *ttl >= TTL_MIN).ok_or_else(|| {
         format!("invalid time to live `{text}`: a lock needs at least 1s, so that it can be renewed")
     })
+}
+
+fn status(text: &str) -> Result<u8, String> {
+    text.parse().map_err(|_| format!("invalid exit status `{text}`: use a number from 0 to 255"))
 }

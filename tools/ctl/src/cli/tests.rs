@@ -146,13 +146,20 @@ fn an_unknown_word_gets_a_near_match() {
         ("haystackctl rebalanse", "`rebalance`"),
         ("haystackctl drain n1 --wiat", "`--wait`"),
         ("haystackctl events --folow", "`--follow`"),
+        ("haystackctl del k", "`delete`"),
+        ("haystackctl decr k", "`incr KEY -1`"),
+        ("haystackctl keys *", "`list`"),
+        ("haystackctl set replica 3", "`replicas`"),
     ] {
         let message = refusal(line).message;
         let first = message.lines().next().unwrap();
         assert!(first.ends_with(&format!(". Did you mean {meant}?")), "{line}: {message}");
         assert!(message.contains("USAGE"), "{line}: {message}");
     }
-    assert!(!refusal("haystackctl go").message.contains("Did you mean"));
+    for line in ["haystackctl go", "haystackctl get --prefix p/", "haystackctl get k --ttl=1s"] {
+        assert!(!refusal(line).message.contains("Did you mean"), "{line}");
+    }
+    assert!(refusal("haystackctl set k v").message.contains("`put KEY VALUE`"));
 }
 
 #[test]
@@ -202,9 +209,14 @@ fn the_commands_that_administrators_are_told_exist() {
 
 #[test]
 fn a_time_to_live_needs_a_unit_and_is_in_range() {
-    for (text, ms) in
-        [("1ms", 1), ("1.5ms", 2), ("0.1s", 100), ("1m30s", 90_000), ("3653d", 3653 * 86_400_000)]
-    {
+    for (text, ms) in [
+        ("1ms", 1),
+        ("1.5ms", 2),
+        ("0.1s", 100),
+        ("1m30s", 90_000),
+        ("1MIN", 60_000),
+        ("3653d", 3653 * 86_400_000),
+    ] {
         assert_eq!(ttl_ms(text), Ok(ms), "{text}");
     }
     for (text, problem) in [
@@ -213,24 +225,39 @@ fn a_time_to_live_needs_a_unit_and_is_in_range() {
         ("0s", "zero"),
         ("-5s", "negative"),
         ("-5", "negative"),
+        ("1M", "minutes or months"),
+        ("1h5M3s", "minutes or months"),
         ("999us", "too short"),
         ("3654d", "too long"),
         ("99999999999999999999d", "1ms to 10 years"),
         ("soon", "1ms to 10 years"),
     ] {
-        for command in ["put k v --ttl T", "cas k --absent v --ttl T", "expire k T", "lock k --ttl T -- true"]
-        {
+        for command in [
+            "put k v --ttl T",
+            "cas k --absent v --ttl T",
+            "expire k T",
+            "incr k --ttl T",
+            "lock k --ttl T -- true",
+        ] {
             let message = refusal(&format!("haystackctl {}", command.replace('T', text))).message;
             assert!(message.contains(problem), "{command} {text}: {message}");
         }
     }
+    assert_eq!(asked("haystackctl get k --timeout 1M").1.timeout, Some(Duration::from_secs(60)));
 }
 
 #[test]
 fn an_increment_may_be_negative() {
-    for (line, by) in
-        [("k", 1), ("k -5", -5), ("k -5 --json", -5), ("--timeout 1 k -1", -1), ("-- k -5", -5), ("k +2", 2)]
-    {
+    for (line, by) in [
+        ("k", 1),
+        ("k -5", -5),
+        ("k -5 --json", -5),
+        ("--timeout 1 k -1", -1),
+        ("-- k -5", -5),
+        ("k -5 --ttl 1s", -5),
+        ("k --ttl 1s -5", -5),
+        ("k +2", 2),
+    ] {
         let (Command::Incr(incr), _) = asked(&format!("haystackctl incr {line}")) else { panic!("no incr") };
         assert_eq!((incr.key, incr.by), ("k".into(), by), "{line}");
     }
@@ -251,6 +278,7 @@ fn a_key_and_a_prefix_exclude_each_other_and_a_locked_command_keeps_its_options(
         "watch",
         "watch k --prefix p",
         "lock k",
+        "lock k --conflict-exit-code 256 -- true",
         "lock k --ttl 10ms -- true",
     ] {
         assert_eq!(refusal(&format!("haystackctl {line}")).exit, Exit::Usage, "{line}");
@@ -270,5 +298,22 @@ fn a_wrong_number_is_told_with_what_is_right() {
     for line in ["haystackctl get k --timeout -1", "haystackctl --timeout -1 get k"] {
         let timeout = refusal(line);
         assert!(timeout.message.contains("invalid duration `-1`"), "{}", timeout.message);
+    }
+}
+
+#[test]
+fn the_help_of_a_command_states_what_would_surprise() {
+    for (command, phrase) in [
+        ("put", "pauses while all replicas are down"),
+        ("dump", "a held lock returns"),
+        ("backup", "a held lock returns"),
+        ("txn", "its writes were applied"),
+        ("list", "printed as JSON"),
+        ("watch", "ordered only per key"),
+        ("key client", "reveals values"),
+    ] {
+        let line = format!("haystackctl {command} --help");
+        let Ok(Asked::Text(help)) = parse(line.split(' ').map(OsString::from)) else { panic!("{line}") };
+        assert!(Vec::from_iter(help.split_whitespace()).join(" ").contains(phrase), "{help}");
     }
 }

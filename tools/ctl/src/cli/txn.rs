@@ -23,14 +23,15 @@ pub(crate) const TXN_HELP: &str = r#"EXAMPLE:
 
 INPUT:
     conditions  Also `if`. Each has `key` and tests: `exists` or `absent` (true or false), `value`, `version`,
-                `at_least` or `at_most` (an absent key counts as 0)
+                `at_least` or `at_most` (an absent key counts as 0; both are false for a value that is not a number)
     then, else  Operations. Each has `op` and `key`: get, put (`value`, optional `ttl`), delete,
                 incr (optional `by`), ttl, expire (`ttl`) or persist. Each sees the earlier ones
     key_b64, value_b64  Binary data in base64, instead of `key` and `value`
 
 OUTPUT:
-    standard output  One line for each get, incr and ttl: the key, a tab and the result, as in a dump
-    exit status      0 if all conditions held and `then` ran; 1 if `else` ran"#;
+    standard output  One line for each get, incr and ttl: the key, a tab and the result, as in a dump. For a
+                     missing key, a JSON object with `key` and "found":false
+    exit status      0 if all conditions held and `then` ran; 1 if `else` ran, and its writes were applied"#;
 
 /// Arguments of `txn`.
 #[derive(Debug, StructOpt)]

@@ -19,7 +19,7 @@ use signal_hook::low_level::emulate_default_handler;
 
 use crate::cli::Lock;
 use crate::clock::uptime;
-use crate::context::{Context, say};
+use crate::context::{Context, DEFAULT_TIMEOUT, say, say_contact};
 use crate::failure::{Exit, Failure};
 use crate::{output, platform};
 pub(crate) use supervisor::run_if_helper;
@@ -31,7 +31,7 @@ use supervisor::{Order, Outcome, Schedule, Supervisor, forwarded_signals};
 /// If the command was not started, or was stopped.
 pub(crate) fn lock(asked: &Lock, context: &Context) -> Result<Exit, Failure> {
     let name = output::quoted(asked.name.as_bytes());
-    let guard = acquire(&context.client()?, asked, context).map_err(|error| match error {
+    let acquired = acquire(&context.client()?, asked, context).map_err(|error| match error {
         ClientError::LockHeld { owner, .. } => Failure::new(
             Exit::No,
             format!("the lock {name} is held by {}; the command did not run", holder(&owner)),
@@ -45,7 +45,14 @@ pub(crate) fn lock(asked: &Lock, context: &Context) -> Result<Exit, Failure> {
             Failure { exit: Exit::Unknown, message, .. } => Failure::new(Exit::Unreachable, message),
             failure => failure,
         },
-    })?;
+    });
+    if let (Err(failure @ Failure { exit: Exit::No, .. }), Some(status)) =
+        (&acquired, asked.conflict_exit_code)
+    {
+        crate::tell(failure, context.json);
+        std::process::exit(status.into());
+    }
+    let guard = acquired?;
     let (outcome, was_interrupted) =
         run(&guard, asked).unwrap_or_else(|error| (Some(Outcome::NotStarted(error.to_string())), false));
     let stopped =
@@ -95,7 +102,9 @@ fn acquire(
                 output::quoted(name),
                 holder(&owner)
             ));
-            client.lock(name, context.limit.into_iter().fold(options, LockOptions::wait))
+            // A long --timeout limits the wait, and must not delay the report of an outage.
+            let client = client.with_timeout(context.timeout.min(DEFAULT_TIMEOUT));
+            client.lock_with(name, context.limit.into_iter().fold(options, LockOptions::wait), say_contact)
         }
         result => result,
     }
@@ -110,10 +119,10 @@ fn release(guard: BlockingLockGuard, name: &str, ttl: Duration) {
         Ok(Err(ClientError::LockLost)) => {
             say(&format!("warning: the lock {name} was lost as the command ended"))
         }
-        Ok(Err(error)) => {
+        Ok(Err(error)) if error.ticket().is_none() => {
             say(&format!("warning: cannot release the lock {name}, which expires within {ttl:?}: {error}"))
         }
-        Err(_) => say(&format!(
+        _ => say(&format!(
             "warning: the release of the lock {name} was not confirmed, so it is left to expire"
         )),
     }

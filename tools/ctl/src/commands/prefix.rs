@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::events::on_interrupt_or_termination;
 use super::meter::Meter;
 use crate::cli::List;
-use crate::context::{Context, confirm};
+use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
 use crate::lines;
 use crate::output::{self, count};
@@ -21,14 +21,25 @@ use crate::output::{self, count};
 /// # Errors
 /// If a page cannot be read, or standard output cannot be written.
 pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
-    let prefix = asked.prefix().as_bytes();
+    if asked.null && context.json {
+        return Err(Failure::usage("-0 and --json are different output formats: use one of them"));
+    }
+    let (prefix, mut is_empty) = (asked.prefix().as_bytes(), true);
     let (mut out, mut line) = (BufWriter::new(io::stdout().lock()), Vec::new());
     let unwritable = |error: io::Error| match error.kind() {
         ErrorKind::BrokenPipe => Ok(Exit::Done),
         _ => Err(output::cannot_write(&error)),
     };
     for (entry, listed) in context.client()?.list_with(ListOptions::prefix(prefix).keys_only()).zip(0..) {
-        let entry = entry.map_err(|error| match context.client_failure(&error, false) {
+        is_empty = false;
+        let entry = match entry {
+            Ok(entry) if asked.null && entry.key.contains(&0) => Err(Failure::usage(format!(
+                "the key {} contains a NUL, so -0 cannot print it. Use --json instead",
+                output::quoted(&entry.key)
+            ))),
+            entry => entry.map_err(|error| context.client_failure(&error, false)),
+        };
+        let entry = entry.map_err(|failure| match failure {
             failure if listed == 0 => failure,
             failure => failure
                 .prefixed(&format!("the list is NOT complete: it stopped after {}", count(listed, "key"))),
@@ -36,12 +47,21 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
         line.clear();
         if context.json {
             line.extend(format!("{}\n", shape(&entry)).bytes());
+        } else if asked.null {
+            line.extend_from_slice(&entry.key);
+            line.push(0);
         } else {
             lines::write_key(&entry.key, &mut line);
         }
         if let Err(error) = out.write_all(&line) {
             return unwritable(error);
         }
+    }
+    if is_empty && prefix.iter().any(|byte| b"*?[".contains(byte)) {
+        say(&format!(
+            "no key starts with {}. A prefix is not a glob: `*`, `?` and `[` match only themselves",
+            output::quoted(prefix)
+        ));
     }
     out.flush().map_or_else(unwritable, |()| Ok(Exit::Done))
 }

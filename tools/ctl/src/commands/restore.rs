@@ -67,9 +67,13 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
 
     let elapsed = now() - start;
     say(&format!("restored {} from {name} in {:.2} s", describe(summary.totals), elapsed.as_secs_f64()));
+    if sizes.expiring > 0 {
+        say(&output::will_expire(sizes.expiring));
+    }
     if context.json {
         let mut shape = shape(&summary, elapsed);
         shape["resumed"] = resumed.into();
+        shape["expiring"] = sizes.expiring.into();
         output::json(&shape)?;
     }
     Ok(Exit::Done)

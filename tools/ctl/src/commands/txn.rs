@@ -1,4 +1,4 @@
-//! `txn`, and the commands that are a transaction of one operation: `incr`, `ttl`, `expire` and `persist`.
+//! `txn`, and the commands that are a transaction on one key: `incr`, `ttl`, `expire` and `persist`.
 
 mod input;
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::{OpResult, Ttl, TxnOutcome};
-use haystack_wire::message::data::{Action, Expiry, Op, Transaction, UNCOMMITTED};
+use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transaction, UNCOMMITTED};
 use serde_json::{Map, Value, json};
 
 use super::write::{execute, out_of_turn};
@@ -58,7 +58,11 @@ pub(crate) fn txn(context: &Context) -> Result<Exit, Failure> {
 /// Appends what an operation has read or counted.
 fn write_line(Op { key, action }: &Op, result: &OpResult, out: &mut Vec<u8>) {
     let value = match result {
-        OpResult::Read(None) => return say(&format!("there is no key {}", output::quoted(key))),
+        OpResult::Read(None) => {
+            let mut object = output::about(key);
+            object.insert("found".into(), false.into());
+            return out.extend(format!("{}\n", Value::Object(object)).bytes());
+        }
         OpResult::Read(Some(found)) if *action == Action::Inspect => ttl_text(found.ttl).into(),
         OpResult::Read(Some(found)) => found.value.clone(),
         OpResult::Number(number) => number.to_string().into(),
@@ -109,7 +113,17 @@ fn fields(Op { key, action }: &Op, result: &OpResult) -> Map<String, Value> {
 /// # Errors
 /// If it is refused, or is not known to be applied.
 pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
-    let (result, object) = single(&asked.key, Action::Increment(asked.by), context)?;
+    let key = Bytes::copy_from_slice(asked.key.as_bytes());
+    let add = Op { key: key.clone(), action: Action::Increment(asked.by) };
+    let transaction = match asked.ttl {
+        None => Transaction::single(key, add.action.clone()),
+        Some(ms) => Transaction {
+            conditions: vec![Condition { key: key.clone(), test: Test::Absent }],
+            then: vec![add.clone(), Op { key, action: Action::Expire(Expiry::After(ms)) }],
+            otherwise: vec![add.clone()],
+        },
+    };
+    let (result, object) = first_result(transaction, &add, context)?;
     let OpResult::Number(number) = result else { return Err(out_of_turn()) };
     let printed = if context.json { output::json(&object) } else { output::line(&number.to_string()) };
     printed.map_err(|failure| failure.prefixed(&format!("the counter was set to {number}")))?;
@@ -121,7 +135,9 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
 /// # Errors
 /// If it is refused, or is not known to be applied.
 pub(crate) fn expire(key: &OsStr, expiry: Expiry, context: &Context) -> Result<Exit, Failure> {
-    let (result, object) = single(key, Action::Expire(expiry), context)?;
+    let op = Op { key: Bytes::copy_from_slice(key.as_bytes()), action: Action::Expire(expiry) };
+    let (result, object) =
+        first_result(Transaction::single(op.key.clone(), op.action.clone()), &op, context)?;
     let exists = result != OpResult::Done { previous: None };
     if context.json {
         output::json(&object).map_err(|failure| failure.prefixed("the request was applied"))?;
@@ -160,11 +176,9 @@ fn ttl_text(ttl: Option<Duration>) -> String {
     ttl.map_or_else(|| "none".to_owned(), |ttl| format!("{}.{:03}s", ttl.as_secs(), ttl.subsec_millis()))
 }
 
-/// Runs one operation, and returns its result and the object for `--json`.
-fn single(key: &OsStr, action: Action, context: &Context) -> Result<(OpResult, Value), Failure> {
-    let op = Op { key: Bytes::copy_from_slice(key.as_bytes()), action };
-    let transaction = Transaction { then: vec![op.clone()], ..Transaction::default() };
-    let result = execute(transaction, context)?.results.pop().ok_or_else(out_of_turn)?;
-    let object = Value::Object(fields(&op, &result));
+/// Runs a transaction that starts with `op`, and returns the result of that and its object for `--json`.
+fn first_result(transaction: Transaction, op: &Op, context: &Context) -> Result<(OpResult, Value), Failure> {
+    let result = execute(transaction, context)?.results.into_iter().next().ok_or_else(out_of_turn)?;
+    let object = Value::Object(fields(op, &result));
     Ok((result, object))
 }

@@ -2,18 +2,20 @@
 
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
 use serde_json::Value;
+use signal_hook::consts::SIGHUP;
 
 use super::events::on_interrupt_or_termination;
 use crate::cli::Watch;
-use crate::context::{Context, say};
+use crate::context::{Context, say, say_contact};
 use crate::failure::{Exit, Failure};
 use crate::lines::{self, Record};
-use crate::output;
+use crate::{output, platform};
 
 /// Longest wait for a change before looking for Ctrl-C and a closed pipe.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -43,6 +45,12 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
     };
     let mut watch = context.client()?.watch_with(options).map_err(failed)?;
     let stop = on_interrupt_or_termination()?;
+    if !platform::ignores_hangup() {
+        // Unlike a second Ctrl-C, a second SIGHUP must not end the process: both the shell and the kernel may send one.
+        signal_hook::flag::register(SIGHUP, Arc::clone(&stop))
+            .map_err(|error| Failure::usage(format!("cannot install the SIGHUP handler: {error}")))?;
+    }
+    let mut has_contact = true;
     // It covers exactly the events that were printed.
     let mut token = watch.resume_token();
     say(&format!("watching {what}; resume token: {token}"));
@@ -50,8 +58,14 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
         if stop.load(Ordering::Relaxed) {
             break Ok(Exit::Done);
         }
+        if watch.has_contact() != has_contact {
+            has_contact = !has_contact;
+            say_contact(has_contact);
+        }
         let event = match watch.next_timeout(PERIOD) {
-            Ok(None) if !output::is_read_for(Duration::ZERO) => return Ok(Exit::Done),
+            Ok(None) if !output::is_read_for(Duration::ZERO) && !stop.load(Ordering::Relaxed) => {
+                return Ok(Exit::Done);
+            }
             Ok(event) => event,
             Err(error @ ClientError::HistoryLost) => return Err(failed(error)),
             Err(error) => break Err(failed(error)),

@@ -132,6 +132,11 @@ impl Lease {
         self.last_error.as_ref()
     }
 
+    /// False while a failed request is retried, including those that watch another holder.
+    pub fn has_contact(&self) -> bool {
+        self.last_error.is_none() && self.watcher.as_ref().is_none_or(Watcher::has_contact)
+    }
+
     /// Stops acquiring or holding the lock, and deletes the key if it is this owner's. The lease is to be driven until it
     /// is [`Released`](LeaseState::Released) or [`Failed`](LeaseState::Failed).
     pub fn release(&mut self) {

@@ -48,6 +48,8 @@ struct Cursor {
     /// Just after the events that were handed out. Meaningless until it is answered, unless the watch was resumed.
     position: Position,
     is_answered: bool,
+    /// Its latest request failed, and is retried.
+    is_failing: bool,
     /// Ordered by entry, then by slot, which a split preserves.
     events: VecDeque<(Slot, Event)>,
     /// The position after `events`.
@@ -56,7 +58,14 @@ struct Cursor {
 
 impl Cursor {
     const fn new(slots: SlotRange, position: Position) -> Self {
-        Self { slots, position, is_answered: false, events: VecDeque::new(), next: position.index }
+        Self {
+            slots,
+            position,
+            is_answered: false,
+            is_failing: false,
+            events: VecDeque::new(),
+            next: position.index,
+        }
     }
 
     /// Buffers those of an answer's events that were not handed out before.
@@ -178,7 +187,7 @@ impl Watcher {
         match outcome {
             Ok(Answer::Response(Response::Changes { next, events })) => {
                 self.unanswered -= usize::from(!core::mem::replace(&mut cursor.is_answered, true));
-                self.last_error = None;
+                (self.last_error, cursor.is_failing) = (None, false);
                 cursor.fill(next, events);
                 if cursor.events.is_empty() {
                     self.idle.push_back(index)
@@ -195,7 +204,7 @@ impl Watcher {
             Ok(_) => self.error = Some(TaskError::unexpected_answer()),
             Err(Error::Usage(Usage::NoPartition { .. })) => self.idle.push_back(index),
             Err(error) if is_transient(&error) => {
-                self.last_error = Some(error);
+                (self.last_error, cursor.is_failing) = (Some(error), true);
                 self.retry(index, now);
             }
             Err(error) => self.error = Some(error.into()),
@@ -245,6 +254,11 @@ impl Watcher {
     /// The transient error of the latest outcome, for a driver that gives up waiting.
     pub const fn last_error(&self) -> Option<&Error> {
         self.last_error.as_ref()
+    }
+
+    /// False from a transient error until every partition that had one has answered again.
+    pub fn has_contact(&self) -> bool {
+        !self.cursors.iter().any(|cursor| cursor.is_failing)
     }
 
     const fn has_position(&self) -> bool {

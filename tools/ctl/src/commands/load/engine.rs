@@ -230,6 +230,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         self.note_silence();
         self.last = Some(now());
         self.report.lines += 1;
+        self.report.expiring += u64::from(flight.ttl_ms.is_some());
         self.report.bytes += (flight.key.len() + flight.value.len()) as u64;
         self.report.input_bytes += flight.span;
         self.forget(flight);

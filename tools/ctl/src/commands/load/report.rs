@@ -6,7 +6,7 @@ use haystack_client::{Error, Ticket};
 use serde_json::{Value, json};
 
 use crate::failure::{Exit, Failure};
-use crate::output::count;
+use crate::output::{count, will_expire};
 
 /// Bad lines that are told one by one; of the others only the number is.
 pub(crate) const BAD_LINES_TOLD: usize = 100;
@@ -16,6 +16,8 @@ pub(crate) const BAD_LINES_TOLD: usize = 100;
 pub(crate) struct Report {
     /// Lines written.
     pub(crate) lines: u64,
+    /// Those of them that have a time to live.
+    pub(crate) expiring: u64,
     /// Bytes of their keys and values.
     pub(crate) bytes: u64,
     /// Bytes of the input that are dealt with.
@@ -104,6 +106,9 @@ impl Report {
             count(self.settled, "unknown outcome"),
             self.longest_silence.as_millis(),
         );
+        if self.expiring > 0 {
+            text.push_str(&format!("\n{}", will_expire(self.expiring)));
+        }
         if self.blank > 0 {
             text.push_str(&format!("\n{} skipped", count(self.blank, "blank line")));
         }
@@ -153,6 +158,7 @@ impl Report {
         json!({
             "result": exit.word(),
             "lines": self.lines,
+            "expiring": self.expiring,
             "bytes": self.bytes,
             "seconds": self.elapsed.as_secs_f64(),
             "retries": self.retries,

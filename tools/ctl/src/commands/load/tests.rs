@@ -386,7 +386,7 @@ fn a_load_has_the_documented_shape() {
         json,
         json!({
             "result": "usage", "lines": 2, "bytes": 4, "seconds": 1.5, "retries": 3, "settled": 0,
-            "longest_silence_ms": 412, "blank_lines": 0, "bad_lines": 1,
+            "expiring": 0, "longest_silence_ms": 412, "blank_lines": 0, "bad_lines": 1,
             "problems": [{ "line": 2, "message": problem }], "missing_lines": 0, "unknown_lines": [],
             "first_missing": null, "stopped": null, "unreadable": null
         })

@@ -16,6 +16,10 @@ use crate::lines::{BYTE_ORDER_MARK, BadLine, field};
 /// Most bytes of input: the largest transaction with every byte as a JSON escape, and the text around it.
 const INPUT_BYTES_MAX: usize = 8 * TRANSACTION_BYTES_MAX;
 const OPERATIONS: [&str; 7] = ["get", "put", "delete", "incr", "ttl", "expire", "persist"];
+const INCR_WITH_TTL: &str = r#"`incr` takes no `ttl`. To set one only when the counter is created, use `haystackctl incr KEY --ttl 60s`, or:
+{"if": [{"key": "k", "absent": true}],
+ "then": [{"op": "incr", "key": "k"}, {"op": "expire", "key": "k", "ttl": "60s"}],
+ "else": [{"op": "incr", "key": "k"}]}"#;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -212,6 +216,7 @@ impl OpFields {
             }
             (Some(_), ..) => Err(format!("`{name}` takes no `value`; remove it")),
             (_, Some(_), _) => Err(format!("`{name}` takes no `by`; remove it")),
+            (.., Some(_)) if name.starts_with("incr") => Err(INCR_WITH_TTL.to_owned()),
             (.., Some(_)) => Err(format!("`{name}` takes no `ttl`; remove it, or add an `expire` operation")),
             (None, None, None) => Ok(Op { key, action }),
         }
@@ -294,7 +299,11 @@ mod tests {
             (r#"{"then":[{"op":"get"}]}"#, &["`key` or `key_b64`"]),
             (r#"{"then":[{"op":"incr","key":"a","value":"5"}]}"#, &["in `by`"]),
             (r#"{"then":[{"op":"incr","key":"a","by":1.5}]}"#, &["whole number"]),
-            (r#"{"then":[{"op":"incr","key":"a","ttl":"1s"}]}"#, &["add an `expire`"]),
+            (
+                r#"{"then":[{"op":"incr","key":"a","ttl":"1s"}]}"#,
+                &["incr KEY --ttl 60s", r#""absent": true"#],
+            ),
+            (r#"{"then":[{"op":"get","key":"a","ttl":"1s"}]}"#, &["add an `expire`"]),
             (r#"{"then":[{"op":"expire","key":"a","ttl":"30"}]}"#, &["needs a unit"]),
             (r#"{"then":[{"op":"expire","key":"a","ttl_ms":0}]}"#, &["from 1 to"]),
             (r#"{"then":[{"op":"get","key":"a"}]} {}"#, &["one transaction at a time"]),
@@ -302,6 +311,7 @@ mod tests {
             let error = read(text.as_bytes()).unwrap_err();
             assert!(phrases.iter().all(|phrase| error.contains(phrase)), "{text}: {error}");
         }
+        assert_eq!(read(INCR_WITH_TTL.split_once('\n').unwrap().1.as_bytes()).unwrap().then.len(), 2);
         assert!(read(std::io::repeat(b' ')).unwrap_err().contains("exceeds"));
     }
 }
