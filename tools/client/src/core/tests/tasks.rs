@@ -179,6 +179,20 @@ fn a_watcher_asks_again_only_when_its_events_are_taken_and_reports_every_gap() {
     assert!((0..text.len()).all(|len| text[..len].parse::<ResumeToken>().is_err()));
 }
 
+#[test]
+fn a_watcher_has_no_contact_until_the_partition_that_failed_answers() {
+    let (map, mut watcher) = (map(2), Watcher::new(Pattern::Prefix(Bytes::new())));
+    answer(&mut watcher, &map, &[], 5);
+    assert!(watcher.has_contact());
+    let [failing, healthy] = [(); 2].map(|()| watcher.poll_request(&map, START).unwrap().0);
+    watcher.handle_outcome(failing, Err(Error::Timeout(Wait::Daemon)), START);
+    watcher.handle_outcome(healthy, changes(5, Vec::new()), START);
+    assert!(!watcher.has_contact());
+    let (tag, _) = watcher.poll_request(&map, watcher.poll_timeout().unwrap()).unwrap();
+    watcher.handle_outcome(tag, changes(5, Vec::new()), START);
+    assert!(watcher.has_contact());
+}
+
 /// A lease with a time to live of 3 s, whose requests the test answers.
 struct Locking(Lease, PartitionMap);
 
