@@ -85,7 +85,9 @@ fn dropped_futures_leave_no_lock_and_lose_no_event() {
         }
         node.cluster.signal("n1", "CONT");
 
-        let guard = client.lock("l", options.wait(PATIENCE).label("second")).await.unwrap();
+        let (own, options) = (client.clone(), options.wait(PATIENCE).label("second"));
+        // Spawning needs a future that is `Send`.
+        let guard = tokio::spawn(async move { own.lock("l", options).await }).await.unwrap().unwrap();
         guard.release().await.unwrap();
         loop {
             let put = watch.next().await.unwrap().unwrap();
