@@ -22,7 +22,7 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
 };
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, kill_process, setpgid, wait};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, kill_process, setsid, wait};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
@@ -191,8 +191,9 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
     platform::adopt_orphans()?;
     let command = helper(EXECUTE)?.arg(std::process::id().to_string()).args(command).stdin(stdin).spawn()?;
     let command = Pid::from_child(&command);
-    // Outside the job's process group, neither Ctrl-Z nor a kill of the job affects the supervisor.
-    let _ = setpgid(None, None);
+    // Outside the job's process group, neither Ctrl-Z nor a kill of the job affects the supervisor. It leaves the session
+    // too: otherwise the command's exit could orphan the job's group, which hangs up a group with a stopped member (_exit(2)).
+    let _ = setsid();
     let mut was_asked_to_end = false;
     // The descendants at the last signal, for systems where orphans are not adopted. Process IDs are reused, so the list expires.
     let (mut known, mut known_until) = (BTreeSet::new(), Duration::ZERO);
