@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use haystack_wire::rng::Rng;
 
-use crate::load::numbered;
 use crate::report::{Measured, Stopwatch};
 use crate::turns::{self, Run, WARM_UP};
 
@@ -29,11 +28,11 @@ pub(crate) enum Audience {
 }
 
 impl Audience {
-    /// The key of a watcher.
+    /// The key of a watcher. No other load writes it: a transaction that one leaves behind can commit a second later.
     pub(crate) fn key(self, watcher: usize) -> Vec<u8> {
         match self {
-            Self::OwnKeys => numbered(watcher as u64).to_vec(),
-            Self::OneKey => numbered(WATCHERS as u64).to_vec(),
+            Self::OwnKeys => format!("bench-w-{watcher:08}").into_bytes(),
+            Self::OneKey => b"bench-w-everyone".to_vec(),
         }
     }
 
