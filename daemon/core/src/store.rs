@@ -134,7 +134,8 @@ pub struct Limits {
     pub value: usize,
     /// Most sessions that the group opened itself (judgement).
     pub sessions: u64,
-    /// Most bytes of values that the remembered replies of one session hold, if it is more than one.
+    /// Most bytes of values that the remembered replies of one session hold, if it is more than one. The session's oldest
+    /// transaction may add its reply to that.
     pub pinned: u64,
     /// Bytes of records and sessions kept aside for a frozen snapshot, beyond which it is dropped (judgement).
     pub overlay: u64,

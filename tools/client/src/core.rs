@@ -384,7 +384,7 @@ impl Client {
         }
     }
 
-    const fn has_room_for(&self, bytes: usize) -> bool {
+    pub(crate) const fn has_room_for(&self, bytes: usize) -> bool {
         let limits = &self.config.limits;
         let is_alone = self.held_bytes == 0;
         self.held < limits.operations && (is_alone || self.held_bytes.saturating_add(bytes) <= limits.bytes)

@@ -84,9 +84,9 @@ impl Group {
     pub(super) fn block(&mut self, now: Instant, waiter: Waiter, sink: &mut Sink) {
         let is_full =
             self.blocked.waiters.len() >= WAITERS_MAX || self.blocked.bytes + waiter.bytes() > BYTES_MAX;
-        let is_hopeless =
+        let lacks_tick =
             matches!(waiter.obstacle, Some(Obstacle::Clock(time)) if !self.advance_clock_to(now, time));
-        if is_full || is_hopeless {
+        if is_full || lacks_tick {
             self.refuse(waiter.reply_to, waiter.id, Refusal::Overloaded, sink);
         } else {
             self.blocked.push(waiter);

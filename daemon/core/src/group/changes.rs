@@ -90,7 +90,7 @@ impl Group {
         self.next_resend = now + RESEND_PERIOD;
         if self.is_over() {
             // The next view is late. Readers retry instead of waiting without a reply.
-            self.refuse_reads(&Refusal::NotReady, sink);
+            self.refuse_waiting(&Refusal::NotReady, sink);
         }
         self.teach(now, sink);
         self.report(now, sink);

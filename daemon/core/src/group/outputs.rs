@@ -105,7 +105,7 @@ impl Group {
                 self.initial_map_proposed = false;
                 self.clock.handle_role_change();
                 self.resolver = Resolver::default();
-                self.refuse_reads(&Refusal::NotLeader, sink);
+                self.refuse_waiting(&Refusal::NotLeader, sink);
             }
         }
     }

@@ -35,7 +35,7 @@ pub(super) enum What {
         after: Option<Bytes>,
         /// About so many bytes.
         limit: u32,
-        /// The prefix, and whether to return values. `None` for a scan of the first release.
+        /// The prefix, and whether to return values. `None` for a plain scan.
         list: Option<(Bytes, bool)>,
     },
 }

@@ -191,7 +191,7 @@ impl Group {
         }
         // Everything that was decided is applied, and whoever waits for it is answered.
         self.pump(now, sink);
-        self.refuse_reads(&Refusal::NotLeader, sink);
+        self.refuse_waiting(&Refusal::NotLeader, sink);
         sink.push_back(Out::Entered(self.began()));
         self.succeed(now, heir, sink);
     }
@@ -250,12 +250,12 @@ impl Group {
     }
 
     pub(super) fn retire(&mut self, by: Option<(ViewStart, Option<NodeId>)>, sink: &mut Sink) {
-        self.refuse_reads(&Refusal::NotLeader, sink);
+        self.refuse_waiting(&Refusal::NotLeader, sink);
         sink.push_back(Out::Retired { group: self.id, by });
     }
 
     /// Refuses the reads, the watches and the blocked commands.
-    pub(super) fn refuse_reads(&mut self, why: &Refusal, sink: &mut Sink) {
+    pub(super) fn refuse_waiting(&mut self, why: &Refusal, sink: &mut Sink) {
         for read in self.reads.drain() {
             self.refuse(read.reply_to, read.id, why.clone(), sink);
         }

@@ -107,7 +107,7 @@ impl Group {
             self.refuse(reply_to, id, self.with_epoch(refusal), sink);
             return;
         }
-        // Another leader is further along than this one.
+        // This replica may lack changes that the watcher has already seen at another leader.
         if from.is_some_and(|from| from > applied) || self.is_over() || !self.is_settled() {
             self.refuse(reply_to, id, Refusal::NotReady, sink);
             return;
@@ -169,6 +169,9 @@ impl Group {
     }
 
     fn answer_polls(&self, polls: Vec<(Pattern, Vec<Poll>)>, seen: LogIndex, sink: &mut Sink) {
+        if polls.is_empty() {
+            return;
+        }
         let rows = self.store().map_or(0, |store| store.changed_keys(seen).count());
         let mut budget = WAKE_BUDGET;
         for (pattern, polls) in polls {

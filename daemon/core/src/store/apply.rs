@@ -42,7 +42,7 @@ impl Store {
         outcome
     }
 
-    /// Applies whatever is no unstamped write, unless it cannot be decoded.
+    /// Applies a stamped entry or a session command. Returns `None` if it cannot be decoded.
     fn apply_other(&mut self, index: LogIndex, body: &[u8]) -> Option<Outcome> {
         if let Some((time, body)) = unstamp(body) {
             return self.apply_stamped(index, time, body);
@@ -97,14 +97,8 @@ impl Store {
         let slot = self.owned_slot(key);
         let Some(session) = self.sessions.open(write.session) else { return self.unknown(slot) };
         let ack_below = write.ack_below.max(session.ack_below);
-        match window(ack_below, seq) {
-            // Forgotten, or never to be applied: which, nobody knows any more.
-            Window::Below => {
-                self.stats.out_of_window += 1;
-                return Outcome::SessionExpired;
-            }
-            Window::Beyond => return self.refuse_window(),
-            Window::Inside => {}
+        if window(ack_below, seq) != Window::Inside {
+            return self.outside_window(ack_below, seq);
         }
         let again = session.reply(seq).map(|reply| reply.answer.outcome());
         if let Some(outcome) = &again {
@@ -147,8 +141,7 @@ impl Store {
             return self.refuse_window();
         }
         if window(session.ack_below, seq) == Window::Below {
-            self.stats.out_of_window += 1;
-            return Outcome::SessionExpired;
+            return self.outside_window(session.ack_below, seq);
         }
         if let Some(reply) = session.reply(seq) {
             self.stats.duplicates += 1;
@@ -190,7 +183,16 @@ impl Store {
         Outcome::SessionExpired
     }
 
-    pub(super) fn refuse_window(&mut self) -> Outcome {
+    /// Below the window the reply is forgotten, so it is unknown whether the operation was applied.
+    pub(super) fn outside_window(&mut self, ack_below: u64, seq: u64) -> Outcome {
+        if seq >= ack_below {
+            return self.refuse_window();
+        }
+        self.stats.out_of_window += 1;
+        Outcome::SessionExpired
+    }
+
+    fn refuse_window(&mut self) -> Outcome {
         self.stats.out_of_window += 1;
         Outcome::Refused(Refusal::OutOfWindow)
     }

@@ -1,4 +1,4 @@
-//! Applies stamped entries, and is the home of transactions. Nothing here may depend on anything but the entries.
+//! Applies stamped entries, and decides transactions. Nothing here may depend on anything but the entries.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +80,7 @@ impl Store {
         })
     }
 
-    /// A write of the first release, in a partition that may have deadlines, locks or watchers.
+    /// A plain PUT, CAS or DELETE, in a partition that may have deadlines, locks or watchers.
     pub(super) fn write_tracked(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
         let key = write.change.key();
         let is_new =
@@ -121,13 +121,8 @@ impl Store {
         let home = self.owned(transaction.home().map_or(Slot(0), |(_, slot)| slot));
         let Some(session) = self.sessions.get(id) else { return self.unknown(home) };
         let ack_below = ack_below.max(session.ack_below);
-        match window(ack_below, seq) {
-            Window::Below => {
-                self.stats.out_of_window += 1;
-                return Outcome::SessionExpired;
-            }
-            Window::Beyond => return self.refuse_window(),
-            Window::Inside => {}
+        if window(ack_below, seq) != Window::Inside {
+            return self.outside_window(ack_below, seq);
         }
         if let Some(outcome) = session.reply(seq).map(|reply| reply.answer.outcome()) {
             self.stats.duplicates += 1;

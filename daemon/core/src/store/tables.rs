@@ -22,7 +22,7 @@ pub(super) enum Table {
     Schedule,
     /// Key: when to recover the transaction, the bytes reserved for the update, and the transaction.
     Locks,
-    /// Log index, ordinal and key: the kind of change, its time and the value.
+    /// Log index, ordinal and key: the time of the change, its kind and the value.
     History,
 }
 

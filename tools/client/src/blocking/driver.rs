@@ -116,7 +116,7 @@ impl Driver {
 
     pub(super) fn call(&mut self, operation: Operation) -> End {
         let deadline = self.deadline();
-        self.make_room(&operation, deadline)?;
+        self.make_room(operation.bytes(), deadline)?;
         let op = self.io.client.submit(self.io.now(), operation, deadline)?;
         self.finish(op)
     }
@@ -124,22 +124,15 @@ impl Driver {
     pub(super) fn submit(&mut self, operation: Operation) -> Result<OpId, Error> {
         let deadline = self.deadline();
         self.note_submission()?;
-        self.make_room(&operation, deadline)?;
+        self.make_room(operation.bytes(), deadline)?;
         self.io.client.submit(self.io.now(), operation, deadline)
     }
 
     pub(super) fn submit_data(&mut self, request: data::Request) -> Result<OpId, Error> {
         let deadline = self.deadline();
         self.note_submission()?;
-        self.check_uncollected()?;
-        loop {
-            let now = self.io.now();
-            match self.io.client.submit_data(now, request.clone(), deadline) {
-                Err(Error::Busy) if now < deadline => self.turn(deadline)?,
-                result => return result.inspect(|_| self.data_in_flight += 1),
-            }
-            self.harvest();
-        }
+        self.make_room(request.bytes(), deadline)?;
+        self.io.client.submit_data(self.io.now(), request, deadline).inspect(|_| self.data_in_flight += 1)
     }
 
     pub(super) fn completion(&mut self, wait: Duration) -> Result<Option<Completion>, Error> {
@@ -230,9 +223,9 @@ impl Driver {
     }
 
     /// Waits until the limits allow an operation, or its deadline.
-    fn make_room(&mut self, operation: &Operation, deadline: Instant) -> Result<(), Error> {
+    fn make_room(&mut self, bytes: usize, deadline: Instant) -> Result<(), Error> {
         self.check_uncollected()?;
-        while !self.io.client.has_room(operation) && self.io.now() < deadline {
+        while !self.io.client.has_room_for(bytes) && self.io.now() < deadline {
             self.turn(deadline)?;
             self.harvest();
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::arena::detached;
-use haystack_wire::codec::{Decode as _, Reader, encode_whole};
+use haystack_wire::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Command, Effect, Outcome, Versioned};
@@ -115,6 +115,17 @@ impl Data {
             Self::Resolve(ticket) => fence(ticket.session, ticket.seq, &ticket.key),
             Self::Query(query) => encode_whole(query),
             Self::Part(part) => encode_whole(&part.call),
+        }
+    }
+}
+
+impl Request {
+    /// What [`Data::bytes`] will be once it is submitted.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Transaction(transaction) => transaction.encoded_len(),
+            Self::Resolve(ticket) => ticket.key.len(),
+            Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
         }
     }
 }

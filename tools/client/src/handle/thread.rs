@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use haystack_wire::Instant;
-use haystack_wire::codec::Encode as _;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
@@ -244,7 +243,7 @@ impl Thread {
         let (client, deadline) = (&mut self.io.client, call.deadline);
         let (bytes, submitted) = match call.work {
             Work::Plain(operation) => (operation.bytes(), client.submit(now, operation, deadline)),
-            Work::Data(request) => (size(&request), client.submit_data(now, request, deadline)),
+            Work::Data(request) => (request.bytes(), client.submit_data(now, request, deadline)),
             Work::Admin(target, request) => (0, client.submit_admin(now, target, request, deadline)),
             Work::Maintain(target, request) => (0, client.submit_maintenance(now, target, request, deadline)),
             Work::Connect | Work::Map => return self.waiting.push(call),
@@ -347,14 +346,6 @@ impl Drop for Thread {
     fn drop(&mut self) {
         self.calls.close();
         while self.calls.try_recv().is_ok() {}
-    }
-}
-
-/// The bytes that a request counts towards the limit.
-fn size(request: &data::Request) -> usize {
-    match request {
-        data::Request::Transaction(transaction) => transaction.encoded_len(),
-        data::Request::Resolve(_) | data::Request::Query(_) => 0,
     }
 }
 
