@@ -24,7 +24,8 @@ pub(crate) fn a_disk_that_is_rolled_back(seed: u64, mutations: Mutations) -> Che
     if seed & 2 == 0 {
         sim.restart(0);
     }
-    sim.pass(3 * SECONDS)?;
+    // A boot that ends before the node's first tick must have witnesses too.
+    sim.pass(if seed & 6 == 0 { 100 * MILLIS } else { 3 * SECONDS })?;
     if seed & 4 == 0 {
         sim.cut_power(&[0])
     } else {

@@ -79,7 +79,7 @@ impl Profiles {
 
     pub(super) fn handle_profile(&mut self, cx: &mut Context<'_>, from: NodeId, profile: Profile) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.received = Some(profile);
+        let is_first = peer.received.replace(profile).is_none();
         cx.worker.set_peer_disk(from, profile.disk);
         if let (Some(journal), Some(mark)) = (cx.worker.journal_mut(), profile.witnessed)
             && !journal.covers(mark)
@@ -91,6 +91,10 @@ impl Profiles {
                 self.marks.extend(profile.synced.map(|mark| (from, mark)));
             }
             self.learn_mode(cx, profile.epoch, profile.mode);
+        }
+        // The peer must witness this boot even if it ends before the next tick.
+        if is_first {
+            self.send(cx);
         }
     }
 
