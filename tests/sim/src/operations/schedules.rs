@@ -59,8 +59,12 @@ pub(crate) fn an_expiry_before_a_blackout(seed: u64, mutations: Mutations) -> Ch
     sim.pass(5 * MILLIS)?;
     sim.begin_transaction(0, Workload::Expiry, expiry::read(&key));
     sim.pass(20 * MILLIS)?;
+    let synced: Vec<_> = sim.daemons().map(|at| (at, sim.disks[at].files.synced())).collect();
     sim.black_out();
-    sim.daemons().for_each(|at| sim.hosts[at].disk_slowness = 1);
+    // A power cut may keep the write in flight. This one keeps none.
+    for (at, files) in synced {
+        (sim.disks[at].files, sim.hosts[at].disk_slowness) = (files, 1);
+    }
     sim.transact(1, Workload::Expiry, expiry::read(&key))?;
     sim.finish_operations()
 }
