@@ -171,6 +171,23 @@ fn files_have_one_subject() {
 }
 
 #[test]
+fn property_tests_are_seeded() {
+    let mut breaches = Vec::new();
+    for dir in ["wire", "daemon", "tools", "tests"] {
+        for path in sources(&root().join(dir)) {
+            let text = fs::read_to_string(&path).unwrap();
+            let mut blocks = text.split("\nproptest! {\n").skip(1);
+            if blocks.any(|block| {
+                !block.starts_with("    #![proptest_config(") || !text.contains("RngSeed::Fixed")
+            }) {
+                breaches.push(format!("{}: set `rng_seed` in the block's proptest_config", path.display()));
+            }
+        }
+    }
+    report(&breaches);
+}
+
+#[test]
 fn structopt_comes_without_color() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
     let manifest: toml::Table = manifest.parse().unwrap();

@@ -1,5 +1,6 @@
 use haystack_wire::slot::even_partitions;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 use target::{read, with_checksums};
@@ -128,6 +129,8 @@ fn the_largest_records_fit_behind_an_almost_full_block() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(0x6861_7973), ..ProptestConfig::default() })]
+
     #[test]
     fn records_round_trip(pairs in prop::collection::vec(any::<(Vec<u8>, Vec<u8>)>(), 0..20), partitions in 1..9_u32) {
         let records: Vec<Record> = pairs.iter().map(|(key, value)| record(key, value)).collect();

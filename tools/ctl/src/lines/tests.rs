@@ -1,4 +1,5 @@
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::seeds;
@@ -177,6 +178,8 @@ fn bytes() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(0x6861_7973), ..ProptestConfig::default() })]
+
     #[test]
     fn what_is_dumped_loads_as_it_was(pairs in prop::collection::vec((bytes(), bytes()), 0..20)) {
         let mut plain = Vec::new();

@@ -7,6 +7,7 @@ use haystack_wire::message::client::{Refusal, SESSION_WINDOW};
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::rng::Rng;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::digests::from_scratch;
 use super::snapshots::{pull, read, restore};
@@ -396,7 +397,12 @@ fn run_limited(seed: u64, entries: u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 48,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(0x6861_7973),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn random_logs_have_the_models_outcomes_states_and_snapshots(seed: u64) {

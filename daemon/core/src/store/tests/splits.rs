@@ -4,6 +4,7 @@ use haystack_wire::message::client::Refusal;
 use haystack_wire::message::snapshot;
 use haystack_wire::rng::Rng;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::model::{Generator, Model, model_apply};
 use super::snapshots::{pull, restore};
@@ -296,7 +297,12 @@ fn run_clients(seed: u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 48,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(0x6861_7973),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn random_splits_have_the_models_outcomes_and_states(seed: u64) {

@@ -140,8 +140,8 @@ impl Inner {
             self.children.insert(at + 1, right);
             return self.split(fences, context.shape.fanout);
         }
-        if context.shrunk && self.children[at].small(context.shape) {
-            self.unite(at, fences, context);
+        if context.shrunk {
+            self.unite_while_small(at, fences, context);
         }
         None
     }
@@ -169,17 +169,24 @@ impl Inner {
         Some((separator, Node::Inner(Box::new(right))))
     }
 
-    /// Unites the child `at` with a neighbour, if they fit into one node with room to grow.
-    fn unite(&mut self, at: usize, fences: Fences<'_>, context: &Context) {
+    /// One union is not enough: a small child on the other side may never be written to again.
+    fn unite_while_small(&mut self, mut at: usize, fences: Fences<'_>, context: &Context) {
+        while self.children.get(at).is_some_and(|child| child.small(context.shape))
+            && let Some(united) = self.unite(at, fences, context)
+        {
+            at = united;
+        }
+    }
+
+    /// Unites the child `at` with a neighbour, if they fit into one node with room to grow. Returns that node's index.
+    fn unite(&mut self, at: usize, fences: Fences<'_>, context: &Context) -> Option<usize> {
         let shape = context.shape;
         let fits = |left: usize| match (self.children.get(left), self.children.get(left + 1)) {
             (Some(Node::Leaf(a)), Some(Node::Leaf(b))) => a.weight() + b.weight() <= shape.leaf / 4 * 3,
             (Some(Node::Inner(a)), Some(Node::Inner(b))) => a.len() + b.len() <= shape.fanout / 4 * 3,
             _ => false,
         };
-        let Some(left) = [Some(at), at.checked_sub(1)].into_iter().flatten().find(|left| fits(*left)) else {
-            return;
-        };
+        let left = [Some(at), at.checked_sub(1)].into_iter().flatten().find(|left| fits(*left))?;
         let right = self.children.remove(left + 1);
         let separator = self.separators.remove(left);
         match (&mut self.children[left], right) {
@@ -195,13 +202,12 @@ impl Inner {
                 inner.index(below);
                 // Small children that had no neighbour of their own kin have one now.
                 for child in [seam, seam - 1] {
-                    if inner.children[child].small(shape) {
-                        inner.unite(child, below, context);
-                    }
+                    inner.unite_while_small(child, below, context);
                 }
             }
             _ => unreachable!("all children of a node are of one kind"),
         }
         self.index(fences);
+        Some(left)
     }
 }

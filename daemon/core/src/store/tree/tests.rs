@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::rng::Rng;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -89,8 +90,32 @@ fn nodes(node: &Node) -> usize {
     }
 }
 
+#[test]
+fn an_emptied_tree_shrinks_whatever_the_order_of_removal() {
+    for seed in 0..2_000 {
+        let (mut tree, mut rng) = (Tree::new(HOME, TINY), Rng::from_u64(seed));
+        let mut keys: Vec<[u8; 2]> = (0..150_u16).map(u16::to_be_bytes).collect();
+        rng.shuffle(&mut keys);
+        keys.iter().for_each(|key| {
+            tree.put(key, Version { group: HOME, index: LogIndex(1) }, Contents::Copy(&[0; 20]))
+        });
+        if seed % 2 == 0 {
+            keys.sort_unstable()
+        } else {
+            rng.shuffle(&mut keys)
+        }
+        keys.iter().for_each(|key| tree.update(key, |_| (Change::Remove, ())));
+        assert_eq!(nodes(&tree.root), 1, "seed {seed}");
+    }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(0x6861_7973),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn it_holds_what_an_ordered_map_holds(
@@ -115,7 +140,7 @@ proptest! {
             run(&mut tree, &mut model, &Step::Remove(key));
         }
         check(&tree, &model);
-        prop_assert!(nodes(&tree.root) < 2 * TINY.fanout, "an empty tree has few nodes left");
+        prop_assert_eq!(nodes(&tree.root), 1);
     }
 }
 
@@ -144,7 +169,12 @@ fn rebuilt(tree: &Tree, most: usize, shape: Shape) -> Tree {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(0x6861_7973),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn a_map_built_in_order_of_keys_is_one_like_any_other(

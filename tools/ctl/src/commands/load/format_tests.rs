@@ -4,6 +4,7 @@ use std::io::{self, Cursor, Read, Write as _};
 
 use flate2::{Compression, write::GzEncoder};
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use structopt::StructOpt as _;
 
 use super::input::{self, Content};
@@ -239,6 +240,8 @@ fn records_arrive_while_the_pipe_is_still_open() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(0x6861_7973), ..ProptestConfig::default() })]
+
     #[test]
     fn a_dump_is_never_ambiguous(pairs in prop::collection::vec((r#"[\[\]{}",; a1]{0,4}"#, "[ \t]?"), 0..5)) {
         let (mut writer, mut dump) = (DumpWriter::default(), Vec::new());
