@@ -5,6 +5,7 @@
 //! not ready, and no turn allocates per datagram but in a flood.
 
 mod durable;
+mod log_writes;
 mod reload;
 mod standby;
 mod stop;
@@ -40,9 +41,9 @@ use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
 use crate::resolver::Resolver;
 use crate::storage::Lanes;
+use log_writes::{LogWrites, Placement};
 use reload::Reload;
 pub(crate) use reload::Source;
-use threads::LogWrites;
 
 /// The socket's mark among the event sources.
 const SOCKET: Token = Token(0);
@@ -164,6 +165,8 @@ pub(crate) struct EventLoop {
     /// `None` in memory mode.
     lanes: Option<Lanes>,
     log_writes: LogWrites,
+    /// Whether one of the loop's two threads is writing to the log.
+    is_writing_in_loop: bool,
     /// Why the node cannot go on, from the turn that reports it until the loop acts on it.
     exit: Option<Exit>,
     /// When the node was recently replaced.
@@ -227,6 +230,7 @@ impl EventLoop {
             writer,
             lanes,
             log_writes: LogWrites::default(),
+            is_writing_in_loop: false,
             exit: None,
             rejoins: Vec::new(),
             counters: Counters::default(),
@@ -255,14 +259,18 @@ impl EventLoop {
 
     /// Runs one iteration, and first waits for work unless it is known to have some. Returns a write to the log that the
     /// caller must start.
-    fn iterate(&mut self, has_work: bool) -> Result<Option<Job>, Failure> {
+    fn iterate(&mut self, has_work: bool) -> Result<Option<(Job, Placement)>, Failure> {
         let next = self.parts.node.poll_wakeup(self.now);
         if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
             // Whoever else wants this core, other daemons or a client, is waited for by somebody.
             std::thread::yield_now();
         }
         let due = next.map(|(at, _)| at);
-        self.wait(if has_work { Some(Duration::ZERO) } else { self.timeout(due) })?;
+        if self.log_writes.is_gathering() {
+            self.gather()?;
+        } else {
+            self.wait(if has_work { Some(Duration::ZERO) } else { self.timeout(due) })?;
+        }
         self.turn(due)
     }
 
@@ -325,7 +333,7 @@ impl EventLoop {
     }
 
     /// One turn: in, decide, to disk, out.
-    fn turn(&mut self, due: Option<Instant>) -> Result<Option<Job>, Failure> {
+    fn turn(&mut self, due: Option<Instant>) -> Result<Option<(Job, Placement)>, Failure> {
         self.counters.turns += 1;
         let (mut signalled, mut orphaned, mut woken) = (false, false, false);
         for event in &self.events {
@@ -357,7 +365,7 @@ impl EventLoop {
             self.take_reload(now);
         }
         self.persist(now)?;
-        let jobs = self.poll_disk();
+        let jobs = self.poll_disk(self.phase != Phase::Over);
         self.transmit();
         // A disk thread may take this core, and would hold up the Accepts that start the followers' syncs.
         let log_job = self.start_background_jobs(jobs);

@@ -7,7 +7,7 @@ use haystack_core::storage::{Completion, Exit, Job, Lane};
 use haystack_wire::rng::Rng;
 use slog::warn;
 
-use super::threads::LogWrites;
+use super::log_writes::{LogWrites, Placement};
 use super::{EventLoop, Parts, Phase, start_lanes, start_writer};
 use crate::error::Failure;
 use crate::storage::Lanes;
@@ -20,8 +20,8 @@ const REJOINS_MAX: usize = 5;
 const REJOIN_WINDOW: Duration = Duration::from_secs(600);
 
 impl EventLoop {
-    /// Reports finished jobs to the node, and takes its new ones.
-    pub(super) fn poll_disk(&mut self) -> Vec<Job> {
+    /// Reports finished jobs to the node, and takes its new ones unless they `may_wait` for more entries.
+    pub(super) fn poll_disk(&mut self, may_wait: bool) -> Vec<Job> {
         if self.lanes.is_none() {
             return Vec::new();
         }
@@ -29,21 +29,39 @@ impl EventLoop {
             self.handle_disk(completion);
         }
         let Parts { node, clock, .. } = &mut self.parts;
+        if may_wait
+            && (self.log_writes.is_gathering() || !node.is_flushed())
+            && self.log_writes.must_gather(clock.now(), self.inflow.arrivals.received)
+        {
+            return Vec::new();
+        }
         std::iter::from_fn(|| node.poll_disk(clock.now())).collect()
     }
 
+    /// Lets other processes on this core run, since they may be about to send more entries, and then polls.
+    pub(super) fn gather(&mut self) -> Result<(), Failure> {
+        let before = self.parts.clock.now();
+        std::thread::yield_now();
+        let yielded = self.parts.clock.now().saturating_since(before);
+        self.look(Some(Duration::ZERO))?;
+        self.log_writes.handle_poll(yielded, !self.events.is_empty() || self.inflow.is_waiting());
+        Ok(())
+    }
+
     pub(super) fn handle_disk(&mut self, completion: Completion) {
+        let now = self.parts.clock.now();
         if completion.lane() == Lane::Log {
-            self.log_writes.finish(self.inflow.arrivals.received);
+            self.log_writes.finish(now);
+            self.is_writing_in_loop = false;
         }
-        self.parts.node.handle_disk(self.parts.clock.now(), completion);
+        self.parts.node.handle_disk(now, completion);
     }
 
     /// Returns the job of the log's lane.
-    pub(super) fn start_background_jobs(&self, mut jobs: Vec<Job>) -> Option<Job> {
+    pub(super) fn start_background_jobs(&mut self, mut jobs: Vec<Job>) -> Option<(Job, Placement)> {
         let log_job = jobs.iter().position(|job| job.lane() == Lane::Log).map(|at| jobs.remove(at));
         self.start_jobs(jobs);
-        log_job
+        log_job.map(|job| (job, self.log_writes.begin(self.parts.clock.now(), self.inflow.arrivals.received)))
     }
 
     pub(super) fn start_jobs(&self, jobs: impl IntoIterator<Item = Job>) {
@@ -55,7 +73,7 @@ impl EventLoop {
     pub(super) fn flush_disk(&mut self) {
         let limit = self.parts.clock.now() + FLUSH_MAX;
         loop {
-            let jobs = self.poll_disk();
+            let jobs = self.poll_disk(false);
             self.start_jobs(jobs);
             let (Some(lanes), Parts { node, clock, .. }) = (&self.lanes, &mut self.parts) else { return };
             if node.is_flushed() || clock.now() >= limit {
@@ -92,7 +110,7 @@ impl EventLoop {
         }
         self.rejoins.push(now);
         self.ready = false;
-        self.log_writes = LogWrites::default();
+        (self.log_writes, self.is_writing_in_loop) = (LogWrites::default(), false);
         self.parts.reporter.waits("reopening the state directory");
 
         // The replay needs the old node's memory, and none of its writes may still be under way.

@@ -18,9 +18,17 @@ const NO_DATA: EventData = EventData::new_u64(0);
 /// A timer of zero would be disarmed (timerfd_settime(2)).
 const TIMEOUT_MIN: Duration = Duration::from_nanos(1);
 
+/// When the other thread takes over a parked loop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wake {
+    /// At its first event, or else at the deadline.
+    OnEvent,
+    AtDeadline,
+}
+
 /// The place where a loop `T` is parked.
 pub(super) struct Standby<T> {
-    parked: Mutex<Option<T>>,
+    parked: Mutex<Option<(T, Wake)>>,
     /// Watches `timer`, and `events` while the loop is parked.
     poller: OwnedFd,
     events: OwnedFd,
@@ -37,22 +45,27 @@ impl<T> Standby<T> {
         Ok(Self { parked: Mutex::new(None), poller, events, timer })
     }
 
-    /// Parks the loop until it has an event, or for `timeout`.
-    pub(super) fn park(&self, event_loop: T, timeout: Duration) -> io::Result<()> {
+    /// Parks the loop for at most `timeout`.
+    pub(super) fn park(&self, event_loop: T, timeout: Duration, wake: Wake) -> io::Result<()> {
         let it_value = Timespec::try_from(timeout.max(TIMEOUT_MIN)).map_err(io::Error::other)?;
         // Held to the end, or this deadline could replace that of a later call.
         let mut parked = self.lock();
-        *parked = Some(event_loop);
+        *parked = Some((event_loop, wake));
         let once = Itimerspec { it_interval: Timespec::default(), it_value };
         timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once)?;
-        Ok(epoll::modify(&self.poller, &self.events, NO_DATA, EventFlags::IN | EventFlags::ONESHOT)?)
+        if wake == Wake::OnEvent {
+            epoll::modify(&self.poller, &self.events, NO_DATA, EventFlags::IN | EventFlags::ONESHOT)?;
+        }
+        Ok(())
     }
 
     /// Takes the loop, unless another thread has.
     pub(super) fn take(&self) -> io::Result<Option<T>> {
-        let Some(event_loop) = self.lock().take() else { return Ok(None) };
+        let Some((event_loop, wake)) = self.lock().take() else { return Ok(None) };
         // The timer stays: stopping it after every sync costs more than one needless wake-up after the last.
-        epoll::modify(&self.poller, &self.events, NO_DATA, EventFlags::empty())?;
+        if wake == Wake::OnEvent {
+            epoll::modify(&self.poller, &self.events, NO_DATA, EventFlags::empty())?;
+        }
         Ok(Some(event_loop))
     }
 
@@ -67,7 +80,7 @@ impl<T> Standby<T> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<T>> {
+    fn lock(&self) -> MutexGuard<'_, Option<(T, Wake)>> {
         self.parked.lock().expect("nothing panics under this lock")
     }
 }
@@ -90,7 +103,10 @@ mod tests {
             thread::scope(|scope| {
                 let other = scope.spawn(|| standby.wait().unwrap());
                 let is_event = round % 3 == 0;
-                standby.park(round, if is_event { NEVER } else { Duration::from_micros(round % 2) }).unwrap();
+                let timeout = if is_event { NEVER } else { Duration::from_micros(round % 2) };
+                standby
+                    .park(round, timeout, if round % 3 == 1 { Wake::AtDeadline } else { Wake::OnEvent })
+                    .unwrap();
                 if is_event {
                     sender.write_all(&[0]).unwrap();
                 }
@@ -110,12 +126,15 @@ mod tests {
             let mut ready = [Event { flags: EventFlags::empty(), data: NO_DATA }];
             epoll::wait(&standby.poller, &mut ready[..], Some(&Timespec::default())).unwrap() > 0
         };
-        standby.park("loop", NEVER).unwrap();
+        standby.park("loop", NEVER, Wake::OnEvent).unwrap();
         assert!(!wakes());
         assert_eq!(standby.take().unwrap(), Some("loop"));
         sender.write_all(&[0]).unwrap();
         assert!(!wakes());
-        standby.park("loop", NEVER).unwrap();
+        standby.park("loop", NEVER, Wake::AtDeadline).unwrap();
+        assert!(!wakes());
+        assert_eq!(standby.take().unwrap(), Some("loop"));
+        standby.park("loop", NEVER, Wake::OnEvent).unwrap();
         assert!(wakes(), "an event from before is not lost");
     }
 }

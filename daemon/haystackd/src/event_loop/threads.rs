@@ -7,34 +7,17 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use haystack_core::node::Wakeup;
 use haystack_core::storage::Job;
 
-use super::standby::Standby;
+use super::log_writes::{BLOCKING_MAX, Placement};
+use super::standby::{Standby, Wake};
 use super::{End, EventLoop, Phase};
 use crate::error::Failure;
 use crate::storage::Runner;
 
 /// As much as a main thread usually has.
 const STACK_BYTES: usize = 8 << 20;
-/// With more datagrams during a write to the log, moving the loop between threads costs more than it saves.
-const QUIET_DATAGRAMS_MAX: u64 = 3;
-
-/// Decides which thread writes to the log.
-#[derive(Debug, Default)]
-pub(super) struct LogWrites {
-    /// Datagrams received before the latest write.
-    received: u64,
-    /// Whether the loop was busy during the last finished write.
-    was_busy: bool,
-    /// Whether one of the loop's threads is writing.
-    is_on_loop_thread: bool,
-}
-
-impl LogWrites {
-    pub(super) const fn finish(&mut self, received: u64) {
-        (self.was_busy, self.is_on_loop_thread) = (received - self.received > QUIET_DATAGRAMS_MAX, false);
-    }
-}
 
 impl EventLoop {
     /// The main thread only waits, since either of the others may be stuck in a sync when the process has to end.
@@ -60,10 +43,7 @@ impl EventLoop {
         let mut this = first.map_or_else(|| standby.wait().map_err(failure), Ok)?;
         let mut has_work = false;
         loop {
-            let job = this.iterate(std::mem::take(&mut has_work))?;
-            if job.is_some() {
-                this.log_writes.received = this.inflow.arrivals.received;
-            }
+            let (job, placement) = this.iterate(std::mem::take(&mut has_work))?.unzip();
             if let Some(exit) = this.exit.take() {
                 this.start_jobs(job);
                 let Some(rejoined) = this.on_exit(exit)? else { return Ok(End::Stopped) };
@@ -71,10 +51,10 @@ impl EventLoop {
             } else if this.phase == Phase::Over {
                 this.start_jobs(job);
                 return this.finish();
-            } else if let Some(timeout) = this.parking_time(job.is_some()) {
-                this.log_writes.is_on_loop_thread = true;
+            } else if let Some((timeout, wake)) = this.parking(placement) {
+                this.is_writing_in_loop = true;
                 let write = job.zip(this.lanes.as_ref().map(|lanes| lanes.log_runner()));
-                standby.park(this, timeout).map_err(failure)?;
+                standby.park(this, timeout, wake).map_err(failure)?;
                 (this, has_work) = (Self::write_and_resume(write, standby).map_err(failure)?, true);
             } else {
                 this.start_jobs(job);
@@ -84,13 +64,21 @@ impl EventLoop {
 
     /// For how long to park the loop, if at all. An idle loop is also parked while the other thread writes, so that the
     /// writer can deliver its result without waking anyone.
-    fn parking_time(&self, has_job: bool) -> Option<Duration> {
-        let is_wanted = if has_job { !self.log_writes.was_busy } else { self.log_writes.is_on_loop_thread };
-        if !is_wanted {
-            return None;
-        }
-        let due = self.parts.node.poll_wakeup(self.now).map(|(at, _)| at);
-        self.timeout(due).filter(|timeout| !timeout.is_zero())
+    fn parking(&self, write: Option<Placement>) -> Option<(Duration, Wake)> {
+        let due = self.parts.node.poll_wakeup(self.now);
+        let (timeout, wake) = match write {
+            // Timers may slip that long, but checkpoints and snapshots must keep up with the writes.
+            Some(Placement::Blocking) if due.is_none_or(|(_, why)| why != Wakeup::Snapshots) => {
+                (self.timeout(Some(self.now + BLOCKING_MAX))?, Wake::AtDeadline)
+            }
+            Some(Placement::Blocking) => {
+                (self.timeout(due.map(|(at, _)| at))?.min(BLOCKING_MAX), Wake::AtDeadline)
+            }
+            Some(Placement::Background) => return None,
+            None if !self.is_writing_in_loop => return None,
+            Some(Placement::Interruptible) | None => (self.timeout(due.map(|(at, _)| at))?, Wake::OnEvent),
+        };
+        (!timeout.is_zero()).then_some((timeout, wake))
     }
 
     /// Does any write while the loop is parked, and returns once this thread has the loop again.

@@ -1,0 +1,176 @@
+//! Decides when a write to the log starts, and on which thread (docs/internals/storage.md#threads).
+
+use std::time::Duration;
+
+use haystack_wire::Instant;
+
+/// The loop is busy if, on average, more datagrams than this arrive from one write to the next. A single client causes three
+/// at most.
+const QUIET_DATAGRAMS_MAX: f32 = 4.0;
+/// The weight of a new sample in a moving average.
+const GAIN: f32 = 0.125;
+/// After a longer pause, the datagrams since the last write are heartbeats and reads.
+const PAUSE_MAX: Duration = Duration::from_millis(5);
+/// The longest that a busy loop delays a write to let more entries join it.
+const GATHER_MAX: Duration = Duration::from_millis(1);
+/// Polls in a row without input that end the delay: a few microseconds, unless another process wants the core.
+const EMPTY_POLLS_MAX: u32 = 4;
+/// A yield that takes longer has let another thread run.
+const YIELD_ALONE: Duration = Duration::from_micros(20);
+/// The core counts as shared for this many writes after that.
+const SHARED_WRITES: u32 = 4;
+/// The longest that input waits for a [`Placement::Blocking`] write.
+pub(super) const BLOCKING_MAX: Duration = Duration::from_millis(2);
+
+/// Where a write runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Placement {
+    /// On the loop's thread, and any input moves the loop to the standby thread. An idle loop saves two wake-ups.
+    Interruptible,
+    /// On the loop's thread, and input waits. On a shared core, another process uses the time.
+    Blocking,
+    /// On the log's thread, in parallel with the loop.
+    Background,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Idle,
+    Gathering {
+        until: Instant,
+        empty_polls: u32,
+    },
+    Writing,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LogWrites {
+    state: State,
+    /// A moving average of the datagrams between two writes.
+    datagrams: f32,
+    /// The count of received datagrams, and the time, when the latest write began.
+    began: (u64, Instant),
+    ended: Instant,
+    /// A moving average of the writes' durations.
+    duration: Duration,
+    /// Counts down from [`SHARED_WRITES`].
+    shared: u32,
+}
+
+impl LogWrites {
+    /// Whether the log's unwritten records should wait for more. `received` counts all datagrams so far.
+    pub(super) fn must_gather(&mut self, now: Instant, received: u64) -> bool {
+        match self.state {
+            State::Idle => {
+                if now.saturating_since(self.ended) > PAUSE_MAX {
+                    (self.datagrams, self.began.0) = (0.0, received);
+                } else if self.is_busy() {
+                    self.state = State::Gathering { until: now + GATHER_MAX, empty_polls: 0 };
+                }
+            }
+            State::Gathering { until, empty_polls } if now >= until || empty_polls >= EMPTY_POLLS_MAX => {
+                self.state = State::Idle;
+            }
+            State::Gathering { .. } | State::Writing => {}
+        }
+        self.is_gathering()
+    }
+
+    /// Whether the loop must yield and poll instead of sleeping.
+    pub(super) const fn is_gathering(&self) -> bool {
+        matches!(self.state, State::Gathering { .. })
+    }
+
+    /// A gathering loop has yielded for this long, and then polled.
+    pub(super) fn handle_poll(&mut self, yielded: Duration, has_input: bool) {
+        if yielded > YIELD_ALONE {
+            self.shared = SHARED_WRITES;
+        }
+        if let State::Gathering { empty_polls, .. } = &mut self.state {
+            *empty_polls = if has_input { 0 } else { *empty_polls + 1 };
+        }
+    }
+
+    pub(super) fn begin(&mut self, now: Instant, received: u64) -> Placement {
+        let is_busy = self.is_busy();
+        self.datagrams += GAIN * ((received - self.began.0) as f32 - self.datagrams);
+        let may_block = self.shared > 0 && self.duration < BLOCKING_MAX / 2;
+        (self.state, self.began, self.shared) =
+            (State::Writing, (received, now), self.shared.saturating_sub(1));
+        match (is_busy, may_block) {
+            (false, _) => Placement::Interruptible,
+            (true, true) => Placement::Blocking,
+            (true, false) => Placement::Background,
+        }
+    }
+
+    pub(super) fn finish(&mut self, now: Instant) {
+        self.duration = (self.duration * 7 + now.saturating_since(self.began.1).min(BLOCKING_MAX)) / 8;
+        (self.state, self.ended) = (State::Idle, now);
+    }
+
+    fn is_busy(&self) -> bool {
+        self.datagrams > QUIET_DATAGRAMS_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAST: Duration = Duration::from_micros(200);
+
+    #[derive(Default)]
+    struct Loop {
+        writes: LogWrites,
+        now: Instant,
+        received: u64,
+    }
+
+    impl Loop {
+        /// Receives, gathers with polls that all have the same result, and writes. Returns the delay too.
+        fn write(&mut self, datagrams: u64, poll: (Duration, bool), sync: Duration) -> (Placement, Duration) {
+            let pending = self.now;
+            self.received += datagrams;
+            while self.writes.must_gather(self.now, self.received) {
+                self.now += poll.0;
+                self.writes.handle_poll(poll.0, poll.1);
+            }
+            let result = (self.writes.begin(self.now, self.received), self.now - pending);
+            assert!(!self.writes.must_gather(self.now, self.received + 100), "one write runs at a time");
+            self.now += sync;
+            self.writes.finish(self.now);
+            result
+        }
+    }
+
+    const fn micros(count: u64) -> Duration {
+        Duration::from_micros(count)
+    }
+
+    #[test]
+    fn a_lone_write_is_never_delayed() {
+        let mut it = Loop::default();
+        assert_eq!(it.write(3, (micros(100), true), FAST), (Placement::Interruptible, Duration::ZERO));
+        it.now += Duration::from_secs(1);
+        assert_eq!(it.write(50, (micros(100), true), FAST), (Placement::Interruptible, Duration::ZERO));
+    }
+
+    #[test]
+    fn gathering_ends_when_input_pauses_or_at_the_limit() {
+        let mut it = Loop::default();
+        assert_eq!(it.write(20, (micros(1), false), FAST), (Placement::Background, micros(4)));
+        assert_eq!(it.write(20, (micros(1), true), FAST), (Placement::Background, GATHER_MAX));
+    }
+
+    #[test]
+    fn a_write_blocks_the_loop_only_on_a_shared_core_with_a_fast_disk() {
+        let mut it = Loop::default();
+        let mut settle = |yielded, sync| (0..20).map(|_| it.write(20, (yielded, false), sync).0).last();
+        assert_eq!(settle(micros(100), FAST), Some(Placement::Blocking));
+        assert_eq!(settle(micros(100), Duration::from_millis(4)), Some(Placement::Background));
+        assert_eq!(settle(micros(100), FAST), Some(Placement::Blocking));
+        assert_eq!(settle(micros(1), FAST), Some(Placement::Background));
+    }
+}
