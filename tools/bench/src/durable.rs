@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::daemons::{Daemons, VALUE};
-use crate::load::{self, Load};
+use crate::load;
 use crate::others::{Operation, Other, Running, Shape};
 use crate::report::{Measured, machine};
 use crate::turns::{self, Run, WARM_UP};
@@ -100,9 +100,7 @@ impl Systems<'_> {
         let mut runs: Vec<Run<'_>> = Vec::new();
         for (mode, daemons) in [("durable", self.durable), ("memory", &self.memory)] {
             let puts = daemons.puts(&format!("{mode}: {what}"), (clients, 1), KEYS);
-            runs.push(Box::new(move |duration| {
-                load::run_until(&Load { duration, warm_up: WARM_UP, ..puts.clone() }, self.over)
-            }));
+            runs.push(load::in_turns(puts, self.over)?);
         }
         for other in self.others.iter().flatten() {
             runs.push(Box::new(move |duration| {

@@ -1,5 +1,8 @@
 //! Closed-loop load: every connection keeps so many operations under way, each on a socket of its own.
 
+mod source;
+
+use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::net::SocketAddr;
@@ -7,18 +10,21 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant as Wall};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use haystack_client::core::{Answer, Client, Config, OpId, Operation, data};
 use haystack_wire::Instant;
-use haystack_wire::message::client::{Effect, Expect};
-use haystack_wire::message::data::{Action, Expiry, Op, Transaction, Verdict};
+use haystack_wire::message::client::Effect;
+use haystack_wire::message::data::{Action, Transaction, Verdict};
 use haystack_wire::rng::Rng;
-use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::slot::slot_of;
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::relay;
 use crate::report::{Measured, Stopwatch};
+use crate::turns::{Run, WARM_UP};
+use source::Source;
+pub(crate) use source::{numbered, partner};
 
 /// An operation without an answer for so long has failed.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -30,12 +36,10 @@ const PACED_TIMERS: Duration = Duration::from_millis(1);
 const PACED_BYTES: usize = 8 << 10;
 /// So many connections are made at a time: thousands at once, each with a write to every partition, would be a flood.
 const ENTERING: usize = 64;
-/// Bytes of a key.
-const KEY: usize = 16;
-/// Bytes of memory that keys and values are written into before more is asked for.
-const PIECE: usize = 4 << 10;
 /// Bytes of datagrams from which on they are sent without waiting for the end of the turn.
 const GATHERED: usize = 64 << 10;
+/// Longer than a client delays an acknowledgement.
+const LAST_ACKS: Duration = Duration::from_millis(15);
 /// How often the live line is written.
 const LIVE: Duration = Duration::from_millis(500);
 
@@ -180,97 +184,6 @@ impl Member {
     }
 }
 
-/// Where operations come from.
-struct Source<'l> {
-    load: &'l Load,
-    rng: Rng,
-    counter: u64,
-    /// Many keys and values share a piece of memory.
-    piece: BytesMut,
-    /// What every PUT writes.
-    usual: Bytes,
-}
-
-impl Source<'_> {
-    /// The next operation of a place, which owns a key.
-    fn next(
-        &mut self,
-        (get, put, cas): (u32, u32, u32),
-        (own, held): &mut (Bytes, Option<Bytes>),
-    ) -> Operation {
-        let all = get + put + cas;
-        let pick = if [get, put, cas].contains(&all) { 0 } else { self.rng.below(all.into()) as u32 };
-        if pick < get {
-            Operation::get(self.key())
-        } else if pick < get + put {
-            Operation::put(self.key(), self.usual.clone())
-        } else {
-            let value = self.value();
-            let expect = held.replace(value.clone()).map_or(Expect::Absent, Expect::Value);
-            Operation::cas(own.clone(), expect, value)
-        }
-    }
-
-    fn pair(&mut self) -> Transaction {
-        let key = self.key();
-        let put = |key| Op { key, action: Action::Put { value: self.usual.clone(), expiry: Expiry::Never } };
-        Transaction { then: [partner(&key).into(), key].map(put).into(), ..Transaction::default() }
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-    fn expiring(&mut self, at: Wall) -> Transaction {
-        let expiry = Expiry::After(at.saturating_duration_since(Wall::now()).as_millis().max(1) as u64);
-        let key = format!("bench-e-{:08}", self.counter);
-        Transaction::single(key.into(), Action::Put { value: self.usual.clone(), expiry })
-    }
-
-    fn key(&mut self) -> Bytes {
-        let keys = self.load.keys.max(1);
-        let number = if self.load.random { self.rng.below(keys) } else { self.counter % keys };
-        self.reserve(KEY);
-        self.piece.extend_from_slice(&numbered(number));
-        self.piece.split().freeze()
-    }
-
-    fn reserve(&mut self, bytes: usize) {
-        if self.piece.capacity() < bytes {
-            self.piece.reserve(PIECE.max(bytes));
-        }
-    }
-
-    /// A value unlike those before.
-    fn value(&mut self) -> Bytes {
-        self.reserve(self.load.value);
-        self.piece.extend_from_slice(&self.counter.to_be_bytes());
-        self.piece.resize(self.load.value, b'v');
-        self.piece.split().freeze()
-    }
-}
-
-/// The key with a number of up to eight digits.
-pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
-    // As a number: bytes that are written one by one stall whoever reads them together.
-    let mut digits = u64::from_be_bytes(*b"00000000");
-    for place in 0..8 {
-        if number == 0 {
-            break;
-        }
-        digits |= (number % 10) << (8 * place);
-        number /= 10;
-    }
-    (u128::from_be_bytes(*b"bench-k-00000000") | u128::from(digits)).to_be_bytes()
-}
-
-/// A key of the same length in the other half of the slots, and so in another partition.
-pub(crate) fn partner(key: &[u8]) -> Vec<u8> {
-    let is_low = |key: &[u8]| slot_of(key).0 < SLOTS / 2;
-    let mut other = key.to_vec();
-    while is_low(&other) == is_low(key) {
-        other[0] = other[0].wrapping_add(1);
-    }
-    other
-}
-
 /// Runs the load to its end.
 ///
 /// # Errors
@@ -295,15 +208,38 @@ pub(crate) fn run_observed(
     observe: impl FnMut(&mut Measured),
 ) -> Result<Measured, String> {
     let origin = Wall::now();
-    let now = || Instant::from_nanos(u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX));
-    let mut fleet = Fleet::new(load, now())?;
+    let now = || since(origin);
+    let mut fleet = Fleet::new(load, origin)?;
     fleet.connect(over, &now)?;
-    let measured = fleet.measure(load, over, &now, observe);
-    fleet.leave(now());
-    measured
+    fleet.measure(load, over, &now, observe)
+}
+
+/// A load that is measured in turns with others. Its connections stay open, so that the cluster holds the sessions of these
+/// clients only, and not those of every earlier turn.
+#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
+pub(crate) fn in_turns(load: Load, over: &AtomicBool) -> Result<Run<'_>, String> {
+    let origin = Wall::now();
+    let now = move || since(origin);
+    let mut fleet = Fleet::new(&load, origin)?;
+    fleet.connect(over, &now)?;
+    fleet.settle(over, &now)?;
+    let fleet = RefCell::new(fleet);
+    Ok(Box::new(move |duration| {
+        let mut fleet = fleet.borrow_mut();
+        let mut measured =
+            fleet.measure(&Load { duration, warm_up: WARM_UP, ..load.clone() }, over, &now, |_| {})?;
+        measured.failed += fleet.settle(over, &now)?;
+        Ok(measured)
+    }))
+}
+
+fn since(origin: Wall) -> Instant {
+    Instant::from_nanos(u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX))
 }
 
 struct Fleet {
+    /// The start of the clients' time.
+    origin: Wall,
     poll: Poll,
     members: Vec<Member>,
     rng: Rng,
@@ -318,7 +254,8 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn new(load: &Load, now: Instant) -> Result<Self, String> {
+    fn new(load: &Load, origin: Wall) -> Result<Self, String> {
+        let now = since(origin);
         let poll = Poll::new().map_err(|error| format!("opening an event queue: {error}"))?;
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(|error| format!("generating a seed: {error}"))?;
@@ -351,6 +288,7 @@ impl Fleet {
         }
         let is_paced = load.value * load.outstanding > PACED_BYTES;
         Ok(Self {
+            origin,
             poll,
             members,
             rng,
@@ -414,13 +352,26 @@ impl Fleet {
         failed.map_or(Ok(()), |error| Err(format!("the cluster is unavailable: {error}")))
     }
 
-    /// Ends the links: daemons would ask for a while what became of those who are gone, while others are measured.
-    fn leave(&mut self, now: Instant) {
-        for member in 0..self.members.len() {
-            self.members[member].client.close(now);
-            self.collect(member, now);
+    /// Waits until nothing is in flight, so that the cluster is idle while another system is measured. Returns how many of
+    /// the remaining operations failed.
+    fn settle(&mut self, over: &AtomicBool, now: &dyn Fn() -> Instant) -> Result<u64, String> {
+        let (mut failed, mut busy_at) = (0, now());
+        while now().saturating_since(busy_at) < LAST_ACKS && !over.load(Ordering::Relaxed) {
+            self.turn(now, |Member { client, sent, .. }, _| {
+                failed += std::iter::from_fn(|| client.poll_completion())
+                    .filter(|end| end.outcome.is_err())
+                    .count();
+                failed += std::iter::from_fn(|| client.poll_data_completion())
+                    .filter(|end| end.outcome.is_err())
+                    .count();
+                sent.clear();
+                Ok(())
+            })?;
+            if self.members.iter().any(|member| member.client.outstanding() + member.client.closing() > 0) {
+                busy_at = now();
+            }
         }
-        self.send();
+        Ok(failed as u64)
     }
 
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
@@ -434,9 +385,7 @@ impl Fleet {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
         let (mut watch, mut shown) = (Stopwatch::start(load.warm_up), Wall::now());
-        // Digits, so that a short value can be incremented.
-        let usual = vec![b'1'; load.value].into();
-        let mut source = Source { load, rng: self.rng.fork(), counter: 0, piece: BytesMut::new(), usual };
+        let mut source = Source::new(load, self.rng.fork());
         for member in 0..self.members.len() {
             (0..load.outstanding)
                 .try_for_each(|slot| self.members[member].submit(&mut source, slot, now()))?;
@@ -541,5 +490,17 @@ impl Fleet {
         if !stuck.letters.is_empty() {
             self.leaving = stuck;
         }
+    }
+}
+
+impl Drop for Fleet {
+    /// Ends the links. Otherwise the daemons would probe them while another system is measured.
+    fn drop(&mut self) {
+        let now = since(self.origin);
+        for member in 0..self.members.len() {
+            self.members[member].client.close(now);
+            self.collect(member, now);
+        }
+        self.send();
     }
 }

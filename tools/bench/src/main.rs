@@ -224,6 +224,12 @@ struct PathOptions {
     /// Read instead of writing
     #[structopt(long)]
     get: bool,
+    /// Number of partitions
+    #[structopt(long, default_value = "8")]
+    partitions: u32,
+    /// Choose among a million keys at random, instead of 10,000 sequentially
+    #[structopt(long)]
+    random: bool,
 }
 
 #[derive(StructOpt)]
@@ -287,6 +293,8 @@ fn main() -> ExitCode {
             outstanding: options.outstanding,
             value: options.value,
             get: options.get,
+            partitions: options.partitions,
+            random: options.random,
         }),
         Command::Links(options) => {
             links::run(Duration::from_secs_f64(options.duration));

@@ -68,10 +68,8 @@ pub(crate) fn run(dir: Option<&Path>, port: u16, duration: Duration) -> Result<(
 }
 
 impl Systems<'_> {
-    fn run_of(&self, load: Load) -> Run<'_> {
-        Box::new(move |duration| {
-            load::run_until(&Load { duration, warm_up: WARM_UP, ..load.clone() }, self.over)
-        })
+    fn run_of(&self, load: Load) -> Result<Run<'_>, String> {
+        load::in_turns(load, self.over)
     }
 
     fn compare(&self, runs: &[Run<'_>; 2]) -> Result<[Measured; 2], String> {
@@ -82,7 +80,7 @@ impl Systems<'_> {
         let puts = Load { value: 8, ..self.ours.puts("PUT of one key", (CLIENTS, 1), 1) };
         let increments =
             Load { name: "increment of one key".to_owned(), mix: Mix::Increments, ..puts.clone() };
-        self.compare(&[self.run_of(increments), self.run_of(puts)])
+        self.compare(&[self.run_of(increments)?, self.run_of(puts)?])
     }
 
     fn transactions(&self, keys: u64) -> Result<[Measured; 2], String> {
@@ -102,7 +100,7 @@ impl Systems<'_> {
             self.etcd.load(what, &shape, self.over)
         };
         let ours = Load { mix: Mix::Pairs, ..self.ours.puts(what, (CLIENTS, 1), keys) };
-        self.compare(&[self.run_of(ours), Box::new(etcd)])
+        self.compare(&[self.run_of(ours)?, Box::new(etcd)])
     }
 
     fn watches(&self, audience: Audience) -> Result<[Measured; 2], String> {

@@ -37,6 +37,9 @@ pub(crate) struct Path {
     pub(crate) value: usize,
     /// Whether to read instead of writing.
     pub(crate) get: bool,
+    pub(crate) partitions: u32,
+    /// Whether keys are drawn from a million, instead of 10,000 in order.
+    pub(crate) random: bool,
 }
 
 struct World {
@@ -47,6 +50,7 @@ struct World {
     /// Buffers to use again.
     spare: Vec<Vec<u8>>,
     datagrams: u64,
+    rng: Rng,
 }
 
 fn addr(at: usize) -> SocketAddr {
@@ -54,12 +58,12 @@ fn addr(at: usize) -> SocketAddr {
 }
 
 impl World {
-    fn new(clients: usize) -> Result<Self, String> {
+    fn new(path: &Path) -> Result<Self, String> {
         let founders: Vec<SocketAddr> = (0..NODES).map(addr).collect();
         let node = |at: usize| {
             let mut config = Config::new(&format!("n{at}"), addr(at), founders.clone());
             config.bootstrap_delay = Duration::ZERO;
-            config.partitions = 8;
+            config.partitions = path.partitions;
             let (id, mut life) = (NodeId([at as u8 + 1; 16]), Life::fresh(&config.name));
             life.begin(id);
             let identity = Identity { node: id, boot: Boot::default(), life };
@@ -73,10 +77,14 @@ impl World {
         Ok(Self {
             now: Instant::ZERO,
             nodes: (0..NODES).map(node).collect(),
-            clients: (0..clients).map(client).collect::<Result<_, _>>().map_err(|error| error.to_string())?,
+            clients: (0..path.clients)
+                .map(client)
+                .collect::<Result<_, _>>()
+                .map_err(|error| error.to_string())?,
             mail: VecDeque::new(),
             spare: Vec::new(),
             datagrams: 0,
+            rng: Rng::from_u64(0),
         })
     }
 
@@ -130,7 +138,8 @@ impl World {
         while done < operations {
             for (client, free) in self.clients.iter_mut().zip(&mut free) {
                 while *free > 0 && begun < operations {
-                    let key = Bytes::copy_from_slice(&numbered(begun % 10_000));
+                    let number = if path.random { self.rng.below(1_000_000) } else { begun % 10_000 };
+                    let key = Bytes::copy_from_slice(&numbered(number));
                     let operation =
                         if path.get { Operation::get(key) } else { Operation::put(key, value.clone()) };
                     client
@@ -159,7 +168,7 @@ impl World {
 /// If one fails.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run(path: &Path) -> Result<(), String> {
-    let mut world = World::new(path.clients)?;
+    let mut world = World::new(path)?;
     // Links, sessions and maps are there before anything is measured.
     let failed = world.run(path, 1_000.min(path.operations))?;
     let (begin, before) = (Wall::now(), world.datagrams);

@@ -1,0 +1,113 @@
+//! The keys, values and operations of a load.
+
+use std::time::Instant as Wall;
+
+use bytes::{Bytes, BytesMut};
+use haystack_client::core::Operation;
+use haystack_wire::message::client::Expect;
+use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
+use haystack_wire::rng::Rng;
+use haystack_wire::slot::{SLOTS, slot_of};
+
+use super::Load;
+
+/// Bytes of a key.
+const KEY: usize = 16;
+/// Bytes of memory that keys and values are written into before more is asked for.
+const PIECE: usize = 4 << 10;
+
+/// Where operations come from.
+pub(super) struct Source<'l> {
+    pub(super) load: &'l Load,
+    rng: Rng,
+    pub(super) counter: u64,
+    /// Many keys and values share a piece of memory.
+    piece: BytesMut,
+    /// What every PUT writes.
+    usual: Bytes,
+}
+
+impl<'l> Source<'l> {
+    pub(super) fn new(load: &'l Load, rng: Rng) -> Self {
+        // Digits, so that a short value can be incremented.
+        Self { load, rng, counter: 0, piece: BytesMut::new(), usual: vec![b'1'; load.value].into() }
+    }
+
+    /// The next operation of a place, which owns a key.
+    pub(super) fn next(
+        &mut self,
+        (get, put, cas): (u32, u32, u32),
+        (own, held): &mut (Bytes, Option<Bytes>),
+    ) -> Operation {
+        let all = get + put + cas;
+        let pick = if [get, put, cas].contains(&all) { 0 } else { self.rng.below(all.into()) as u32 };
+        if pick < get {
+            Operation::get(self.key())
+        } else if pick < get + put {
+            Operation::put(self.key(), self.usual.clone())
+        } else {
+            let value = self.value();
+            let expect = held.replace(value.clone()).map_or(Expect::Absent, Expect::Value);
+            Operation::cas(own.clone(), expect, value)
+        }
+    }
+
+    pub(super) fn pair(&mut self) -> Transaction {
+        let key = self.key();
+        let put = |key| Op { key, action: Action::Put { value: self.usual.clone(), expiry: Expiry::Never } };
+        Transaction { then: [partner(&key).into(), key].map(put).into(), ..Transaction::default() }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
+    pub(super) fn expiring(&mut self, at: Wall) -> Transaction {
+        let expiry = Expiry::After(at.saturating_duration_since(Wall::now()).as_millis().max(1) as u64);
+        let key = format!("bench-e-{:08}", self.counter);
+        Transaction::single(key.into(), Action::Put { value: self.usual.clone(), expiry })
+    }
+
+    pub(super) fn key(&mut self) -> Bytes {
+        let keys = self.load.keys.max(1);
+        let number = if self.load.random { self.rng.below(keys) } else { self.counter % keys };
+        self.reserve(KEY);
+        self.piece.extend_from_slice(&numbered(number));
+        self.piece.split().freeze()
+    }
+
+    fn reserve(&mut self, bytes: usize) {
+        if self.piece.capacity() < bytes {
+            self.piece.reserve(PIECE.max(bytes));
+        }
+    }
+
+    /// A value unlike those before.
+    fn value(&mut self) -> Bytes {
+        self.reserve(self.load.value);
+        self.piece.extend_from_slice(&self.counter.to_be_bytes());
+        self.piece.resize(self.load.value, b'v');
+        self.piece.split().freeze()
+    }
+}
+
+/// The key with a number of up to eight digits.
+pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
+    // As a number: bytes that are written one by one stall whoever reads them together.
+    let mut digits = u64::from_be_bytes(*b"00000000");
+    for place in 0..8 {
+        if number == 0 {
+            break;
+        }
+        digits |= (number % 10) << (8 * place);
+        number /= 10;
+    }
+    (u128::from_be_bytes(*b"bench-k-00000000") | u128::from(digits)).to_be_bytes()
+}
+
+/// A key of the same length in the other half of the slots, and so in another partition.
+pub(crate) fn partner(key: &[u8]) -> Vec<u8> {
+    let is_low = |key: &[u8]| slot_of(key).0 < SLOTS / 2;
+    let mut other = key.to_vec();
+    while is_low(&other) == is_low(key) {
+        other[0] = other[0].wrapping_add(1);
+    }
+    other
+}
