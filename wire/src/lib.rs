@@ -8,6 +8,7 @@ pub mod batch;
 pub mod codec;
 pub mod datagram;
 pub mod frame;
+pub mod group_map;
 pub mod ids;
 pub mod keys;
 pub mod link;

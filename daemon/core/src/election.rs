@@ -311,6 +311,8 @@ pub struct Election {
     leading: Option<Ballot>,
     /// What was last told by `Output::Trust`.
     trusted: Option<Ballot>,
+    /// What [`Self::look`] depends on, if that was the last input. A busy group repeats it after every message.
+    looked: Option<(Ballot, Option<Ballot>, bool, bool)>,
 }
 
 impl Election {
@@ -354,6 +356,7 @@ impl Election {
             stranded: 0,
             leading: None,
             trusted: None,
+            looked: None,
             config,
         }
     }

@@ -28,6 +28,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::frame::Class;
+use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId};
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent, LinkId, LinkStats, Transmit};
 use haystack_wire::message::admin::AdminRequest;
@@ -91,7 +92,7 @@ pub struct Client {
     wheel: Wheel,
     map: Option<PartitionMap>,
     selection: Selection,
-    groups: BTreeMap<GroupId, Group>,
+    groups: GroupMap<Group>,
     servers: BTreeMap<LinkId, Server>,
     /// Addresses dialled because the map names them.
     dialled: BTreeSet<SocketAddr>,
@@ -163,7 +164,7 @@ impl Client {
             wheel: Wheel::new(now),
             map: None,
             selection: Selection::default(),
-            groups: BTreeMap::new(),
+            groups: GroupMap::default(),
             servers: BTreeMap::new(),
             dialled: BTreeSet::new(),
             parked: VecDeque::new(),

@@ -25,6 +25,7 @@ pub(super) struct Glance {
 impl Election {
     /// Takes up what changed in the replica since the last call.
     pub(super) fn note(&mut self, now: Instant, state: &State) {
+        self.looked = None;
         self.learn(state.promised);
         let leads = state.leads();
         if leads != self.leading {

@@ -3,6 +3,7 @@
 //! The worker calls no other component. After every input the caller drains [`Worker::poll_output`], because replicas are
 //! split and retired as their outputs pass through it.
 
+mod dirty;
 mod durability;
 mod integrity;
 mod memory;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
 use haystack_wire::link::LinkId;
@@ -41,6 +43,7 @@ use crate::faults::Injector;
 use crate::group::{Group, Handled, Heard, Out, ReplyTo, Sink};
 use crate::stats::Stats;
 use crate::storage::Journal;
+use dirty::Dirty;
 use durability::Durability;
 use integrity::Integrity;
 use memory::MemoryLimiter;
@@ -54,9 +57,8 @@ pub(super) struct Worker {
     me: NodeId,
     log: Logger,
     rng: Rng,
-    groups: BTreeMap<GroupId, Group>,
-    /// Groups that may have something to flush.
-    dirty: BTreeSet<GroupId>,
+    groups: GroupMap<Group>,
+    dirty: Dirty,
     timers: GroupTimers,
     reclaimer: Reclaimer,
     outputs: Sink,
@@ -89,8 +91,8 @@ impl Worker {
             me,
             log,
             rng,
-            groups: BTreeMap::new(),
-            dirty: BTreeSet::new(),
+            groups: GroupMap::default(),
+            dirty: Dirty::default(),
             timers: GroupTimers::default(),
             reclaimer: Reclaimer::default(),
             outputs: Sink::new(),
@@ -238,7 +240,7 @@ impl Worker {
 
     /// Wakes the quiescent groups that include a peer whose heartbeat is late.
     pub(super) fn handle_silence(&mut self, now: Instant, peer: NodeId) {
-        for (id, group) in &mut self.groups {
+        for (id, group) in self.groups.iter_mut() {
             if group.doubt(now, peer, &mut self.outputs) {
                 self.dirty.insert(*id);
             }
@@ -287,7 +289,7 @@ impl Worker {
 
     /// Gives up all leaderships for good. Each attempt asks another replica, since one may be unable to lead.
     pub(super) fn hand_over(&mut self, now: Instant, attempt: usize) {
-        for (id, group) in &mut self.groups {
+        for (id, group) in self.groups.iter_mut() {
             group.hand_over(now, attempt, &mut self.outputs);
             self.dirty.insert(*id);
         }

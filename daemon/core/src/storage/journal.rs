@@ -11,10 +11,11 @@ mod checkpointer;
 mod recorder;
 mod space;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{Boot, GroupId};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::{DiskState, SyncMark};
@@ -48,7 +49,7 @@ const SURVEY_PERIOD: Duration = Duration::from_secs(1);
 /// The shortest time between two warnings about failed writes.
 const WARNING_PERIOD: Duration = Duration::from_secs(30);
 
-type Groups = BTreeMap<GroupId, Group>;
+type Groups = GroupMap<Group>;
 
 /// Why a durable node cannot go on in this process.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -179,7 +179,7 @@ impl Client {
     fn on_not_leader(&mut self, now: Instant, link: LinkId, key: Key) {
         let Some(op) = self.ops.get(key) else { return };
         let asked = self.servers.get(&link).map(|server| server.node);
-        let group = self.groups.entry(op.group).or_default();
+        let group = self.groups.get_or_default(op.group);
         if group.leader == asked {
             group.leader = None;
         }
@@ -253,7 +253,7 @@ impl Client {
     /// Notes a group's leader, as learnt from an answer to `key`.
     #[inline]
     fn note_leader(&mut self, now: Instant, group: GroupId, leader: NodeId, key: Key) {
-        let before = self.groups.entry(group).or_default().leader.replace(leader);
+        let before = self.groups.get_or_default(group).leader.replace(leader);
         if self.has_watched && before != Some(leader) {
             self.redirect_long_polls(now, group, key);
         }

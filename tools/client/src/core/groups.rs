@@ -47,7 +47,7 @@ impl Client {
     /// Numbers a write and sends it, or lets it wait for its turn.
     pub(super) fn enqueue(&mut self, now: Instant, key: Key, id: GroupId) {
         let idle = self.config.timeouts.session_idle;
-        let group = self.groups.entry(id).or_default();
+        let group = self.groups.get_or_default(id);
         if group.queue.is_empty()
             && !group.is_idle(now, idle)
             && let Some((session, seq)) = group.number(now)
@@ -59,7 +59,7 @@ impl Client {
             let way = known.or_else(|| self.find_way(now, key));
             // Not in the midst of an input, which goes on changing things; and not for a caller that does one thing at a time.
             if known.is_none() && self.is_submitting && self.held > 1 {
-                self.groups.entry(id).or_default().way = way;
+                self.groups.get_or_default(id).way = way;
             }
             return self.attempt_by(now, key, way);
         }

@@ -17,6 +17,12 @@ impl PartitionMap {
 
     /// The partition that a slot belongs to: always there in a valid map. Takes O(log partitions).
     pub fn partition_of(&self, slot: Slot) -> Option<&Partition> {
+        // Until some are split, all are of one size.
+        let guess = usize::from(slot.0) * self.partitions.len() / usize::from(SLOTS);
+        if let Some(partition) = self.partitions.get(guess).filter(|it| (it.first..=it.last).contains(&slot))
+        {
+            return Some(partition);
+        }
         let after = self.partitions.partition_point(|partition| partition.first <= slot);
         self.partitions[..after].last().filter(|partition| slot <= partition.last)
     }

@@ -84,7 +84,7 @@ impl Worker {
     pub(in crate::node) fn handle_disk(&mut self, now: Instant, completion: Completion) {
         let Some(journal) = &mut self.journal else { return };
         // A state that was replaced in this loop iteration voids its earlier votes and its checkpoint.
-        for id in &self.dirty {
+        for id in self.dirty.iter() {
             self.groups.get_mut(id).into_iter().for_each(|group| journal.record(group));
         }
         for logged in journal.handle_completion(now, completion, &mut self.groups) {

@@ -3,9 +3,7 @@
 mod budget;
 mod limiter;
 
-use std::collections::BTreeMap;
-
-use haystack_wire::ids::GroupId;
+use haystack_wire::group_map::GroupMap;
 
 use crate::group::Group;
 pub(super) use limiter::MemoryLimiter;
@@ -14,4 +12,4 @@ pub(super) use limiter::MemoryLimiter;
 /// step in flight however little is free.
 const STEPS: u64 = 256;
 
-type Groups = BTreeMap<GroupId, Group>;
+type Groups = GroupMap<Group>;

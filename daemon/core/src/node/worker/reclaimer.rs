@@ -1,9 +1,9 @@
 //! Paces the freeing of expired keys across all partitions that a node leads, so that a mass expiry does not stall requests.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::GroupId;
 
 use super::timers::GroupTimers;
@@ -36,7 +36,7 @@ impl Reclaimer {
     }
 
     /// Lets the groups with the oldest deadlines free keys, and returns them. Each must be [watched](Self::watch) again.
-    pub(super) fn step(&mut self, now: Instant, groups: &mut BTreeMap<GroupId, Group>) -> Vec<GroupId> {
+    pub(super) fn step(&mut self, now: Instant, groups: &mut GroupMap<Group>) -> Vec<GroupId> {
         let steps = now.saturating_since(self.last_step).as_nanos() / STEP.as_nanos();
         let mut budget = (steps as usize).saturating_mul(KEYS_PER_STEP).min(BUDGET_MAX);
         let mut visited = Vec::new();

@@ -1,9 +1,9 @@
 //! Schedules snapshot work in steps of a few tenths of a millisecond, so that it never delays clients or heartbeats.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::time::earliest;
 
@@ -63,7 +63,7 @@ impl SnapshotScheduler {
     pub(super) fn step(
         &mut self,
         now: Instant,
-        groups: &mut BTreeMap<GroupId, Group>,
+        groups: &mut GroupMap<Group>,
         rate: u64,
         capacity: impl Fn(NodeId) -> Option<usize>,
         outputs: &mut Sink,
@@ -100,9 +100,9 @@ impl SnapshotScheduler {
 
     fn round_robin<'a>(
         &self,
-        groups: &'a mut BTreeMap<GroupId, Group>,
+        groups: &'a mut GroupMap<Group>,
     ) -> impl Iterator<Item = &'a mut Group> + use<'a> {
-        let served = groups.range(..=self.last).count();
+        let served = groups.keys().filter(|id| **id <= self.last).count();
         let mut order: Vec<&mut Group> = groups.values_mut().collect();
         order.rotate_left(served);
         order.into_iter()

@@ -1,8 +1,9 @@
 //! One deadline per group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use haystack_wire::Instant;
+use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::GroupId;
 
 /// Deadlines are rounded up to a tenth of an election round, so that groups wake together and their heartbeats share
@@ -11,7 +12,8 @@ const GRID_NANOS: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct GroupTimers {
-    by_group: BTreeMap<GroupId, Instant>,
+    /// A fired timer keeps its entry, which would otherwise be inserted again at once.
+    by_group: GroupMap<Option<Instant>>,
     by_time: BTreeSet<(Instant, GroupId)>,
 }
 
@@ -20,17 +22,14 @@ impl GroupTimers {
     /// wake-up is cheaper than tracking that.
     pub(super) fn set(&mut self, group: GroupId, at: Option<Instant>) {
         let at = at.map(|at| Instant::from_nanos(at.as_nanos().next_multiple_of(GRID_NANOS)));
-        if let Some(&before) = self.by_group.get(&group) {
-            if at.is_some_and(|at| before <= at) {
-                return;
-            }
-            self.by_group.remove(&group);
+        let deadline = self.by_group.get_or_default(group);
+        if deadline.zip(at).is_some_and(|(before, at)| before <= at) {
+            return;
+        }
+        if let Some(before) = std::mem::replace(deadline, at) {
             self.by_time.remove(&(before, group));
         }
-        if let Some(at) = at {
-            self.by_group.insert(group, at);
-            self.by_time.insert((at, group));
-        }
+        self.by_time.extend(at.map(|at| (at, group)));
     }
 
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<GroupId> {

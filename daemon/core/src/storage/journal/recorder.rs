@@ -3,10 +3,11 @@
 //! A replica whose state was replaced is *detached*: its new stream has no committed base. The disk keeps the old stream, and
 //! the replica casts no vote until a checkpoint is committed. That makes the replacement atomic, however large it is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
+use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, LogIndex, ViewId};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::storage::{Origin, Record};
@@ -47,7 +48,7 @@ struct Replica {
 #[derive(Debug)]
 pub(super) struct Recorder {
     catalog: Catalog,
-    replicas: BTreeMap<GroupId, Replica>,
+    replicas: GroupMap<Replica>,
     /// Replicas that are detached, or depend on a parent.
     baseless: BTreeSet<GroupId>,
     transaction: Vec<u8>,
@@ -67,7 +68,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(catalog: Catalog, images: &[Image], batch: u64, mutations: Mutations) -> Self {
-        let (mut replicas, mut baseless) = (BTreeMap::new(), BTreeSet::new());
+        let (mut replicas, mut baseless) = (GroupMap::default(), BTreeSet::new());
         for Image { view, log, checkpointed_bytes, .. } in images {
             let (stream, checkpointed_bytes) = (catalog.current[&view.group], *checkpointed_bytes);
             if matches!(catalog.bases[&stream].origin, Origin::Split { .. }) {
@@ -280,8 +281,9 @@ impl Recorder {
             return None;
         }
         self.replicas
-            .range(from..)
-            .filter_map(|(group, _)| Some((*group, *self.base(*group)?)))
+            .keys()
+            .skip_while(|group| **group < from)
+            .filter_map(|group| Some((*group, *self.base(*group)?)))
             .find(|(_, base)| base.pin < horizon)
     }
 
