@@ -5,6 +5,7 @@
 pub mod address;
 pub mod arena;
 pub mod batch;
+pub mod cache;
 pub mod codec;
 pub mod datagram;
 pub mod frame;

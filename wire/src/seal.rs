@@ -151,6 +151,12 @@ pub struct Opened<'a> {
 }
 
 impl Sealer {
+    pub(crate) fn prefetch(&self) {
+        if let Protection::Aead(key) = &self.protection {
+            crate::cache::prefetch(&**key);
+        }
+    }
+
     /// Both directions of an association: what the initiator sends, and what the responder sends. Each end seals with
     /// the one and opens with the other. `key` is the key that sealed the HELLO.
     ///

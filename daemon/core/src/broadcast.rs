@@ -61,6 +61,7 @@ mod types;
 use std::collections::VecDeque;
 
 use haystack_wire::Instant;
+use haystack_wire::cache::{prefetch, prefetch_front};
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::time::{Duration, earliest};
@@ -171,6 +172,15 @@ impl Broadcast {
             stalled: 0,
             counters: Counters::default(),
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch(&*self.peers);
+        prefetch_front(&self.outputs);
+        if let Part::Leader(leader) = &self.part {
+            prefetch(&*leader.peers);
+        }
+        self.log.prefetch(self.applied);
     }
 
     /// What this replica is now.

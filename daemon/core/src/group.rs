@@ -31,6 +31,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::cache::prefetch;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::PeerMessage;
@@ -216,6 +217,13 @@ impl Group {
             mutations: config.mutations,
             began,
         }
+    }
+
+    /// Starts loading what a request or a message needs into the processor's cache.
+    pub(crate) fn prefetch(&self) {
+        prefetch(self);
+        prefetch(self.replicas());
+        self.broadcast.prefetch();
     }
 
     /// The group's number.

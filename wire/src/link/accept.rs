@@ -53,6 +53,7 @@ impl Endpoint {
             return Err(SendError::TooLong);
         }
         let link = self.table.get_mut(id).ok_or(SendError::Gone)?;
+        link.prefetch();
         if !link.classes().contains(&at) {
             return Err(SendError::TooLong);
         }

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use super::ranges::RangeSet;
 use super::rtt::Rtt;
 use super::send::Run;
+use crate::cache::prefetch_front;
 use crate::queue::Queue as _;
 use crate::time::{Duration, Instant};
 
@@ -155,6 +156,11 @@ pub(super) struct Sent {
 }
 
 impl Sent {
+    pub(super) fn prefetch(&self) {
+        prefetch_front(&self.packets);
+        prefetch_front(&self.runs);
+    }
+
     pub(super) fn new(now: Instant) -> Self {
         Self {
             base: 0,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::config::{ClassLimits, Credit};
 use super::ranges::RangeSet;
 use crate::batch;
+use crate::cache::{prefetch_bytes, prefetch_front};
 use crate::codec::Encode;
 use crate::frame::{Class, Extent, Part, message_len, message_room, put_message};
 use crate::queue::Queue as _;
@@ -23,6 +24,8 @@ const CREDIT_PIECE_MIN: u64 = 1024;
 const SPARE_MAX: usize = 2 * batch::LIMIT;
 /// It is used only while fewer messages than these are kept: else many short ones could hold a long buffer each.
 const SPARE_USERS: usize = 3;
+/// Bytes of a typical request or reply.
+const PREFETCH_BYTES: usize = 128;
 
 /// What one packet carried, so that an acknowledgement or a loss can be led back to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +126,11 @@ impl SendClass {
             refused: None,
             spare: Vec::new(),
         }
+    }
+
+    pub(super) fn prefetch(&self) {
+        prefetch_front(&self.queue);
+        prefetch_bytes(self.spare.as_ptr(), self.spare.capacity().min(PREFETCH_BYTES));
     }
 
     /// Bytes that would be taken now.

@@ -16,6 +16,7 @@ use super::send::{Run, SendClass};
 use super::stats::LinkStats;
 use super::{DownReason, LinkEvent, LinkId};
 use crate::arena::Arena;
+use crate::cache::prefetch;
 use crate::datagram::DropReason;
 use crate::frame::{Class, Frame, decode_frames};
 use crate::ids::LinkEnd;
@@ -154,6 +155,20 @@ impl Link {
     pub(super) const fn classes(&self) -> Range<usize> {
         const CLIENT: usize = Class::Client.index();
         if self.of_client { CLIENT..CLIENT + 1 } else { 0..Class::COUNT }
+    }
+
+    /// Starts loading what a datagram in either direction needs. A busy endpoint has more clients than its cache holds.
+    pub(super) fn prefetch(&self) {
+        const CLIENT: usize = Class::Client.index();
+        let Some(path) = self.path.as_deref().filter(|_| self.of_client && !self.queued) else { return };
+        prefetch(path);
+        prefetch(&self.send[CLIENT]);
+        prefetch(&self.recv[CLIENT]);
+        prefetch(&*path.congestion);
+        path.agreed.rx.prefetch();
+        path.agreed.tx.prefetch();
+        path.sent.prefetch();
+        self.send[CLIENT].prefetch();
     }
 
     /// Messages that were not wholly acknowledged.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use haystack_wire::cache::prefetch;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::broadcast::{Entries, Entry, EntryKind};
 
@@ -61,6 +62,12 @@ impl Log {
             base,
             stop: None,
         }
+    }
+
+    /// Starts loading the entry at `index`, and the end of the log.
+    pub(super) fn prefetch(&self, index: LogIndex) {
+        self.record(index).into_iter().chain(self.records.back()).for_each(prefetch);
+        self.pages.prefetch_end();
     }
 
     /// Where the view's own entries begin.

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::arena;
+use haystack_wire::cache::prefetch_bytes;
 use haystack_wire::codec::Encode;
 
 /// Bytes of the first page: a daemon may have hundreds of groups that hardly write. Each is twice as long as the one before.
@@ -62,6 +63,14 @@ pub(super) struct Pages {
 }
 
 impl Pages {
+    /// Starts loading a small entry's worth of memory on both sides of the end.
+    pub(super) fn prefetch_end(&self) {
+        const BYTES: usize = 160;
+        if let Some(page) = self.pages.back() {
+            prefetch_bytes(page.bytes().as_ptr_range().end.wrapping_sub(BYTES), 2 * BYTES);
+        }
+    }
+
     /// Appends the bytes of `value`.
     pub(super) fn push(&mut self, value: &impl Encode) -> Place {
         self.write(value.encoded_len(), |page| value.encode(page))

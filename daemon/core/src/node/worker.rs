@@ -119,6 +119,9 @@ impl Worker {
         request: &Request,
     ) -> Handled {
         self.snapshots.note_client_traffic(now);
+        if let Some(group) = self.groups.get(&request.group) {
+            self.dirty.visit(request.group, group);
+        }
         let kind = if let RequestBody::Command(bytes) = &request.body { Some(Kind::of(bytes)) } else { None };
         if kind.is_some_and(|kind| kind != Kind::Command) && !self.allows_calls(request.group) {
             return self.refuse(to, request, Refusal::Malformed);
@@ -133,7 +136,6 @@ impl Worker {
             }
         }
         let Some(group) = self.groups.get_mut(&request.group) else { return Handled::NotLeader(None) };
-        self.dirty.insert(request.group);
         group.set_headroom(disk_headroom.or(headroom));
         let reserved = group.reserved_bytes();
         let handled =
@@ -188,13 +190,13 @@ impl Worker {
             self.stats.drop_no_group += 1;
             return;
         };
+        self.dirty.visit(id, group);
         if self.journal.as_ref().is_some_and(|journal| durability::must_drop(journal, group, &message)) {
             self.stats.disk_backpressure += 1;
             return;
         }
         // A sender in another view is corrected when it sends a heartbeat.
         if group.on_broadcast(now, from, view, message, &mut self.outputs) == Heard::Taken {
-            self.dirty.insert(id);
             self.snapshots.note_client_traffic(now);
         } else {
             self.stats.drop_stranger += 1;

@@ -94,6 +94,7 @@ impl Store {
 
     pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
         let (seq, key) = (write.seq, write.change.key());
+        self.records.prefetch(key);
         let slot = self.owned_slot(key);
         let Some(session) = self.sessions.open(write.session) else { return self.unknown(slot) };
         let ack_below = write.ack_below.max(session.ack_below);

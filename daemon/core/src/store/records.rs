@@ -103,6 +103,11 @@ impl Records {
         }
     }
 
+    /// Starts loading the leaf of a key that is about to be written.
+    pub(super) fn prefetch(&mut self, key: &[u8]) {
+        self.tree.prefetch(key);
+    }
+
     /// Shows the record under `key` to `decide`, which keeps the store's digest in step, and does what it says.
     pub(super) fn update<'v, R>(
         &mut self,

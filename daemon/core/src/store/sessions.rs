@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::{Effect, Outcome, SESSION_WINDOW};
+use smallvec::SmallVec;
 
 use super::REPLY_OVERHEAD;
 use super::digest::Digest;
@@ -87,8 +88,8 @@ pub(super) struct Session {
     pub(super) pinned: u64,
     /// What the running digest has of the session: nothing once it changed, until it is counted again.
     pub(super) counted: Digest,
-    /// In the order of `seq`.
-    pub(super) replies: Vec<Remembered>,
+    /// In the order of `seq`. A client that waits for each reply has one, which is stored inline.
+    pub(super) replies: SmallVec<[Remembered; 1]>,
 }
 
 /// Where a sequence number is in a session's window.
@@ -111,7 +112,7 @@ pub(super) const fn window(ack_below: u64, seq: u64) -> Window {
 impl Session {
     /// A session as it is opened.
     pub(super) const fn new(touched: LogIndex) -> Self {
-        Self { ack_below: 1, touched, pinned: 0, counted: Digest::NOTHING, replies: Vec::new() }
+        Self { ack_below: 1, touched, pinned: 0, counted: Digest::NOTHING, replies: SmallVec::new_const() }
     }
 
     /// Adds its elements to a running digest that has none of them.
@@ -279,8 +280,8 @@ impl Sessions {
         self.changed.clear();
         for id in &self.order {
             let session = self.map.get_mut(id).expect("every session has its place in the order");
-            let mut copy = Session { pinned: 0, replies: Vec::new(), ..*session };
-            let going = session.replies.extract_if(.., |reply| reply.slot >= slot);
+            let mut copy = Session { pinned: 0, replies: SmallVec::new(), ..*session };
+            let going = session.replies.drain_filter(|reply| reply.slot >= slot);
             for reply in going {
                 copy.pinned += reply.answer.pinned();
                 copy.replies.push(reply);

@@ -139,6 +139,8 @@ struct Context {
     bytes: u64,
     /// Whether the change under way made a leaf smaller.
     shrunk: bool,
+    /// Whether the last change was to the key after the one before it in its leaf, or to the same key.
+    is_sequential: bool,
     /// Buffer for compaction, reused.
     scratch: Vec<u8>,
 }
@@ -158,7 +160,15 @@ type Fences<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 impl Tree {
     /// An empty map for a group whose own versions are the common ones.
     pub(super) fn new(home: GroupId, shape: Shape) -> Self {
-        let context = Context { home, shape, len: 0, bytes: 0, shrunk: false, scratch: Vec::new() };
+        let context = Context {
+            home,
+            shape,
+            len: 0,
+            bytes: 0,
+            shrunk: false,
+            is_sequential: false,
+            scratch: Vec::new(),
+        };
         Self { root: Node::Leaf(Leaf::default()), context }
     }
 
@@ -185,6 +195,13 @@ impl Tree {
         }
     }
 
+    /// Starts loading the leaf of `key`, unless writes come in order and keep their leaf in the cache.
+    pub(super) fn prefetch(&mut self, key: &[u8]) {
+        if !self.context.is_sequential {
+            self.root.leaf_for(key).prefetch();
+        }
+    }
+
     /// Shows the record under `key` to `decide` and does what it says.
     pub(super) fn update<'v, R>(
         &mut self,
@@ -193,13 +210,7 @@ impl Tree {
     ) -> R {
         let context = &mut self.context;
         context.shrunk = false;
-        let mut node = &mut self.root;
-        let leaf = loop {
-            match node {
-                Node::Inner(inner) => node = inner.child_for(key),
-                Node::Leaf(leaf) => break leaf,
-            }
-        };
+        let leaf = self.root.leaf_for(key);
         let answer = leaf.update(key, context, decide);
         if leaf.weight() > context.shape.leaf || context.shrunk && leaf.small(context.shape) {
             self.rebalance(key);
@@ -240,6 +251,16 @@ impl Tree {
 }
 
 impl Node {
+    fn leaf_for(&mut self, key: &[u8]) -> &mut Leaf {
+        let mut node = self;
+        loop {
+            match node {
+                Self::Inner(inner) => node = inner.child_for(key),
+                Self::Leaf(leaf) => return leaf,
+            }
+        }
+    }
+
     fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, context: &Context) -> Option<Split> {
         match self {
             Self::Leaf(leaf) => leaf.split(key, fences, context).map(|(key, right)| (key, Self::Leaf(right))),

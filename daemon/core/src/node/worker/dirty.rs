@@ -2,6 +2,8 @@
 
 use haystack_wire::ids::GroupId;
 
+use crate::group::Group;
+
 /// A set that is filled and emptied in every loop iteration, and keeps its memory.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
@@ -12,6 +14,14 @@ pub(super) struct Dirty {
 impl Dirty {
     pub(super) fn insert(&mut self, id: GroupId) {
         if let Err(at) = self.ids.binary_search_by(|other| id.cmp(other)) {
+            self.ids.insert(at, id);
+        }
+    }
+
+    /// Marks a group that is about to get an input. Its first in a loop iteration usually finds it in no cache.
+    pub(super) fn visit(&mut self, id: GroupId, group: &Group) {
+        if let Err(at) = self.ids.binary_search_by(|other| id.cmp(other)) {
+            group.prefetch();
             self.ids.insert(at, id);
         }
     }

@@ -89,8 +89,8 @@ impl Worker {
         }
         for logged in journal.handle_completion(now, completion, &mut self.groups) {
             if let Some(group) = self.groups.get_mut(&logged.group) {
+                self.dirty.visit(logged.group, group);
                 group.handle_synced(now, logged.view, logged.vote, &mut self.outputs);
-                self.dirty.insert(logged.group);
             }
         }
         let remains = journal.take_remains();

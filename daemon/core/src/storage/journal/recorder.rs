@@ -235,8 +235,8 @@ impl Recorder {
         }
         let floor = self.base_pin.min(self.metadata_pin).min(pin.unwrap_or(u64::MAX));
         (
-            std::mem::take(&mut self.transaction).into(),
-            Effects { votes: std::mem::take(&mut self.votes), floor, obsolete },
+            take_sized(&mut self.transaction).into(),
+            Effects { votes: take_sized(&mut self.votes), floor, obsolete },
         )
     }
 
@@ -314,4 +314,11 @@ impl Recorder {
             first = next;
         }
     }
+}
+
+/// Takes a transaction's buffer, and leaves room for a similar one: growing from nothing would copy it several times.
+fn take_sized<T>(buffer: &mut Vec<T>) -> Vec<T> {
+    const BYTES_MAX: usize = 64 << 10;
+    let room = (2 * buffer.len()).min(BYTES_MAX / size_of::<T>());
+    std::mem::replace(buffer, Vec::with_capacity(room))
 }

@@ -7,6 +7,7 @@
 mod filling;
 
 use bytes::Bytes;
+use haystack_wire::cache::{prefetch, prefetch_bytes};
 use haystack_wire::ids::{GroupId, LogIndex, Version};
 
 use super::{Change, Contents, Context, Fences, Record, Shape, below, common, head};
@@ -17,7 +18,7 @@ const SLOT: usize = HEAD + PLACE;
 const HEAD: usize = 4;
 const PLACE: usize = 2;
 /// Slots get room by so many.
-const SLOT_GROWTH: usize = 8;
+const SLOT_GROWTH: usize = 16;
 /// Set in a place if the record stands alone; the rest is its position among those.
 const ALONE: u16 = 1 << 15;
 /// Set in a packed version if a group follows. Log positions stay below 2^60, so the bit is free.
@@ -80,6 +81,12 @@ impl Leaf {
     /// How many of them stand alone.
     pub(super) fn alone(&self) -> usize {
         self.bigs.as_ref().map_or(0, |bigs| bigs.0.len())
+    }
+
+    /// Starts loading the slots, and the place of a new record.
+    pub(super) fn prefetch(&self) {
+        prefetch(&self.buffer[..self.start()]);
+        prefetch_bytes(self.buffer.as_ptr_range().end, STEP / 2);
     }
 
     /// Where the records start in the buffer.
@@ -228,6 +235,8 @@ impl Leaf {
         let plain = old.filter(|old| old.whole.is_none() && old.version.group == context.home);
         let plain_len = plain.map(|old| old.value.len());
         let (change, answer) = decide(old);
+        let (Ok(index) | Err(index)) = found;
+        context.is_sequential = index == self.len() || index.abs_diff(self.guess.into()) <= 1;
         self.guess = found.map_or(0, |index| index as u16 + 1);
         match (change, found) {
             (Change::Keep, _) | (Change::Remove, Err(_)) => {}

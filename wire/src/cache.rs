@@ -1,0 +1,30 @@
+//! Prefetching. A request visits a link, a group and a leaf that are rarely in the processor's cache. Asking for their
+//! memory at once costs about one miss each, instead of one per field.
+
+use std::collections::VecDeque;
+
+/// Bytes of a cache line on common processors.
+const LINE: usize = 64;
+/// Keep the data in all cache levels.
+const LOCALITY: i32 = 0;
+
+/// Starts loading all of `value` into the cache, without waiting for it.
+#[inline]
+pub fn prefetch<T: ?Sized>(value: &T) {
+    prefetch_bytes(core::ptr::from_ref(value).cast(), size_of_val(value));
+}
+
+/// Prefetches a queue's first element, or its place if the queue is empty.
+#[inline]
+pub fn prefetch_front<T>(queue: &VecDeque<T>) {
+    prefetch_bytes(queue.as_slices().0.as_ptr().cast(), size_of::<T>());
+}
+
+/// Like [`prefetch`], for memory that may be uninitialized. Any address is safe.
+#[inline]
+pub fn prefetch_bytes(start: *const u8, len: usize) {
+    for offset in (0..len).step_by(LINE) {
+        branches::prefetch_read_data::<u8, LOCALITY>(start.wrapping_add(offset));
+    }
+    branches::prefetch_read_data::<u8, LOCALITY>(start.wrapping_add(len.saturating_sub(1)));
+}
