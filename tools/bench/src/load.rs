@@ -39,7 +39,7 @@ const ENTERING: usize = 64;
 /// Bytes of datagrams from which on they are sent without waiting for the end of the turn.
 const GATHERED: usize = 64 << 10;
 /// Longer than a client delays an acknowledgement.
-const LAST_ACKS: Duration = Duration::from_millis(15);
+const LAST_ACKS: Duration = Duration::from_millis(40);
 /// How often the live line is written.
 const LIVE: Duration = Duration::from_millis(500);
 

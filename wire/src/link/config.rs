@@ -64,6 +64,10 @@ impl Features {
     pub const NONE: Self = Self(0);
     /// It reads [batches](crate::batch).
     pub const BATCHES: Self = Self(1);
+    /// A client delays its acknowledgements for longer, and a daemon allows for that.
+    pub const LAZY_ACKS: Self = Self(2);
+    /// Everything that this release can do.
+    pub const ALL: Self = Self(Self::BATCHES.0 | Self::LAZY_ACKS.0);
 
     /// Those of these that the other end has told of too.
     pub(super) fn shared(self, told: Option<u64>) -> Self {
@@ -153,7 +157,7 @@ impl Default for Limits {
             packets_per_key: PACKETS_PER_KEY_MAX,
             congestion: Congestion::default(),
             versions: VERSIONS,
-            features: Features::BATCHES,
+            features: Features::ALL,
         }
     }
 }

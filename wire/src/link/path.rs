@@ -9,7 +9,7 @@ use super::follow::Candidate;
 use super::loss::{Acked, Outgoing, Sent};
 use super::mtu::Mtu;
 use super::recv::Received;
-use super::rtt::Rtt;
+use super::rtt::{ACK_HOLD, LAZY_ACK_HOLD, Rtt};
 use super::stats::LinkStats;
 use crate::datagram::ConnectionId;
 use crate::keys::{KeyId, ResetToken};
@@ -19,6 +19,8 @@ use crate::time::{Duration, Instant};
 /// Fair-loss messages that may leave in spite of a full congestion window, per second
 /// (docs/internals/links.md#congestion-control).
 const EXEMPT_PER_SECOND: u64 = 20;
+/// Inbound loss from which quick recovery matters more than saved acknowledgements: 1 %.
+const LOSSY_PPM: u32 = 10_000;
 /// Bytes of a datagram that a batch leaves to header, tag, its frame, a usual acknowledgement and a credit.
 const BESIDE_BATCH: usize = 96;
 /// The lowest bit of a responder's connection id, as the initiator writes it, says whether the initiator
@@ -172,6 +174,13 @@ impl Path {
     /// Bytes up to which a batch grows: it is lost or arrives with one datagram. None if the other end knows no batches.
     pub(super) fn batch_room(&self) -> usize {
         if self.agreed.features.has(Features::BATCHES) { self.mtu.get() - BESIDE_BATCH } else { 0 }
+    }
+
+    /// How long the client on this path holds acknowledgements back. Each end judges by its own inbound loss. If they differ,
+    /// the daemon sends a needless probe or a later one.
+    pub(super) fn client_ack_hold(&self) -> Duration {
+        let is_lazy = self.agreed.features.has(Features::LAZY_ACKS) && self.received.loss_ppm() < LOSSY_PPM;
+        if is_lazy { LAZY_ACK_HOLD } else { ACK_HOLD }
     }
 
     /// Whether the congestion window has room.

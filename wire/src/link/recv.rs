@@ -3,8 +3,7 @@
 use core::ops::RangeInclusive;
 
 use super::ranges::RangeSet;
-use super::rtt::ACK_HOLD;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
 /// Packets this far below the highest one are dropped unseen (docs/internals/links.md#loss-recovery).
 const WINDOW: u64 = 16_384;
@@ -114,14 +113,14 @@ impl Received {
         self.loss = earlier.loss;
     }
 
-    /// The packet just noted, with so many bytes of frames, asks for an acknowledgement, at once if `immediate`.
-    pub(super) fn elicit(&mut self, now: Instant, immediate: bool, bytes: usize) {
+    /// The packet just noted, with so many bytes of frames, asks for an acknowledgement, within `hold`.
+    pub(super) fn elicit(&mut self, now: Instant, hold: Duration, bytes: usize) {
         self.eliciting += 1;
         self.eliciting_bytes += bytes;
-        self.urgent |= immediate
+        self.urgent |= hold.is_zero()
             || self.eliciting >= ELICITING_MAX
             || self.eliciting > 1 && self.eliciting_bytes >= ELICITING_BYTES;
-        self.due.get_or_insert(now + ACK_HOLD);
+        self.due.get_or_insert(now + hold);
     }
 
     /// Whether a datagram has to go out only to acknowledge.
@@ -197,6 +196,7 @@ impl Received {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::link::rtt::ACK_HOLD;
     use crate::time::Duration;
 
     fn noted(numbers: impl IntoIterator<Item = u64>) -> Received {
@@ -242,16 +242,16 @@ mod tests {
     fn two_long_packets_or_a_gap_make_an_acknowledgement_and_short_ones_wait() {
         let now = Instant::ZERO;
         let mut received = noted([0]);
-        received.elicit(now, false, 1_400);
+        received.elicit(now, ACK_HOLD, 1_400);
         assert!(!received.wants_datagram(now) && received.has_news());
         assert!(received.wants_datagram(now + Duration::from_millis(5)));
         received.note(now, 1);
-        received.elicit(now, false, 1_400);
+        received.elicit(now, ACK_HOLD, 1_400);
         assert!(received.wants_datagram(now));
         received.on_reported();
         assert!(!received.wants_datagram(now + Duration::from_secs(1)) && !received.has_news());
         received.note(now, 3);
-        received.elicit(now, false, 100);
+        received.elicit(now, ACK_HOLD, 100);
         assert!(received.wants_datagram(now), "a gap");
         assert_eq!(received.ranges().collect::<Vec<_>>(), [3..=3, 0..=1]);
         received.on_known(3);
@@ -260,7 +260,7 @@ mod tests {
         let mut short = 0;
         while !received.wants_datagram(now) {
             short += 1;
-            received.elicit(now, false, 100);
+            received.elicit(now, ACK_HOLD, 100);
         }
         assert_eq!(short, ELICITING_MAX);
     }

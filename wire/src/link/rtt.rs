@@ -9,8 +9,9 @@ pub(super) const GRANULARITY: Duration = Duration::from_millis(1);
 /// So long an acknowledgement is held back in the hope of company. The other end's patience reckons with it anyway, and an
 /// answer that takes longer than a part of the round trip, as under load, still carries it.
 pub(super) const ACK_HOLD: Duration = Duration::from_millis(5);
-/// The longest until it leaves: the other end may have been asleep.
-pub(super) const ACK_DELAY_MAX: Duration = ACK_HOLD.saturating_add(NAP);
+/// The same for a client on a path without loss (the default of RFC 9000, section 18.2). It spreads its requests over the
+/// daemons, so the next one to the same daemon often comes later than [`ACK_HOLD`].
+pub(super) const LAZY_ACK_HOLD: Duration = Duration::from_millis(25);
 
 /// Nothing is on its way for longer (docs/internals/links.md#lifetime: delays are assumed to be below 10 s). A longer
 /// sample shows that this process stood still with the acknowledgement at its door, and would have it probe once in
@@ -25,12 +26,14 @@ pub(super) struct Rtt {
     min: u64,
     smoothed: u64,
     variation: u64,
+    /// How long the other end holds acknowledgements back.
+    ack_hold: u64,
 }
 
 impl Default for Rtt {
     fn default() -> Self {
         let initial = nanos(INITIAL_RTT);
-        Self { latest: initial, min: u64::MAX, smoothed: initial, variation: initial / 2 }
+        Self { latest: initial, min: u64::MAX, smoothed: initial, variation: initial / 2, ack_hold: nanos(ACK_HOLD) }
     }
 }
 
@@ -80,7 +83,16 @@ impl Rtt {
     /// The probe timeout before backoff (RFC 9002, section 6.2.1).
     pub(super) fn probe_timeout(&self) -> Duration {
         let variation = (self.variation * 4).max(nanos(GRANULARITY));
-        span(self.smoothed + variation + nanos(ACK_DELAY_MAX))
+        span(self.smoothed + variation + self.ack_hold + nanos(NAP))
+    }
+
+    /// The longest that an acknowledgement is delayed: the other end may also have been asleep.
+    pub(super) fn ack_delay_max(&self) -> Duration {
+        span(self.ack_hold + nanos(NAP))
+    }
+
+    pub(super) fn set_ack_hold(&mut self, hold: Duration) {
+        self.ack_hold = nanos(hold);
     }
 }
 
@@ -108,7 +120,7 @@ mod tests {
         let mut rtt = Rtt::default();
         rtt.sample(MS, Duration::ZERO);
         let patience = rtt.probe_timeout();
-        rtt.sample(Duration::from_secs(3600), ACK_DELAY_MAX);
+        rtt.sample(Duration::from_secs(3600), ACK_HOLD);
         assert_eq!(rtt.probe_timeout(), patience);
     }
 }

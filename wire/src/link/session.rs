@@ -11,7 +11,7 @@ use super::congestion::LossSample;
 use super::inbox::{Misdeed, RecvClass, Taken};
 use super::path::Path;
 use super::recv::Stale;
-use super::rtt::ACK_DELAY_MAX;
+use super::rtt::ACK_HOLD;
 use super::send::{Run, SendClass};
 use super::stats::LinkStats;
 use super::{DownReason, LinkEvent, LinkId};
@@ -280,7 +280,14 @@ impl Link {
             && eliciting
             && !refuse
         {
-            path.received.elicit(now, opened.immediate_ack, opened.frames.len());
+            let mut hold = ACK_HOLD;
+            if self.role != Role::Peer {
+                path.rtt.set_ack_hold(path.client_ack_hold());
+            } else if self.of_client {
+                hold = path.client_ack_hold();
+            }
+            let hold = if opened.immediate_ack { Duration::ZERO } else { hold };
+            path.received.elicit(now, hold, opened.frames.len());
         }
         self.touch(now);
         Ok(heard)
@@ -369,7 +376,7 @@ impl Link {
         context.stats.packets_spuriously_lost += acked.spurious;
         let owed = matches!(acked.rtt, Some((_, true)));
         let delay = Duration::from_micros(delay_us);
-        path.on_acked(now, &acked, if owed { delay.min(ACK_DELAY_MAX) } else { delay }, in_flight);
+        path.on_acked(now, &acked, if owed { delay.min(path.rtt.ack_delay_max()) } else { delay }, in_flight);
         self.detect_loss(now, context);
         for class in &Class::ALL[self.classes()] {
             if self.send[class.index()].take_writable() {

@@ -55,6 +55,25 @@ fn a_batch_takes_what_fits_a_datagram_until_it_leaves() {
 }
 
 #[test]
+fn a_client_acknowledges_with_its_next_request_if_both_ends_allow_it() {
+    let (new, old) = (Limits::default(), Limits { features: Features::BATCHES, ..Limits::default() });
+    for (daemon, client, is_lazy) in [(new, new, true), (new, old, false), (old, new, false)] {
+        let mut sim = pair(1, daemon, client);
+        let (acks, probes) = (sim.stats(1).ack_only_out, sim.stats(0).probe_timeouts);
+        for id in 0..50 {
+            for (from, wait) in [(1, 2), (0, 20)] {
+                say(&mut sim, from, id, 10).unwrap();
+                sim.run(Duration::from_millis(wait));
+                fetch(&mut sim, 1 - from);
+            }
+        }
+        sim.run(SECOND);
+        assert_eq!(sim.stats(1).ack_only_out - acks, if is_lazy { 1 } else { 50 });
+        assert_eq!(sim.stats(0).probe_timeouts, probes, "the daemon waits long enough");
+    }
+}
+
+#[test]
 fn there_are_no_batches_unless_both_ends_know_them() {
     let (new, old) = (Limits::default(), Limits { features: Features::NONE, ..Limits::default() });
     for (daemon, client, messages) in [(new, new, 1), (new, old, 3), (old, new, 3)] {
