@@ -126,7 +126,7 @@ pub struct Broadcast {
     /// Adoptions in a row whose source fell silent, up to a bound. Each makes the next one more patient: over a slow path a large entry
     /// takes longer than an election timeout, and would be asked for again and again.
     stalled: u32,
-    counters: Counters,
+    counters: Box<Counters>,
 }
 
 /// What a replica does, with the state that goes with it.
@@ -170,7 +170,7 @@ impl Broadcast {
             backlog: Duration::ZERO,
             crowded_at: None,
             stalled: 0,
-            counters: Counters::default(),
+            counters: Box::default(),
         }
     }
 

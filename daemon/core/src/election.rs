@@ -257,7 +257,7 @@ pub enum Output {
 #[derive(Debug)]
 pub struct Election {
     config: Config,
-    rng: Rng,
+    rng: Box<Rng>,
     peers: Peers,
     reads: Reads,
     lease: Lease,
@@ -336,7 +336,7 @@ impl Election {
             highest: claim,
             rise: 1,
             base: rng.u64() & NONCE_MASK,
-            rng,
+            rng: Box::new(rng),
             asked: 0,
             round: 0,
             fresh: 1,

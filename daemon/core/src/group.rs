@@ -73,7 +73,7 @@ use watchers::Watchers;
 /// Bytes of decided log that the target of a leader transfer may lack. The group serves nothing while it fetches them.
 const TRANSFER_LAG_MAX: u64 = 8 << 20;
 
-/// A replica of one group.
+/// A replica of one group. It is prefetched whole, so large fields that requests do not use are boxed.
 #[derive(Debug)]
 pub struct Group {
     id: GroupId,
@@ -90,8 +90,8 @@ pub struct Group {
     /// How many replicas must answer for writes, by the settings.
     writers: u32,
     /// What elections of all views have in common.
-    elects: election::Config,
-    rng: Rng,
+    elects: Box<election::Config>,
+    rng: Box<Rng>,
     machine: Machine,
     shape: Shape,
     proposals: Proposals,
@@ -190,8 +190,8 @@ impl Group {
             reconfiguration: Reconfiguration::default(),
             halves: VecDeque::new(),
             writers: 1,
-            elects,
-            rng,
+            elects: Box::new(elects),
+            rng: Box::new(rng),
             machine: shape.machine(),
             shape,
             proposals: Proposals::new(now, config.session_ttl),

@@ -33,7 +33,13 @@ pub(super) struct Rtt {
 impl Default for Rtt {
     fn default() -> Self {
         let initial = nanos(INITIAL_RTT);
-        Self { latest: initial, min: u64::MAX, smoothed: initial, variation: initial / 2, ack_hold: nanos(ACK_HOLD) }
+        Self {
+            latest: initial,
+            min: u64::MAX,
+            smoothed: initial,
+            variation: initial / 2,
+            ack_hold: nanos(ACK_HOLD),
+        }
     }
 }
 

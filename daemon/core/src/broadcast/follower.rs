@@ -232,9 +232,9 @@ impl Broadcast {
             self.truncate(first.max(self.decided));
         }
         let len = self.log.len();
-        self.counters.overlapped += u64::from(first < len && !entries.is_empty());
         self.assert_chain(first, chain);
         if first < len {
+            self.counters.overlapped += u64::from(!entries.is_empty());
             let (known, mut running) = ((len - first).min(entries.len() as u64), chain);
             for (count, entry) in (1..=known).zip(entries.iter()) {
                 running = digest::chain(running, &entry);

@@ -31,8 +31,8 @@ const FREED_AT_ONCE: usize = 2_000;
 #[derive(Debug, Default)]
 pub(super) struct Transfer {
     giving: Giving,
-    fetch: Option<Fetch>,
-    ready: Option<(SnapshotId, Machine)>,
+    fetch: Option<Box<Fetch>>,
+    ready: Option<(SnapshotId, Box<Machine>)>,
     /// States that were replaced or given up.
     remains: Vec<Remains>,
 }
@@ -68,16 +68,16 @@ impl Transfer {
         }
         self.drop_fetch();
         if let Some((_, machine)) = self.ready.take() {
-            self.bury(machine);
+            self.bury(*machine);
         }
         let mut fetch = Fetch::new(now, shape, source, others, snapshot);
         fetch.ask(now, sink);
-        self.fetch = Some(fetch);
+        self.fetch = Some(Box::new(fetch));
         false
     }
 
     fn drop_fetch(&mut self) {
-        self.remains.extend(self.fetch.take().and_then(Fetch::into_remains));
+        self.remains.extend(self.fetch.take().and_then(|fetch| fetch.into_remains()));
     }
 
     /// Frees a state little by little.
@@ -89,7 +89,7 @@ impl Transfer {
     pub(super) fn into_remains(mut self) -> Vec<Remains> {
         self.drop_fetch();
         if let Some((_, machine)) = self.ready.take() {
-            self.bury(machine);
+            self.bury(*machine);
         }
         self.remains
     }
@@ -166,7 +166,7 @@ impl Transfer {
 
     /// Whether there is something to take in or to free.
     pub(super) fn has_work(&self) -> bool {
-        !self.remains.is_empty() || self.fetch.as_ref().is_some_and(Fetch::has_arrived)
+        !self.remains.is_empty() || self.fetch.as_deref().is_some_and(Fetch::has_arrived)
     }
 
     /// Takes the next piece into the state that is being collected, or frees some of an old one.
@@ -177,7 +177,7 @@ impl Transfer {
         match fetch.take_in() {
             Progress::Under => fetch.ask(now, sink),
             Progress::Whole => {
-                let machine = self.fetch.take().and_then(Fetch::finish);
+                let machine = self.fetch.take().and_then(|fetch| fetch.finish().map(Box::new));
                 if let Some(machine) = machine {
                     self.ready = Some((snapshot, machine));
                     broadcast.snapshot_fetched(now, snapshot);
@@ -202,7 +202,7 @@ impl Transfer {
             _ => panic!("snapshot at {} is installed but was not fetched", snapshot.index),
         };
         self.giving.forget();
-        self.bury(std::mem::replace(old, new));
+        self.bury(std::mem::replace(old, *new));
     }
 
     /// Asks again, or gives silent replicas up; lets a state go that was frozen for others and that nobody asks for.
@@ -226,7 +226,7 @@ impl Transfer {
 
     /// When `handle_timeout` is due.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let fetch = self.fetch.as_ref().map(Fetch::poll_timeout);
+        let fetch = self.fetch.as_deref().map(Fetch::poll_timeout);
         self.giving.poll_timeout().into_iter().chain(fetch).min()
     }
 }
