@@ -81,10 +81,12 @@ pub(super) struct Path {
     pub(super) candidate: Option<Candidate>,
     /// Say again that credit is missing.
     pub(super) blocked_at: Option<Instant>,
-    pub(super) blocked_for: u32,
+    pub(super) blocked_for: u8,
     pub(super) blocked_due: bool,
     /// Whether a frame without a meaning was sent.
     pub(super) greased: bool,
+    /// Whether a client with lazy ACKs has sent its first, which is not delayed.
+    pub(super) has_acked: bool,
     /// Fair-loss messages that may go in spite of a full window, and since when they are counted.
     exempt: u64,
     exempt_since: Instant,
@@ -118,6 +120,7 @@ impl Path {
             blocked_for: 0,
             blocked_due: false,
             greased: false,
+            has_acked: false,
             exempt: EXEMPT_PER_SECOND,
             exempt_since: now,
         }

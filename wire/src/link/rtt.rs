@@ -56,9 +56,13 @@ impl Rtt {
             return;
         }
         self.min = self.min.min(latest);
-        // The delay is taken off only as far as the sample stays plausible (RFC 9002, section 5.3).
-        let adjusted =
-            latest.checked_sub(ack_delay).filter(|adjusted| *adjusted >= self.min).unwrap_or(latest);
+        // The delay is taken off only if the sample stays plausible (RFC 9002, section 5.3). A lazy ACK's delay dwarfs a local
+        // round trip, and is always taken off.
+        let adjusted = match latest.saturating_sub(ack_delay) {
+            adjusted if adjusted >= self.min => adjusted,
+            _ if self.ack_hold > nanos(ACK_HOLD) => self.min,
+            _ => latest,
+        };
         let deviation = self.smoothed.abs_diff(adjusted);
         self.variation = self.variation * 3 / 4 + deviation / 4;
         self.smoothed = self.smoothed * 7 / 8 + adjusted / 8;

@@ -285,6 +285,10 @@ impl Link {
                 path.rtt.set_ack_hold(path.client_ack_hold());
             } else if self.of_client {
                 hold = path.client_ack_hold();
+                // The daemon's first RTT sample is not corrected for the delay.
+                if hold > ACK_HOLD && !core::mem::replace(&mut path.has_acked, true) {
+                    hold = Duration::ZERO;
+                }
             }
             let hold = if opened.immediate_ack { Duration::ZERO } else { hold };
             path.received.elicit(now, hold, opened.frames.len());
@@ -420,7 +424,7 @@ impl Link {
         {
             let pause = path.rtt.probe_timeout() * (1 << path.blocked_for.min(8));
             path.blocked_at = Some(now + pause.min(BLOCKED_MAX.max(path.rtt.probe_timeout())));
-            path.blocked_for += 1;
+            path.blocked_for = path.blocked_for.saturating_add(1);
             path.blocked_due = true;
         }
         if self.tidy_at.is_some_and(|at| at <= now) {

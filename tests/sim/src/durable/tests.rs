@@ -130,7 +130,8 @@ fn full_disks_refuse_writes_until_there_is_space() {
     let refused =
         |sim: &Cluster| sim.record.history.ops.iter().filter(|op| op.status == Status::Failed).count();
     sim.await_state("writes are refused", |sim| refused(sim) > 100).unwrap();
-    assert!(sim.daemons().any(|at| gauge(&sim, at, "disk_low") == 1));
+    // Free space changes with every checkpoint.
+    sim.await_state("a disk is low", |sim| sim.daemons().any(|at| gauge(sim, at, "disk_low") == 1)).unwrap();
     sim.black_out();
     sim.await_state("the cluster serves", Cluster::serves).unwrap();
     sim.await_write().unwrap();

@@ -70,6 +70,12 @@ fn a_client_acknowledges_with_its_next_request_if_both_ends_allow_it() {
         sim.run(SECOND);
         assert_eq!(sim.stats(1).ack_only_out - acks, if is_lazy { 1 } else { 50 });
         assert_eq!(sim.stats(0).probe_timeouts, probes, "the daemon waits long enough");
+        let [daemon, client] =
+            [0, 1].map(|at| sim.hosts[at].endpoint.remote(sim.link(at, 1 - at).unwrap()).unwrap().srtt);
+        assert!(
+            !is_lazy || daemon < client + Duration::from_millis(1),
+            "the delay is no round trip: {daemon:?}"
+        );
     }
 }
 
