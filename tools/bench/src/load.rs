@@ -128,10 +128,10 @@ impl Member {
         Ok(now())
     }
 
-    /// Notes the operations that have ended, and begins another in the place of each.
+    /// Notes the operations that have ended, and begins another in the place of each if there is a source.
     fn go_on(
         &mut self,
-        source: &mut Source<'_>,
+        mut source: Option<&mut Source<'_>>,
         measured: &mut Measured,
         now: Instant,
     ) -> Result<(), String> {
@@ -145,7 +145,7 @@ impl Member {
                 Ok(_) => measured.record(now.saturating_since(sent)),
                 Err(_) => measured.failed += 1,
             }
-            self.submit(source, slot, now)?;
+            source.iter_mut().try_for_each(|source| self.submit(source, slot, now))?;
         }
         while let Some(completion) = self.client.poll_data_completion() {
             let Some((_, sent, slot)) = self.take_sent(completion.op) else { continue };
@@ -155,7 +155,7 @@ impl Member {
                 }
                 _ => measured.failed += 1,
             }
-            self.submit(source, slot, now)?;
+            source.iter_mut().try_for_each(|source| self.submit(source, slot, now))?;
         }
         Ok(())
     }
@@ -355,23 +355,14 @@ impl Fleet {
     /// Waits until nothing is in flight, so that the cluster is idle while another system is measured. Returns how many of
     /// the remaining operations failed.
     fn settle(&mut self, over: &AtomicBool, now: &dyn Fn() -> Instant) -> Result<u64, String> {
-        let (mut failed, mut busy_at) = (0, now());
+        let (mut rest, mut busy_at) = (Measured::new(""), now());
         while now().saturating_since(busy_at) < LAST_ACKS && !over.load(Ordering::Relaxed) {
-            self.turn(now, |Member { client, sent, .. }, _| {
-                failed += std::iter::from_fn(|| client.poll_completion())
-                    .filter(|end| end.outcome.is_err())
-                    .count();
-                failed += std::iter::from_fn(|| client.poll_data_completion())
-                    .filter(|end| end.outcome.is_err())
-                    .count();
-                sent.clear();
-                Ok(())
-            })?;
+            self.turn(now, |member, at| member.go_on(None, &mut rest, at))?;
             if self.members.iter().any(|member| member.client.outstanding() + member.client.closing() > 0) {
                 busy_at = now();
             }
         }
-        Ok(failed as u64)
+        Ok(rest.failed)
     }
 
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
@@ -395,7 +386,7 @@ impl Fleet {
             && measured.done < load.operations
             && !over.load(Ordering::Relaxed)
         {
-            self.turn(now, |member, at| member.go_on(&mut source, &mut measured, at))?;
+            self.turn(now, |member, at| member.go_on(Some(&mut source), &mut measured, at))?;
             observe(&mut measured);
             if live && shown.elapsed() >= LIVE {
                 shown = Wall::now();
