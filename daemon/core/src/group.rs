@@ -124,6 +124,12 @@ pub struct Group {
 }
 
 impl Group {
+    /// Bytes of a replica without its log and data, boxed fields included.
+    pub(crate) const FIXED_BYTES: usize = size_of::<Self>()
+        + 2 * size_of::<Rng>()
+        + size_of::<election::Config>()
+        + size_of::<broadcast::Counters>();
+
     /// Group 0 of a cluster that `list` founds: of those founders that [`directory_replicas`] picks.
     pub fn directory(config: &Config, me: NodeId, list: &FoundingList, now: Instant, rng: Rng) -> Self {
         let start = first_view(GroupId::DIRECTORY, directory_replicas(list), None);

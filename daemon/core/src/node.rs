@@ -198,6 +198,11 @@ impl Node {
         self.drain_worker(now);
     }
 
+    /// Whether [`Self::poll_disk`] would start a new write to the log. A driver may put that off, so that more entries share it.
+    pub fn has_log_write(&self) -> bool {
+        self.worker.journal().is_some_and(Journal::can_seal)
+    }
+
     /// Whether nothing waits to be written to the log. Stopping is safe either way.
     pub fn is_flushed(&self) -> bool {
         self.worker.journal().is_none_or(Journal::is_flushed)

@@ -266,7 +266,7 @@ impl Source<'_> {
             gauge(
                 "groups_bytes",
                 "Fixed overhead of replicas.",
-                (groups().count() * size_of::<Group>()) as u64,
+                (groups().count() * Group::FIXED_BYTES) as u64,
             ),
             gauge(
                 "links_bytes",

@@ -357,6 +357,11 @@ impl Journal {
         self.recorder.bytes() == 0 && self.wal.is_idle()
     }
 
+    /// Whether the next job starts a transaction, which later changes could still join.
+    pub(crate) const fn can_seal(&self) -> bool {
+        self.wal.is_idle() && self.recorder.bytes() > 0 && !self.is_closed
+    }
+
     /// Whether new entries must wait.
     pub(crate) const fn is_backlogged(&self) -> bool {
         self.queued_bytes() >= self.limits.queue || self.space.is_log_full()
@@ -415,7 +420,7 @@ impl Journal {
     }
 
     fn poll_log(&mut self, now: Instant) -> Option<Work> {
-        if self.wal.is_idle() && self.recorder.bytes() > 0 && !self.is_closed {
+        if self.can_seal() {
             let (transaction, effects) = self.recorder.seal(self.checkpointer.pin());
             self.stats.wal_written_bytes += transaction.len() as u64;
             self.syncing = effects;

@@ -30,7 +30,7 @@ impl EventLoop {
         }
         let Parts { node, clock, .. } = &mut self.parts;
         if may_wait
-            && (self.log_writes.is_gathering() || !node.is_flushed())
+            && (self.log_writes.is_gathering() || node.has_log_write())
             && self.log_writes.must_gather(clock.now(), self.inflow.arrivals.received)
         {
             return Vec::new();
@@ -42,9 +42,13 @@ impl EventLoop {
     pub(super) fn gather(&mut self) -> Result<(), Failure> {
         let before = self.parts.clock.now();
         std::thread::yield_now();
-        let yielded = self.parts.clock.now().saturating_since(before);
+        let now = self.parts.clock.now();
         self.look(Some(Duration::ZERO))?;
-        self.log_writes.handle_poll(yielded, !self.events.is_empty() || self.inflow.is_waiting());
+        self.log_writes.handle_poll(
+            now,
+            now.saturating_since(before),
+            !self.events.is_empty() || self.inflow.is_waiting(),
+        );
         Ok(())
     }
 

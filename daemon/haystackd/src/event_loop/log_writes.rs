@@ -11,7 +11,7 @@ const QUIET_DATAGRAMS_MAX: f32 = 4.0;
 const GAIN: f32 = 0.125;
 /// After a longer pause, the datagrams since the last write are heartbeats and reads.
 const PAUSE_MAX: Duration = Duration::from_millis(5);
-/// The longest that a busy loop delays a write to let more entries join it.
+/// A busy loop delays a write to let more entries join it, and checks this limit after every yield.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// Polls in a row without input that end the delay: a few microseconds, unless another process wants the core.
 const EMPTY_POLLS_MAX: u32 = 4;
@@ -19,6 +19,10 @@ const EMPTY_POLLS_MAX: u32 = 4;
 const YIELD_ALONE: Duration = Duration::from_micros(20);
 /// The core counts as shared for this many writes after that.
 const SHARED_WRITES: u32 = 4;
+/// If yields take longer than this on average, a process that does not sleep gets whole time slices from them.
+const YIELD_MAX: Duration = Duration::from_millis(1);
+/// How long the loop then does not yield.
+const YIELD_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest that input waits for a [`Placement::Blocking`] write.
 pub(super) const BLOCKING_MAX: Duration = Duration::from_millis(2);
 
@@ -56,6 +60,9 @@ pub(super) struct LogWrites {
     duration: Duration,
     /// Counts down from [`SHARED_WRITES`].
     shared: u32,
+    /// A moving average of the yields that let another thread run.
+    yielded: Duration,
+    no_yield_until: Instant,
 }
 
 impl LogWrites {
@@ -65,7 +72,7 @@ impl LogWrites {
             State::Idle => {
                 if now.saturating_since(self.ended) > PAUSE_MAX {
                     (self.datagrams, self.began.0) = (0.0, received);
-                } else if self.is_busy() {
+                } else if self.is_busy() && now >= self.no_yield_until {
                     self.state = State::Gathering { until: now + GATHER_MAX, empty_polls: 0 };
                 }
             }
@@ -83,9 +90,12 @@ impl LogWrites {
     }
 
     /// A gathering loop has yielded for this long, and then polled.
-    pub(super) fn handle_poll(&mut self, yielded: Duration, has_input: bool) {
+    pub(super) fn handle_poll(&mut self, now: Instant, yielded: Duration, has_input: bool) {
         if yielded > YIELD_ALONE {
-            self.shared = SHARED_WRITES;
+            (self.shared, self.yielded) = (SHARED_WRITES, average(self.yielded, yielded));
+        }
+        if self.yielded > YIELD_MAX {
+            (self.no_yield_until, self.yielded) = (now + YIELD_BACKOFF, YIELD_MAX / 2);
         }
         if let State::Gathering { empty_polls, .. } = &mut self.state {
             *empty_polls = if has_input { 0 } else { *empty_polls + 1 };
@@ -106,13 +116,18 @@ impl LogWrites {
     }
 
     pub(super) fn finish(&mut self, now: Instant) {
-        self.duration = (self.duration * 7 + now.saturating_since(self.began.1).min(BLOCKING_MAX)) / 8;
+        self.duration = average(self.duration, now.saturating_since(self.began.1));
         (self.state, self.ended) = (State::Idle, now);
     }
 
     fn is_busy(&self) -> bool {
         self.datagrams > QUIET_DATAGRAMS_MAX
     }
+}
+
+/// Adds a sample to a moving average. A single stall moves it only a little.
+fn average(average: Duration, sample: Duration) -> Duration {
+    (average * 7 + sample.min(BLOCKING_MAX)) / 8
 }
 
 #[cfg(test)]
@@ -135,13 +150,18 @@ mod tests {
             self.received += datagrams;
             while self.writes.must_gather(self.now, self.received) {
                 self.now += poll.0;
-                self.writes.handle_poll(poll.0, poll.1);
+                self.writes.handle_poll(self.now, poll.0, poll.1);
             }
             let result = (self.writes.begin(self.now, self.received), self.now - pending);
             assert!(!self.writes.must_gather(self.now, self.received + 100), "one write runs at a time");
             self.now += sync;
             self.writes.finish(self.now);
             result
+        }
+
+        /// The last of many writes under load.
+        fn settle(&mut self, poll: (Duration, bool), sync: Duration) -> (Placement, Duration) {
+            (0..20).map(|_| self.write(20, poll, sync)).last().unwrap()
         }
     }
 
@@ -150,27 +170,41 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_write_is_never_delayed() {
+    fn a_single_client_is_never_delayed() {
         let mut it = Loop::default();
-        assert_eq!(it.write(3, (micros(100), true), FAST), (Placement::Interruptible, Duration::ZERO));
-        it.now += Duration::from_secs(1);
-        assert_eq!(it.write(50, (micros(100), true), FAST), (Placement::Interruptible, Duration::ZERO));
+        for (datagrams, pause) in [(3, Duration::ZERO), (50, Duration::from_secs(1))] {
+            for _ in 0..100 {
+                it.now += pause;
+                assert_eq!(
+                    it.write(datagrams, (micros(100), true), FAST),
+                    (Placement::Interruptible, Duration::ZERO)
+                );
+            }
+        }
     }
 
     #[test]
     fn gathering_ends_when_input_pauses_or_at_the_limit() {
         let mut it = Loop::default();
-        assert_eq!(it.write(20, (micros(1), false), FAST), (Placement::Background, micros(4)));
-        assert_eq!(it.write(20, (micros(1), true), FAST), (Placement::Background, GATHER_MAX));
+        assert_eq!(it.settle((micros(1), false), FAST), (Placement::Background, micros(4)));
+        assert_eq!(it.settle((micros(1), true), FAST), (Placement::Background, GATHER_MAX));
+    }
+
+    #[test]
+    fn the_loop_stops_yielding_to_a_process_that_takes_whole_time_slices() {
+        let mut it = Loop::default();
+        assert_eq!(it.settle((micros(3000), true), FAST), (Placement::Background, Duration::ZERO));
+        it.now += YIELD_BACKOFF;
+        assert_eq!(it.settle((micros(100), false), FAST), (Placement::Blocking, micros(400)));
     }
 
     #[test]
     fn a_write_blocks_the_loop_only_on_a_shared_core_with_a_fast_disk() {
         let mut it = Loop::default();
-        let mut settle = |yielded, sync| (0..20).map(|_| it.write(20, (yielded, false), sync).0).last();
-        assert_eq!(settle(micros(100), FAST), Some(Placement::Blocking));
-        assert_eq!(settle(micros(100), Duration::from_millis(4)), Some(Placement::Background));
-        assert_eq!(settle(micros(100), FAST), Some(Placement::Blocking));
-        assert_eq!(settle(micros(1), FAST), Some(Placement::Background));
+        let mut settle = |yielded, sync| it.settle((yielded, false), sync).0;
+        assert_eq!(settle(micros(100), FAST), Placement::Blocking);
+        assert_eq!(settle(micros(100), Duration::from_millis(4)), Placement::Background);
+        assert_eq!(settle(micros(100), FAST), Placement::Blocking);
+        assert_eq!(settle(micros(1), FAST), Placement::Background);
     }
 }

@@ -31,6 +31,10 @@ impl Reclaimer {
         }
     }
 
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.timers.remove(group);
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.timers.next().map(|at| at.max(self.last_step + STEP))
     }

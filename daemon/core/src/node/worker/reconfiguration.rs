@@ -203,7 +203,8 @@ impl Worker {
         }
         self.snapshots.discard(now, old.into_remains());
         info!(self.log, "replica removed"; "group" => id.0);
-        self.timers.set(id, None);
+        self.timers.remove(id);
+        self.reclaimer.forget(id);
         self.dirty.remove(&id);
         self.limiter.invalidate();
         if let Some(next) = next.as_ref().filter(|next| is_vacated || !self.is_stale(next)) {

@@ -32,6 +32,11 @@ impl GroupTimers {
         self.by_time.extend(at.map(|at| (at, group)));
     }
 
+    pub(super) fn remove(&mut self, group: GroupId) {
+        self.set(group, None);
+        self.by_group.remove(&group);
+    }
+
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<GroupId> {
         let (_, group) = *self.by_time.first().filter(|(at, _)| *at <= now)?;
         self.set(group, None);
