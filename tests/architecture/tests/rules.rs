@@ -177,9 +177,8 @@ fn property_tests_are_seeded() {
         for path in sources(&root().join(dir)) {
             let text = fs::read_to_string(&path).unwrap();
             let mut blocks = text.split("\nproptest! {\n").skip(1);
-            if blocks.any(|block| {
-                !block.starts_with("    #![proptest_config(") || !text.contains("RngSeed::Fixed")
-            }) {
+            let has_default = blocks.any(|block| !block.starts_with("    #![proptest_config("));
+            if has_default || text.contains("ProptestConfig") && !text.contains("RngSeed::Fixed") {
                 breaches.push(format!("{}: set `rng_seed` in the block's proptest_config", path.display()));
             }
         }
