@@ -161,7 +161,8 @@ pub(super) fn check(watches: &[Watch], canons: &Canons, is_settled: bool) -> Che
     for watch in watches {
         let what = format!("the watch of {:?} on host {}", watch.pattern, watch.host);
         let Some(established) = watch.established else {
-            ensure!(!is_settled, Live, "{what} is never established");
+            // One partition may overrun its history before another has answered. The watch that follows is checked instead.
+            ensure!(!is_settled || watch.is_lost, Live, "{what} is never established");
             continue;
         };
         let matching = pasts.keys().filter(|key| watch.pattern.matches(key));
