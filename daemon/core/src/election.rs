@@ -311,7 +311,7 @@ pub struct Election {
     leading: Option<Ballot>,
     /// What was last told by `Output::Trust`.
     trusted: Option<Ballot>,
-    /// What [`Self::look`] depends on, if that was the last input. A busy group repeats it after every message.
+    /// The inputs of the last [`Self::look`], until any other call. A busy group repeats them after every message.
     looked: Option<(Ballot, Option<Ballot>, bool, bool)>,
 }
 

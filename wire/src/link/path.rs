@@ -85,7 +85,7 @@ pub(super) struct Path {
     pub(super) blocked_due: bool,
     /// Whether a frame without a meaning was sent.
     pub(super) greased: bool,
-    /// Whether a client with lazy ACKs has sent its first, which is not delayed.
+    /// Whether a client with lazy ACKs has sent its first ACK, which is not delayed.
     pub(super) has_acked: bool,
     /// Fair-loss messages that may go in spite of a full window, and since when they are counted.
     exempt: u64,

@@ -24,11 +24,11 @@ impl Election {
 
     /// Ends the rest if something is wrong with this replica itself: to be called whenever that may be so.
     pub fn look(&mut self, now: Instant, state: &State) {
-        let view = (state.promised, state.leading, state.progressing, state.may_lead);
-        if self.looked != Some(view) {
+        let inputs = (state.promised, state.leading, state.progressing, state.may_lead);
+        if self.looked != Some(inputs) {
             self.note(now, state);
             self.tell_trust(state);
-            self.looked = Some(view);
+            self.looked = Some(inputs);
         }
     }
 

@@ -18,7 +18,7 @@ impl Dirty {
         }
     }
 
-    /// Marks a group that is about to get an input. Its first in a loop iteration usually finds it in no cache.
+    /// Marks a group that is about to get an input, and prefetches it once per loop iteration.
     pub(super) fn visit(&mut self, id: GroupId, group: &Group) {
         if let Err(at) = self.ids.binary_search_by(|other| id.cmp(other)) {
             group.prefetch();
