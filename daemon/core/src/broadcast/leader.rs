@@ -17,6 +17,9 @@ use crate::mutation::mutated;
 /// (judgement: 4 Mbit/s).
 const SLOW_LINE: u64 = 500_000;
 
+/// A group is busy if one announcement covers this many entries.
+const BUSY_ENTRIES: u64 = 3;
+
 /// How long so many bytes are on their way over the slowest line.
 pub(super) fn flight(bytes: u64) -> Duration {
     Duration::from_micros(bytes * 1_000_000 / SLOW_LINE)
@@ -43,6 +46,17 @@ pub(super) struct Leader {
     pub(super) flushed: LogIndex,
     /// When followers that need nothing else are told what is decided.
     pub(super) announce_at: Option<Instant>,
+    pub(super) announced: Announced,
+}
+
+/// The decided index that the leader's messages carry.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Announced {
+    pub(super) decided: LogIndex,
+    /// The weight of the log below it.
+    pub(super) weight: u64,
+    /// Whether it last advanced by several entries.
+    pub(super) is_busy: bool,
 }
 
 /// A follower, as its leader knows it.
@@ -145,6 +159,7 @@ impl Broadcast {
             peers,
             flushed: self.len(),
             announce_at: None,
+            announced: Announced::default(),
         });
         self.progress_at = now;
         for (peer, promise) in promises.into_iter().enumerate() {
@@ -250,8 +265,21 @@ impl Broadcast {
         }
     }
 
+    /// Lets further messages carry the current decided index.
+    pub(super) fn release_decided(&mut self) {
+        let Part::Leader(Leader { announced, .. }) = &mut self.part else { return };
+        if self.decided > announced.decided {
+            *announced = Announced {
+                decided: self.decided,
+                weight: self.log.weight_below(self.decided),
+                is_busy: self.decided - announced.decided >= BUSY_ENTRIES,
+            };
+        }
+    }
+
     /// Tells followers what is decided that would not hear of it soon.
     fn announce(&mut self, now: Instant) {
+        self.release_decided();
         let (decided, ends) = (self.decided, self.stopped());
         let Part::Leader(leader) = &mut self.part else { return };
         leader.announce_at = None;

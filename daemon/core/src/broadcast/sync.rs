@@ -6,8 +6,8 @@ use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::BroadcastMessage;
 
 use super::adopt::Promised;
-use super::leader::Leader;
-use super::types::Output;
+use super::leader::{Leader, Peer};
+use super::types::{Limits, Output};
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
@@ -231,6 +231,9 @@ impl Broadcast {
             self.advance_decided(now);
         }
         self.replan_overtaken(now);
+        if self.must_release_decided() {
+            self.release_decided();
+        }
         loop {
             let Part::Leader(leader) = &self.part else { return };
             let count = leader.peers.len();
@@ -238,7 +241,7 @@ impl Broadcast {
             else {
                 break;
             };
-            let message = self.message(outgoing);
+            let message = self.message(outgoing, leader.announced.decided);
             let mut to = Vec::with_capacity(count);
             for peer in lead..count {
                 if peer == lead || self.next_for(peer) == Some(outgoing) {
@@ -254,10 +257,24 @@ impl Broadcast {
         }
         let Part::Leader(leader) = &mut self.part else { return };
         if leader.peers.iter().any(|peer| peer.is_stale(self.decided)) {
-            leader.announce_at.get_or_insert(now + self.limits.announce);
+            let Limits { announce, announce_busy, .. } = self.limits;
+            leader
+                .announce_at
+                .get_or_insert(now + if leader.announced.is_busy { announce_busy } else { announce });
         } else {
             leader.announce_at = None;
         }
+    }
+
+    /// Whether a batch is full, or a follower is not simply being sent new entries.
+    fn must_release_decided(&self) -> bool {
+        let Part::Leader(leader) = &self.part else { return false };
+        let is_streaming = |peer: &Peer| match &peer.flow {
+            Flow::Open(stream) => !stream.poke && !stream.syncs(),
+            Flow::Unpromised | Flow::Waiting => true,
+        };
+        let held = self.log.weight_below(self.len()).saturating_sub(leader.announced.weight);
+        held >= self.limits.announce_batch || self.stopped() || !leader.peers.iter().all(is_streaming)
     }
 
     /// The wait for a decision begins when the first entry that is not decided goes out.
@@ -306,8 +323,8 @@ impl Broadcast {
         (last > first || stream.poke).then_some(Outgoing { plan, first, last })
     }
 
-    fn message(&self, Outgoing { plan, first, last }: Outgoing) -> BroadcastMessage {
-        let (ballot, decided) = (self.accepted_round, self.decided);
+    fn message(&self, Outgoing { plan, first, last }: Outgoing, decided: LogIndex) -> BroadcastMessage {
+        let ballot = self.accepted_round;
         let chain = self.log.chain(first).expect("a position within the log");
         let entries = self.log.slice(first, last);
         match plan {
@@ -325,7 +342,7 @@ impl Broadcast {
         stream.poke = false;
         stream.next = stream.next.max(outgoing.last);
         follower.sent = now;
-        follower.decided_sent = self.decided;
+        follower.decided_sent = leader.announced.decided;
         if stream.plan.is_some() || stream.next > stream.confirmed {
             follower.retry.arm(now);
         }

@@ -44,6 +44,11 @@ pub struct Limits {
     pub stall: Duration,
     /// How long followers may wait to hear that something was decided when nothing else goes to them.
     pub announce: Duration,
+    /// The same in a group whose last announcement covered several entries.
+    pub announce_busy: Duration,
+    /// Weight of new entries from which Accepts carry a new decided index. Followers then apply entries in batches, and
+    /// share the cache misses among them.
+    pub announce_batch: u64,
     /// How long a silent follower keeps a tail or a frozen snapshot alive.
     pub patience: Duration,
 }
@@ -63,6 +68,8 @@ impl Default for Limits {
             retry_max: Duration::from_secs(1),
             stall: Duration::from_millis(500),
             announce: Duration::from_millis(5),
+            announce_busy: Duration::from_millis(100),
+            announce_batch: 8 << 10,
             patience: Duration::from_secs(10),
         }
     }

@@ -21,6 +21,9 @@ use crate::mutation::mutated;
 use crate::store::FrozenId;
 use crate::{broadcast, election};
 
+/// Entries whose memory is requested together, before the first of them is applied.
+const PREFETCH_ENTRIES: u64 = 16;
+
 impl Group {
     /// Routes outputs between the parts until all are quiet.
     pub(super) fn pump(&mut self, now: Instant, sink: &mut Sink) {
@@ -156,7 +159,12 @@ impl Group {
 
     pub(super) fn apply(&mut self, now: Instant, upto: LogIndex, sink: &mut Sink) {
         let mut index = self.broadcast.applied();
+        let mut prefetched = index;
         while index < upto && !self.halted {
+            if index == prefetched && upto - index > 1 {
+                prefetched = upto.min(index + PREFETCH_ENTRIES);
+                self.prefetch_entries(index, prefetched);
+            }
             self.audit_at(index, sink);
             if self.transfer.giving().awaits(index) {
                 self.transfer.giving().come_by(now, index, &mut self.machine);
@@ -204,6 +212,14 @@ impl Group {
         self.transfer.giving().come_by(now, index, &mut self.machine);
         self.broadcast.share(self.transfer.giving().helps().map(|snapshot| snapshot.index));
         self.broadcast.applied_to(index);
+    }
+
+    fn prefetch_entries(&mut self, first: LogIndex, end: LogIndex) {
+        if let Machine::Data(store) = &mut self.machine {
+            store.prefetch(
+                (first.0..end.0).filter_map(|index| Some(self.broadcast.entry(LogIndex(index))?.body)),
+            );
+        }
     }
 
     /// Leaders append only commands that they can decode, so this one is from a newer release. Skipping it would diverge.

@@ -1,6 +1,7 @@
 //! What decided entries do. Nothing here may depend on anything but the entries.
 
 use bytes::Bytes;
+use haystack_wire::cache::prefetch;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::{
@@ -40,6 +41,17 @@ impl Store {
         };
         self.end_overrun();
         outcome
+    }
+
+    /// Starts loading what applying these commands will need, so that their cache misses overlap.
+    pub fn prefetch<'a>(&mut self, bodies: impl Iterator<Item = &'a [u8]>) {
+        if self.records.is_sequential() {
+            return;
+        }
+        for write in bodies.filter_map(BorrowedWrite::of) {
+            self.records.prefetch(write.change.key());
+            self.sessions.get(write.session).into_iter().for_each(prefetch);
+        }
     }
 
     /// Applies a stamped entry or a session command. Returns `None` if it cannot be decoded.

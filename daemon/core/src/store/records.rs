@@ -103,6 +103,11 @@ impl Records {
         }
     }
 
+    /// Whether writes come in key order, and find their leaves in the cache.
+    pub(super) const fn is_sequential(&self) -> bool {
+        self.tree.is_sequential()
+    }
+
     /// Starts loading the leaf of a key that is about to be written.
     pub(super) fn prefetch(&mut self, key: &[u8]) {
         self.tree.prefetch(key);

@@ -195,6 +195,10 @@ impl Tree {
         }
     }
 
+    pub(super) const fn is_sequential(&self) -> bool {
+        self.context.is_sequential
+    }
+
     /// Starts loading the leaf of `key`, unless writes come in order and keep their leaf in the cache.
     pub(super) fn prefetch(&mut self, key: &[u8]) {
         if !self.context.is_sequential {

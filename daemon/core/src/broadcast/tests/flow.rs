@@ -29,9 +29,23 @@ fn one_turn_is_one_accept_for_all_followers_and_covers_only_what_is_new() {
     let said = solo.propose(&[4]);
     assert_eq!(said, [(vec![1, 2], accept(MINE, &[1, 2, 3, 4], 3, 0))], "pipelined");
     assert!(solo.say().is_empty(), "an idle turn sends nothing");
-    solo.hear(1, accepted(MINE, 4));
-    let said = solo.propose(&[5]);
-    assert_eq!(said, [(vec![1, 2], accept(MINE, &[1, 2, 3, 4, 5], 4, 4))], "with what is decided");
+}
+
+#[test]
+fn accepts_carry_a_new_decided_index_once_per_batch() {
+    let limits = Limits { announce_batch: 3 * ENTRY_OVERHEAD + 100, ..Limits::default() };
+    let mut solo = Solo::leader(3, 1, limits);
+    let mut carried = Vec::new();
+    for len in 1..=9 {
+        let said = solo.propose(&[1]);
+        let [(_, Message::Accept { decided, .. })] = &said[..] else { panic!("{said:?}") };
+        carried.push(decided.0);
+        assert!([1, 2].into_iter().all(|follower| solo.hear(follower, accepted(MINE, len)).is_empty()));
+    }
+    assert_eq!(carried, [0, 0, 0, 0, 4, 4, 4, 4, 8]);
+    assert!(solo.wait(limits.announce).is_empty(), "the group is busy");
+    let said = solo.wait(limits.announce_busy);
+    assert_eq!(said, [(vec![1, 2], Message::Decided { ballot: MINE, decided: at(9) })]);
 }
 
 #[test]
@@ -131,7 +145,7 @@ fn a_lost_tail_is_found_by_a_probe_and_sent_once() {
     );
     let missing = Message::Accepted { ballot: MINE, len: at(1), missing: Some(at(1)), credit: u64::MAX };
     let said = solo.hear(1, missing.clone());
-    assert_eq!(said, [(vec![1], accept(MINE, &[1, 2, 3], 1, 1))]);
+    assert_eq!(said, [(vec![1], accept(MINE, &[1, 2, 3], 1, 0))]);
     assert_eq!(carried(&said[0].1), 2);
     assert!(solo.hear(1, missing).is_empty(), "the same word twice asks once");
 }
