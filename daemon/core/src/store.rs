@@ -77,6 +77,7 @@ mod locks;
 mod pending;
 mod read;
 mod records;
+mod removals;
 mod restore;
 mod sessions;
 mod split;
@@ -106,6 +107,7 @@ pub use subscriptions::ByPattern;
 use digest::Digest;
 use frozen::Frozen;
 use records::Records;
+use removals::Removals;
 use sessions::Sessions;
 use subscriptions::Subscriptions;
 use tables::Table;
@@ -216,6 +218,7 @@ pub struct Store {
     /// The sum of the bytes that the locks reserve for their updates.
     reserved: u64,
     subscriptions: Box<Subscriptions>,
+    removals: Removals,
     /// The entry and ordinal of the change that was recorded last. It matters only within one entry.
     last_change: (LogIndex, u16),
     /// Of the slots, the records and the tables.
@@ -245,6 +248,7 @@ impl Store {
             tables: Box::new(Table::ALL.map(|table| Records::new(group, shape).with_prefix(table.prefix()))),
             reserved: 0,
             subscriptions: Box::default(),
+            removals: Removals::default(),
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(group, first, last),
             frozen: None,

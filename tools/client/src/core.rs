@@ -30,6 +30,7 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId};
+use haystack_wire::keys::KeyRing;
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent, LinkId, LinkStats, Transmit};
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::{COMMAND_LIMIT, Write};
@@ -37,6 +38,7 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
+use haystack_wire::seal::SealError;
 use haystack_wire::time::nap;
 
 use crate::error::{Error, Usage};
@@ -310,6 +312,17 @@ impl Client {
         for addr in addresses {
             self.endpoint.disconnect(addr);
         }
+    }
+
+    /// Replaces the keys, as in a key rotation.
+    ///
+    /// # Errors
+    /// If that would switch encryption on or off. Nothing has changed then.
+    pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
+        self.endpoint.set_keys(now, keys.clone())?;
+        self.config.keys = keys;
+        self.handle_events(now);
+        Ok(())
     }
 
     /// The partition map, once a daemon has told it.

@@ -18,7 +18,7 @@ pub use transaction::{
 };
 
 /// Most conditions and operations of one transaction, both branches together.
-pub const OPERATIONS_MAX: usize = 1000;
+pub const OPERATIONS_MAX: usize = 10_000;
 /// Most bytes of an encoded [`Call::Execute`], and of its encoded [`Decision`]: 3.5 MiB, which holds a CAS of the longest values.
 pub const TRANSACTION_BYTES_MAX: usize = 3584 * 1024;
 /// Longest time to live: 10 years.
@@ -232,6 +232,28 @@ pub enum Query {
         /// How long the leader may hold the request.
         wait_ms: u32,
     },
+    /// Like [`Self::Read`], for a reader that compares two reads. Answered by [`Response::Observed`] or [`Response::TooLarge`].
+    Observe {
+        /// The keys.
+        keys: Vec<Wanted>,
+    },
+    /// Counts a partition's keys. Answered by [`Response::Count`].
+    Count {
+        /// The partition's slots. If it has others, it refuses with `WrongGroup`.
+        slots: SlotRange,
+    },
+}
+
+/// The state of a key, from which a reader can tell whether it was written since an earlier read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Observed {
+    /// It exists.
+    Present(Item),
+    /// It does not exist.
+    Absent {
+        /// It was not set at or after this position. The bound is not exact, since keys share it.
+        unset_from: LogIndex,
+    },
 }
 
 /// A key of a page.
@@ -321,4 +343,13 @@ pub enum Response {
     TooManyWatchers,
     /// Instead of a page: there are only expired keys up to this one. Ask again after it.
     Skipped(Bytes),
+    /// The state of the keys, in the order of the request.
+    Observed {
+        /// As in [`Self::Items`].
+        at: LogIndex,
+        /// What is stored.
+        keys: Vec<Observed>,
+    },
+    /// The number of keys. During a mass expiry it includes some that have expired.
+    Count(u64),
 }

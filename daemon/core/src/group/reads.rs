@@ -19,6 +19,8 @@ const READS_LIMIT: usize = 65_536;
 /// Bytes of keys and pages in the reads that may wait in one group (judgement: the links' window of one busy client). All of
 /// a round are answered at once.
 const READS_BYTES: usize = 8 << 20;
+/// What a count is charged: it is about as much work as a page of this size.
+const COUNT_BYTES: usize = 16 << 10;
 
 /// What is read.
 #[derive(Clone, Debug)]
@@ -27,6 +29,10 @@ pub(super) enum What {
     Get(Bytes),
     /// Several keys.
     Items(Vec<Wanted>),
+    /// The same, with evidence of removals.
+    Observe(Vec<Wanted>),
+    /// The number of keys.
+    Count(SlotRange),
     /// A page of keys.
     Page {
         /// The slots that the group is to serve, no more and no less.
@@ -44,7 +50,10 @@ impl What {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
-            Self::Items(keys) => keys.iter().map(|wanted| size_of::<Wanted>() + wanted.key.len()).sum(),
+            Self::Count(_) => COUNT_BYTES,
+            Self::Items(keys) | Self::Observe(keys) => {
+                keys.iter().map(|wanted| size_of::<Wanted>() + wanted.key.len()).sum()
+            }
             Self::Page { after, limit, list, .. } => {
                 let prefix = list.as_ref().map_or(0, |(prefix, _)| prefix.len());
                 prefix + after.as_ref().map_or(0, Bytes::len) + PAGE_LIMIT.min(*limit as usize)

@@ -126,6 +126,12 @@ impl Group {
             Ok(Query::Read { keys }) => {
                 return self.on_read(now, reply_to, id, reads::What::Items(keys), sink);
             }
+            Ok(Query::Observe { keys }) => {
+                return self.on_read(now, reply_to, id, reads::What::Observe(keys), sink);
+            }
+            Ok(Query::Count { slots }) => {
+                return self.on_read(now, reply_to, id, reads::What::Count(slots), sink);
+            }
             Ok(Query::List { slots, prefix, after, limit, values }) => {
                 let what = reads::What::Page { slots, after, limit, list: Some((prefix, values)) };
                 return self.on_read(now, reply_to, id, what, sink);

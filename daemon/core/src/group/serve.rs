@@ -31,6 +31,10 @@ fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
     store.obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))
 }
 
+fn bounded(response: Response) -> Outcome {
+    if response.encoded_len() > TRANSACTION_BYTES_MAX { Response::TooLarge } else { response }.into()
+}
+
 fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outcome, Unserved> {
     Ok(match what {
         What::Get(key) => {
@@ -44,8 +48,17 @@ fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outco
         What::Items(keys) => {
             keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
             let items = keys.iter().map(|wanted| store.item(&wanted.key, wanted.needs_value, time)).collect();
-            let response = Response::Items { at, items };
-            if response.encoded_len() > TRANSACTION_BYTES_MAX { Response::TooLarge } else { response }.into()
+            bounded(Response::Items { at, items })
+        }
+        What::Observe(keys) => {
+            keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
+            let keys =
+                keys.iter().map(|wanted| store.observe(&wanted.key, wanted.needs_value, time)).collect();
+            bounded(Response::Observed { at, keys })
+        }
+        What::Count(slots) => {
+            store.has_slots(*slots)?;
+            Response::Count(store.count(time)).into()
         }
         What::Page { slots, after, limit, list } => {
             if !mutated!(store.limits(), PageIgnoresSplit) {

@@ -76,7 +76,11 @@ impl Latencies {
             | Outcome::SessionExpired => &mut self.writes,
             Outcome::Refused(_) => &mut self.refused,
             Outcome::Response(response) => match **response {
-                Response::Items { .. } | Response::Page { .. } | Response::Skipped(_) => &mut self.reads,
+                Response::Items { .. }
+                | Response::Observed { .. }
+                | Response::Count(_)
+                | Response::Page { .. }
+                | Response::Skipped(_) => &mut self.reads,
                 Response::Prepared(_) | Response::Finished { .. } | Response::Recovered { .. } => {
                     &mut self.writes
                 }

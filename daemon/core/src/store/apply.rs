@@ -135,6 +135,9 @@ impl Store {
             .records
             .update(key, &mut self.digest, |old, digest| change.decide(old, &write.change, digest));
         self.stats.writes += 1;
+        if let Effect::Deleted { previous: Some(previous) } = effect {
+            self.removals.note(key, previous.index);
+        }
         if let Some(outcome) = again {
             return outcome;
         }

@@ -10,6 +10,8 @@ use super::tables::{Table, leading_number};
 const FREE_MAX: usize = 1024;
 /// An entry frees no more keys once it has freed this many bytes of them, so that its changes fit in one reply to a watcher.
 const FREE_KEY_BYTES: usize = 64 * 1024;
+/// Bounds the work of a count.
+const UNCOUNTED_MAX: usize = 4096;
 
 fn schedule_key(deadline: u64, key: &[u8]) -> Vec<u8> {
     [&deadline.to_be_bytes(), key].concat()
@@ -41,6 +43,12 @@ impl Store {
         let is_due = |deadline: &u64| *deadline <= time;
         let keys = self.key_deadlines().take_while(is_due);
         keys.chain(self.history_deadlines().take_while(is_due)).take(limit).count()
+    }
+
+    /// How many keys exist at `time`. Beyond [`UNCOUNTED_MAX`], expired keys count until they are freed.
+    pub fn count(&self, time: u64) -> u64 {
+        let expired = self.key_deadlines().take_while(|deadline| *deadline <= time).take(UNCOUNTED_MAX);
+        self.len() - expired.count() as u64
     }
 
     /// The deadlines of unlocked keys, in order.

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::message::client::{Pair, Versioned};
-use haystack_wire::message::data::{Item, Listed};
+use haystack_wire::message::data::{Item, Listed, Observed};
 
 use super::Store;
 use super::tables::Table;
@@ -65,6 +65,15 @@ impl Store {
         }
         let value = if needs_value { record.share() } else { Bytes::new() };
         Some(Item { value, version: record.version, ttl_ms: self.ttl_ms(deadline, time) })
+    }
+
+    /// Like [`Self::item`], and tells of an absent key since when it has been so.
+    pub fn observe(&self, key: &[u8], needs_value: bool, time: u64) -> Observed {
+        let absent = || {
+            let expired = self.records.get(key).map(|record| record.version.index + 1);
+            Observed::Absent { unset_from: self.removals.bound(key).max(expired.unwrap_or_default()) }
+        };
+        self.item(key, needs_value, time).map_or_else(absent, Observed::Present)
     }
 
     fn ttl_ms(&self, deadline: Option<u64>, time: u64) -> Option<u64> {

@@ -15,6 +15,7 @@ use thiserror::Error;
 use super::digest::{Digest, KeyHash};
 use super::frozen::{FORMAT, FORMAT_TABLES, FrozenId};
 use super::records::Records;
+use super::removals::Removals;
 use super::sessions::{Answer, Remembered, Session};
 use super::subscriptions::Subscriptions;
 use super::tables::{ROW_EXTRA_MAX, Table};
@@ -66,7 +67,7 @@ impl Restore {
     /// have given others away since.
     pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, id: FrozenId) -> Self {
         let mut store = Store::new(group, first, last, limits);
-        store.applied = id.index;
+        (store.applied, store.removals) = (id.index, Removals::starting_at(id.index));
         Self {
             id,
             store,

@@ -80,6 +80,7 @@ impl Store {
             tables,
             reserved: 0,
             subscriptions: Box::new(self.subscriptions.split(at)),
+            removals: self.removals.clone(),
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(new, at, self.last).with(moved),
             frozen: None,

@@ -78,6 +78,9 @@ impl Store {
         rows.update(key, &mut self.digest, |old, digest| match value {
             Some(value) => (change.put(old, value, digest), old.is_some()),
             None => {
+                if let (None, Some(old)) = (table, &old) {
+                    self.removals.note(key, old.version.index);
+                }
                 change.leave(old, digest);
                 (Change::Remove, old.is_some())
             }

@@ -63,7 +63,7 @@ fn the_example_transaction_runs_each_branch_and_a_refused_one_changes_nothing() 
     let delete = json!({ "op": "delete", "key": "alice" });
     for (then, status, phrase) in [
         (vec![delete.clone(), json!({ "op": "incr", "key": "transfer/7" })], 3, "not a decimal"),
-        (vec![delete.clone(); 1001], 3, "the maximum is 1000"),
+        (vec![delete.clone(); 10_001], 3, "the maximum is 10000"),
         (vec![delete, json!({ "op": "get", "kye": "bob" })], 2, "unknown field `kye`"),
     ] {
         let (_, said) = run(cluster, "txn", json!({ "then": then }).to_string(), status);

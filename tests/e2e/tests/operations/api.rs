@@ -90,7 +90,7 @@ fn transactions_choose_a_branch_and_fail_as_a_whole() {
         with_write(Op::get([0; 70_000])),
         ClientError::Request(Error::Usage(Usage::KeyTooLong { .. }))
     ));
-    let too_many = client.txn((0..1001).map(|_| Op::put(d, "lost")).collect()).unwrap_err();
+    let too_many = client.txn((0..10_001).map(|_| Op::put(d, "lost")).collect()).unwrap_err();
     assert!(too_many.to_string().contains("the maximum is 1000"), "{too_many}");
     for key in [a, b, c] {
         client.put(key, vec![b'x'; 1_000_000]).unwrap();

@@ -33,12 +33,13 @@ fn expiry(dice: &mut Dice) -> Expiry {
 fn ops(io: &mut Io, most: u64) -> Vec<Op> {
     let count = io.dice.range(0, most);
     let draw = |_| {
-        let action = match io.dice.below(8) {
+        let action = match io.dice.below(9) {
             0 => Action::Get,
             1 => Action::Inspect,
             2 => Action::Delete,
             3 => Action::Increment(io.dice.range(0, 6).cast_signed() - 2),
             4 => Action::Expire(expiry(&mut io.dice)),
+            5 => Action::Touch(expiry(&mut io.dice)),
             _ => Action::Put { value: value(io), expiry: expiry(&mut io.dice) },
         };
         op(&key(&mut io.dice), action)

@@ -58,8 +58,12 @@ impl Data {
         let slots = match self {
             Self::Transaction(coordinator) => Some(coordinator.local),
             Self::Resolve(ticket) => span([slot_of(&ticket.key)].into_iter()),
-            Self::Query(Query::Read { keys }) => span(keys.iter().map(|wanted| slot_of(&wanted.key))),
-            Self::Query(Query::List { slots, .. } | Query::Watch { slots, .. }) => Some(*slots),
+            Self::Query(Query::Read { keys } | Query::Observe { keys }) => {
+                span(keys.iter().map(|wanted| slot_of(&wanted.key)))
+            }
+            Self::Query(Query::List { slots, .. } | Query::Watch { slots, .. } | Query::Count { slots }) => {
+                Some(*slots)
+            }
             Self::Part(part) => Some(part.slots),
         };
         slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) })
@@ -132,7 +136,8 @@ impl Request {
 
 fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
     let (keys, first, second) = match query {
-        Query::Read { keys } => (&keys[..], None, None),
+        Query::Read { keys } | Query::Observe { keys } => (&keys[..], None, None),
+        Query::Count { .. } => (&[][..], None, None),
         Query::List { prefix, after, .. } => (&[][..], Some(prefix), after.as_ref()),
         Query::Watch { pattern, .. } => (&[][..], Some(pattern.bytes()), None),
     };
@@ -143,7 +148,7 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
     match request {
         Request::Transaction(transaction) => data::check(transaction, limits),
         Request::Resolve(ticket) => Ok(data::check_key(&ticket.key, limits)?),
-        Request::Query(Query::Read { keys }) if keys.len() > OPERATIONS_MAX => {
+        Request::Query(Query::Read { keys } | Query::Observe { keys }) if keys.len() > OPERATIONS_MAX => {
             Err(Invalid::TooManyOperations { count: keys.len(), limit: OPERATIONS_MAX })
         }
         Request::Query(query) => Ok(keys_of(query).try_for_each(|key| data::check_key(key, limits))?),

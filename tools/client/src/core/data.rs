@@ -50,7 +50,7 @@ pub enum Request {
     /// previous version, a DELETE is `Then([Done])`, and a failed CAS is `Otherwise([Got])`.
     Resolve(Ticket),
     /// Queries one partition. Answered by [`Answer::Response`]. It fails with [`Usage::NoPartition`] if no partition has
-    /// exactly the slots of a `List` or `Watch`, or all keys of a `Read`.
+    /// exactly the slots of a `List`, `Count` or `Watch`, or all keys of a `Read` or `Observe`.
     Query(Query),
 }
 
@@ -155,7 +155,9 @@ pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> 
         if let Action::Put { value, .. } = &op.action {
             check_value(value)?;
         }
-        if let Action::Put { expiry: Expiry::After(ms), .. } | Action::Expire(Expiry::After(ms)) = op.action
+        if let Action::Put { expiry: Expiry::After(ms), .. }
+        | Action::Expire(Expiry::After(ms))
+        | Action::Touch(Expiry::After(ms)) = op.action
             && !(1..=TTL_MAX_MS).contains(&ms)
         {
             return Err(Invalid::Ttl { ms, min_ms: 1 });

@@ -76,8 +76,8 @@ fn growth(data::Op { key, action }: &data::Op) -> usize {
     match action {
         Action::Put { value, .. } => key.len() + value.len(),
         Action::Increment(_) => key.len() + NUMBER_BYTES,
-        Action::Expire(Expiry::After(_)) => key.len(),
-        Action::Get | Action::Inspect | Action::Delete | Action::Expire(_) => 0,
+        Action::Expire(Expiry::After(_)) | Action::Touch(Expiry::After(_)) => key.len(),
+        Action::Get | Action::Inspect | Action::Delete | Action::Expire(_) | Action::Touch(_) => 0,
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use event_listener::EventListener;
 use futures_core::Stream;
 use haystack_wire::ids::Version;
-use haystack_wire::message::data::{Listed, OPERATIONS_MAX};
+use haystack_wire::message::data::Listed;
 use haystack_wire::slot::slot_of;
 
 use super::shared::Owned;
@@ -19,7 +19,9 @@ use crate::core::data::Lister;
 
 /// Keys that `delete_prefix` collects before it deletes them, by count and by bytes. The latter also keeps each
 /// transaction below its size limit.
-const DELETE_KEYS_MAX: usize = 16 * OPERATIONS_MAX;
+const DELETE_KEYS_MAX: usize = 16 * DELETE_BATCH;
+/// Keys per transaction. Each stalls its partition's replicas for about a millisecond.
+const DELETE_BATCH: usize = 1000;
 const DELETE_BYTES_MAX: usize = 1024 * 1024;
 
 /// What [`Client::list_with`] returns.
@@ -168,7 +170,7 @@ impl Client {
             let mut keys: Vec<_> = keys.into_iter().map(|key| (map.group_of(slot_of(&key)), key)).collect();
             keys.sort_by_key(|(group, _)| *group);
             let partitions = keys.chunk_by(|a, b| a.0 == b.0);
-            let batches = partitions.flat_map(|partition| partition.chunks(OPERATIONS_MAX));
+            let batches = partitions.flat_map(|partition| partition.chunks(DELETE_BATCH));
             let txns: Vec<Txn> =
                 batches.map(|batch| batch.iter().map(|(_, key)| Op::delete(key)).collect()).collect();
             for txn in txns {

@@ -79,8 +79,8 @@ fn shape(op: &Op, result: &OpResult) -> Value {
         Action::Put { .. } => "put",
         Action::Delete => "delete",
         Action::Increment(_) => "incr",
-        Action::Expire(Expiry::After(_)) => "expire",
-        Action::Expire(_) => "persist",
+        Action::Expire(Expiry::After(_)) | Action::Touch(Expiry::After(_)) => "expire",
+        Action::Expire(_) | Action::Touch(_) => "persist",
     };
     let mut object = fields(op, result);
     object.insert("op".into(), name.into());

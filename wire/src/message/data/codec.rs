@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes};
 
 use super::{
     Action, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Item, Listed, Locked,
-    OPERATIONS_MAX, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS, Test, Transaction,
+    OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS, Test, Transaction,
     TransactionId, Update, Verdict, Wanted,
 };
 use crate::codec::{DecodeError, Reader, put_varint};
@@ -127,6 +127,8 @@ tagged!(Query {
     32 => Read { keys: LIST },
     33 => List { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
     34 => Watch { slots: Plain, history: Plain, pattern: Plain, from: Maybe(Plain), wait_ms: Amount },
+    35 => Observe { keys: LIST },
+    36 => Count { slots: Plain },
 });
 
 tagged!(Response {
@@ -140,6 +142,8 @@ tagged!(Response {
     8 => HistoryLost,
     9 => TooManyWatchers,
     10 => Skipped(key: KEY),
+    11 => Observed { at: Plain, keys: LIST },
+    12 => Count(keys: Amount),
 });
 
 tagged!(Test {
@@ -158,6 +162,7 @@ tagged!(Action {
     4 => Delete,
     5 => Increment(by: Signed),
     6 => Expire(expiry: Plain),
+    7 => Touch(expiry: Plain),
 });
 
 tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl) });
@@ -165,6 +170,7 @@ tagged!(Change { 1 => Put { value: VALUE, expiry: Plain }, 2 => Expire(expiry: P
 tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Signed) });
 tagged!(Verdict { 1 => Then(results: LIST), 2 => Otherwise(results: LIST), 3 => Failed(failure: Plain) });
 tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge });
+tagged!(Observed { 1 => Present(item: Plain), 2 => Absent { unset_from: Plain } });
 tagged!(Pattern { 1 => Key(key: KEY), 2 => Prefix(prefix: KEY) });
 tagged!(EventKind { 1 => Put(value: VALUE), 2 => Deleted, 3 => Expired });
 

@@ -74,6 +74,8 @@ pub enum Action {
     Increment(i64),
     /// Changes the expiry of the key, if it exists. Yields [`OpResult::Done`].
     Expire(Expiry),
+    /// The same, but the value is written again, so that conditions on its version notice the change.
+    Touch(Expiry),
 }
 
 /// When a key expires.
@@ -172,7 +174,7 @@ impl Test {
 impl Action {
     /// Whether its result depends on the stored value.
     pub const fn needs_value(&self) -> bool {
-        matches!(self, Self::Get | Self::Increment(_))
+        matches!(self, Self::Get | Self::Increment(_) | Self::Touch(_))
     }
 
     /// Whether it only reads.
@@ -311,6 +313,9 @@ impl Op {
             }
             Action::Delete => (done, item.map(|_| Change::Delete)),
             Action::Expire(expiry) => (done, item.map(|_| Change::Expire(*expiry))),
+            Action::Touch(expiry) => {
+                (done, item.map(|item| Change::Put { value: item.value, expiry: *expiry }))
+            }
             Action::Increment(by) => {
                 let old = number_in(item.as_ref()).ok_or_else(|| Failure::NotANumber(key.clone()))?;
                 let new = old.checked_add(*by).ok_or_else(|| Failure::Overflow(key.clone()))?;
@@ -364,7 +369,8 @@ mod tests {
                 let expiry =
                     [Expiry::Keep, Expiry::Never, Expiry::After(1 + rng.below(9))][rng.below(3) as usize];
                 let put = Action::Put { value: "7".into(), expiry };
-                [put, Action::Delete, Action::Increment(2), Action::Expire(expiry)][rng.below(4) as usize]
+                [put, Action::Delete, Action::Increment(2), Action::Expire(expiry), Action::Touch(expiry)]
+                    [rng.below(5) as usize]
                     .clone()
             };
             let then: Vec<Op> = (0..4).map(|_| Op { key: key.clone(), action: draw() }).collect();

@@ -107,7 +107,7 @@ impl Store {
             longest = longest.max(len);
             // A `Get` may return what an earlier operation has written.
             pins += match (remotes.get(key), action) {
-                (Some(locked), Action::Get) => {
+                (Some(locked), Action::Get | Action::Touch(_)) => {
                     longest.max(locked.item.as_ref().map_or(0, |item| item.value.len() as u64))
                 }
                 (Some(_), _) => key.len() as u64 + len,
@@ -173,6 +173,6 @@ fn written_value(action: &Action) -> Option<&[u8]> {
     match action {
         Action::Put { value, .. } => Some(value),
         Action::Increment(_) => Some(NUMBER),
-        Action::Get | Action::Inspect | Action::Delete | Action::Expire(_) => None,
+        Action::Get | Action::Inspect | Action::Delete | Action::Expire(_) | Action::Touch(_) => None,
     }
 }

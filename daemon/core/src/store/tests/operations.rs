@@ -3,8 +3,8 @@
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{
-    Action, Call, Change, Decision, EventKind, Expiry, Locked, Op, Pattern, Remote, Response, Transaction,
-    TransactionId, Update, WATCHERS_MAX, Wanted, stamp,
+    Action, Call, Change, Decision, EventKind, Expiry, Locked, Observed, Op, Pattern, Remote, Response,
+    Transaction, TransactionId, Update, WATCHERS_MAX, Wanted, stamp,
 };
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::rng::Rng;
@@ -359,4 +359,44 @@ fn the_snapshot_format_with_tables_is_stable() {
         (parts.len(), xxhash_rust::xxh3::xxh3_64(&parts.concat()), id.digest),
         (7, 0x493342c3de319617, 0x9f11bf17e4e3874019ff88216dbc5c44)
     );
+}
+
+#[test]
+fn an_absent_key_shows_that_it_was_set_since_an_earlier_read() {
+    let (mut log, key, other) = (Log::new(), key(true, 0), key(true, 1));
+    let was_set_since = |store: &Store, key: &Bytes, at| match store.observe(key, false, 0) {
+        Observed::Absent { unset_from } => unset_from > at,
+        Observed::Present(item) => panic!("{item:?}"),
+    };
+    let removals: [&dyn Fn(&mut Log); 4] = [
+        &|log| drop(log.plain(Write::Delete { key: key.clone() })),
+        &|log| drop(log.run(log.store.clock(), &key, Action::Delete)),
+        &|log| drop(log.call(log.store.clock() + SECOND, &Call::Tick { free: 10 })),
+        &|log| drop(log.call(log.store.clock() + SECOND, &Call::Tick { free: 0 })),
+    ];
+    for remove in removals {
+        let before = log.store.applied();
+        log.run(log.store.clock() + 1, &key, set("v", Expiry::After(1000)));
+        remove(&mut log);
+        assert!(was_set_since(&log.store, &key, before));
+        assert!(!was_set_since(&log.store, &other, before));
+        assert!(!was_set_since(&log.store, &key, log.store.applied()));
+        assert_eq!(log.store.count(log.store.clock()), 0);
+    }
+    let before = log.store.applied();
+    log.call(log.store.clock(), &Call::Tick { free: 10 });
+    assert!(!was_set_since(&log.store, &key, before), "freeing an expired key is no change");
+}
+
+#[test]
+fn a_touch_changes_the_version_and_keeps_the_value() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    log.run(SECOND, &key, Action::Touch(Expiry::After(5)));
+    assert_eq!(log.store.get(&key), None);
+    log.run(SECOND, &key, set("v", Expiry::Never));
+    let before = log.store.item(&key, true, 0).unwrap();
+    log.run(SECOND, &key, Action::Touch(Expiry::After(5)));
+    let after = log.store.item(&key, true, 0).unwrap();
+    assert_eq!((after.value, after.ttl_ms), (before.value, Some(5)));
+    assert_ne!(after.version, before.version);
 }

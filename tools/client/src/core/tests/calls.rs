@@ -121,6 +121,7 @@ impl GroupState {
                 }
                 Ok(Response::Page { at, entries, more: keys.peek().is_some() }.into())
             }
+            Query::Observe { .. } | Query::Count { .. } => Err(Refusal::Malformed),
             Query::Watch { .. } => Ok(Response::Changes { next: at, events: Vec::new() }.into()),
         }
     }

@@ -40,6 +40,7 @@ fn execute() -> (Call, String) {
         (Action::Delete, "04"),
         (Action::Increment(-2), "05 ff*7 fe"),
         (Action::Expire(Expiry::Never), "06 02"),
+        (Action::Touch(Expiry::Never), "07 02"),
     ];
     let (conditions, tested): (_, String) = tests
         .map(|(test, bytes)| (Condition { key: text("k"), test }, format!(" 01 'k' {bytes}")))
@@ -52,7 +53,7 @@ fn execute() -> (Call, String) {
     let transaction = Transaction { conditions, then, otherwise: Vec::new() };
     let remote = vec![Remote { key: text("r"), locked: Locked { lock: VERSION, item: None } }];
     let call = Call::Execute { session: SESSION, seq: 7, ack_below: 6, transaction, remote };
-    (call, format!("10 05 40c8 07 06 06{tested} 06{done} 00 01 01 'r' 05 09 00"))
+    (call, format!("10 05 40c8 07 06 06{tested} 07{done} 00 01 01 'r' 05 09 00"))
 }
 
 fn calls() -> Vec<(Call, &'static str)> {
@@ -80,6 +81,8 @@ fn queries() -> Vec<(Query, &'static str)> {
     let (history, pattern) = (HistoryId(1), Pattern::Prefix(text("p")));
     vec![
         (Query::Read { keys: wanted() }, "20 01 01 'k' 01"),
+        (Query::Observe { keys: wanted() }, "23 01 01 'k' 01"),
+        (Query::Count { slots: SlotRange { first: Slot(1), last: Slot(2) } }, "24 0001 0002"),
         (
             Query::List {
                 slots: SLOTS,
@@ -135,6 +138,14 @@ pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
             "07 09 03 01 'k' 05 09 01 01 'v' 01 'k' 05 09 02 01 'k' 05 09 03",
         ),
         (Response::HistoryLost, "08"),
+        (
+            Response::Observed {
+                at,
+                keys: vec![Observed::Present(item()), Observed::Absent { unset_from: at }],
+            },
+            "0b 09 02 01 01 'v' 05 09 01 43e8 02 09",
+        ),
+        (Response::Count(3), "0c 03"),
         (Response::TooManyWatchers, "09"),
         (Response::Skipped(text("k")), "0a 01 'k'"),
     ];

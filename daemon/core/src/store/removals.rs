@@ -1,0 +1,37 @@
+//! Evidence of removed records, so that a reader who finds a key absent twice can tell whether it existed in between.
+//!
+//! This is not part of the replicated state. A replica that starts from a snapshot knows nothing below it, and says so.
+
+use haystack_wire::ids::LogIndex;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Keys that share a bucket are mistaken for each other, if one is both set and removed between the two reads.
+const BUCKETS: usize = 256;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Removals {
+    /// Removals below this position were not seen.
+    floor: LogIndex,
+    /// Per bucket, the position after the newest write whose record was removed.
+    buckets: Option<Box<[LogIndex; BUCKETS]>>,
+}
+
+fn bucket(key: &[u8]) -> usize {
+    xxh3_64(key) as usize % BUCKETS
+}
+
+impl Removals {
+    pub(super) const fn starting_at(floor: LogIndex) -> Self {
+        Self { floor, buckets: None }
+    }
+
+    pub(super) fn note(&mut self, key: &[u8], written: LogIndex) {
+        let bound = &mut self.buckets.get_or_insert_with(|| Box::new([self.floor; BUCKETS]))[bucket(key)];
+        *bound = (written + 1).max(*bound);
+    }
+
+    /// All removed records of this key were written below the result.
+    pub(super) fn bound(&self, key: &[u8]) -> LogIndex {
+        self.buckets.as_ref().map_or(self.floor, |buckets| buckets[bucket(key)])
+    }
+}
