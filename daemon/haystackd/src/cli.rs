@@ -4,11 +4,15 @@ use std::io;
 use std::path::PathBuf;
 
 use haystack_input::args::{self, Checked};
+use haystack_resp::parse_rights;
+use haystack_wire::keys::Rights;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup, ErrorKind};
 
 use crate::config::{Settings, values};
 use crate::error::{EXIT_CODES, Failure};
+
+const USERS_FILE: &str = "/etc/haystack/users";
 
 /// Node of a stormy-haystack cluster, a partitioned, replicated key-value store
 #[derive(Debug, StructOpt)]
@@ -35,6 +39,45 @@ pub(crate) enum Cli {
     },
     /// Inspect, salvage or claim the files of a stopped durable node
     Storage(Storage),
+    /// Add, remove or list the users of the Redis port
+    User(User),
+    /// Run the scripts of the parent daemon
+    #[structopt(setting = AppSettings::Hidden)]
+    ScriptWorker,
+}
+
+#[derive(Debug, StructOpt)]
+pub(crate) enum User {
+    /// Add a user, and print its token
+    Add {
+        /// User name. Clients that send only a password are the user `default`
+        #[structopt(value_name = "NAME")]
+        name: String,
+        /// Users file, as in `resp_users`; it is created if it does not exist
+        #[structopt(long, value_name = "FILE", default_value = USERS_FILE, parse(from_os_str))]
+        file: PathBuf,
+        /// Any of read, write and admin, with commas. FLUSHDB and SCRIPT FLUSH need admin
+        #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = parse_rights))]
+        rights: Rights,
+        /// Allow only the keys that begin with this text; may be repeated [default: all keys]
+        #[structopt(long, value_name = "TEXT", number_of_values = 1)]
+        prefix: Vec<String>,
+    },
+    /// Remove a user. A reload then closes its connections
+    Remove {
+        /// User name
+        #[structopt(value_name = "NAME")]
+        name: String,
+        /// Users file
+        #[structopt(long, value_name = "FILE", default_value = USERS_FILE, parse(from_os_str))]
+        file: PathBuf,
+    },
+    /// List the users with their rights and prefixes
+    List {
+        /// Users file
+        #[structopt(long, value_name = "FILE", default_value = USERS_FILE, parse(from_os_str))]
+        file: PathBuf,
+    },
 }
 
 // A doc comment would replace the description above in `storage --help`.
@@ -101,6 +144,10 @@ pub(crate) struct Dev {
     /// First of the consecutive UDP ports on 127.0.0.1; 0 picks free ports [default: 7400]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
     pub(crate) port: Option<u16>,
+    /// First of the consecutive TCP ports for Redis clients; 0 picks free ports [default: 6379, or free ports if that is
+    /// taken or --port is set; none with --key-file]
+    #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
+    pub(crate) resp_port: Option<u16>,
     /// Cluster key file; enables encryption and authentication
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,

@@ -9,6 +9,7 @@ mod local_address;
 pub(crate) mod memory;
 mod names;
 pub(crate) mod resolve;
+pub(crate) mod resp;
 #[cfg(test)]
 mod tests;
 pub(crate) mod values;
@@ -116,6 +117,30 @@ pub(crate) struct Settings {
     /// HTTP address for /metrics (Prometheus), /healthz and /readyz [default: none]
     #[structopt(long, value_name = "IP[:PORT]")]
     pub(crate) metrics: Option<String>,
+    /// TCP address for Redis clients. Beyond loopback it needs --resp-users and TLS [default: none]
+    #[structopt(long, value_name = "IP[:PORT]")]
+    pub(crate) resp: Option<String>,
+    /// TCP address for Redis Cluster clients, which send each command to the daemon that leads its key [default: none]
+    #[structopt(long, value_name = "IP[:PORT]")]
+    pub(crate) resp_cluster: Option<String>,
+    /// Users file, created by `haystackd user add`; Redis clients must then authenticate
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    pub(crate) resp_users: Option<PathBuf>,
+    /// PEM certificate chain; Redis clients must then use TLS
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    pub(crate) resp_tls_cert: Option<PathBuf>,
+    /// PEM private key of that certificate
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    pub(crate) resp_tls_key: Option<PathBuf>,
+    /// Time within which a Redis command is answered, 100ms to 5s; keep it below the clients' own timeout. A bare number is
+    /// milliseconds [default: 1500ms]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
+    #[serde(deserialize_with = "values::de_millis")]
+    pub(crate) resp_timeout: Option<u32>,
+    /// Set to `yes-i-know` to serve Redis clients beyond loopback without TLS. Tokens and data then cross the network in clear
+    /// text
+    #[structopt(long, value_name = "WORDS")]
+    pub(crate) insecure_resp_without_tls: Option<String>,
     /// Set to `yes-i-know` to listen on a non-loopback address without a key. Anyone who can reach the port can then
     /// read, change and delete all data
     #[structopt(long, value_name = "WORDS")]
@@ -155,6 +180,13 @@ impl Settings {
             read_lease: self.read_lease.or(under.read_lease),
             busy_poll: self.busy_poll.or(under.busy_poll),
             metrics: self.metrics.or(under.metrics),
+            resp: self.resp.or(under.resp),
+            resp_cluster: self.resp_cluster.or(under.resp_cluster),
+            resp_users: self.resp_users.or(under.resp_users),
+            resp_tls_cert: self.resp_tls_cert.or(under.resp_tls_cert),
+            resp_tls_key: self.resp_tls_key.or(under.resp_tls_key),
+            resp_timeout: self.resp_timeout.or(under.resp_timeout),
+            insecure_resp_without_tls: self.insecure_resp_without_tls.or(under.insecure_resp_without_tls),
             insecure_listen_without_key: self
                 .insecure_listen_without_key
                 .or(under.insecure_listen_without_key),
@@ -188,6 +220,13 @@ impl Settings {
             ("read_lease", self.read_lease.is_some()),
             ("busy_poll", self.busy_poll.is_some()),
             ("metrics", self.metrics.is_some()),
+            ("resp", self.resp.is_some()),
+            ("resp_cluster", self.resp_cluster.is_some()),
+            ("resp_users", self.resp_users.is_some()),
+            ("resp_tls_cert", self.resp_tls_cert.is_some()),
+            ("resp_tls_key", self.resp_tls_key.is_some()),
+            ("resp_timeout", self.resp_timeout.is_some()),
+            ("insecure_resp_without_tls", self.insecure_resp_without_tls.is_some()),
             ("insecure_listen_without_key", self.insecure_listen_without_key.is_some()),
             ("log_level", self.log_level.is_some()),
             ("log_format", self.log_format.is_some()),
@@ -197,7 +236,7 @@ impl Settings {
 }
 
 /// Every key of the file.
-const KEYS: [&str; 25] = [
+const KEYS: [&str; 32] = [
     "name",
     "cluster",
     "listen",
@@ -220,6 +259,13 @@ const KEYS: [&str; 25] = [
     "read_lease",
     "busy_poll",
     "metrics",
+    "resp",
+    "resp_cluster",
+    "resp_users",
+    "resp_tls_cert",
+    "resp_tls_key",
+    "resp_timeout",
+    "insecure_resp_without_tls",
     "insecure_listen_without_key",
     "log_level",
     "log_format",
@@ -244,6 +290,8 @@ pub(crate) struct Resolved {
     pub(crate) busy_poll: Duration,
     /// Where to serve metrics, if anywhere.
     pub(crate) metrics: Option<SocketAddr>,
+    /// The Redis port, if there is one.
+    pub(crate) resp: Option<resp::Resp>,
     /// Whether the node stores its data in `state_dir`.
     pub(crate) durable: bool,
     /// Where the life file is.
@@ -268,7 +316,12 @@ impl Resolved {
         let read = |text: &str| text.parse::<toml::Table>().unwrap_or_default();
         let (old, new) = (read(shown), read(&self.to_string()));
         let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-        let differ = |key: &&String| !RELOADED.contains(&key.as_str()) && old.get(*key) != new.get(*key);
+        let is_reloaded = |key: &str| match key {
+            "resp_users" => new.contains_key(key) && old.contains_key("resp_timeout"),
+            "resp_tls_cert" | "resp_tls_key" => new.contains_key(key) && old.contains_key(key),
+            _ => RELOADED.contains(&key),
+        };
+        let differ = |key: &&String| !is_reloaded(key) && old.get(*key) != new.get(*key);
         keys.into_iter().filter(differ).cloned().collect()
     }
 }
@@ -332,6 +385,7 @@ impl fmt::Display for Resolved {
         if let Some(addr) = self.metrics {
             writeln!(f, "metrics = \"{addr}\"")?;
         }
+        self.resp.iter().try_for_each(|resp| resp.fmt(f))?;
         if !self.listen.ip().is_loopback() && node.keys.is_empty() {
             writeln!(f, "insecure_listen_without_key = \"{INSECURE_WORDS}\"")?;
         }

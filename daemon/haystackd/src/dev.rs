@@ -2,6 +2,7 @@
 
 mod layout;
 mod member;
+mod ports;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,6 +24,7 @@ use crate::outlook::Replicas;
 use crate::report::print;
 use layout::{Home, Layout, NODES_LIMIT};
 use member::{Member, State};
+use ports::RedisPorts;
 
 /// The signals' mark among the event sources; the daemons' are their positions.
 const SIGNALS: Token = Token(usize::MAX - 1);
@@ -54,6 +56,7 @@ struct Cluster {
     options: Dev,
     layout: Layout,
     addrs: Vec<SocketAddr>,
+    redis: RedisPorts,
     members: Vec<Member>,
     poll: Poll,
     signals: Signals,
@@ -82,6 +85,7 @@ impl Cluster {
         let clock = Clock::start();
         let started = clock.now();
         Ok(Self {
+            redis: RedisPorts::of(&options, &layout.addrs())?,
             options,
             addrs: layout.addrs(),
             layout,
@@ -140,7 +144,11 @@ impl Cluster {
 
     fn settings(&self, position: usize) -> config::Settings {
         let name = format!("n{}", position + 1);
-        member::settings(&self.options, &name, self.addrs[position], &self.layout, &self.home)
+        config::Settings {
+            resp: self.redis.standalone.get(position).map(SocketAddr::to_string),
+            resp_cluster: self.redis.cluster.get(position).map(SocketAddr::to_string),
+            ..member::settings(&self.options, &name, self.addrs[position], &self.layout, &self.home)
+        }
     }
 
     /// Starts the daemon with this place, for the first time or again, and says which process it is.
@@ -279,7 +287,8 @@ impl Cluster {
             ctl = format!("{ctl} --key-file {}", file.display());
         }
         format!(
-            "In another terminal:\n  {ctl} put greeting hello\n  {ctl} get greeting\n  {ctl} status\nCtrl-C stops it."
+            "In another terminal:\n  {ctl} put greeting hello\n  {ctl} get greeting\n  {ctl} status\n{}Ctrl-C stops it.",
+            self.redis.advice()
         )
     }
 

@@ -66,6 +66,19 @@ pub(crate) enum Failure {
         /// What the system said.
         source: io::Error,
     },
+    /// An address for Redis clients cannot be had.
+    #[error(
+        "cannot serve Redis clients at {addr}: {source}. Set `{key}` to a free port on an address of this host (`ss -ltnp` \
+         lists the ports in use)"
+    )]
+    Resp {
+        /// The setting.
+        key: &'static str,
+        /// What was asked for.
+        addr: SocketAddr,
+        /// What the system said.
+        source: io::Error,
+    },
     /// Another daemon uses the state directory.
     #[error(
         "another haystackd{} uses the state directory {}: stop it, or give each daemon its own `state_dir`",
@@ -193,7 +206,7 @@ impl Failure {
             Self::Usage(_) => 2,
             Self::LifeDamaged { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
             Self::Storage { error, .. } => advice::exit_code(error),
-            Self::Listen { .. } | Self::Metrics { .. } | Self::Dev(_) => 69,
+            Self::Listen { .. } | Self::Metrics { .. } | Self::Resp { .. } | Self::Dev(_) => 69,
             Self::System { .. } => 71,
             Self::Locked { .. } | Self::StateDir { .. } | Self::DataDir { .. } | Self::InUse { .. } => 73,
             Self::LifeWrite { .. } | Self::Stalled { .. } => 74,

@@ -40,6 +40,7 @@ use crate::logging::QUEUE_BYTES;
 use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
 use crate::resolver::Resolver;
+use crate::resp::RedisPort;
 use crate::storage::Lanes;
 use log_writes::{LogWrites, Placement};
 use reload::Reload;
@@ -129,6 +130,8 @@ pub(crate) struct Parts {
     pub(crate) names: Names,
     /// Where to serve metrics, if anywhere.
     pub(crate) metrics: Option<SocketAddr>,
+    /// The Redis port, if there is one.
+    pub(crate) redis: Option<RedisPort>,
     /// Whether the cluster has no other founder.
     pub(crate) alone: bool,
     /// How long a stop may take to empty this daemon first, if it is to.
@@ -287,6 +290,7 @@ impl EventLoop {
         self.flush_disk();
         debug!(self.parts.log, "driver counters"; "counters" => ?self.counters, "arrivals" => ?self.inflow.arrivals);
         self.writer.flush(self.now)?;
+        self.parts.redis.take().filter(|_| self.end == End::Stopped).into_iter().for_each(RedisPort::join);
         Ok(self.end)
     }
 
@@ -392,6 +396,7 @@ impl EventLoop {
             measures: self.parts.node.metrics(now),
             counters: self.counters.iter().chain(self.inflow.arrivals.iter()).collect(),
             turns: self.took,
+            redis: self.parts.redis.as_ref().map(RedisPort::stats),
         }
     }
 

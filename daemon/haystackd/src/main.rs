@@ -21,9 +21,11 @@ mod outlook;
 mod random;
 mod report;
 mod resolver;
+mod resp;
 mod run;
 mod stopped;
 mod storage;
+mod users;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -70,6 +72,13 @@ fn start(asked: Asked) -> Result<(), Failure> {
         Cli::Run(options) => run::run(*options),
         Cli::Dev(options) => dev::dev(&options),
         Cli::Storage(command) => storage::offline::run(command),
+        Cli::User(command) => users::run(command),
+        Cli::ScriptWorker => {
+            // Otherwise `ps` would call it `exe`.
+            let _ = rustix::thread::set_name(c"haystackd-lua");
+            haystack_script::serve(i32::from_ne_bytes(random::bytes()?))
+                .map_err(Failure::system("run scripts"))
+        }
         Cli::CheckConfig { file } => run::check_config(&file),
     }
 }

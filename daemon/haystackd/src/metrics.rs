@@ -37,6 +37,8 @@ pub(crate) struct Snapshot {
     pub(crate) counters: Vec<Counter>,
     /// How long its turns took.
     pub(crate) turns: Durations,
+    /// What the Redis port counts, if there is one.
+    pub(crate) redis: Option<haystack_resp::Stats>,
 }
 
 /// The event loop's side: questions, each with the way back.

@@ -22,6 +22,7 @@ use crate::life::{LifeFile, interruptible};
 use crate::logging::{self, Format};
 use crate::random;
 use crate::report::Reporter;
+use crate::resp::Listeners;
 use crate::storage;
 use haystack_socket::{SOCKET_BUFFER, Socket, bind_with_fallback};
 
@@ -103,6 +104,7 @@ fn serve(
         // address would push out the process that the cluster still counts on.
         bind_with_fallback(addr, TcpListener::bind).map_err(|source| Failure::Metrics { addr, source })?;
     }
+    let listeners = resolved.resp.clone().map(Listeners::bind).transpose()?;
     resolved.node.volatile_disk = durable && storage::is_volatile(life.dir());
     let (life, reporter) = (Arc::new(life), Reporter { to_dev: child_of_dev });
     let (config, rng, clock) = (resolved.node.clone(), Rng::from_seed(random::bytes()?), Clock::start());
@@ -116,6 +118,8 @@ fn serve(
     };
     let Some(node) = node else { return Ok(End::Stopped) };
     tell_start(&resolved, &socket, log);
+    let udp = socket.local_addr().unwrap_or(resolved.listen);
+    let redis = listeners.map(|listeners| listeners.start(&resolved.node, udp, durable, log)).transpose()?;
     let process = node.id();
     let shown = resolved.to_string();
     let alone = resolved.node.founders.len() == 1 && resolved.node.seeds.is_empty();
@@ -134,6 +138,7 @@ fn serve(
         reporter,
         names,
         metrics: resolved.metrics,
+        redis,
         alone,
         leave_within: resolved.leave_within,
         source,

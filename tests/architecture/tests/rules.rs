@@ -11,7 +11,20 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("daemon/core", &["haystack-wire"]),
     ("daemon/socket", &["haystack-wire"]),
-    ("daemon/haystackd", &["haystack-wire", "haystack-core", "haystack-socket", "haystack-input"]),
+    ("daemon/resp", &["haystack-wire", "haystack-client"]),
+    ("daemon/script", &["haystack-resp"]),
+    (
+        "daemon/haystackd",
+        &[
+            "haystack-wire",
+            "haystack-core",
+            "haystack-socket",
+            "haystack-input",
+            "haystack-client",
+            "haystack-resp",
+            "haystack-script",
+        ],
+    ),
     ("tools/client", &["haystack-wire", "haystack-socket"]),
     ("tools/ctl", &["haystack-wire", "haystack-client", "haystack-input"]),
     ("tools/input", &[]),
@@ -102,7 +115,7 @@ fn crates_depend_only_downwards() {
 #[test]
 fn deciding_crates_have_no_io_dependency() {
     let mut breaches = Vec::new();
-    for dir in ["wire", "daemon/core"] {
+    for dir in ["wire", "daemon/core", "daemon/resp"] {
         let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = manifest.parse().unwrap();
         let dependencies = manifest["dependencies"].as_table().unwrap();
@@ -144,7 +157,7 @@ fn siblings_of_the_core_do_not_know_each_other() {
 #[test]
 fn deciding_code_touches_no_clock_no_randomness_no_socket() {
     let mut breaches = Vec::new();
-    for dir in ["wire/src", "daemon/core/src", "tools/client/src/core", "tests/kit/src"] {
+    for dir in ["wire/src", "daemon/core/src", "daemon/resp/src", "tools/client/src/core", "tests/kit/src"] {
         for path in sources(&root().join(dir)) {
             for (number, line) in code(&path) {
                 for (banned, instead) in BANNED.iter().filter(|(banned, _)| line.contains(banned)) {

@@ -22,6 +22,7 @@ use super::names::Names;
 use super::{INSECURE_WORDS, METRICS_PORT, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
 use crate::life;
+use crate::resp::CLUSTER_TAG;
 
 /// Least `memory_limit` in bytes: one value of the largest size that the default allows.
 const MEMORY_LIMIT_LEAST: u64 = 1 << 20;
@@ -78,6 +79,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
         Answers::fetch(host.lookup, texts.into_iter().flatten().chain(&settings.advertise), dns::TIMEOUT);
     let mut check =
         Check { host, answers, places: &places, problems, transient: 0, absent: Vec::new(), joins };
+    let resp = check.resp(&settings);
     let listen = check.listen(settings.listen.as_deref());
     let founders = check.founders(&settings.founders, &settings.seeds, listen);
     let seeds = check.seeds(&settings.seeds, listen);
@@ -152,7 +154,10 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let busy_poll = Duration::from_micros(u64::from(busy_poll));
     let levels = check.parsed("log_level", settings.log_level.as_deref());
     let format = check.parsed("log_format", settings.log_format.as_deref());
-    let metrics = settings.metrics.as_deref().and_then(|text| check.metrics(text));
+    let metrics = check.tcp_address("metrics", settings.metrics.as_deref(), METRICS_PORT);
+    node.tags.extend(
+        resp.as_ref().and_then(|resp| resp.cluster).map(|addr| (CLUSTER_TAG.to_owned(), addr.to_string())),
+    );
     check.end(&node)?;
     Ok(Resolved {
         node,
@@ -163,6 +168,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
         leave_within,
         busy_poll,
         metrics,
+        resp,
         durable: settings.durable.unwrap_or_default(),
         state_dir,
         levels,
@@ -171,7 +177,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
 }
 
 /// The check under way: collects what is wrong.
-struct Check<'a> {
+pub(super) struct Check<'a> {
     host: &'a Host,
     answers: Answers,
     places: &'a Places,
@@ -185,7 +191,7 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    fn wrong(&mut self, key: &str, text: impl Into<String>) {
+    pub(super) fn wrong(&mut self, key: &str, text: impl Into<String>) {
         if self.places.is_broken(key) {
             return;
         }
@@ -219,7 +225,7 @@ impl Check<'_> {
         })
     }
 
-    fn range(&mut self, key: &str, value: u64, least: u64, most: u64, show: fn(u64) -> String) {
+    pub(super) fn range(&mut self, key: &str, value: u64, least: u64, most: u64, show: fn(u64) -> String) {
         if value < least {
             self.wrong(key, format!("{} is too small: the minimum is {}", show(value), show(least)));
         } else if value > most {
@@ -233,7 +239,7 @@ impl Check<'_> {
         }
     }
 
-    fn path(&self, key: &str, path: &Path) -> PathBuf {
+    pub(super) fn path(&self, key: &str, path: &Path) -> PathBuf {
         self.places.base(key).join(path)
     }
 
@@ -258,18 +264,6 @@ impl Check<'_> {
                 default
             }
         }
-    }
-
-    fn metrics(&mut self, text: &str) -> Option<SocketAddr> {
-        let ip = text.parse().map(|ip: IpAddr| SocketAddr::from((ip, METRICS_PORT)));
-        let addr = text.parse().or(ip).ok().filter(|addr: &SocketAddr| addr.port() > 0);
-        if addr.is_none() {
-            self.wrong(
-                "metrics",
-                format!("invalid address `{text}`: use IP:PORT, such as `127.0.0.1:{METRICS_PORT}`"),
-            );
-        }
-        addr
     }
 
     /// Addresses of each seed, as many as are found: a seed that has none now may have one later.

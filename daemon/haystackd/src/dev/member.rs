@@ -104,6 +104,8 @@ impl Member {
         flag(&mut command, "--state-dir", settings.state_dir.as_deref());
         flag(&mut command, "--read-lease", settings.read_lease.map(|millis| millis.to_string()));
         flag(&mut command, "--busy-poll", settings.busy_poll.map(|micros| micros.to_string()));
+        flag(&mut command, "--resp", settings.resp.as_deref());
+        flag(&mut command, "--resp-cluster", settings.resp_cluster.as_deref());
         flag(&mut command, "--log-level", settings.log_level.as_deref());
         flag(&mut command, "--log-format", settings.log_format.as_deref());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());

@@ -91,6 +91,7 @@ impl EventLoop {
         let mut later = new.settled_at_start(&self.parts.shown);
         later.retain(|key| key != "key_file");
         logging::set_levels(&new.levels);
+        self.parts.redis.iter().for_each(|redis| redis.reload(new.node.keys.clone(), new.resp.clone()));
         let hears: Vec<String> = new.node.keys.cluster_keys().map(|key| key.to_string()).collect();
         match self.parts.node.set_keys(now, new.node.keys.clone()) {
             Ok(()) if hears.is_empty() => {}

@@ -14,6 +14,9 @@ impl EventLoop {
     /// Passes on what the node has to tell.
     pub(super) fn tell(&mut self) {
         while let Some(event) = self.parts.node.poll_event() {
+            if let Some(redis) = &mut self.parts.redis {
+                redis.handle_event(&self.parts.node, &event);
+            }
             let Parts { reporter, log, .. } = &self.parts;
             match event {
                 Event::Ready => {

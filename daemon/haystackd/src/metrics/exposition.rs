@@ -69,7 +69,7 @@ struct Page(Snapshot);
 impl Collector for Page {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let mut page = Families(encoder);
-        let Snapshot { ready, measures, counters, turns } = &self.0;
+        let Snapshot { ready, measures, counters, turns, redis } = &self.0;
         page.gauge(
             "build_info",
             "The version of the daemon.",
@@ -129,6 +129,12 @@ impl Collector for Page {
         }
         for counter in counters {
             page.counted("driver", counter)?;
+        }
+        if let Some(redis) = redis {
+            redis.counters().try_for_each(|counter| page.counted("resp", &counter))?;
+            for gauge in redis.gauges() {
+                page.gauge(&format!("resp_{}", gauge.name), gauge.about, [(&PLAIN, gauge.count as f64)])?;
+            }
         }
         let (drops, others): (Vec<&PartCounter>, Vec<&PartCounter>) =
             measures.counters.iter().partition(|of| of.counter.name.starts_with("drop_"));

@@ -1,0 +1,182 @@
+//! The settings of the Redis port.
+
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use haystack_input::units::format_millis;
+use haystack_resp::{Users, limits};
+use rustls::ServerConfig;
+
+use super::resolve::Check;
+use super::{INSECURE_WORDS, Settings, quoted};
+use crate::resp::tls::{self, Invalid};
+
+/// The ports where an address names none.
+pub(crate) const DEFAULT_PORT: u16 = 6379;
+pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 7379;
+const TIMEOUT_MIN_MS: u64 = 100;
+/// Twice this must fit into the time that systemd allows for a stop.
+const TIMEOUT_MAX_MS: u64 = 5000;
+
+/// At least one of the addresses is set.
+#[derive(Clone, Debug)]
+pub(crate) struct Resp {
+    pub(crate) addr: Option<SocketAddr>,
+    pub(crate) cluster: Option<SocketAddr>,
+    pub(crate) timeout: Duration,
+    pub(crate) users: Option<Users>,
+    pub(crate) tls: Option<Arc<ServerConfig>>,
+    /// The files that `users` and `tls` come from, by key.
+    files: Vec<(&'static str, PathBuf)>,
+}
+
+impl Resp {
+    /// An address that other hosts can reach, with its key.
+    fn exposed(&self) -> Option<(&'static str, SocketAddr)> {
+        let mut all = [("resp", self.addr), ("resp_cluster", self.cluster)].into_iter();
+        all.find_map(|(key, addr)| Some((key, addr.filter(|addr| !addr.ip().is_loopback())?)))
+    }
+}
+
+impl fmt::Display for Resp {
+    /// As lines of a config file.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (key, addr) in [("resp", self.addr), ("resp_cluster", self.cluster)] {
+            addr.map_or(Ok(()), |addr| writeln!(f, "{key} = \"{addr}\""))?;
+        }
+        for (key, path) in &self.files {
+            writeln!(f, "{key} = {}", quoted(&path.display().to_string()))?;
+        }
+        if self.exposed().is_some() && self.tls.is_none() {
+            writeln!(f, "insecure_resp_without_tls = \"{INSECURE_WORDS}\"")?;
+        }
+        writeln!(f, "resp_timeout = \"{}ms\"", self.timeout.as_millis())
+    }
+}
+
+/// Reads a file that must not have these bits in its mode.
+fn read(path: &Path, forbidden: u32) -> Result<String, String> {
+    let shown = path.display();
+    let explain = |error: io::Error| match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            format!(
+                "{shown}: permission denied: for the service, run `chgrp haystack {shown}` and `chmod 640 {shown}`"
+            )
+        }
+        _ => format!("{shown}: {error}"),
+    };
+    let metadata = std::fs::metadata(path).map_err(explain)?;
+    if !metadata.is_file() {
+        return Err(format!("{shown}: not a regular file"));
+    }
+    if metadata.permissions().mode() & forbidden != 0 {
+        return Err(format!("{shown}: accessible to all users on this host: run `chmod o= {shown}`"));
+    }
+    haystack_input::text::read_file(path).map_err(explain)
+}
+
+/// Reads a users file. It holds only hashes, so anyone may read it.
+pub(crate) fn read_users(path: &Path) -> Result<(String, Users), String> {
+    if !path.try_exists().unwrap_or(true) {
+        return Err(format!(
+            "{0}: no such file: create it with `haystackd user add NAME --file {0}`",
+            path.display()
+        ));
+    }
+    let text = read(path, 0o002)?;
+    let users =
+        Users::parse(&text).map_err(|(line, problem)| format!("{}:{line}: {problem}", path.display()))?;
+    Ok((text, users))
+}
+
+impl Check<'_> {
+    pub(super) fn resp(&mut self, settings: &Settings) -> Option<Resp> {
+        let addr = self.tcp_address("resp", settings.resp.as_deref(), DEFAULT_PORT);
+        let cluster =
+            self.tcp_address("resp_cluster", settings.resp_cluster.as_deref(), DEFAULT_CLUSTER_PORT);
+        if addr.zip(cluster).is_some_and(|(addr, cluster)| addr == cluster) {
+            self.wrong("resp_cluster", "it needs another port than `resp`");
+        }
+        let millis = settings.resp_timeout.map_or(limits::TIMEOUT.as_millis() as u64, u64::from);
+        self.range("resp_timeout", millis, TIMEOUT_MIN_MS, TIMEOUT_MAX_MS, format_millis);
+        let given = [
+            ("resp_users", &settings.resp_users),
+            ("resp_tls_cert", &settings.resp_tls_cert),
+            ("resp_tls_key", &settings.resp_tls_key),
+        ];
+        let paths = given.map(|(key, path)| path.as_ref().map(|path| (key, self.path(key, path))));
+        let [users, cert, key] = paths.each_ref().map(|path| path.as_ref().map(|(_, path)| &**path));
+        let resp = Resp {
+            addr,
+            cluster,
+            timeout: Duration::from_millis(millis),
+            users: users.and_then(|path| self.file("resp_users", read_users(path))).map(|(_, users)| users),
+            tls: self.tls(cert, key),
+            files: paths.iter().flatten().cloned().collect(),
+        };
+        self.resp_exposure(&resp, settings);
+        addr.or(cluster).map(|_| resp)
+    }
+
+    fn file<T>(&mut self, key: &str, read: Result<T, String>) -> Option<T> {
+        read.map_err(|problem| self.wrong(key, problem)).ok()
+    }
+
+    pub(super) fn tcp_address(&mut self, key: &str, text: Option<&str>, port: u16) -> Option<SocketAddr> {
+        let text = text?;
+        let ip = text.parse().map(|ip: IpAddr| SocketAddr::from((ip, port)));
+        let addr = text.parse().or(ip).ok().filter(|addr: &SocketAddr| addr.port() > 0);
+        if addr.is_none() {
+            self.wrong(key, format!("invalid address `{text}`: use IP:PORT, such as `127.0.0.1:{port}`"));
+        }
+        addr
+    }
+
+    fn tls(&mut self, cert: Option<&Path>, key: Option<&Path>) -> Option<Arc<ServerConfig>> {
+        let Some((cert, key)) = cert.zip(key) else {
+            cert.inspect(|_| self.wrong("resp_tls_key", "missing: `resp_tls_cert` needs its private key"));
+            key.inspect(|_| self.wrong("resp_tls_cert", "missing: `resp_tls_key` needs its certificate"));
+            return None;
+        };
+        let texts =
+            self.file("resp_tls_cert", read(cert, 0)).zip(self.file("resp_tls_key", read(key, 0o007)))?;
+        let invalid = |invalid| match invalid {
+            Invalid::Certificate(problem) => {
+                self.wrong("resp_tls_cert", format!("{}: {problem}", cert.display()))
+            }
+            Invalid::Key(problem) => self.wrong("resp_tls_key", format!("{}: {problem}", key.display())),
+        };
+        tls::server_config(&texts.0, &texts.1).map_err(invalid).ok()
+    }
+
+    fn resp_exposure(&mut self, resp: &Resp, settings: &Settings) {
+        let waiver = settings.insecure_resp_without_tls.as_deref();
+        if let Some(words) = waiver.filter(|words| *words != INSECURE_WORDS) {
+            let text = format!(
+                "invalid value `{words}`: use `{INSECURE_WORDS}` or, preferably, set `resp_tls_cert`"
+            );
+            self.wrong("insecure_resp_without_tls", text);
+        }
+        let Some((key, addr)) = resp.exposed() else { return };
+        if settings.resp_users.is_none() {
+            let text = format!(
+                "{addr} is open to other hosts, so clients must authenticate. Create a user with `haystackd user add NAME \
+                 --file FILE` and set `resp_users`; or listen on 127.0.0.1"
+            );
+            self.wrong(key, text);
+        }
+        if settings.resp_tls_cert.is_none() && settings.resp_tls_key.is_none() && waiver.is_none() {
+            let text = format!(
+                "{addr} is open to other hosts, and without TLS tokens and data cross the network in clear text. Set \
+                 `resp_tls_cert` and `resp_tls_key`; or, on a trusted network, `insecure_resp_without_tls = \
+                 \"{INSECURE_WORDS}\"`"
+            );
+            self.wrong(key, text);
+        }
+    }
+}

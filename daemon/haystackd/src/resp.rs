@@ -1,0 +1,233 @@
+//! The Redis port: a thread that drives the gateway (docs/internals/redis.md).
+//!
+//! It is a client of the cluster like any other, with its own UDP socket. No Redis client can therefore delay the node's
+//! heartbeats, and the node handles its peers first.
+
+mod server;
+mod stream;
+pub(crate) mod tls;
+mod workers;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use haystack_core::config::Config;
+use haystack_core::node::{Event, Node};
+use haystack_resp::limits::CONNECTIONS_MAX;
+use haystack_resp::{Gateway, Peer, Port, Stats, Users};
+use haystack_socket::{Socket, bind_with_fallback};
+use haystack_wire::ids::NodeId;
+use haystack_wire::keys::KeyRing;
+use haystack_wire::message::admin::ClusterEvent;
+use haystack_wire::message::membership::{Member, MemberState};
+use haystack_wire::rng::Rng;
+use mio::Waker;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustls::ServerConfig;
+use slog::{Logger, crit, info, warn};
+use socket2::{Domain, Type};
+
+use crate::clock::Clock;
+use crate::config::resp::Resp;
+use crate::error::Failure;
+use crate::random;
+use server::Server;
+
+/// The gossip tag that holds a daemon's cluster port.
+pub(crate) const CLUSTER_TAG: &str = "resp_cluster";
+/// File descriptors that connections must leave for the log, the metrics port and everything else.
+const RESERVED_FILES: u64 = 512;
+/// The kernel caps it at `net.core.somaxconn`.
+const BACKLOG: i32 = 4096;
+
+/// What the event loop tells the thread.
+enum Order {
+    Reload { keys: KeyRing, access: Option<Access> },
+    Peers(Vec<Peer>),
+    Stop,
+}
+
+/// Who may connect, and how.
+struct Access {
+    users: Option<Users>,
+    tls: Option<Arc<ServerConfig>>,
+}
+
+/// The bound ports, before the thread runs.
+pub(crate) struct Listeners {
+    config: Resp,
+    sockets: Vec<(Port, TcpListener)>,
+}
+
+/// The event loop's handle on the thread.
+pub(crate) struct RedisPort {
+    orders: mpsc::Sender<Order>,
+    waker: Waker,
+    stats: Arc<Mutex<Stats>>,
+    /// Disconnected when the thread has ended.
+    ended: mpsc::Receiver<()>,
+    config: Resp,
+    suspects: BTreeSet<NodeId>,
+    peers: Vec<Peer>,
+}
+
+fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = socket2::Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), None)?;
+    socket.set_reuse_address(true)?;
+    if addr.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    // Accepted sockets inherit these (tcp(7)). Keepalives end the connections of hosts that have vanished.
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(Duration::from_secs(300)))?;
+    socket.bind(&addr.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// Raises the limit on open files, and returns how many connections fit. More could leave the log without a descriptor.
+fn connection_limit(log: &Logger) -> usize {
+    let (limit, wanted) = (getrlimit(Resource::Nofile), CONNECTIONS_MAX as u64 + RESERVED_FILES);
+    if limit.current.is_some_and(|current| current < wanted) {
+        // If that fails, the limit stays.
+        let _ = setrlimit(
+            Resource::Nofile,
+            Rlimit { current: Some(wanted.min(limit.maximum.unwrap_or(wanted))), ..limit },
+        );
+    }
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(wanted).min(wanted);
+    let connections = files.saturating_sub(RESERVED_FILES).max(files / 8) as usize;
+    if connections < CONNECTIONS_MAX {
+        warn!(log, "the limit on open files allows few Redis connections; raise it with `ulimit -n` or LimitNOFILE=";
+            "connections" => connections, "wanted_files" => wanted);
+    }
+    connections
+}
+
+impl Listeners {
+    pub(crate) fn bind(config: Resp) -> Result<Self, Failure> {
+        let ports =
+            [(Port::Standalone, "resp", config.addr), (Port::Cluster, "resp_cluster", config.cluster)];
+        let bind = |(port, key, addr): (Port, &'static str, Option<SocketAddr>)| {
+            let addr = addr?;
+            Some(
+                bind_with_fallback(addr, listen)
+                    .map(|socket| (port, socket))
+                    .map_err(|source| Failure::Resp { key, addr, source }),
+            )
+        };
+        Ok(Self { sockets: ports.into_iter().filter_map(bind).collect::<Result<_, _>>()?, config })
+    }
+
+    /// Starts serving. `udp` is the address that the node is bound to.
+    pub(crate) fn start(
+        self,
+        node: &Config,
+        udp: SocketAddr,
+        is_durable: bool,
+        log: &Logger,
+    ) -> Result<RedisPort, Failure> {
+        let Self { config, sockets } = self;
+        let own = if udp.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, udp.port()).into() } else { udp };
+        let client = haystack_client::core::Config {
+            keys: node.keys.clone(),
+            network: node.network,
+            ..haystack_client::core::Config::new(vec![own])
+        };
+        let settings = haystack_resp::Config {
+            timeout: config.timeout,
+            connections: connection_limit(log),
+            value_limit: node.value_limit,
+            memory_limit: node.memory_limit,
+            is_durable,
+            users: config.users.clone(),
+        };
+        let (clock, failure) = (Clock::start(), || Failure::system("start the Redis port"));
+        let gateway = Gateway::new(settings, client, clock.now(), Rng::from_seed(random::bytes()?));
+        let gateway = gateway.map_err(io::Error::other).map_err(failure())?;
+        let socket = Socket::bind(SocketAddr::new(udp.ip(), 0)).map_err(failure())?;
+        let ((orders, inbox), (alive, ended), stats) =
+            (mpsc::channel(), mpsc::channel::<()>(), Arc::default());
+        let (server, waker) = Server::new(gateway, clock, socket, sockets, config.tls.clone(), log.clone())
+            .map_err(failure())?;
+        let (shared_stats, thread_log) = (Arc::clone(&stats), log.clone());
+        let run = move || {
+            let _alive = alive;
+            if let Err(error) = server.run(&inbox, &shared_stats) {
+                crit!(thread_log, "the Redis port failed; restart the daemon to serve it again"; "error" => %error);
+            }
+        };
+        thread::Builder::new().name("resp".to_owned()).spawn(run).map_err(failure())?;
+        let shown = |addr: Option<SocketAddr>| addr.map(|addr| addr.to_string());
+        info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),
+            "auth" => config.users.is_some(), "tls" => config.tls.is_some());
+        Ok(RedisPort { orders, waker, stats, ended, config, suspects: BTreeSet::new(), peers: Vec::new() })
+    }
+}
+
+impl RedisPort {
+    fn send(&self, order: Order) {
+        // Both fail only if the thread has ended, which it has reported.
+        let _ = self.orders.send(order);
+        let _ = self.waker.wake();
+    }
+
+    pub(crate) fn stats(&self) -> Stats {
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes up new keys, users and certificates. An open port never loses its users or its TLS: that needs a restart,
+    /// because the new config was checked for its own addresses.
+    pub(crate) fn reload(&self, keys: KeyRing, new: Option<Resp>) {
+        let access =
+            new.map(|new| Access { users: new.users, tls: new.tls.filter(|_| self.config.tls.is_some()) });
+        self.send(Order::Reload { keys, access });
+    }
+
+    /// Keeps the daemons up to date that cluster clients are sent to.
+    pub(crate) fn handle_event(&mut self, node: &Node, event: &Event) {
+        match event {
+            _ if self.config.cluster.is_none() => return,
+            Event::Leader { .. } | Event::View(_) | Event::Cluster(ClusterEvent::View { .. }) => return,
+            Event::Cluster(ClusterEvent::Suspect { node }) => self.suspects.extend([*node]),
+            Event::Cluster(
+                ClusterEvent::Restore { node } | ClusterEvent::Dead { node } | ClusterEvent::Left { node },
+            ) => {
+                self.suspects.remove(node);
+            }
+            _ => {}
+        }
+        let peer = |member: &Member| {
+            let (_, addr) = member.meta.tags.iter().find(|(name, _)| name == CLUSTER_TAG)?;
+            let mut addr: SocketAddr = addr.parse().ok()?;
+            if addr.ip().is_unspecified() {
+                addr.set_ip(member.addr.ip());
+            }
+            let is_up = member.state <= MemberState::Suspect && !self.suspects.contains(&member.node);
+            // The loopback address of another host would lead a client to this one.
+            let is_reachable =
+                !addr.ip().is_loopback() || member.addr.ip().is_loopback() || member.node == node.id();
+            (is_up && is_reachable).then_some(Peer { node: member.node, addr })
+        };
+        let peers: Vec<Peer> = node.members().filter_map(peer).collect();
+        if peers != self.peers {
+            self.peers.clone_from(&peers);
+            self.send(Order::Peers(peers));
+        }
+    }
+
+    /// Refuses new connections, and closes the others once their commands are answered.
+    pub(crate) fn stop(&self) {
+        self.send(Order::Stop);
+    }
+
+    /// Waits for that. A client whose connection just ends would send its last command again.
+    pub(crate) fn join(self) {
+        self.stop();
+        let _ = self.ended.recv_timeout(2 * self.config.timeout + stream::LINGER);
+    }
+}

@@ -1,0 +1,290 @@
+//! The Redis thread's event loop.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, ErrorKind, Write as _};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::Duration;
+
+use haystack_resp::{ConnectionId, Gateway, Port, Stats};
+use haystack_socket::{Intake, Outflow, Socket};
+use haystack_wire::Instant;
+use haystack_wire::time::earliest;
+use mio::net::{TcpListener, TcpStream};
+use mio::{Events, Interest, Poll, Token, Waker};
+use rustls::ServerConfig;
+use slog::{Logger, warn};
+
+use super::stream::{Lingering, Stream};
+use super::workers::{WORKERS_MAX, Workers};
+use super::{Access, Order};
+use crate::clock::{self, Clock};
+
+/// Connections have their ids as tokens, which never come near these.
+const WORKERS: usize = usize::MAX - WORKERS_MAX;
+const WAKER: Token = Token(WORKERS - 1);
+const SOCKET: Token = Token(WORKERS - 2);
+const LISTENERS: Token = Token(WORKERS - 3);
+
+/// What one iteration does at most, so that nothing waits long for anything else.
+const TURN_DATAGRAMS: usize = 1024;
+const TURN_ACCEPTS: usize = 64;
+const TURN_READS: usize = 256;
+const TURN_HANDSHAKES: usize = 4;
+const READ_BYTES: usize = 64 << 10;
+/// How long accepting pauses after it has failed, as for lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct Server {
+    gateway: Gateway,
+    clock: Clock,
+    poll: Poll,
+    socket: Socket,
+    intake: Intake,
+    outflow: Outflow,
+    has_unsent: bool,
+    /// Empty once the daemon is stopping.
+    listeners: Vec<(Port, TcpListener)>,
+    /// When the listeners may have connections.
+    accept_at: Option<Instant>,
+    tls: Option<Arc<ServerConfig>>,
+    streams: BTreeMap<ConnectionId, Box<Stream>>,
+    /// The streams that may have input, each once. Those in a TLS handshake have a smaller budget.
+    readable: VecDeque<ConnectionId>,
+    handshaking: VecDeque<ConnectionId>,
+    lingering: Lingering,
+    workers: Workers,
+    buffer: Vec<u8>,
+    log: Logger,
+}
+
+impl Server {
+    pub(super) fn new(
+        gateway: Gateway,
+        clock: Clock,
+        mut socket: Socket,
+        listeners: Vec<(Port, std::net::TcpListener)>,
+        tls: Option<Arc<ServerConfig>>,
+        log: Logger,
+    ) -> io::Result<(Self, Waker)> {
+        let poll = Poll::new()?;
+        poll.registry().register(&mut socket, SOCKET, Interest::READABLE)?;
+        let mut listeners: Vec<_> =
+            listeners.into_iter().map(|(port, it)| (port, TcpListener::from_std(it))).collect();
+        for (_, listener) in &mut listeners {
+            poll.registry().register(listener, LISTENERS, Interest::READABLE)?;
+        }
+        let (waker, workers) =
+            (Waker::new(poll.registry(), WAKER)?, Workers::new(poll.registry().try_clone()?, WORKERS));
+        let server = Self {
+            gateway,
+            clock,
+            poll,
+            socket,
+            intake: Intake::default(),
+            outflow: Outflow::default(),
+            has_unsent: true,
+            listeners,
+            accept_at: None,
+            tls,
+            streams: BTreeMap::new(),
+            readable: VecDeque::new(),
+            handshaking: VecDeque::new(),
+            lingering: Lingering::default(),
+            workers,
+            buffer: vec![0; READ_BYTES],
+            log,
+        };
+        Ok((server, waker))
+    }
+
+    /// Serves until it has been stopped and every connection is closed.
+    pub(super) fn run(mut self, orders: &mpsc::Receiver<Order>, stats: &Mutex<Stats>) -> io::Result<()> {
+        let mut events = Events::with_capacity(1024);
+        while !self.listeners.is_empty() || !self.streams.is_empty() || !self.lingering.is_empty() {
+            let timeout = self.timeout();
+            match self.poll.poll(&mut events, timeout) {
+                Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
+                _ => {}
+            }
+            let now = self.clock.now();
+            for event in &events {
+                match event.token() {
+                    SOCKET => self.intake.set_readable(),
+                    LISTENERS => self.accept_at = self.accept_at.or(Some(now)),
+                    WAKER => orders.try_iter().for_each(|order| self.handle_order(now, order)),
+                    Token(token @ WORKERS..) => {
+                        self.workers.handle_event(now, token - WORKERS, &mut self.gateway)
+                    }
+                    Token(id) => self.handle_event(ConnectionId(id as u64), event),
+                }
+            }
+            self.turn(now);
+            *stats.lock().unwrap_or_else(PoisonError::into_inner) = self.gateway.stats();
+        }
+        let now = self.clock.now();
+        self.gateway.client().close_sessions(now, now + Duration::from_secs(1));
+        self.transmit();
+        self.gateway.client().close(self.clock.now());
+        self.transmit();
+        Ok(())
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        let now = self.clock.now();
+        let has_work = self.has_unsent
+            || self.intake.is_waiting()
+            || !self.readable.is_empty()
+            || !self.handshaking.is_empty();
+        let others = [self.accept_at, self.workers.poll_timeout(), self.lingering.poll_timeout()];
+        earliest([has_work.then_some(now), self.gateway.poll_timeout(now), earliest(others)])
+            .map(|at| at.saturating_since(now))
+    }
+
+    fn handle_order(&mut self, now: Instant, order: Order) {
+        match order {
+            Order::Reload { keys, access } => {
+                // The node refuses the same keys, and reports that.
+                let _ = self.gateway.client().set_keys(now, keys);
+                if let Some(Access { users, tls }) = access {
+                    users.into_iter().for_each(|users| self.gateway.set_users(users));
+                    self.tls = tls.or(self.tls.take());
+                }
+            }
+            Order::Peers(peers) => self.gateway.set_peers(peers),
+            Order::Stop => {
+                self.listeners.clear();
+                self.gateway.stop(now);
+            }
+        }
+    }
+
+    fn handle_event(&mut self, id: ConnectionId, event: &mio::event::Event) {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return self.lingering.handle_event(id, &mut self.buffer);
+        };
+        if event.is_error() || event.is_write_closed() && !self.gateway.wants_input(id) {
+            return self.close(id, false);
+        }
+        if stream.handle_event(event) {
+            self.flush(id);
+        }
+        self.schedule_read(id);
+    }
+
+    fn turn(&mut self, now: Instant) {
+        self.receive(now);
+        if self.accept_at.is_some_and(|at| at <= now) {
+            self.accept(now);
+        }
+        for _ in 0..self.readable.len().min(TURN_READS) {
+            self.readable.pop_front().into_iter().for_each(|id| self.read(id));
+        }
+        for _ in 0..self.handshaking.len().min(TURN_HANDSHAKES) {
+            self.handshaking.pop_front().into_iter().for_each(|id| self.read(id));
+        }
+        let now = self.clock.now();
+        self.gateway.run(now, clock::unix_millis());
+        self.workers.run(now, &mut self.gateway);
+        self.transmit();
+        while let Some(id) = self.gateway.poll_ready() {
+            self.flush(id);
+            self.schedule_read(id);
+        }
+        self.lingering.handle_timeout(now);
+    }
+
+    fn receive(&mut self, now: Instant) {
+        for _ in 0..TURN_DATAGRAMS {
+            // An error tells of an earlier datagram that was lost, which the links repair.
+            if self.intake.fill(&self.socket).is_ok() {
+                let Some((datagram, from)) = self.intake.take() else { return };
+                self.gateway.client().handle_datagram(now, from, datagram);
+            }
+        }
+    }
+
+    fn transmit(&mut self) {
+        let now = self.clock.now();
+        self.outflow.send(&self.socket, TURN_DATAGRAMS, |out| {
+            let datagram = self.gateway.client().append_transmit(now, out);
+            self.has_unsent = datagram.is_some();
+            datagram.map(|datagram| datagram.to)
+        });
+    }
+
+    fn accept(&mut self, now: Instant) {
+        self.accept_at = None;
+        for at in 0..self.listeners.len() {
+            for count in 1..=TURN_ACCEPTS {
+                let (port, listener) = &self.listeners[at];
+                match listener.accept() {
+                    Ok((socket, _)) => drop(self.admit(*port, socket)),
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
+                    Err(error) => {
+                        warn!(self.log, "cannot accept a Redis connection"; "error" => %error);
+                        return self.accept_at = Some(now + ACCEPT_PAUSE);
+                    }
+                }
+                self.accept_at = self.accept_at.or((count == TURN_ACCEPTS).then_some(now));
+            }
+        }
+    }
+
+    /// An error means that the connection has ended already.
+    fn admit(&mut self, port: Port, mut socket: TcpStream) -> io::Result<()> {
+        let id = match self.gateway.handle_connect(port, socket.local_addr()?, socket.peer_addr()?) {
+            Ok(id) => id,
+            Err(refusal) => {
+                socket.write_all(refusal)?;
+                // Unread input would turn the close into a reset, which may overtake the reply.
+                return io::Read::read(&mut socket, &mut self.buffer).map(drop);
+            }
+        };
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        let registered = self.poll.registry().register(&mut socket, Token(id.0 as usize), interest);
+        let stream = registered.and_then(|()| Stream::new(socket, self.tls.as_ref()));
+        self.streams.insert(id, Box::new(stream.inspect_err(|_| self.gateway.handle_disconnect(id))?));
+        Ok(())
+    }
+
+    fn schedule_read(&mut self, id: ConnectionId) {
+        if let Some(stream) =
+            self.streams.get_mut(&id).filter(|stream| stream.is_readable() && !stream.is_scheduled)
+            && self.gateway.wants_input(id)
+        {
+            stream.is_scheduled = true;
+            if stream.is_handshaking() { &mut self.handshaking } else { &mut self.readable }.push_back(id);
+        }
+    }
+
+    fn read(&mut self, id: ConnectionId) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.is_scheduled = false;
+        match stream.read(&mut self.buffer) {
+            Ok(len) => self.gateway.handle_input(id, &self.buffer[..len]),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => return self.close(id, error.kind() == ErrorKind::InvalidData),
+        }
+        self.schedule_read(id);
+    }
+
+    fn flush(&mut self, id: ConnectionId) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        match stream.write(self.gateway.output(id)) {
+            Ok(0) => {}
+            Ok(len) => self.gateway.handle_sent(id, len),
+            Err(_) => return self.close(id, false),
+        }
+        if self.gateway.is_finished(id) && (stream.is_flushed() || self.gateway.is_abandoned(id)) {
+            self.close(id, true);
+        }
+    }
+
+    fn close(&mut self, id: ConnectionId, is_orderly: bool) {
+        self.gateway.handle_disconnect(id);
+        if let Some(stream) = self.streams.remove(&id).filter(|_| is_orderly) {
+            self.lingering.push(self.clock.now(), id, *stream, &mut self.buffer);
+        }
+    }
+}

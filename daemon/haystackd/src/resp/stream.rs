@@ -1,0 +1,172 @@
+//! A client's socket, with or without TLS.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::Shutdown;
+use std::sync::Arc;
+use std::time::Duration;
+
+use haystack_resp::ConnectionId;
+use haystack_wire::Instant;
+use mio::event::Event;
+use mio::net::TcpStream;
+use rustls::{ServerConfig, ServerConnection};
+
+/// How long a closed connection's input is discarded. Unread input makes the kernel reset the connection, and the client
+/// may then lose the last reply.
+pub(super) const LINGER: Duration = Duration::from_millis(500);
+/// Bounds the descriptors of closed connections.
+const LINGERING_MAX: usize = 64;
+/// Reads with which one event discards input.
+const DISCARDS_MAX: usize = 16;
+/// Bytes that TLS may hold for a client that does not read.
+const TLS_BUFFER_BYTES: usize = 32 << 10;
+/// The first byte of a TLS handshake record (RFC 8446, section 5.1).
+const HANDSHAKE: u8 = 22;
+
+pub(super) struct Stream {
+    socket: TcpStream,
+    tls: Option<Box<ServerConnection>>,
+    has_spoken: bool,
+    /// Events come once per change, so readiness is remembered.
+    is_readable: bool,
+    is_writable: bool,
+    /// Whether an end of input follows what is readable.
+    is_ending: bool,
+    /// Whether the server has it in a queue for reading.
+    pub(super) is_scheduled: bool,
+}
+
+/// Closed connections, oldest first.
+#[derive(Default)]
+pub(super) struct Lingering(VecDeque<(Instant, ConnectionId, TcpStream)>);
+
+fn would_block(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::WouldBlock
+}
+
+impl Stream {
+    pub(super) fn new(socket: TcpStream, tls: Option<&Arc<ServerConfig>>) -> io::Result<Self> {
+        let tls = tls.map(|config| ServerConnection::new(Arc::clone(config)).map(Box::new));
+        let mut tls = tls.transpose().map_err(io::Error::other)?;
+        tls.iter_mut().for_each(|tls| tls.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
+        Ok(Self {
+            socket,
+            tls,
+            has_spoken: false,
+            is_readable: false,
+            is_writable: true,
+            is_ending: false,
+            is_scheduled: false,
+        })
+    }
+
+    /// Returns whether a write that had to wait can go on.
+    pub(super) fn handle_event(&mut self, event: &Event) -> bool {
+        self.is_ending |= event.is_read_closed();
+        self.is_readable |= event.is_readable() || self.is_ending;
+        event.is_writable() && !std::mem::replace(&mut self.is_writable, true)
+    }
+
+    pub(super) const fn is_readable(&self) -> bool {
+        self.is_readable
+    }
+
+    pub(super) fn is_handshaking(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.tls.as_ref().is_none_or(|tls| !tls.wants_write())
+    }
+
+    /// Like [`io::Read::read`]. After `InvalidData`, the client has been told what is wrong.
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.tls.is_some() {
+            let read = self.read_tls(buffer);
+            return self.write(&[]).and(read);
+        }
+        let read = self.socket.read(buffer);
+        // A short read has emptied the socket (epoll(7)).
+        self.is_readable = read.as_ref().is_ok_and(|len| *len == buffer.len() || *len > 0 && self.is_ending);
+        read
+    }
+
+    fn read_tls(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(tls) = &mut self.tls else { return Ok(0) };
+        if !self.has_spoken
+            && let Ok(1) = self.socket.peek(&mut buffer[..1])
+        {
+            self.has_spoken = true;
+            if buffer[0] != HANDSHAKE {
+                self.tls = None;
+                self.write(b"-ERR this port requires TLS: use `redis-cli --tls` or a rediss:// URL\r\n")?;
+                return Err(ErrorKind::InvalidData.into());
+            }
+        }
+        tls.read_tls(&mut self.socket).inspect_err(|_| self.is_readable = false)?;
+        tls.process_new_packets().map_err(|_| ErrorKind::InvalidData)?;
+        // The buffer has room for all that one read can yield.
+        match tls.reader().read(buffer) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),
+            read => read,
+        }
+    }
+
+    /// Sends as much as the socket takes, and returns how much that is.
+    pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut taken = 0;
+        while self.is_writable && (taken < bytes.len() || !self.is_flushed()) {
+            let written = match &mut self.tls {
+                Some(tls) if tls.wants_write() => tls.write_tls(&mut self.socket).map(|_| 0),
+                Some(tls) if tls.is_handshaking() => break,
+                Some(tls) => tls.writer().write(&bytes[taken..]).and_then(|len| match len {
+                    0 => Err(ErrorKind::WriteZero.into()),
+                    len => Ok(len),
+                }),
+                None => self.socket.write(&bytes[taken..]),
+            };
+            match written {
+                Ok(len) => taken += len,
+                Err(error) if would_block(&error) => self.is_writable = false,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(taken)
+    }
+}
+
+/// Returns whether the client may still send more.
+fn discard(socket: &mut TcpStream, buffer: &mut [u8]) -> bool {
+    let last = std::iter::repeat_with(|| socket.read(buffer))
+        .take(DISCARDS_MAX)
+        .find(|read| !matches!(read, Ok(1..)));
+    last.is_none_or(|read| read.is_err_and(|error| would_block(&error)))
+}
+
+impl Lingering {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn push(&mut self, now: Instant, id: ConnectionId, mut stream: Stream, buffer: &mut [u8]) {
+        stream.tls.iter_mut().for_each(|tls| tls.send_close_notify());
+        let is_open = stream.write(&[]).and_then(|_| stream.socket.shutdown(Shutdown::Write)).is_ok();
+        if is_open && discard(&mut stream.socket, buffer) {
+            self.0.drain(..(self.0.len() + 1).saturating_sub(LINGERING_MAX));
+            self.0.push_back((now + LINGER, id, stream.socket));
+        }
+    }
+
+    pub(super) fn handle_event(&mut self, id: ConnectionId, buffer: &mut [u8]) {
+        self.0.retain_mut(|(_, other, socket)| *other != id || discard(socket, buffer));
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.0.front().map(|(until, ..)| *until)
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        while self.0.pop_front_if(|(until, ..)| *until <= now).is_some() {}
+    }
+}

@@ -1,0 +1,138 @@
+//! The child processes that run scripts. They are started when they are needed, and end with their socket.
+
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use haystack_resp::Gateway;
+use haystack_resp::script::{CallId, Outcome};
+use haystack_wire::Instant;
+use mio::net::UnixStream;
+use mio::{Interest, Registry, Token};
+
+/// One script that loops then delays no other. They are few, since each may use a core.
+pub(super) const WORKERS_MAX: usize = 2;
+/// A worker limits its own processor time. This ends one that makes no progress at all.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+struct Worker {
+    process: Child,
+    socket: UnixStream,
+    /// The running script, and when to give it up.
+    call: Option<(CallId, Instant)>,
+    request: Vec<u8>,
+    sent: usize,
+    response: Vec<u8>,
+}
+
+pub(super) struct Workers {
+    registry: Registry,
+    first_token: usize,
+    slots: [Option<Worker>; WORKERS_MAX],
+}
+
+impl Worker {
+    fn start(registry: &Registry, token: Token) -> io::Result<Self> {
+        let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        ours.set_nonblocking(true)?;
+        let (mut socket, theirs) = (UnixStream::from_std(ours), OwnedFd::from(theirs));
+        registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
+        // This very executable, even if the file has been replaced. In its own group, so that Ctrl-C stops only the daemon.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("haystackd").arg("script-worker").env_clear().process_group(0);
+        let process = command.stdin(theirs.try_clone()?).stdout(theirs).stderr(Stdio::null()).spawn()?;
+        Ok(Self { process, socket, call: None, request: Vec::new(), sent: 0, response: Vec::new() })
+    }
+
+    /// Sends and receives what the socket allows. After an error the worker is of no more use.
+    fn exchange(&mut self, reads: bool) -> io::Result<Option<Result<Outcome, String>>> {
+        while self.sent < self.request.len() {
+            match self.socket.write(&self.request[self.sent..]) {
+                Ok(len) => self.sent += len,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+        let mut buffer = [0; 16 << 10];
+        while reads {
+            match self.socket.read(&mut buffer) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(len) => self.response.extend_from_slice(&buffer[..len]),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+            if let Some(outcome) = haystack_script::decode_outcome(&self.response)? {
+                (self.request, self.sent, self.response) = (Vec::new(), 0, Vec::new());
+                return Ok(Some(outcome));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Ends the process, and returns why it has ended. One that is dying already keeps its own signal.
+    fn end(&mut self) -> String {
+        let status = self.process.kill().and_then(|()| self.process.wait());
+        status.map_or_else(|error| format!("its interpreter is lost: {error}"), haystack_script::explain_exit)
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+impl Workers {
+    pub(super) fn new(registry: Registry, first_token: usize) -> Self {
+        Self { registry, first_token, slots: Default::default() }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.slots.iter().flatten().filter_map(|worker| Some(worker.call?.1)).min()
+    }
+
+    pub(super) fn handle_event(&mut self, now: Instant, at: usize, gateway: &mut Gateway) {
+        self.serve(now, at, true, gateway);
+    }
+
+    fn serve(&mut self, now: Instant, at: usize, reads: bool, gateway: &mut Gateway) {
+        let Some(worker) = &mut self.slots[at] else { return };
+        let is_stalled = worker.call.is_some_and(|(_, limit)| limit <= now);
+        let (outcome, has_ended) = match worker.exchange(reads) {
+            Ok(Some(outcome)) => (outcome, false),
+            Ok(None) if !is_stalled => return,
+            Ok(None) | Err(_) => (Err(worker.end()), true),
+        };
+        if let Some((id, _)) = worker.call.take() {
+            gateway.handle_script(now, id, outcome);
+        }
+        self.slots[at].take_if(|_| has_ended);
+    }
+
+    /// Gives the waiting scripts to free workers, and ends stalled ones.
+    pub(super) fn run(&mut self, now: Instant, gateway: &mut Gateway) {
+        for at in 0..WORKERS_MAX {
+            if self.slots[at].as_ref().and_then(|worker| worker.call).is_some_and(|(_, limit)| limit <= now) {
+                self.serve(now, at, true, gateway);
+            }
+            while self.slots[at].as_ref().is_none_or(|worker| worker.call.is_none())
+                && let Some((id, call)) = gateway.poll_script()
+            {
+                let start = || Worker::start(&self.registry, Token(self.first_token + at));
+                match self.slots[at].take().map_or_else(start, Ok) {
+                    Ok(worker) => {
+                        let worker = self.slots[at].insert(worker);
+                        (worker.call, worker.request) =
+                            (Some((id, now + STALL_MAX)), haystack_script::encode_call(&call));
+                        self.serve(now, at, false, gateway);
+                    }
+                    Err(error) => {
+                        gateway.handle_script(now, id, Err(format!("cannot start an interpreter: {error}")))
+                    }
+                }
+            }
+        }
+    }
+}

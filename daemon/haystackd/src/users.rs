@@ -1,0 +1,102 @@
+//! `haystackd user`: edits the users file of the Redis port, and keeps its comments, owner and mode.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use haystack_resp::{User, Users};
+
+use crate::cli;
+use crate::config::resp::read_users;
+use crate::error::{Failure, Problem, Problems};
+use crate::{random, report};
+
+const HEADER: &str = "# Users of the Redis port: NAME sha256:HASH RIGHTS [PREFIX...]\n";
+/// Begins every token, so that none looks like an option, and a leaked one can be recognized.
+const TOKEN_TAG: &str = "hsr_";
+const RELOAD: &str = "Copy the file to every host, and run `systemctl reload haystackd` there.";
+
+fn invalid(problem: String) -> Failure {
+    Failure::Config(Problems(vec![Problem { place: "--file".to_owned(), text: problem }]))
+}
+
+fn print(text: &str) -> Result<(), Failure> {
+    report::try_print(text).map_err(Failure::system("write to standard output"))
+}
+
+pub(crate) fn run(command: cli::User) -> Result<(), Failure> {
+    match command {
+        cli::User::Add { name, file, rights, prefix } => {
+            if prefix.iter().any(String::is_empty) {
+                return Err(Failure::Usage("--prefix is empty: omit it to allow all keys".to_owned()));
+            }
+            if let Some(pattern) = prefix.iter().find(|prefix| prefix.ends_with('*')) {
+                return Err(Failure::Usage(format!(
+                    "--prefix {pattern}: a prefix is not a pattern; omit the *"
+                )));
+            }
+            let token = format!("{TOKEN_TAG}{}", BASE64_URL_SAFE_NO_PAD.encode(random::bytes::<32>()?));
+            let prefixes = prefix.into_iter().map(Into::into).collect();
+            let user = User::new(&name, token.as_bytes(), rights, prefixes).map_err(Failure::Usage)?;
+            edit(&file, true, |lines, users| match line_of(users, &name) {
+                Some(_) => Err(format!("user {name} exists already; to replace its token, remove it first")),
+                None => Ok(lines.push(user.to_string())),
+            })?;
+            let _ = writeln!(
+                io::stderr(),
+                "Added {name} ({}). Its token is shown only this once. {RELOAD}",
+                user.grants()
+            );
+            print(&token)
+        }
+        cli::User::Remove { name, file } => {
+            edit(&file, false, |lines, users| {
+                let line =
+                    line_of(users, &name).ok_or_else(|| format!("{} has no user {name}", file.display()))?;
+                Ok(drop(lines.remove(line - 1)))
+            })?;
+            print(&format!("Removed {name}. {RELOAD}"))
+        }
+        cli::User::List { file } => {
+            let (_, users) = read_users(&file).map_err(invalid)?;
+            users.iter().try_for_each(|(_, user)| print(&format!("{} {}", user.name, user.grants())))
+        }
+    }
+}
+
+fn line_of(users: &Users, name: &str) -> Option<usize> {
+    users.iter().find_map(|(line, user)| (user.name == name).then_some(line))
+}
+
+/// Replaces the file atomically, under a lock on its directory.
+fn edit(
+    path: &Path,
+    creates: bool,
+    change: impl FnOnce(&mut Vec<String>, &Users) -> Result<(), String>,
+) -> Result<(), Failure> {
+    let failed = |error: io::Error| invalid(format!("cannot write {}: {error}", path.display()));
+    // Through any symbolic link.
+    let target = path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?;
+    let parent = target.parent().unwrap_or(&target);
+    let dir = File::open(parent).and_then(|dir| dir.lock().map(|()| dir)).map_err(failed)?;
+    let old = fs::metadata(&target).ok();
+    let (text, users) = match old {
+        None if creates => (HEADER.to_owned(), Users::default()),
+        _ => read_users(path).map_err(invalid)?,
+    };
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    change(&mut lines, &users).map_err(Failure::Usage)?;
+    let write = || {
+        let mut new = tempfile::NamedTempFile::new_in(parent)?;
+        lines.iter().try_for_each(|line| writeln!(new, "{line}"))?;
+        old.as_ref().map_or(Ok(()), |old| fchown(&new, Some(old.uid()), Some(old.gid())))?;
+        new.as_file().set_permissions(old.map_or(Permissions::from_mode(0o644), |old| old.permissions()))?;
+        new.as_file().sync_all()?;
+        new.persist(&target)?;
+        dir.sync_all()
+    };
+    write().map_err(failed)
+}

@@ -1,0 +1,54 @@
+//! A map of bounded size that forgets its oldest entries.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::limits::CACHE_BYTES_MAX;
+
+/// What an entry is charged beside its value.
+const ENTRY_BYTES: usize = 192;
+
+#[derive(Debug)]
+pub(crate) struct Cache<K, V> {
+    entries: BTreeMap<K, V>,
+    /// The keys and their charges, oldest first.
+    order: VecDeque<(K, usize)>,
+    bytes: usize,
+}
+
+impl<K, V> Default for Cache<K, V> {
+    fn default() -> Self {
+        Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0 }
+    }
+}
+
+impl<K: Clone + Ord, V> Cache<K, V> {
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+        self.entries.get(key)
+    }
+
+    /// Adds or replaces an entry. A replaced one keeps its age and its charge.
+    pub(crate) fn insert(&mut self, key: K, value: V, bytes: usize) {
+        if self.entries.insert(key.clone(), value).is_none() {
+            self.order.push_back((key, ENTRY_BYTES + bytes));
+            self.bytes += ENTRY_BYTES + bytes;
+        }
+        while self.bytes > CACHE_BYTES_MAX
+            && let Some((oldest, bytes)) = self.order.pop_front()
+        {
+            self.entries.remove(&oldest);
+            self.bytes -= bytes;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_entries_make_room() {
+        let mut cache = Cache::default();
+        [0, 1, 1, 2, 3].into_iter().for_each(|key| cache.insert(key, (), CACHE_BYTES_MAX / 4));
+        assert_eq!([0, 1, 2, 3].map(|key| cache.get(&key).is_some()), [false, true, true, true]);
+    }
+}

@@ -1,0 +1,193 @@
+//! One Lua state, which runs script after script.
+
+use std::collections::BTreeMap;
+
+use haystack_resp::limits::SCRIPT_BYTES_MAX;
+use haystack_resp::script::{self, Call, Outcome, Scope};
+use haystack_resp::{Protocol, Reply};
+use mlua::chunk::ChunkMode;
+use mlua::{Error, Function, Lua, LuaOptions, LuaString, Result, StdLib, Value, Variadic};
+
+use crate::values::{self, Budget};
+
+/// Memory that earlier scripts may leave behind, as compiled code and as garbage.
+const RETAINED_BYTES_MAX: usize = 4 << 20;
+
+/// What `redis.call` works on.
+struct Running {
+    scope: Scope,
+    /// As chosen by `redis.setresp`.
+    protocol: Protocol,
+}
+
+/// Runs scripts in this process, with a limit on their memory but none on their time.
+pub struct Interpreter {
+    lua: Lua,
+    /// The function that the prelude returns.
+    runner: Function,
+    /// By hash, with whether the script has declared that it does not write.
+    compiled: BTreeMap<String, (Function, bool)>,
+    /// Of `math.random`. It differs for each run.
+    seed: i32,
+}
+
+fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
+    lua.app_data_mut().ok_or_else(|| Error::runtime("no script is running"))
+}
+
+fn redis_pcall(lua: &Lua, arguments: &[Value]) -> Result<Value> {
+    let mut budget = Budget::new();
+    let words = arguments.iter().map(|argument| budget.word(argument)).collect::<Result<Option<Vec<_>>>>()?;
+    let mut running = running(lua)?;
+    let reply = match words {
+        Some(words) => running.scope.call(&words),
+        None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
+    };
+    values::from_reply(lua, &reply, running.protocol)
+}
+
+fn decode_json(lua: &Lua, text: Value) -> Result<(Value, Option<String>)> {
+    let Some(text) = lua.coerce_string(text)? else {
+        return Ok((Value::Nil, Some("bad argument #1 to 'decode' (string expected)".to_owned())));
+    };
+    match serde_json::from_slice(&text.as_bytes()) {
+        Ok(json) => Ok((values::from_json(lua, &json)?, None)),
+        Err(error) => Ok((Value::Nil, Some(format!("invalid JSON: {error}")))),
+    }
+}
+
+/// The code after a first line such as `#!lua flags=no-writes`, and whether that flag is set.
+fn strip_shebang(source: &[u8]) -> std::result::Result<(&[u8], bool), String> {
+    let Some(rest) = source.strip_prefix(b"#!") else { return Ok((source, false)) };
+    let (line, code) =
+        rest.split_at(rest.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid script shebang")?);
+    let line = String::from_utf8_lossy(line);
+    let mut words = line.split_whitespace();
+    if words.next() != Some("lua") {
+        return Err("ERR Unexpected engine in script shebang".to_owned());
+    }
+    let mut flags = words.filter_map(|word| word.strip_prefix("flags=")).flat_map(|flags| flags.split(','));
+    Ok((code, flags.any(|flag| flag == "no-writes")))
+}
+
+/// Why a script was aborted.
+fn explain(error: &Error) -> String {
+    match error {
+        Error::MemoryError(_) => format!("it used more than {} MiB of memory", SCRIPT_BYTES_MAX >> 20),
+        Error::CallbackError { cause, .. } => explain(cause),
+        Error::RuntimeError(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+impl Interpreter {
+    /// A new Lua state.
+    ///
+    /// # Errors
+    /// If there is no memory for it.
+    pub fn new(seed: i32) -> std::result::Result<Self, String> {
+        Self::try_new(seed).map_err(|error| explain(&error))
+    }
+
+    fn try_new(seed: i32) -> Result<Self> {
+        let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::new())?;
+        lua.set_memory_limit(SCRIPT_BYTES_MAX + RETAINED_BYTES_MAX)?;
+        let native = lua.create_table()?;
+        native.set("null", Value::NULL)?;
+        native.set(
+            "call",
+            lua.create_function(|lua, arguments: Variadic<Value>| redis_pcall(lua, &arguments))?,
+        )?;
+        native.set("decode_json", lua.create_function(decode_json)?)?;
+        native.set("hash", lua.create_function(|_, text: LuaString| Ok(script::hash(&text.as_bytes())))?)?;
+        let set_protocol = |lua: &Lua, is_v3| {
+            running(lua)?.protocol = if is_v3 { Protocol::V3 } else { Protocol::V2 };
+            Ok(())
+        };
+        native.set("set_protocol", lua.create_function(set_protocol)?)?;
+        let runner = lua.load(include_str!("prelude.lua")).set_name("=prelude").call(native)?;
+        Ok(Self { lua, runner, compiled: BTreeMap::new(), seed })
+    }
+
+    /// Runs a script.
+    ///
+    /// # Errors
+    /// Why it was aborted. It has no effect then.
+    pub fn run(&mut self, call: Call) -> std::result::Result<Outcome, String> {
+        self.try_run(call).map_err(|error| explain(&error))
+    }
+
+    /// Starts afresh if earlier scripts have left too much behind. Call it between scripts, on nobody's time.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn tidy(&mut self) -> std::result::Result<(), String> {
+        if self.lua.used_memory() > RETAINED_BYTES_MAX {
+            *self = Self::new(self.seed)?;
+        }
+        Ok(())
+    }
+
+    fn try_run(&mut self, call: Call) -> Result<Outcome> {
+        let Call { source, hash, only_compiles, keys, arguments, protocol, mut scope } = call;
+        let (function, declares_no_writes) = match self.compile(&hash, &source)? {
+            Ok(_) if only_compiles => return Ok(scope.finish(&Reply::Nil, protocol)),
+            Ok(compiled) => compiled,
+            Err(error) => return Ok(scope.finish(&Reply::error(error), protocol)),
+        };
+        scope.is_read_only |= declares_no_writes;
+        self.seed = self.seed.wrapping_add(1);
+        let arguments = (
+            function,
+            values::strings(&self.lua, &keys)?,
+            values::strings(&self.lua, &arguments)?,
+            self.seed,
+        );
+        self.lua.set_app_data(Running { scope, protocol: Protocol::V2 });
+        let result = self.runner.call::<(bool, Value)>(arguments);
+        let running =
+            self.lua.remove_app_data::<Running>().ok_or_else(|| Error::runtime("its state is lost"))?;
+        let reply = match result? {
+            (true, value) => Budget::new().reply(&value, running.protocol, 0)?,
+            (false, Value::Table(error)) => {
+                let (text, line) =
+                    (error.raw_get::<LuaString>(1)?.to_string_lossy(), error.raw_get::<String>(2)?);
+                if text.contains("not enough memory") {
+                    return Err(Error::MemoryError(text));
+                }
+                Reply::error(format!("{text:.4096} script: {hash}, on @user_script:{line}."))
+            }
+            // Lua does not call the handler without memory.
+            (false, Value::String(text)) if text == "not enough memory" => {
+                return Err(Error::MemoryError(String::new()));
+            }
+            (false, _) => return Err(Error::runtime("it overflowed Lua's stack")),
+        };
+        Ok(running.scope.finish(&reply, protocol))
+    }
+
+    /// The inner error is the script's own.
+    fn compile(
+        &mut self,
+        hash: &str,
+        source: &[u8],
+    ) -> Result<std::result::Result<(Function, bool), String>> {
+        if let Some(compiled) = self.compiled.get(hash) {
+            return Ok(Ok(compiled.clone()));
+        }
+        let (code, is_read_only) = match strip_shebang(source) {
+            Ok(stripped) => stripped,
+            Err(error) => return Ok(Err(error)),
+        };
+        // Lua does not verify bytecode, so it must never load any.
+        match self.lua.load(code).set_name("@user_script").set_mode(ChunkMode::Text).into_function() {
+            Ok(function) => {
+                Ok(Ok(self.compiled.entry(hash.to_owned()).or_insert((function, is_read_only)).clone()))
+            }
+            Err(Error::SyntaxError { message, .. }) => {
+                Ok(Err(format!("ERR Error compiling script (new function): {message}")))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Runs the Lua scripts of the Redis port (docs/internals/redis.md#scripts).
+//!
+//! Lua cannot be interrupted within a pattern match, and some patterns overflow its stack. The daemon therefore runs the
+//! [`Interpreter`] in child processes, which [`serve`] confines and which can be killed without any effect.
+
+mod interpreter;
+mod values;
+mod worker;
+
+pub use interpreter::Interpreter;
+pub use worker::{decode_outcome, encode_call, explain_exit, serve};

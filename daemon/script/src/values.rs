@@ -1,0 +1,133 @@
+//! Converts between Lua's values, replies and JSON, by the rules of Redis.
+
+use bytes::Bytes;
+use haystack_resp::limits::RESULT_BYTES_MAX;
+use haystack_resp::{Protocol, Reply};
+use mlua::{IntoLua, Lua, Result, Table, Value};
+
+/// Most levels of a reply.
+const DEPTH_MAX: usize = 128;
+
+fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
+    lua.create_table_from([(tag, value)]).map(Value::Table)
+}
+
+pub(crate) fn strings(lua: &Lua, words: &[Bytes]) -> Result<Table> {
+    let table = lua.create_table_with_capacity(words.len(), 0)?;
+    words.iter().try_for_each(|word| table.raw_push(lua.create_string(word)?))?;
+    Ok(table)
+}
+
+/// What `redis.pcall` returns.
+pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Value> {
+    match reply {
+        Reply::Status(text) => tagged(lua, "ok", &**text),
+        Reply::Error(text) => tagged(lua, "err", &**text),
+        Reply::Integer(number) => Ok(Value::Number(*number as f64)),
+        Reply::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
+        Reply::Array(items) => {
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            for (index, item) in (1..).zip(items) {
+                table.raw_seti(index, from_reply(lua, item, protocol)?)?;
+            }
+            Ok(Value::Table(table))
+        }
+        // No command of a script has another reply but nil.
+        _ if protocol == Protocol::V3 => Ok(Value::Nil),
+        _ => Ok(Value::Boolean(false)),
+    }
+}
+
+/// Bytes that may still be copied out of Lua, where one string or table can stand in many places.
+pub(crate) struct Budget(usize);
+
+impl Budget {
+    pub(crate) const fn new() -> Self {
+        Self(RESULT_BYTES_MAX)
+    }
+
+    fn take(&mut self, bytes: usize) -> Result<()> {
+        let exceeded =
+            || mlua::Error::runtime(format!("its reply or its arguments exceed {RESULT_BYTES_MAX} bytes"));
+        self.0 = self.0.checked_sub(bytes).ok_or_else(exceeded)?;
+        Ok(())
+    }
+
+    fn copy(&mut self, bytes: &[u8]) -> Result<Bytes> {
+        self.take(bytes.len()).map(|()| Bytes::copy_from_slice(bytes))
+    }
+
+    /// An argument of `redis.call`, if it is a string or a number.
+    pub(crate) fn word(&mut self, value: &Value) -> Result<Option<Bytes>> {
+        Ok(match value {
+            Value::String(text) => Some(self.copy(&text.as_bytes())?),
+            Value::Integer(number) => Some(number.to_string().into()),
+            Value::Number(number) => Some(number.to_string().into()),
+            _ => None,
+        })
+    }
+
+    /// The reply for what a script returns. `protocol` is the one that the script has chosen.
+    pub(crate) fn reply(&mut self, value: &Value, protocol: Protocol, depth: usize) -> Result<Reply> {
+        self.take(size_of::<Reply>())?;
+        Ok(match value {
+            _ if depth > DEPTH_MAX => Reply::error("ERR reached lua stack limit"),
+            Value::String(text) => Reply::Bulk(self.copy(&text.as_bytes())?),
+            Value::Integer(number) => Reply::Integer(*number),
+            Value::Number(number) => Reply::Integer(*number as i64),
+            Value::Boolean(truth) if protocol == Protocol::V3 => Reply::Boolean(*truth),
+            Value::Boolean(true) => Reply::Integer(1),
+            Value::Table(table) => self.table(table, protocol, depth + 1)?,
+            _ => Reply::Nil,
+        })
+    }
+
+    fn table(&mut self, table: &Table, protocol: Protocol, depth: usize) -> Result<Reply> {
+        for (tag, reply) in [("err", Reply::Error as fn(_) -> _), ("ok", Reply::Status)] {
+            if let Value::String(text) = table.raw_get(tag)? {
+                return Ok(reply(String::from_utf8_lossy(&self.copy(&text.as_bytes())?).into_owned().into()));
+            }
+        }
+        match table.raw_get("double")? {
+            Value::Number(number) => return Ok(Reply::Double(number)),
+            Value::Integer(number) => return Ok(Reply::Double(number as f64)),
+            _ => {}
+        }
+        let mut convert = |value: Value| self.reply(&value, protocol, depth);
+        if let Value::Table(map) = table.raw_get("map")? {
+            let pairs =
+                map.pairs().map(|pair| pair.and_then(|(key, value)| Ok((convert(key)?, convert(value)?))));
+            return pairs.collect::<Result<_>>().map(Reply::Map);
+        }
+        if let Value::Table(set) = table.raw_get("set")? {
+            return set
+                .pairs::<Value, Value>()
+                .map(|pair| convert(pair?.0))
+                .collect::<Result<_>>()
+                .map(Reply::Set);
+        }
+        table.sequence_values().map(|value| convert(value?)).collect::<Result<_>>().map(Reply::Array)
+    }
+}
+
+pub(crate) fn from_json(lua: &Lua, json: &serde_json::Value) -> Result<Value> {
+    use serde_json::Value as Json;
+    Ok(match json {
+        Json::Null => Value::NULL,
+        Json::Bool(truth) => Value::Boolean(*truth),
+        Json::Number(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
+        Json::String(text) => Value::String(lua.create_string(text)?),
+        Json::Array(items) => {
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            items.iter().try_for_each(|item| table.raw_push(from_json(lua, item)?))?;
+            Value::Table(table)
+        }
+        Json::Object(fields) => {
+            let table = lua.create_table()?;
+            fields
+                .iter()
+                .try_for_each(|(name, field)| table.raw_set(name.as_str(), from_json(lua, field)?))?;
+            Value::Table(table)
+        }
+    })
+}

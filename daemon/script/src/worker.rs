@@ -1,0 +1,119 @@
+//! The child process: it reads calls from standard input and writes outcomes to standard output, each behind its length.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufReader, Read as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
+
+use haystack_resp::limits::SCRIPT_TIME_MAX;
+use haystack_resp::script::{Call, Outcome};
+use nix::libc;
+use nix::sys::signal::{SigEvent, SigevNotify, Signal};
+use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
+use nix::time::ClockId;
+use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+use serde::Serialize;
+
+use crate::Interpreter;
+
+const LENGTH_BYTES: usize = 4;
+/// More than any valid outcome: a reply, and all that a script may write.
+const OUTCOME_BYTES_MAX: usize = 128 << 20;
+/// Its default action ends the process without a core dump (signal(7)).
+const TIME_SIGNAL: Signal = Signal::SIGVTALRM;
+/// The system calls for the two pipes, the allocator and the timer. A worker has no other open file.
+const ALLOWED_CALLS: [libc::c_long; 14] = [
+    libc::SYS_brk,
+    libc::SYS_clock_gettime,
+    libc::SYS_exit,
+    libc::SYS_exit_group,
+    libc::SYS_futex,
+    libc::SYS_getrandom,
+    libc::SYS_madvise,
+    libc::SYS_mmap,
+    libc::SYS_mprotect,
+    libc::SYS_mremap,
+    libc::SYS_munmap,
+    libc::SYS_read,
+    libc::SYS_timer_settime,
+    libc::SYS_write,
+];
+
+fn frame(message: &impl Serialize) -> Vec<u8> {
+    let mut frame =
+        postcard::to_extend(message, vec![0; LENGTH_BYTES]).expect("a vector has room for any message");
+    let len = (frame.len() - LENGTH_BYTES) as u32;
+    frame[..LENGTH_BYTES].copy_from_slice(&len.to_be_bytes());
+    frame
+}
+
+/// The bytes to send to a worker.
+pub fn encode_call(call: &Call) -> Vec<u8> {
+    frame(call)
+}
+
+/// The outcome in what a worker has sent so far, once it is complete. The inner error is why the script was aborted.
+///
+/// # Errors
+/// If the bytes are not an outcome. The worker must not be used again.
+pub fn decode_outcome(bytes: &[u8]) -> io::Result<Option<Result<Outcome, String>>> {
+    let Some((len, body)) = bytes.split_first_chunk() else { return Ok(None) };
+    match u32::from_be_bytes(*len) as usize {
+        len if len > OUTCOME_BYTES_MAX || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
+        len if body.len() < len => Ok(None),
+        _ => postcard::from_bytes(body).map(Some).map_err(|_| io::ErrorKind::InvalidData.into()),
+    }
+}
+
+/// Why a script was aborted whose worker has ended.
+pub fn explain_exit(status: ExitStatus) -> String {
+    if status.signal() == Some(TIME_SIGNAL as i32) {
+        format!("it ran for more than {} ms", SCRIPT_TIME_MAX.as_millis())
+    } else {
+        format!("its interpreter ended ({status})")
+    }
+}
+
+/// From here on the process cannot open a file or a socket, start a program or signal another process.
+fn confine() -> Result<(), Box<dyn std::error::Error>> {
+    let rules: BTreeMap<_, _> = ALLOWED_CALLS.into_iter().map(|call| (call as _, Vec::new())).collect();
+    let (refuse, arch) = (SeccompAction::Errno(libc::EPERM as u32), std::env::consts::ARCH.try_into()?);
+    let program: BpfProgram = SeccompFilter::new(rules, refuse, SeccompAction::Allow, arch)?.try_into()?;
+    Ok(seccompiler::apply_filter(&program)?)
+}
+
+/// Runs scripts until standard input ends. The kernel ends the process if one exceeds its processor time.
+///
+/// # Errors
+/// If a pipe or the timer fails.
+pub fn serve(seed: i32) -> io::Result<()> {
+    let mut input = BufReader::new(io::stdin());
+    let mut output = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let notify = SigevNotify::SigevSignal { signal: TIME_SIGNAL, si_value: 0 };
+    let mut timer = Timer::new(ClockId::CLOCK_THREAD_CPUTIME_ID, SigEvent::new(notify))?;
+    let mut set_timer = |time| {
+        timer.set(
+            Expiration::OneShot(nix::sys::time::TimeSpec::from_duration(time)),
+            TimerSetTimeFlags::empty(),
+        )
+    };
+    let confined =
+        confine().map_err(|error| format!("the daemon cannot confine scripts with seccomp: {error}"));
+    let mut interpreter = confined.and_then(|()| Interpreter::new(seed));
+    let mut len = [0; LENGTH_BYTES];
+    while input.read_exact(&mut len).is_ok() {
+        let mut body = vec![0; u32::from_be_bytes(len) as usize];
+        input.read_exact(&mut body)?;
+        let call = postcard::from_bytes(&body).map_err(|_| io::ErrorKind::InvalidData)?;
+        set_timer(SCRIPT_TIME_MAX)?;
+        let outcome =
+            interpreter.as_mut().map_err(|error| error.clone()).and_then(|interpreter| interpreter.run(call));
+        set_timer(std::time::Duration::ZERO)?;
+        output.write_all(&frame(&outcome))?;
+        interpreter = interpreter.and_then(|mut interpreter| interpreter.tidy().map(|()| interpreter));
+    }
+    // Dropping it would need a call that is not allowed.
+    std::mem::forget(timer);
+    Ok(())
+}
