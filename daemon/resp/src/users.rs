@@ -116,6 +116,15 @@ impl User {
                 "a comment needs a line of its own, and a prefix that begins with # needs quotes".to_owned()
             );
         }
+        if prefixes.iter().any(Vec::is_empty) {
+            return Err("a prefix is empty: omit all prefixes to allow all keys".to_owned());
+        }
+        if line.split_whitespace().skip(3).any(|word| word.ends_with('*')) {
+            return Err("a prefix is not a pattern: omit the *, or quote the prefix".to_owned());
+        }
+        if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}']) {
+            return Err("the line has a typographic quote: use \"".to_owned());
+        }
         let prefixes = prefixes.iter().cloned().map(Bytes::from).collect();
         Self::with_hash(&name, hash.to_ascii_lowercase(), parse_rights(&rights)?, prefixes)
     }
@@ -126,9 +135,9 @@ impl User {
         let rights = [("read", read), ("write", write), ("admin", admin)];
         let rights: Vec<&str> = rights.into_iter().filter_map(|(name, has)| has.then_some(name)).collect();
         let prefixes = self.prefixes.iter().filter(|prefix| !prefix.is_empty());
-        // A `#` within quotes may follow a space.
+        // Within quotes, a `#` may follow a space, and a `*` may precede one.
         prefixes.fold(rights.join(","), |line, prefix| {
-            format!("{line} {}", words::quote(prefix).replace('#', "\\x23"))
+            format!("{line} {}", words::quote(prefix).replace('#', "\\x23").replace("* ", "\\x2a "))
         })
     }
 
@@ -209,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_user_survives_its_line_and_needs_its_own_token() {
-        let prefixes = ["a/b", "a/", "x #\"\u{e9}\n"].map(Bytes::from).to_vec();
+        let prefixes = ["a/b", "a/", "x* #\"\u{e9}\n"].map(Bytes::from).to_vec();
         let user = User::new("web", b"secret", parse_rights("write,read").unwrap(), prefixes).unwrap();
         let users = Users::parse(&format!("# comment\r\n\r\n  {user} \r\n")).unwrap();
         assert_eq!(users.iter().collect::<Vec<_>>(), [(3, &user)]);
@@ -232,6 +241,9 @@ mod tests {
             (format!("web {hash} read a/ # all of them"), "comment"),
             (format!("web {hash} read \"a"), "quote"),
             (format!("web {hash} read a/\rapp {hash} read"), "control character"),
+            (format!("web {hash} read a/ \"\""), "empty"),
+            (format!("web {hash} read a/*"), "not a pattern"),
+            (format!("web {hash} read \u{201c}a b\u{201d}"), "typographic"),
             (format!("w:b {hash} read"), "invalid user name"),
             (format!("first {hash} read"), "already defined in line 1"),
         ] {

@@ -59,6 +59,12 @@ impl fmt::Display for Resp {
     }
 }
 
+/// Whether only one of two listeners could be bound. `[::]` includes IPv4.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let covers = |a: SocketAddr, b: SocketAddr| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4());
+    a == b || a.port() == b.port() && (covers(a, b) || covers(b, a))
+}
+
 /// Reads a file that must not have these bits in its mode.
 fn read(path: &Path, forbidden: u32) -> Result<String, String> {
     let shown = path.display();
@@ -75,7 +81,9 @@ fn read(path: &Path, forbidden: u32) -> Result<String, String> {
         return Err(format!("{shown}: not a regular file"));
     }
     if metadata.permissions().mode() & forbidden != 0 {
-        return Err(format!("{shown}: accessible to all users on this host: run `chmod o= {shown}`"));
+        let (access, mode) =
+            if forbidden == 0o002 { ("writable by", "o-w") } else { ("accessible to", "o=") };
+        return Err(format!("{shown}: {access} all users on this host: run `chmod {mode} {shown}`"));
     }
     haystack_input::text::read_file(path).map_err(explain)
 }
@@ -88,7 +96,8 @@ pub(crate) fn read_users(path: &Path) -> Result<(String, Users), String> {
             path.display()
         ));
     }
-    let text = read(path, 0o002)?;
+    // Otherwise, in a file whose lines end with CR alone, the first comment would hide all users.
+    let text = read(path, 0o002)?.replace("\r\n", "\n").replace('\r', "\n");
     let users =
         Users::parse(&text).map_err(|(line, problem)| format!("{}:{line}: {problem}", path.display()))?;
     Ok((text, users))
@@ -99,7 +108,7 @@ impl Check<'_> {
         let addr = self.tcp_address("resp", settings.resp.as_deref(), DEFAULT_PORT);
         let cluster =
             self.tcp_address("resp_cluster", settings.resp_cluster.as_deref(), DEFAULT_CLUSTER_PORT);
-        if addr.zip(cluster).is_some_and(|(addr, cluster)| addr == cluster) {
+        if addr.zip(cluster).is_some_and(|(addr, cluster)| overlap(addr, cluster)) {
             self.wrong("resp_cluster", "it needs another port than `resp`");
         }
         let millis = settings.resp_timeout.map_or(limits::TIMEOUT.as_millis() as u64, u64::from);
