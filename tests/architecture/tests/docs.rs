@@ -17,7 +17,10 @@ fn text_files(dir: &Path) -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        if [".git", "target", "corpus", "artifacts", "seeds"].iter().any(|name| path.ends_with(name)) {
+        if [".git", "target", "node_modules", "corpus", "artifacts", "seeds"]
+            .iter()
+            .any(|name| path.ends_with(name))
+        {
             continue;
         }
         if path.is_dir() {

@@ -2,7 +2,7 @@
 //!
 //! Lines in `sh` fences run in order against a local cluster like that of `tools/dev`, on free ports. Lines in `console`
 //! fences cannot run here, so only their programs and flags are checked. `tests/systemd/guide` runs those of the
-//! operations guide.
+//! operations guide, and `tests/clients` runs the README's examples for Redis clients.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::fs;

@@ -1,0 +1,106 @@
+"""Real daemons on free loopback ports."""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import time
+from pathlib import Path
+
+HAYSTACKD, HAYSTACKCTL = (Path(os.environ["HAYSTACK_TARGET"], "debug", name) for name in ("haystackd", "haystackctl"))
+HOST = "127.0.0.1"
+PATIENCE = 60
+
+
+def run(*command, status=0, **options):
+    """The standard output of a command, or its standard error if it is expected to fail."""
+    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=PATIENCE, **options)
+    assert done.returncode == status, done.stdout + done.stderr
+    return (done.stderr if status else done.stdout).strip()
+
+
+def until(condition):
+    deadline = time.monotonic() + PATIENCE
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.01)
+
+
+def free_ports(count, kind):
+    sockets = [socket.socket(type=kind) for _ in range(count)]
+    for each in sockets:
+        each.bind((HOST, 0))
+    ports = [each.getsockname()[1] for each in sockets]
+    for each in sockets:
+        each.close()
+    return ports
+
+
+def await_primaries(ports):
+    """Waits until the daemons with these cluster ports announce each other and no others."""
+    until(lambda: all(f"cluster_size:{len(ports)}" in run("redis-cli", "-p", p, "cluster", "info") for p in ports))
+
+
+def write_config(path, **settings):
+    path.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
+    return path
+
+
+def certificate(directory, name="redis", algorithm="ed25519"):
+    """Writes a self-signed NAME.crt and NAME.key, and returns the settings that use them."""
+    command = f"openssl req -x509 -newkey {algorithm} -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt"
+    run(*command.split(), "-addext", f"subjectAltName=IP:{HOST}", cwd=directory)
+    return {"resp_tls_cert": f"{name}.crt", "resp_tls_key": f"{name}.key"}
+
+
+class Cluster:
+    """A context manager for daemons with these settings, in which paths are relative to `directory`."""
+
+    def __init__(self, directory, nodes=3, **settings):
+        self.directory, self.settings, self.processes = directory, settings, []
+        self.founders = [f"{HOST}:{port}" for port in free_ports(nodes, socket.SOCK_DGRAM)]
+        ports = free_ports(2 * nodes, socket.SOCK_STREAM)
+        self.ports, self.cluster_ports = ports[:nodes], ports[nodes:]
+        self.logs = [directory / f"n{node}.log" for node in range(nodes)]
+
+    def __enter__(self):
+        try:
+            for node in range(len(self.founders)):
+                self.start(node)
+            key = ["--key-file", self.directory / self.settings["key_file"]] if "key_file" in self.settings else []
+            run(HAYSTACKCTL, "--connect", ",".join(self.founders), *key, "--timeout", PATIENCE, "wait", "--ready")
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        for process, log in zip(self.processes, self.logs, strict=False):
+            process.kill()
+            process.wait()
+            print(log.read_text())
+        assert all(process.returncode == -signal.SIGKILL for process in self.processes), "a daemon ended by itself"
+
+    def start(self, node):
+        config = write_config(
+            self.directory / f"n{node}.toml",
+            name=f"n{node}",
+            state_dir=f"n{node}",
+            listen=self.founders[node],
+            founders=self.founders,
+            partitions=8,
+            resp=f"{HOST}:{self.ports[node]}",
+            resp_cluster=f"{HOST}:{self.cluster_ports[node]}",
+            # Debug builds on a busy host may need more than the default.
+            resp_timeout="4s",
+            **self.settings,
+        )
+        with self.logs[node].open("w") as log:
+            self.processes.append(subprocess.Popen([HAYSTACKD, "run", "--config", config], stderr=log))
+
+    def reload(self, outcome="config reloaded"):
+        for process, log in zip(self.processes, self.logs, strict=True):
+            before = log.read_text().count(outcome)
+            process.send_signal(signal.SIGHUP)
+            until(lambda log=log, before=before: log.read_text().count(outcome) > before)

@@ -1,0 +1,18 @@
+# shellcheck shell=bash
+# Installs the client libraries and linters under target/, and puts them on the search paths. Source it in the repository's root.
+
+.ci/debian-packages openssl python3-venv redis-tools
+command -v npm >/dev/null || .ci/debian-packages nodejs npm
+export HAYSTACK_TARGET
+HAYSTACK_TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+installed=$HAYSTACK_TARGET/clients
+pins=(tests/clients/{requirements.txt,package.json,package-lock.json})
+if ! cat "${pins[@]}" | cmp -s - "$installed/pins"; then
+  /usr/bin/python3 -m venv --clear "$installed/venv"
+  "$installed/venv/bin/pip" install --quiet --disable-pip-version-check --requirement tests/clients/requirements.txt
+  cp tests/clients/package{,-lock}.json "$installed"
+  npm ci --prefix "$installed" --ignore-scripts --no-audit --no-fund --loglevel error
+  cat "${pins[@]}" > "$installed/pins"
+fi
+export PATH=$installed/venv/bin:$installed/node_modules/.bin:$PATH NODE_PATH=$installed/node_modules
+export PYTHONDONTWRITEBYTECODE=1

@@ -1,0 +1,74 @@
+"""redis-cli, redis-benchmark, the Node.js libraries, and the examples in the README."""
+
+import csv
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from daemons import HAYSTACKD, run
+
+HERE = Path(__file__).parent
+
+
+def cli(port, *words, **options):
+    return run("redis-cli", "-p", port, *words, **options)
+
+
+def test_cli_commands(cluster):
+    first, second, _ = cluster.ports
+    assert cli(first, "mset", "a", "1", "b", "two words") == "OK"
+    assert cli(second, "mget", "a", "b") == "1\ntwo words"
+    assert "unknown command" in cli(first, "-e", "hset", "h", "f", "v", status=1)
+    assert '"proto" => (integer) 3' in cli(first, "-3", "--no-raw", "hello")
+    assert cli(first, "-3", "--no-raw", "get", "absent") == "(nil)"
+    assert cli(first, input="multi\nincr a\ndel b\nexec\n").split() == ["OK", "QUEUED", "QUEUED", "2", "1"]
+    for port in cluster.cluster_ports:
+        assert cli(port, "-c", "get", "a") == "2"
+
+
+def test_cli_pipe_and_scan(cluster):
+    keys = [f"key:{number}" for number in range(500)]
+    commands = "".join(f"SET {key} v\r\n" for key in [*keys, "other"])
+    assert cli(cluster.ports[0], "--pipe", input=commands).endswith("errors: 0, replies: 501")
+    assert set(cli(cluster.ports[1], "--scan").split()) == {*keys, "other"}
+    assert set(cli(cluster.ports[2], "--scan", "--pattern", "key:*7").split()) == set(keys[7::10])
+
+
+@pytest.mark.parametrize("flags", ["", "-P 4", "--cluster"])
+def test_benchmark(cluster, clients, flags):
+    port = (cluster.cluster_ports if flags == "--cluster" else cluster.ports)[0]
+    command = f"redis-benchmark -p {port} -t ping,set,get,incr,mset -n 400 --csv {flags}"
+    output = run(*command.split(), preexec_fn=lambda: os.dup2(1, 2))
+    assert not re.search("warning|error", output, re.IGNORECASE), output
+    tests = [row[0] for row in csv.reader(output.splitlines()) if len(row) > 2]
+    assert tests[1:] == ["PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "MSET (10 keys)"]
+    assert sum(map(int, clients[0].mget(clients[0].keys("counter:*")))) == 400
+
+
+def test_node_libraries(cluster):
+    run("node", HERE / "libraries.js", *cluster.ports, cluster.cluster_ports[0])
+
+
+def test_readme():
+    section = (HERE / "../../README.md").read_text().split("\n## Redis clients\n")[1].split("\n## ")[0]
+    examples = dict(re.findall(r"```(\w+)\n(.*?)```", section, re.DOTALL))
+    runners = {
+        "bash": (["bash", "-ec"], "OK\nhello"),
+        "python": (["python", "-c"], "1"),
+        "js": (["node", "--input-type=module", "-e"], "2"),
+    }
+    assert examples.keys() == runners.keys()
+    command = [HAYSTACKD, "dev", "--port", "0", "--resp-port", "0"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
+        try:
+            port = next(line.split()[2] for line in dev.stdout if "redis-cli -p" in line)
+            for language, (runner, expected) in runners.items():
+                assert "6379" in examples[language]
+                example = examples[language].replace("6379", port)
+                assert run(*runner, example, cwd=Path(os.environ["NODE_PATH"]).parent) == expected
+        finally:
+            dev.terminate()
+            dev.communicate()
