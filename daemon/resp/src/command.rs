@@ -225,15 +225,18 @@ pub(crate) fn wrong_arity(command: &str) -> Reply {
     Reply::error(format!("ERR wrong number of arguments for '{command}' command"))
 }
 
-fn unknown(words: &[Bytes]) -> Reply {
-    let (name, lower) = (echoed(&words[0]), lowercase(&words[0]));
+/// The error for a command of a feature that is missing.
+pub(crate) fn unsupported(name: &[u8]) -> Option<Reply> {
+    let (name, lower) = (echoed(name), lowercase(name));
     let lists = |names: &str| names.split(' ').any(|name| *name.as_bytes() == *lower);
-    if let Some((feature, _)) = UNSUPPORTED.iter().find(|(_, names)| lists(names)) {
-        return Reply::error(format!(
-            "ERR unknown command '{name}': stormy-haystack does not support {feature}; COMMAND LIST shows what it does"
-        ));
-    }
-    let mut arguments = String::new();
+    let (feature, _) = UNSUPPORTED.iter().find(|(_, names)| lists(names))?;
+    Some(Reply::error(format!(
+        "ERR unknown command '{name}': stormy-haystack does not support {feature}; COMMAND LIST shows what it does"
+    )))
+}
+
+fn unknown(words: &[Bytes]) -> Reply {
+    let (name, mut arguments) = (echoed(&words[0]), String::new());
     for word in &words[1..] {
         let Some(room @ 1..) = ECHOED_ARGUMENT_BYTES.checked_sub(arguments.len()) else { break };
         arguments += &format!("'{}' ", echoed(&word[..word.len().min(room)]));
@@ -252,7 +255,8 @@ impl Command {
 
     /// The command of a request, if it has the right number of words.
     pub(crate) fn of(words: &[Bytes]) -> Result<&'static Self, Reply> {
-        let command = Self::named(&words[0]).ok_or_else(|| unknown(words))?;
+        let command =
+            Self::named(&words[0]).ok_or_else(|| unsupported(&words[0]).unwrap_or_else(|| unknown(words)))?;
         let least = command.arity.unsigned_abs() as usize;
         let fits = words.len() == least || command.arity < 0 && words.len() > least;
         if fits { Ok(command) } else { Err(wrong_arity(command.name)) }
@@ -282,18 +286,22 @@ impl Command {
         keys.iter().step_by(step)
     }
 
-    /// Its entry in the reply to `COMMAND`.
-    pub(crate) fn describe(&self) -> Reply {
+    /// Its flags, as `COMMAND` reports them.
+    pub(crate) const fn flags(&self) -> &'static [&'static str] {
         use Name::{Exists, Get, GetRange, MGet, StrLen, Token, Ttl, Type};
-        let flags: &[&str] = match self.kind {
+        match self.kind {
             Kind::Data(Exists | Get | GetRange | MGet | StrLen | Token | Ttl(_) | Type)
             | Kind::Alone(Alone::DbSize | Alone::Keys | Alone::Scan) => &["readonly"],
             Kind::Data(_) | Kind::Alone(Alone::Flush) => &["write"],
             Kind::Eval { is_read_only: true, .. } => &["readonly", "noscript", "movablekeys"],
             Kind::Eval { .. } => &["noscript", "movablekeys"],
             _ => &[],
-        };
-        let flags = Reply::Set(flags.iter().map(|flag| Reply::Status((*flag).into())).collect());
+        }
+    }
+
+    /// Its entry in the reply to `COMMAND`.
+    pub(crate) fn describe(&self) -> Reply {
+        let flags = Reply::Set(self.flags().iter().map(|flag| Reply::Status((*flag).into())).collect());
         let mut fields = vec![Reply::bulk(self.name), Reply::Integer(self.arity.into()), flags];
         fields.extend(self.key_range().map(Reply::Integer));
         // Categories, tips, key specifications and subcommands.

@@ -41,6 +41,8 @@ pub enum Reply {
     Boolean(bool),
     /// A floating-point number.
     Double(f64),
+    /// The digits of an integer of any size.
+    BigNumber(String),
     /// A list.
     Array(Vec<Reply>),
     /// A set.
@@ -79,13 +81,22 @@ impl Reply {
         Self::Map(fields.into_iter().map(|(name, value)| (Self::bulk(name), value)).collect())
     }
 
+    /// The shortest text of a number, with an exponent if it is very large or very small.
+    pub fn digits(number: f64) -> String {
+        match number.abs() {
+            1e19.. => format!("{number:e}").replace('e', "e+"),
+            small if small > 0.0 && small < 1e-6 => format!("{number:e}"),
+            _ => number.to_string().to_lowercase(),
+        }
+    }
+
     /// An upper bound of the encoded length.
     pub(crate) fn size(&self) -> usize {
         FRAMING_BYTES
             + match self {
                 Self::Status(text) | Self::Error(text) => text.len(),
                 Self::Bulk(bytes) | Self::Encoded(bytes) => bytes.len(),
-                Self::Text(text) => text.len(),
+                Self::Text(text) | Self::BigNumber(text) => text.len(),
                 Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
                 Self::Map(pairs) => pairs.iter().map(|(key, value)| key.size() + value.size()).sum(),
                 Self::Integer(_) | Self::Nil | Self::NilArray | Self::Boolean(_) | Self::Double(_) => 0,
@@ -101,14 +112,15 @@ impl Reply {
             Self::Integer(number) => put_number(out, b':', *number),
             Self::Bulk(bytes) => put_string(out, b'$', bytes),
             Self::Text(text) if is_v3 => put_string(out, b'=', format!("txt:{text}").as_bytes()),
-            Self::Text(text) => put_string(out, b'$', text.as_bytes()),
+            Self::BigNumber(digits) if is_v3 => put_line(out, b'(', digits),
+            Self::Text(text) | Self::BigNumber(text) => put_string(out, b'$', text.as_bytes()),
             Self::Nil | Self::NilArray if is_v3 => put_line(out, b'_', ""),
             Self::Nil => put_number(out, b'$', -1),
             Self::NilArray => put_number(out, b'*', -1),
             Self::Boolean(truth) if is_v3 => put_line(out, b'#', if *truth { "t" } else { "f" }),
             Self::Boolean(truth) => put_number(out, b':', i64::from(*truth)),
-            Self::Double(number) if is_v3 => put_line(out, b',', &number.to_string().to_lowercase()),
-            Self::Double(number) => put_string(out, b'$', number.to_string().to_lowercase().as_bytes()),
+            Self::Double(number) if is_v3 => put_line(out, b',', &Self::digits(*number)),
+            Self::Double(number) => put_string(out, b'$', Self::digits(*number).as_bytes()),
             Self::Array(items) | Self::Set(items) => {
                 put_number(out, if is_v3 && matches!(self, Self::Set(_)) { b'~' } else { b'*' }, items.len());
                 items.iter().for_each(|item| item.encode(protocol, out));
@@ -155,6 +167,7 @@ mod tests {
             (Reply::NilArray, "*-1\r\n", "_\r\n"),
             (Reply::Text("a".to_owned()), "$1\r\na\r\n", "=5\r\ntxt:a\r\n"),
             (Reply::Double(1.5), "$3\r\n1.5\r\n", ",1.5\r\n"),
+            (Reply::Double(-1e300), "$7\r\n-1e+300\r\n", ",-1e+300\r\n"),
             (Reply::Set(vec![Reply::Boolean(true)]), "*1\r\n:1\r\n", "~1\r\n#t\r\n"),
             (Reply::fields([("a", OK)]), "*2\r\n$1\r\na\r\n+OK\r\n", "%1\r\n$1\r\na\r\n+OK\r\n"),
         ] {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Command, Kind, Local};
+use crate::command::{Command, Kind, Local, unsupported};
 use crate::op::{Context, integer};
 use crate::reply::{Protocol, Reply, echoed};
 use crate::view::View;
@@ -88,9 +88,12 @@ impl Scope {
             .ok_or(Reply::error("ERR Please specify at least one argument for this redis lib call"))?;
         let command = Command::of(words).map_err(|_| match Command::named(name) {
             Some(_) => Reply::error("ERR Wrong number of args calling Redis command from script"),
-            None => Reply::error(format!("ERR Unknown Redis command called from script: '{}'", echoed(name))),
+            None => unsupported(name).unwrap_or(Reply::error("ERR Unknown Redis command called from script")),
         })?;
         let op = match command.kind {
+            Kind::Data(_) if self.is_read_only && command.flags().contains(&"write") => {
+                return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
+            }
             Kind::Data(name) => name.parse(command.name, words, self.context)?,
             Kind::Local(local @ (Local::Echo | Local::Ping | Local::Select | Local::Time)) => {
                 return gateway::stateless(local, words, self.context.unix_ms);
@@ -102,9 +105,6 @@ impl Scope {
                 "ERR Script attempted to access the undeclared key '{}': pass every key in KEYS",
                 echoed(key)
             )));
-        }
-        if op.writes() && self.is_read_only {
-            return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
         }
         if op.writes() && !self.may_write || op.reads() && !self.may_read {
             return Err(Reply::error(format!(

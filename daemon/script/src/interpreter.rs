@@ -50,8 +50,8 @@ fn decode_json(lua: &Lua, text: Value) -> Result<(Value, Option<String>)> {
     let Some(text) = lua.coerce_string(text)? else {
         return Ok((Value::Nil, Some("bad argument #1 to 'decode' (string expected)".to_owned())));
     };
-    match serde_json::from_slice(&text.as_bytes()) {
-        Ok(json) => Ok((values::from_json(lua, &json)?, None)),
+    match values::decode_json(lua, &text.as_bytes())? {
+        Ok(value) => Ok((value, None)),
         Err(error) => Ok((Value::Nil, Some(format!("invalid JSON: {error}")))),
     }
 }
@@ -63,11 +63,21 @@ fn strip_shebang(source: &[u8]) -> std::result::Result<(&[u8], bool), String> {
         rest.split_at(rest.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid script shebang")?);
     let line = String::from_utf8_lossy(line);
     let mut words = line.split_whitespace();
-    if words.next() != Some("lua") {
-        return Err("ERR Unexpected engine in script shebang".to_owned());
+    let (engine, mut is_read_only) = (words.next().unwrap_or_default(), false);
+    if engine != "lua" {
+        return Err(format!("ERR Unexpected engine in script shebang: #!{engine:.128}"));
     }
-    let mut flags = words.filter_map(|word| word.strip_prefix("flags=")).flat_map(|flags| flags.split(','));
-    Ok((code, flags.any(|flag| flag == "no-writes")))
+    for word in words {
+        let unknown = || format!("ERR Unknown lua shebang option: {word:.128}");
+        for flag in word.strip_prefix("flags=").ok_or_else(unknown)?.split_terminator(',') {
+            match flag {
+                "no-writes" => is_read_only = true,
+                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ => return Err(format!("ERR Unexpected flag in script shebang: {flag:.128}")),
+            }
+        }
+    }
+    Ok((code, is_read_only))
 }
 
 /// Why a script was aborted.
@@ -152,7 +162,7 @@ impl Interpreter {
             (false, Value::Table(error)) => {
                 let (text, line) =
                     (error.raw_get::<LuaString>(1)?.to_string_lossy(), error.raw_get::<String>(2)?);
-                if text.contains("not enough memory") {
+                if text == "ERR not enough memory" || text.starts_with("ERR memory error: ") {
                     return Err(Error::MemoryError(text));
                 }
                 Reply::error(format!("{text:.4096} script: {hash}, on @user_script:{line}."))

@@ -25,8 +25,8 @@ local function escape(byte)
   return ESCAPES[byte] or ("\\u%04x"):format(byte:byte())
 end
 
--- The length of a table whose keys are all positive integers, or else 0.
-local function array_length(value)
+-- The length of a table whose keys are all positive integers, or else 0. `level` is that of the script, for errors.
+local function array_length(value, level)
   local length, count = 0, 0
   for key in pairs(value) do
     if type(key) ~= "number" or key < 1 or key % 1 ~= 0 then
@@ -35,27 +35,27 @@ local function array_length(value)
     length, count = math.max(length, key), count + 1
   end
   if length > 10 and length > 2 * count then
-    error("Cannot serialise table: excessively sparse array", 0)
+    error("Cannot serialise table: excessively sparse array", level + 1)
   end
   return length
 end
 
 local function encode(value, depth)
-  local kind = type(value)
+  local kind, level = type(value), depth + 3
   if kind == "string" then
     return '"' .. value:gsub('[%z%c"\\/]', escape) .. '"'
   elseif kind == "number" and value - value ~= 0 then
-    error("Cannot serialise number: must not be NaN or Inf", 0)
+    error("Cannot serialise number: must not be NaN or Inf", level)
   elseif kind == "number" or kind == "boolean" then
     return tostring(value)
   elseif value == nil or value == native.null then
     return "null"
   elseif kind ~= "table" then
-    error("Cannot serialise " .. kind .. ": type not supported", 0)
+    error("Cannot serialise " .. kind .. ": type not supported", level)
   elseif depth >= JSON_DEPTH_MAX then
-    error("Cannot serialise, excessive nesting (" .. depth + 1 .. ")", 0)
+    error("Cannot serialise, excessive nesting (" .. depth + 1 .. ")", level)
   end
-  local parts, length = {}, array_length(value)
+  local parts, length = {}, array_length(value, level)
   if length > 0 then
     for index = 1, length do
       parts[index] = encode(rawget(value, index), depth + 1)
@@ -64,7 +64,7 @@ local function encode(value, depth)
   end
   for key, item in pairs(value) do
     if type(key) ~= "string" and type(key) ~= "number" then
-      error("Cannot serialise table: table key must be a number or string", 0)
+      error("Cannot serialise " .. type(key) .. ": table key must be a number or string", level)
     end
     parts[#parts + 1] = encode(tostring(key), depth) .. ":" .. encode(item, depth + 1)
   end
@@ -89,6 +89,7 @@ local redis = {
   pcall = native.call,
   REDIS_VERSION = "7.2.4", REDIS_VERSION_NUM = 0x070204,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_REPLICA = 2, REPL_SLAVE = 2, REPL_ALL = 3,
 }
 
 function redis.call(...)
@@ -129,6 +130,9 @@ end
 function redis.replicate_commands()
   return true
 end
+
+-- Every write is replicated.
+function redis.set_repl() end
 
 -- Users' data stays out of the daemon's log.
 function redis.log() end

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use haystack_resp::limits::RESULT_BYTES_MAX;
 use haystack_resp::{Protocol, Reply};
-use mlua::{IntoLua, Lua, Result, Table, Value};
+use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 /// Most levels of a reply.
 const DEPTH_MAX: usize = 128;
@@ -57,12 +57,16 @@ impl Budget {
         self.take(bytes.len()).map(|()| Bytes::copy_from_slice(bytes))
     }
 
+    fn text(&mut self, text: &LuaString) -> Result<String> {
+        self.copy(&text.as_bytes()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    }
+
     /// An argument of `redis.call`, if it is a string or a number.
     pub(crate) fn word(&mut self, value: &Value) -> Result<Option<Bytes>> {
         Ok(match value {
             Value::String(text) => Some(self.copy(&text.as_bytes())?),
             Value::Integer(number) => Some(number.to_string().into()),
-            Value::Number(number) => Some(number.to_string().into()),
+            Value::Number(number) => Some(Reply::digits(*number).into()),
             _ => None,
         })
     }
@@ -85,13 +89,21 @@ impl Budget {
     fn table(&mut self, table: &Table, protocol: Protocol, depth: usize) -> Result<Reply> {
         for (tag, reply) in [("err", Reply::Error as fn(_) -> _), ("ok", Reply::Status)] {
             if let Value::String(text) = table.raw_get(tag)? {
-                return Ok(reply(String::from_utf8_lossy(&self.copy(&text.as_bytes())?).into_owned().into()));
+                return Ok(reply(self.text(&text)?.into()));
             }
         }
         match table.raw_get("double")? {
             Value::Number(number) => return Ok(Reply::Double(number)),
             Value::Integer(number) => return Ok(Reply::Double(number as f64)),
             _ => {}
+        }
+        if let Value::String(digits) = table.raw_get("big_number")? {
+            return self.text(&digits).map(Reply::BigNumber);
+        }
+        if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
+            && let Value::String(text) = verbatim.raw_get("string")?
+        {
+            return self.text(&text).map(Reply::Text);
         }
         let mut convert = |value: Value| self.reply(&value, protocol, depth);
         if let Value::Table(map) = table.raw_get("map")? {
@@ -110,23 +122,49 @@ impl Budget {
     }
 }
 
-pub(crate) fn from_json(lua: &Lua, json: &serde_json::Value) -> Result<Value> {
+/// Strings of cjson may hold any bytes. In text that is not UTF-8, the private-use characters from here stand for them.
+const BYTE_CHARS: u32 = 0x10_ff00;
+
+/// The inner error is the parser's.
+pub(crate) fn decode_json(lua: &Lua, text: &[u8]) -> Result<serde_json::Result<Value>> {
+    let widen = |byte: &u8| char::from_u32(u32::from(*byte) + if byte.is_ascii() { 0 } else { BYTE_CHARS });
+    let (json, is_binary) = match str::from_utf8(text) {
+        Ok(text) => (serde_json::from_str(text), false),
+        Err(_) => (serde_json::from_str(&text.iter().filter_map(widen).collect::<String>()), true),
+    };
+    json.map_or_else(|error| Ok(Err(error)), |json| from_json(lua, &json, is_binary).map(Ok))
+}
+
+fn json_string(lua: &Lua, text: &str, is_binary: bool) -> Result<LuaString> {
+    if !is_binary {
+        return lua.create_string(text);
+    }
+    let mut bytes = Vec::new();
+    for char in text.chars() {
+        match u32::from(char).checked_sub(BYTE_CHARS) {
+            Some(byte) => bytes.push(byte as u8),
+            None => bytes.extend(char.encode_utf8(&mut [0; 4]).bytes()),
+        }
+    }
+    lua.create_string(bytes)
+}
+
+fn from_json(lua: &Lua, json: &serde_json::Value, is_binary: bool) -> Result<Value> {
     use serde_json::Value as Json;
+    let (string, value) = (|text| json_string(lua, text, is_binary), |json| from_json(lua, json, is_binary));
     Ok(match json {
         Json::Null => Value::NULL,
         Json::Bool(truth) => Value::Boolean(*truth),
         Json::Number(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
-        Json::String(text) => Value::String(lua.create_string(text)?),
+        Json::String(text) => Value::String(string(text)?),
         Json::Array(items) => {
             let table = lua.create_table_with_capacity(items.len(), 0)?;
-            items.iter().try_for_each(|item| table.raw_push(from_json(lua, item)?))?;
+            items.iter().try_for_each(|item| table.raw_push(value(item)?))?;
             Value::Table(table)
         }
         Json::Object(fields) => {
             let table = lua.create_table()?;
-            fields
-                .iter()
-                .try_for_each(|(name, field)| table.raw_set(name.as_str(), from_json(lua, field)?))?;
+            fields.iter().try_for_each(|(name, field)| table.raw_set(string(name)?, value(field)?))?;
             Value::Table(table)
         }
     })

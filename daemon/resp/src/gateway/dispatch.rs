@@ -59,6 +59,12 @@ impl Connection {
         words: Vec<Bytes>,
         origin: Origin,
     ) -> Result<(), Reply> {
+        if words.len() > 1 && words[0].eq_ignore_ascii_case(b"exec") {
+            self.session.end_transaction();
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+            ));
+        }
         let command = self.admit(&words).inspect_err(|_| self.session.abort_transaction())?;
         let is_control = matches!(
             command.kind,
