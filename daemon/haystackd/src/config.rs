@@ -12,6 +12,7 @@ pub(crate) mod resolve;
 pub(crate) mod resp;
 #[cfg(test)]
 mod tests;
+mod tls;
 pub(crate) mod values;
 
 use std::collections::BTreeSet;

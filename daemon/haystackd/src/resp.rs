@@ -5,7 +5,6 @@
 
 mod server;
 mod stream;
-pub(crate) mod tls;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -32,13 +31,11 @@ use slog::{Logger, crit, info, warn};
 use socket2::{Domain, Type};
 
 use crate::clock::Clock;
-use crate::config::resp::Resp;
+use crate::config::resp::{CLUSTER_TAG, Resp};
 use crate::error::Failure;
 use crate::random;
 use server::Server;
 
-/// The gossip tag that holds a daemon's cluster port.
-pub(crate) const CLUSTER_TAG: &str = "resp_cluster";
 /// File descriptors that connections must leave for the log, the metrics port and everything else.
 const RESERVED_FILES: u64 = 512;
 /// The kernel caps it at `net.core.somaxconn`.

@@ -41,9 +41,12 @@ pub(crate) fn run(command: cli::User) -> Result<(), Failure> {
             let token = format!("{TOKEN_TAG}{}", BASE64_URL_SAFE_NO_PAD.encode(random::bytes::<32>()?));
             let prefixes = prefix.into_iter().map(Into::into).collect();
             let user = User::new(&name, token.as_bytes(), rights, prefixes).map_err(Failure::Usage)?;
-            edit(&file, true, |lines, users| match line_of(users, &name) {
-                Some(_) => Err(format!("user {name} exists already; to replace its token, remove it first")),
-                None => Ok(lines.push(user.to_string())),
+            edit(&file, true, |lines, users| {
+                if line_of(users, &name).is_some() {
+                    return Err(format!("user {name} exists already; to replace its token, remove it first"));
+                }
+                lines.push(user.to_string());
+                Ok(())
             })?;
             let _ = writeln!(
                 io::stderr(),
@@ -56,7 +59,8 @@ pub(crate) fn run(command: cli::User) -> Result<(), Failure> {
             edit(&file, false, |lines, users| {
                 let line =
                     line_of(users, &name).ok_or_else(|| format!("{} has no user {name}", file.display()))?;
-                Ok(drop(lines.remove(line - 1)))
+                lines.remove(line - 1);
+                Ok(())
             })?;
             print(&format!("Removed {name}. {RELOAD}"))
         }

@@ -19,10 +19,10 @@ use super::dns::{self, Answers, is_name};
 use super::file::Places;
 use super::local_address::is_local;
 use super::names::Names;
+use super::resp::CLUSTER_TAG;
 use super::{INSECURE_WORDS, METRICS_PORT, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
 use crate::life;
-use crate::resp::CLUSTER_TAG;
 
 /// Least `memory_limit` in bytes: one value of the largest size that the default allows.
 const MEMORY_LIMIT_LEAST: u64 = 1 << 20;

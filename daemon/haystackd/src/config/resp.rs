@@ -13,12 +13,14 @@ use haystack_resp::{Users, limits};
 use rustls::ServerConfig;
 
 use super::resolve::Check;
+use super::tls::{self, Invalid};
 use super::{INSECURE_WORDS, Settings, quoted};
-use crate::resp::tls::{self, Invalid};
 
 /// The ports where an address names none.
 pub(crate) const DEFAULT_PORT: u16 = 6379;
 pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 7379;
+/// The gossip tag that holds a daemon's cluster port.
+pub(crate) const CLUSTER_TAG: &str = "resp_cluster";
 const TIMEOUT_MIN_MS: u64 = 100;
 /// Twice this must fit into the time that systemd allows for a stop.
 const TIMEOUT_MAX_MS: u64 = 5000;

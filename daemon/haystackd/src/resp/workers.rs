@@ -55,12 +55,15 @@ impl Worker {
                 Err(error) => return Err(error),
             }
         }
+        if !reads {
+            return Ok(None);
+        }
         let mut buffer = [0; 16 << 10];
-        while reads {
+        loop {
             match self.socket.read(&mut buffer) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(len) => self.response.extend_from_slice(&buffer[..len]),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error),
             }
             if let Some(outcome) = haystack_script::decode_outcome(&self.response)? {
@@ -68,7 +71,6 @@ impl Worker {
                 return Ok(Some(outcome));
             }
         }
-        Ok(None)
     }
 
     /// Ends the process, and returns why it has ended. One that is dying already keeps its own signal.

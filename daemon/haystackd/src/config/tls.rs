@@ -7,13 +7,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{Error, InconsistentKeys, ServerConfig};
 
 /// What is wrong with one of the two files.
-pub(crate) enum Invalid {
+pub(super) enum Invalid {
     Certificate(String),
     Key(String),
 }
 
 /// The server's settings, from the PEM text of its certificate chain and of its private key.
-pub(crate) fn server_config(chain: &str, key: &str) -> Result<Arc<ServerConfig>, Invalid> {
+pub(super) fn server_config(chain: &str, key: &str) -> Result<Arc<ServerConfig>, Invalid> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| {
