@@ -36,14 +36,26 @@ pub(crate) struct Daemons {
     processes: Vec<Process>,
     addresses: Vec<SocketAddr>,
     keys: KeyRing,
+    /// The first of their consecutive Redis ports.
+    redis_port: Option<u16>,
     dir: TempDir,
 }
 
 impl Daemons {
     /// Bootstraps a cluster with its state directories in `parent`.
     pub(crate) fn bootstrap(parent: &Path, durable: bool, over: &AtomicBool) -> Result<Self, String> {
+        Self::with_redis_ports(parent, durable, None, over)
+    }
+
+    pub(crate) fn with_redis_ports(
+        parent: &Path,
+        durable: bool,
+        first: impl Into<Option<u16>>,
+        over: &AtomicBool,
+    ) -> Result<Self, String> {
         let mut daemons =
             Self::configure(parent, durable).map_err(|error| format!("{}: {error}", parent.display()))?;
+        daemons.redis_port = first.into();
         daemons.start(over)?;
         Ok(daemons)
     }
@@ -65,15 +77,18 @@ impl Daemons {
         );
         fs::write(dir.path().join("haystackd.toml"), config)?;
         let keys = KeyRing::from_file_text(&key).map_err(io::Error::other)?;
-        Ok(Self { processes: Vec::new(), addresses, keys, dir })
+        Ok(Self { processes: Vec::new(), addresses, keys, redis_port: None, dir })
     }
 
     /// Starts all daemons, and returns once every partition has served a linearizable read.
     pub(crate) fn start(&mut self, over: &AtomicBool) -> Result<(), String> {
         let program = haystackd()?;
         for ((name, address), state_dir) in NAMES.iter().zip(&self.addresses).zip(self.state_dirs()) {
+            let redis = self
+                .redis_port
+                .map(|first| format!("--resp=127.0.0.1:{}", first + self.processes.len() as u16));
             let started = Process::start(&program, |command| {
-                command.args(["run", "--name", name, "--listen", &address.to_string()]);
+                command.args(["run", "--name", name, "--listen", &address.to_string()]).args(redis);
                 command
                     .arg("--state-dir")
                     .arg(state_dir)

@@ -15,6 +15,7 @@ mod operations;
 mod others;
 mod path;
 mod process;
+mod redis_port;
 mod relay;
 mod report;
 mod restart;
@@ -52,6 +53,8 @@ enum Command {
     Durable(DurableOptions),
     /// Compare counters, transactions, watches and expiry with plain writes and with etcd, which must be installed
     Operations(OperationsOptions),
+    /// Compare the Redis port with Redis, using redis-benchmark; both must be installed
+    Redis(DurableOptions),
     /// Measure how long a durable cluster takes to restart, and its disk use while the data is overwritten
     Restart(RestartOptions),
     /// Measure the baseline: a raw UDP relay with the message pattern of a replicated write
@@ -150,7 +153,7 @@ struct DurableOptions {
     /// Directory on the disk to measure; needs 3 GB
     #[structopt(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// First of nine TCP ports on 127.0.0.1, for the other systems
+    /// First of ten TCP ports on 127.0.0.1 for the servers
     #[structopt(long, default_value = "7480")]
     port: u16,
     /// Seconds per measurement
@@ -277,6 +280,9 @@ fn main() -> ExitCode {
         }
         Command::Operations(options) => {
             operations::run(options.dir.as_deref(), options.port, Duration::from_secs_f64(options.duration))
+        }
+        Command::Redis(options) => {
+            redis_port::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
         }
         Command::Restart(options) => restart::run(&options.dir, &options.records, options.overwrites),
         Command::Floor(options) => floor(&options),

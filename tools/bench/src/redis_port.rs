@@ -1,0 +1,105 @@
+//! The Redis port beside Redis, driven by `redis-benchmark`.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use crate::daemons::{Daemons, VALUE};
+use crate::others::{Operation, Other, Running, Shape};
+use crate::report::{Measured, machine};
+use crate::turns::{self, Run, WARM_UP};
+
+const KEYS: u64 = 1_000_000;
+const CLIENTS: usize = 64;
+const PIPELINE: usize = 16;
+/// `redis-benchmark` has no warm-up and counts whole milliseconds, so its turns are this much longer than others.
+const TURN_FACTOR: f64 = 3.0;
+/// Sizes the first turn. The later ones follow the measured rate.
+const FIRST_RATE: f64 = 20_000.0;
+/// The least rates of SET in memory mode, as shares of an unreplicated Redis and of one with `WAIT 1`.
+const TARGETS: [(usize, &str, f64); 2] = [(2, "unreplicated Redis", 0.5), (3, "Redis with `WAIT 1`", 1.0)];
+
+fn benchmark<'a>(name: String, port: u16, command: &'a str, pipeline: usize) -> Run<'a> {
+    let rate = Cell::new(FIRST_RATE);
+    Box::new(move |duration| {
+        let requests = ((rate.get() * duration.as_secs_f64() * TURN_FACTOR) as usize)
+            .max(1)
+            .next_multiple_of(CLIENTS * pipeline);
+        let arguments = format!(
+            "--csv -p {port} -t {command} -n {requests} -c {CLIENTS} -P {pipeline} -r {KEYS} -d {VALUE}"
+        );
+        let output = Command::new("redis-benchmark").args(arguments.split(' ')).output();
+        let output = output.map_err(|error| format!("redis-benchmark: {error}; install redis-tools"))?;
+        // The line after the header is `"SET","12345.6",...`. An error reply ends the program.
+        let measured = String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .nth(1)
+            .and_then(|line| line.split('"').nth(3)?.parse().ok());
+        let failed = || format!("redis-benchmark {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+        rate.set(
+            measured.filter(|rate: &f64| output.status.success() && rate.is_normal()).ok_or_else(failed)?,
+        );
+        let took = Duration::from_secs_f64(requests as f64 / rate.get());
+        Ok(Measured { done: requests as u64, took, ..Measured::new(&name) })
+    })
+}
+
+/// `redis-benchmark` cannot send WAIT, so this load comes from our own generator.
+fn replicated<'a>(redis: &'a Running, what: &'a str, outstanding: usize, over: &'a AtomicBool) -> Run<'a> {
+    Box::new(move |duration| {
+        let shape = Shape {
+            connections: CLIENTS,
+            outstanding,
+            operation: Operation::Put,
+            value: VALUE,
+            keys: KEYS,
+            random: true,
+            operations: u64::MAX,
+            duration,
+            warm_up: WARM_UP,
+        };
+        redis.load(what, &shape, over)
+    })
+}
+
+/// Measures everything and prints the table. The servers use the ten TCP ports from `port` on.
+pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), String> {
+    let over = &*turns::catch_signals()?;
+    let ports = [("memory", port + 4), ("durable", port + 7), ("Redis", port)];
+    let _memory = Daemons::with_redis_ports(dir, false, ports[0].1, over)?;
+    let _durable = Daemons::with_redis_ports(dir, true, ports[1].1, over)?;
+    let start =
+        |other: Other, port| other.start(port)?.ok_or_else(|| "redis-server is not installed".to_owned());
+    let (redis, waiting) = (start(Other::Redis, port)?, start(Other::RedisWait, port + 1)?);
+    let mut rows = Vec::new();
+    for (command, pipeline) in [("SET", 1), ("GET", 1), ("SET", PIPELINE), ("GET", PIPELINE)] {
+        let what = if pipeline == 1 { command.to_owned() } else { format!("{command}, -P {pipeline}") };
+        let mut runs = Vec::from(
+            ports.map(|(name, port)| benchmark(format!("{name}: {what}"), port, command, pipeline)),
+        );
+        runs.extend((command == "SET").then(|| replicated(&waiting, &what, pipeline, over)));
+        rows.push((what.clone(), turns::alternate(&runs, duration, over)?));
+    }
+    println!("{}; Redis {}\n", machine(), redis.version);
+    println!(
+        "| workload | memory | durable | Redis, unreplicated | Redis, `WAIT 1` |\n|---|---|---|---|---|"
+    );
+    for (what, row) in &rows {
+        let cell = |at| {
+            row.get(at)
+                .map_or(String::new(), |measured: &Measured| format!("{:.1}k/s", measured.rate() / 1e3))
+        };
+        println!("| {what} | {} |", [0, 1, 2, 3].map(cell).join(" | "));
+    }
+    println!("\n| SET in memory mode, to | measured | target | |\n|---|---|---|---|");
+    for (at, other, least) in TARGETS {
+        let ratio = rows[0].1[0].rate() / rows[0].1[at].rate();
+        println!(
+            "| {other} | {ratio:.2} | at least {least} | {} |",
+            if ratio >= least { "met" } else { "missed" }
+        );
+    }
+    Ok(())
+}
