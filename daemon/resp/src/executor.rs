@@ -187,7 +187,7 @@ impl Executor {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
         let queues: Vec<_> = job.held_keys().filter_map(|key| self.busy.remove(key)).collect();
-        let (is_overdue, units) = (job.deadline() <= now, job.into_units());
+        let (is_overdue, (units, bystanders)) = (job.deadline() <= now, job.into_units());
         let mut again = VecDeque::new();
         match outcome {
             Ok(results) => {
@@ -201,6 +201,10 @@ impl Executor {
                 for unit in units {
                     if matches!(failure, Failure::Unavailable(_)) && is_overdue && now < unit.deadline {
                         again.push_back(unit);
+                    } else if matches!(failure, Failure::Uncertain(_)) && bystanders.contains(&unit.owner) {
+                        // The ticket would tell it that the others' writes were its own.
+                        let failure = Failure::timeout("an earlier write to its keys is uncertain");
+                        self.done.push_back((unit.owner, Err(failure)));
                     } else {
                         self.done.push_back((unit.owner, Err(failure.clone())));
                     }

@@ -14,6 +14,7 @@ use haystack_wire::message::data::{
 use super::snapshot::{Round, Seen};
 use super::unit::{Done, Step, Unit, Watch};
 use crate::backend::{Backend, Failure, Owner};
+use crate::gateway::ConnectionId;
 use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
 use crate::reply::Reply;
 use crate::script::{Call, Outcome};
@@ -53,6 +54,10 @@ struct Evaluation {
     /// Of the current unit's finished steps.
     replies: Vec<Reply>,
     reply_bytes: usize,
+    /// The written keys as the finished units left them, if there are several units.
+    written: BTreeMap<Bytes, Option<Entry>>,
+    /// The owners of those that changed nothing.
+    bystanders: Vec<ConnectionId>,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +75,19 @@ pub(super) struct Job {
     bytes: usize,
     evaluation: Evaluation,
     conflicts: u64,
+}
+
+/// Records the written keys of a unit that has just been evaluated, and returns whether it changed any.
+fn note_writes(unit: &Unit, view: &View, written: &mut BTreeMap<Bytes, Option<Entry>>) -> bool {
+    let mut has_changed = false;
+    unit.for_each_key(|key, _| {
+        if view.is_written(key) {
+            let entry = view.get(key);
+            has_changed |=
+                written.insert(key.clone(), entry.cloned()).is_none_or(|old| old.as_ref() != entry);
+        }
+    });
+    has_changed
 }
 
 impl Job {
@@ -118,8 +136,9 @@ impl Job {
         !matches!(self.phase, Phase::Committing)
     }
 
-    pub(super) fn into_units(self) -> Vec<Unit> {
-        self.units
+    /// Its units, and the owners of those that have no part in its commit.
+    pub(super) fn into_units(self) -> (Vec<Unit>, Vec<ConnectionId>) {
+        (self.units, self.evaluation.bystanders)
     }
 
     pub(super) fn start(&mut self, now: Instant, backend: &mut Backend, id: u64) -> Progress {
@@ -269,12 +288,13 @@ impl Job {
 
     /// Goes on until a script must run, or all units are evaluated.
     fn evaluate(&mut self, now: Instant, backend: &mut Backend) -> Progress {
-        let Evaluation { view, results, replies, reply_bytes } = &mut self.evaluation;
+        let Evaluation { view, results, replies, reply_bytes, written, bystanders } = &mut self.evaluation;
         while let Some(unit) = self.units.get(results.len()) {
             let has_changed = |Watch { key, seen }: &Watch| {
                 view.is_written(key) || !self.seen[key].is_unchanged_since(seen)
             };
             if replies.is_empty() && unit.watches.iter().any(has_changed) {
+                bystanders.push(unit.owner);
                 results.push(Done::Aborted);
                 continue;
             }
@@ -286,6 +306,9 @@ impl Job {
                 Some(Step::Reply(reply)) => reply.clone(),
                 Some(Step::Script(_)) => return Progress::Calls,
                 None => {
+                    if self.units.len() > 1 && !note_writes(unit, view, written) {
+                        bystanders.push(unit.owner);
+                    }
                     results.push(Done::Replies(std::mem::take(replies)));
                     continue;
                 }
@@ -313,7 +336,7 @@ impl Job {
         backend: &mut Backend,
         outcome: Result<Outcome, String>,
     ) -> Progress {
-        let Evaluation { view, results, replies, reply_bytes } = &mut self.evaluation;
+        let Evaluation { view, results, replies, reply_bytes, .. } = &mut self.evaluation;
         let step = self.units.get_mut(results.len()).and_then(|unit| unit.steps.get_mut(replies.len()));
         match (step, outcome) {
             (Some(Step::Script(call)), Ok(Outcome { reply, written })) => {

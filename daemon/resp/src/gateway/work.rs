@@ -179,7 +179,9 @@ impl Connection {
         match (self.awaited.take(), outcome) {
             (Some(Awaited::Walk(mut walk)), outcome) => {
                 let spare = self.deadline.saturating_since(shared.now);
-                let is_late = spare < shared.config.timeout - shared.config.timeout / TIMEOUT_SHARE;
+                // A scan that ended before its first page would return the cursor 0, which means that it is complete.
+                let is_late = spare < shared.config.timeout - shared.config.timeout / TIMEOUT_SHARE
+                    && !matches!(outcome, Err(Failure::Split));
                 let handled = walk
                     .handle_answer(outcome)
                     .and_then(|()| if is_late { walk.cut_short() } else { Ok(()) });
