@@ -53,6 +53,8 @@ impl Cluster {
             Process::Daemon(Box::new(Daemon::new(node, later)))
         } else if self.administrators().contains(&host) {
             Process::Admin(Box::new(self.new_administrator(host, now, rng)))
+        } else if let Some(settings) = self.gateway_settings(host) {
+            Process::Gateway(Box::new(self.new_gateway(host, settings, rng)))
         } else {
             Process::Client(Box::new(self.new_actor(host, now, rng)))
         };
@@ -133,11 +135,15 @@ impl Cluster {
         admin
     }
 
-    pub(crate) fn new_client(&self, contacts: Vec<SocketAddr>, now: Instant, rng: Rng) -> Client {
+    pub(crate) fn client_config(&self, contacts: Vec<SocketAddr>) -> haystack_client::core::Config {
         let mut config = haystack_client::core::Config::new(contacts);
         config.keys = self.client_keys.clone();
         config.network = NetworkId::of_cluster("sim");
-        Client::new(config, now, rng).expect("there are addresses")
+        config
+    }
+
+    pub(crate) fn new_client(&self, contacts: Vec<SocketAddr>, now: Instant, rng: Rng) -> Client {
+        Client::new(self.client_config(contacts), now, rng).expect("there are addresses")
     }
 
     fn new_actor(&mut self, host: usize, now: u64, rng: Rng) -> Actor {

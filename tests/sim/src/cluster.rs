@@ -318,6 +318,7 @@ impl Cluster {
             Process::Daemon(daemon) => self.daemon_turn(at, daemon),
             Process::Client(actor) => self.client_turn(at, actor),
             Process::Admin(admin) => self.admin_turn(at, admin),
+            Process::Gateway(driver) => self.gateway_turn(at, driver),
             Process::None => Ok((0, None)),
         };
         self.hosts[at].process = process;
@@ -587,8 +588,8 @@ impl Cluster {
                 self.disks[at].crash(daemon.writing, &mut self.dice);
             }
             Process::Client(actor) => crate::report::count_client(&mut self.coverage, &actor),
-            Process::Admin(_) => {}
-            Process::None => {}
+            Process::Gateway(driver) => driver.report(&mut self.coverage),
+            Process::Admin(_) | Process::None => {}
         }
         let host = &mut self.hosts[at];
         host.inbox_bytes = 0;

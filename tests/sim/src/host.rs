@@ -10,6 +10,7 @@ use haystack_wire::Instant;
 use crate::actor::Actor;
 use crate::admin::Administrator;
 use crate::daemon::Daemon;
+use crate::redis::Driver;
 use crate::scenario::Addressing;
 
 /// The port of host 0; the others follow.
@@ -104,6 +105,8 @@ pub(crate) enum Process {
     Client(Box<Actor>),
     /// An administrator.
     Admin(Box<Administrator>),
+    /// A Redis gateway, with its clients.
+    Gateway(Box<Driver>),
 }
 
 /// What a host's troubles did to its process.
@@ -224,8 +227,14 @@ impl Host {
         match &mut self.process {
             Process::Client(actor) => Some(&mut actor.core),
             Process::Admin(admin) => Some(&mut admin.core),
+            Process::Gateway(driver) => Some(driver.gateway.client()),
             Process::None | Process::Daemon(_) => None,
         }
+    }
+
+    /// Whether a client or a gateway is on it.
+    pub(crate) const fn has_client(&self) -> bool {
+        matches!(self.process, Process::Client(_) | Process::Gateway(_))
     }
 
     /// Whether a process runs on it.

@@ -29,6 +29,7 @@ mod parts;
 mod phases;
 mod promise;
 mod recovery;
+mod redis;
 mod report;
 mod roster;
 mod run;

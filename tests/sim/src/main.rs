@@ -79,6 +79,9 @@ struct Cli {
     /// --churn.
     #[structopt(long, conflicts_with_all = &["views", "founding"])]
     operations: bool,
+    /// Adds Redis gateways and their clients. Combines with --durable, --storms and --churn.
+    #[structopt(long, conflicts_with_all = &["views", "founding", "operations"])]
+    redis: bool,
     /// Changes the views of one group under troubles, without links and nodes.
     #[structopt(long, conflicts_with_all = &["storms", "founding"])]
     views: bool,
@@ -144,6 +147,7 @@ impl Cli {
             profile: self.profile(),
             durable: self.durable,
             operations: self.operations,
+            redis: self.redis,
             mutations: self.broken_rules()?,
             safety_only: self.broken_rules()? != haystack_core::mutation::Mutations::none(),
             verbose: self.verbose,

@@ -14,18 +14,28 @@ use haystack_sim::{Options, Profile, Report, Soak, shrink, soak, views_soak};
 use signal_hook::consts::SIGINT;
 use structopt::StructOpt;
 
-/// Each kind of seed: its profile, whether it has disks, whether it has the operations of feature level 3, and how many are
-/// run in a row.
-const KINDS: [(Profile, bool, bool, u64); 9] = [
-    (Profile::Swarm, false, false, 100),
-    (Profile::Swarm, false, true, 40),
-    (Profile::Churn, false, true, 20),
-    (Profile::Founding, false, false, 100),
-    (Profile::Swarm, true, false, 60),
-    (Profile::Swarm, true, true, 20),
-    (Profile::Churn, true, false, 40),
-    (Profile::Churn, true, true, 20),
-    (Profile::Founding, true, false, 100),
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Clients {
+    Plain,
+    Operations,
+    Redis,
+}
+
+/// Each kind of seed: its profile, whether it has disks, its clients, and how many are run in a row.
+const KINDS: [(Profile, bool, Clients, u64); 13] = [
+    (Profile::Swarm, false, Clients::Plain, 100),
+    (Profile::Swarm, false, Clients::Operations, 40),
+    (Profile::Churn, false, Clients::Operations, 20),
+    (Profile::Founding, false, Clients::Plain, 100),
+    (Profile::Swarm, true, Clients::Plain, 60),
+    (Profile::Swarm, true, Clients::Operations, 20),
+    (Profile::Churn, true, Clients::Plain, 40),
+    (Profile::Churn, true, Clients::Operations, 20),
+    (Profile::Founding, true, Clients::Plain, 100),
+    (Profile::Swarm, false, Clients::Redis, 40),
+    (Profile::Churn, false, Clients::Redis, 20),
+    (Profile::Swarm, true, Clients::Redis, 20),
+    (Profile::Churn, true, Clients::Redis, 20),
 ];
 /// The same for views of one group.
 const VIEWS: u64 = 1_000;
@@ -87,10 +97,11 @@ impl Night {
         };
         let mut round = 0;
         while !watch.is_over() {
-            for (profile, durable, operations, count) in
+            for (profile, durable, clients, count) in
                 KINDS.into_iter().filter(|(_, durable, ..)| *durable || !self.durable)
             {
-                let options = Options { profile, durable, operations, ..Options::default() };
+                let (operations, redis) = (clients == Clients::Operations, clients == Clients::Redis);
+                let options = Options { profile, durable, operations, redis, ..Options::default() };
                 let from = self.from + round * count;
                 soak((from, from + count), self.jobs, &options, &watch.total, |report| {
                     watch.on_report(&options, report)

@@ -30,10 +30,11 @@ use crate::check::{Check, ensure};
 use crate::cluster::{Cluster, Event};
 use crate::coverage::Coverage;
 use crate::faults::Fault;
+use crate::redis::Ledger;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 use calls::{Call, Outcome};
 pub use scenario::workloads;
-pub(crate) use scenario::{Mix, Workload, add_operations};
+pub(crate) use scenario::{Mix, Workload, add_operations, prepare_cluster};
 pub(crate) use user::User;
 
 /// The drift that the design tolerates, in parts per million.
@@ -59,11 +60,12 @@ pub(crate) struct Observed {
     /// When a daemon's monotonic clock jumped ahead, and by how much.
     pub(crate) jumps: Vec<(u64, u64)>,
     counts: BTreeMap<&'static str, u64>,
+    pub(crate) redis: Ledger,
 }
 
 impl Observed {
     pub(crate) const fn is_used(&self) -> bool {
-        !self.calls.is_empty()
+        !self.calls.is_empty() || self.redis.is_used()
     }
 
     fn count(&mut self, name: &'static str, count: u64) {
@@ -171,6 +173,13 @@ impl Cluster {
         self.nodes().flat_map(|(_, node)| node.groups().filter_map(|group| group.store()))
     }
 
+    pub(crate) fn await_unlocked(&mut self) -> Check {
+        let patience = u64::from(PATIENCE_MAX_MS) * MILLIS;
+        let is_unlocked = self.reach(patience + SLACK, |sim| sim.stores().all(|store| store.locks() == 0))?;
+        ensure!(is_unlocked, Unlocked, "keys stay locked in a healed cluster: {}", self.scene());
+        Ok(())
+    }
+
     /// After everything has healed: locks and expired keys disappear unaided, and the final state is read.
     pub(crate) fn settle_operations(&mut self) -> Check {
         if self.scenario.operations.is_none()
@@ -180,9 +189,7 @@ impl Cluster {
             return Ok(());
         }
         ensure!(self.reach(IDLE_WITHIN, Self::are_users_idle)?, Live, "tasks do not end: {}", self.scene());
-        let patience = u64::from(PATIENCE_MAX_MS) * MILLIS;
-        let is_unlocked = self.reach(patience + SLACK, |sim| sim.stores().all(|store| store.locks() == 0))?;
-        ensure!(is_unlocked, Unlocked, "keys stay locked in a healed cluster: {}", self.scene());
+        self.await_unlocked()?;
         let ttl = expiry::TTL_MAX_MS * MILLIS;
         let is_freed = self.reach(ttl + SLACK, |sim| sim.stores().all(|store| store.expiring() == 0))?;
         ensure!(is_freed, Expiry, "expired keys are not freed: {}", self.scene());

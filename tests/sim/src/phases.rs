@@ -50,6 +50,7 @@ impl Cluster {
         }
         self.core_recovers()?;
         self.all_recover()?;
+        self.settle_gateways()?;
         self.settle_operations()
     }
 
@@ -359,6 +360,8 @@ impl Cluster {
         for at in self.clients() {
             if let Some(actor) = self.hosts[at].actor() {
                 scene += &format!("\n  {}: {}", self.hosts[at].name, actor.waits_for());
+            } else if let crate::host::Process::Gateway(driver) = &self.hosts[at].process {
+                scene += &format!("\n  {}: {driver:?}", self.hosts[at].name);
             }
         }
         scene

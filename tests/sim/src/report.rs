@@ -126,6 +126,7 @@ pub(crate) fn count_all(sim: &mut Cluster, looked: Looked) {
         match &host.process {
             Process::Daemon(daemon) => count_daemon(&mut coverage, daemon),
             Process::Client(actor) => count_client(&mut coverage, actor),
+            Process::Gateway(driver) => driver.report(&mut coverage),
             Process::Admin(_) | Process::None => {}
         }
     }
@@ -162,6 +163,7 @@ pub(crate) fn count_all(sim: &mut Cluster, looked: Looked) {
     if sim.scenario.operations.is_some() {
         sim.record.observed.borrow().report(&mut coverage);
     }
+    sim.record.observed.borrow().redis.report(&mut coverage);
     coverage.add("scenario", "churn", u64::from(sim.scenario.churn));
     coverage.add("scenario", "consensus_storm", u64::from(sim.scenario.consensus_storm));
     coverage.add("check", "keys_searched", looked.searched);

@@ -31,6 +31,8 @@ pub struct Options {
     pub durable: bool,
     /// Whether clients use the operations of feature level 3 too.
     pub operations: bool,
+    /// Whether most clients are Redis gateways.
+    pub redis: bool,
     /// Rules to break.
     pub mutations: Mutations,
     /// Whether a lack of progress is borne: what breaks a rule of safety often stops progress first, and that proves
@@ -181,10 +183,11 @@ fn run_once(seed: u64, options: &Options) -> Report {
         // A wrong answer says more than the lack of progress that may follow it.
         if course.as_ref().err().is_none_or(|violation| violation.property == Property::Live) {
             sim.check_operations()?;
+            sim.record.observed.borrow().redis.check()?;
         }
         course?;
         last_look(&sim, &mut looked)?;
-        if options.until.is_none() && !safety_only && !options.operations {
+        if options.until.is_none() && !safety_only && !options.operations && !options.redis {
             sim.recover_lost()
         } else {
             Ok(())

@@ -17,6 +17,7 @@ use crate::admin::Habits;
 use crate::durable::{Storage, add_disks};
 use crate::faults::Fault;
 use crate::operations::{Mix, add_operations};
+use crate::redis::{Gateways, add_gateways};
 use crate::run::Options;
 use crate::shape::Shape;
 use crate::{churn, founding, steady, storm};
@@ -177,6 +178,8 @@ pub(crate) struct Scenario {
     pub(crate) load: Load,
     /// `None` if clients use only the operations of the first release.
     pub(crate) operations: Option<Mix>,
+    /// `None` if all clients are native.
+    pub(crate) redis: Option<Gateways>,
 }
 
 impl Scenario {
@@ -242,6 +245,7 @@ impl Scenario {
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),
             operations: None,
+            redis: None,
         };
         if drawn.addressing == Addressing::Loopback {
             drawn.network.mtu = usize::MAX;
@@ -262,6 +266,9 @@ impl Scenario {
         }
         if options.operations {
             add_operations(seed, &mut drawn, &enabled);
+        }
+        if options.redis {
+            add_gateways(seed, &mut drawn, &enabled);
         }
         if options.durable {
             add_disks(seed, &mut drawn, &enabled);

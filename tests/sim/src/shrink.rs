@@ -174,6 +174,9 @@ impl Options {
         if self.operations {
             line += " --operations";
         }
+        if self.redis {
+            line += " --redis";
+        }
         if let Some(until) = self.until {
             line += &format!(" --until {}", until.as_secs_f64());
         }

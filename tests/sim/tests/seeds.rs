@@ -52,6 +52,21 @@ fn expiry_transactions_watches_and_locks_keep_their_guarantees() {
 }
 
 #[test]
+fn redis_gateways_keep_their_guarantees() {
+    let memory = Options { redis: true, twice: true, ..Options::default() };
+    let durable = Options { redis: true, durable: true, profile: Profile::Churn, ..Options::default() };
+    let mut reached = Coverage::default();
+    for options in [memory, durable] {
+        let soak = first_seeds(3, &options);
+        assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+        reached.merge(&soak.coverage);
+    }
+    for name in ["settled", "unavailable", "uncertain", "conflicts", "scripts_aborted", "scans"] {
+        assert!(reached.get("redis", name) > 0, "never reached: {name}");
+    }
+}
+
+#[test]
 fn safety_holds_at_the_memory_limit() {
     let soak = first_seeds(3, &Options { profile: Profile::Memory, ..Options::default() });
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);

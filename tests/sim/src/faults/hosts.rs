@@ -46,7 +46,7 @@ impl Cluster {
         if fault == Fault::CrashClient {
             let clients: Vec<usize> = self.clients().filter(|at| *at != self.auditor()).collect();
             let at = self.nemesis.dice.pick(&clients)?;
-            self.hosts[at].actor()?;
+            self.hosts[at].has_client().then_some(())?;
             self.kill(at);
             self.start_at(at, returns);
             self.hit(fault);
@@ -94,7 +94,7 @@ impl Cluster {
 
     /// A client crashes, stalls or loses a daemon in the middle of a transaction.
     pub(super) fn interrupt(&mut self, at: usize, fault: Fault) {
-        if self.hosts[at].actor().is_none() {
+        if !self.hosts[at].has_client() {
             return;
         }
         let nanos = self.nemesis.dice.magnitude(200 * MILLIS, 8 * SECONDS);

@@ -97,6 +97,11 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
         // A full page of changes does not fit in the small windows that some seeds have.
         scenario.links.classes = link::Limits::default().classes;
     }
+    prepare_cluster(dice, scenario, enabled);
+}
+
+/// Keeps the cluster within what feature level 3 guarantees, and adds splits and short sessions.
+pub(crate) fn prepare_cluster(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     // A forced recovery voids the guarantees.
     scenario.losses = Losses::Minority;
     // A cluster starts below feature level 3 if an initial member is unreachable when it bootstraps.

@@ -1,0 +1,132 @@
+//! The client's end of a Redis connection. Workloads are `async` functions, which the driver polls in virtual time.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+use bytes::Bytes;
+use haystack_kit::Dice;
+use haystack_resp::{Protocol, Reply};
+
+use super::{Gateways, Ledger};
+use crate::check::{Property, Violation, ensure};
+use crate::operations::Observed;
+
+pub(super) type Command = Vec<String>;
+
+/// What a task and the driver exchange.
+#[derive(Debug, Default)]
+pub(super) struct Socket {
+    pub(super) now: u64,
+    /// Whether workloads begin new work.
+    pub(super) is_active: bool,
+    /// When the task wants to be polled.
+    pub(super) wakes: u64,
+    pub(super) unsent: Vec<u8>,
+    /// The unanswered commands, each with the number of bytes that follow it in its pipeline.
+    pub(super) pending: VecDeque<(Command, usize)>,
+    pub(super) replies: Vec<Reply>,
+}
+
+pub(super) struct Connection {
+    pub(super) dice: Dice,
+    pub(super) settings: Gateways,
+    pub(super) socket: Rc<RefCell<Socket>>,
+    pub(super) observed: Rc<RefCell<Observed>>,
+}
+
+/// The words of a line.
+pub(super) fn command(line: &str) -> Command {
+    line.split(' ').map(str::to_owned).collect()
+}
+
+/// Takes one RESP2 reply, if it is complete and well-formed.
+pub(super) fn decode(bytes: &mut &[u8]) -> Option<Reply> {
+    let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
+    let (kind, text) = std::str::from_utf8(&bytes[..end]).ok()?.split_at_checked(1)?;
+    *bytes = &bytes[end + 2..];
+    Some(match (kind, text) {
+        ("+", _) => Reply::Status(text.to_owned().into()),
+        ("-", _) => Reply::error(text.to_owned()),
+        (":", _) => Reply::Integer(text.parse().ok()?),
+        ("$", "-1") => Reply::Nil,
+        ("*", "-1") => Reply::NilArray,
+        ("$", _) => {
+            let (value, rest) = bytes.split_at_checked(text.parse().ok()?)?;
+            *bytes = rest.strip_prefix(b"\r\n")?;
+            Reply::Bulk(Bytes::copy_from_slice(value))
+        }
+        ("*", _) => {
+            Reply::Array((0..text.parse::<usize>().ok()?).map(|_| decode(bytes)).collect::<Option<_>>()?)
+        }
+        _ => return None,
+    })
+}
+
+pub(super) fn unexpected(reply: &Reply) -> Violation {
+    Violation::new(Property::Integrity, format!("unexpected Redis reply: {reply:?}"))
+}
+
+impl Connection {
+    pub(super) fn ledger(&self) -> RefMut<'_, Ledger> {
+        RefMut::map(self.observed.borrow_mut(), |observed| &mut observed.redis)
+    }
+
+    /// Pauses between two pieces of work, and says whether there is to be another.
+    pub(super) async fn think(&mut self) -> bool {
+        let until = self.socket.borrow().now + 1 + self.dice.wait(self.settings.think);
+        poll_fn(|_| {
+            let mut socket = self.socket.borrow_mut();
+            socket.wakes = until;
+            if socket.now >= until { Poll::Ready(socket.is_active) } else { Poll::Pending }
+        })
+        .await
+    }
+
+    /// Sends commands and waits for their replies. A final `ECHO` shows whether one was lost or added.
+    pub(super) async fn pipeline(&mut self, mut commands: Vec<Command>) -> Result<Vec<Reply>, Violation> {
+        let mark = self.dice.coin().then(|| self.dice.u64().to_string());
+        commands.extend(mark.iter().map(|mark| command(&format!("ECHO {mark}"))));
+        let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+        for command in &commands {
+            let words = command.iter().map(|word| Reply::Bulk(word.clone().into()));
+            Reply::Array(words.collect()).encode(Protocol::V2, &mut bytes);
+            ends.push(bytes.len());
+        }
+        self.socket.borrow_mut().pending =
+            commands.into_iter().zip(ends).map(|(command, end)| (command, bytes.len() - end)).collect();
+        self.socket.borrow_mut().unsent = bytes;
+        let mut replies = poll_fn(|_| {
+            let mut socket = self.socket.borrow_mut();
+            socket.wakes = u64::MAX;
+            if socket.pending.is_empty() {
+                Poll::Ready(std::mem::take(&mut socket.replies))
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+        if let Some(mark) = mark {
+            let last = replies.pop();
+            ensure!(last == Some(Reply::Bulk(mark.into())), Integrity, "ECHO was answered with {last:?}");
+        }
+        Ok(replies)
+    }
+
+    /// The reply to the last of these commands.
+    pub(super) async fn ask(&mut self, commands: Vec<Command>) -> Result<Reply, Violation> {
+        Ok(self.pipeline(commands).await?.pop().expect("there is a command"))
+    }
+
+    /// Repeats a command while it gets `TRYAGAIN`.
+    pub(super) async fn insist(&mut self, command: Command) -> Result<Reply, Violation> {
+        loop {
+            match self.ask(vec![command.clone()]).await? {
+                Reply::Error(text) if text.starts_with("TRYAGAIN") => self.think().await,
+                reply => return Ok(reply),
+            };
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! A gateway's process: it carries the bytes of its connections, runs its scripts, and times its replies.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use haystack_kit::{Dice, Ppm};
+use haystack_resp::script::{Call, CallId};
+use haystack_resp::{ConnectionId, Gateway, Port};
+use haystack_script::Interpreter;
+use haystack_wire::Instant;
+
+use super::connection::{Connection, Socket, decode};
+use super::{Gateways, workloads};
+use crate::check::{Check, Violation, ensure};
+use crate::coverage::Coverage;
+use crate::host::Clock;
+use crate::operations::Observed;
+use crate::scenario::{MICROS, MILLIS, SECONDS};
+
+/// A reply may be this late: the gateway checks some deadlines only every 50 ms.
+const LATENESS: Duration = Duration::from_millis(60);
+/// A process that wakes later than this was paused, or its clock has jumped.
+const OVERSLEEP: Duration = Duration::from_millis(3);
+/// What an idle connection may keep: two buffers, and room for the words of a request.
+const IDLE_BYTES: u64 = 9 << 10;
+const INTERPRETERS: usize = 2;
+const SCRIPT_ABORTS: Ppm = 30_000;
+const SCRIPT_HANGS: Ppm = 3_000;
+/// The share of pieces of input after which the client goes away.
+const DISCONNECTS: Ppm = 2_000;
+
+type Task = Pin<Box<dyn Future<Output = Check>>>;
+
+struct Link {
+    task: Option<Task>,
+    socket: Rc<RefCell<Socket>>,
+    /// When its next piece of input arrives.
+    sends_at: u64,
+    received: Vec<u8>,
+    /// When the turn of its oldest unanswered command came.
+    turn: Option<Instant>,
+}
+
+pub(crate) struct Driver {
+    pub(crate) gateway: Gateway,
+    pub(super) settings: Gateways,
+    dice: Dice,
+    observed: Rc<RefCell<Observed>>,
+    links: BTreeMap<ConnectionId, Link>,
+    interpreter: Interpreter,
+    /// Each with the time at which it ends.
+    scripts: Vec<(u64, CallId, Call)>,
+    /// When it wanted to be woken.
+    alarm: Option<Instant>,
+}
+
+impl std::fmt::Debug for Driver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.links.values().map(|link| &link.socket)).finish()
+    }
+}
+
+impl Driver {
+    pub(super) fn new(
+        gateway: Gateway,
+        settings: Gateways,
+        dice: Dice,
+        observed: Rc<RefCell<Observed>>,
+    ) -> Self {
+        let interpreter = Interpreter::new(1).expect("there is memory");
+        let (links, scripts) = (BTreeMap::new(), Vec::new());
+        Self { gateway, settings, dice, observed, links, interpreter, scripts, alarm: None }
+    }
+
+    /// Opens a connection, whose task starts in the next turn.
+    pub(super) fn connect<F: Future<Output = Check> + 'static>(
+        &mut self,
+        task: impl FnOnce(Connection) -> F,
+    ) {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 6379));
+        let id = self.gateway.handle_connect(Port::Standalone, address, address).expect("there is room");
+        let (socket, observed) = (Rc::default(), Rc::clone(&self.observed));
+        let connection = Connection {
+            dice: self.dice.fork(),
+            settings: self.settings,
+            socket: Rc::clone(&socket),
+            observed,
+        };
+        let task: Task = Box::pin(task(connection));
+        self.links
+            .insert(id, Link { task: Some(task), socket, sends_at: 0, received: Vec::new(), turn: None });
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.links.values().all(|link| link.task.is_none())
+    }
+
+    /// One iteration of the daemon's loop. Returns whether a pipeline has begun.
+    pub(super) fn turn(&mut self, now: u64, clock: Clock, is_active: bool) -> Result<bool, Violation> {
+        let local = clock.at(now);
+        if self.alarm.is_some_and(|alarm| alarm + OVERSLEEP < local) {
+            self.links.values_mut().for_each(|link| link.turn = None);
+        }
+        for (_, id, call) in self.scripts.extract_if(.., |(ends, ..)| *ends <= now) {
+            let is_aborted = self.dice.chance(SCRIPT_ABORTS);
+            let outcome = if is_aborted { Err("aborted".to_owned()) } else { self.interpreter.run(call) };
+            self.gateway.handle_script(local, id, outcome);
+        }
+        let has_begun = self.poll_tasks(now, is_active)?;
+        self.send(now, is_active);
+        self.gateway.run(local, now / MILLIS);
+        while self.scripts.len() < INTERPRETERS
+            && let Some((id, call)) = self.gateway.poll_script()
+        {
+            let most = if self.dice.chance(SCRIPT_HANGS) { 4 * SECONDS } else { 20 * MILLIS };
+            self.scripts.push((now + self.dice.magnitude(most / 400, most), id, call));
+        }
+        while let Some(id) = self.gateway.poll_ready() {
+            self.receive(id)?;
+        }
+        Ok(has_begun)
+    }
+
+    fn poll_tasks(&mut self, now: u64, is_active: bool) -> Result<bool, Violation> {
+        let mut has_begun = false;
+        for link in self.links.values_mut().filter(|link| link.socket.borrow().wakes <= now) {
+            let mut socket = link.socket.borrow_mut();
+            (socket.now, socket.is_active, socket.wakes) = (now, is_active, u64::MAX);
+            drop(socket);
+            let mut context = Context::from_waker(Waker::noop());
+            if let Some(Poll::Ready(result)) = link.task.as_mut().map(|task| task.as_mut().poll(&mut context))
+            {
+                (link.task, link.socket.borrow_mut().wakes) = (None, u64::MAX);
+                result?;
+            }
+            has_begun |= is_active && !link.socket.borrow().unsent.is_empty();
+        }
+        Ok(has_begun)
+    }
+
+    fn send(&mut self, now: u64, is_active: bool) {
+        let mut leaver = None;
+        for (id, link) in &mut self.links {
+            let unsent = &mut link.socket.borrow_mut().unsent;
+            if !unsent.is_empty() && link.sends_at <= now {
+                let len =
+                    if self.dice.chance(600_000) { unsent.len() } else { 1 + self.dice.index(unsent.len()) };
+                self.gateway.handle_input(*id, unsent.drain(..len).as_slice());
+                link.sends_at =
+                    if unsent.is_empty() { 0 } else { now + self.dice.magnitude(MICROS, 20 * MILLIS) };
+                leaver = leaver.or((is_active && self.dice.chance(DISCONNECTS)).then_some(*id));
+            }
+        }
+        // Its command may be running, since it leaves when another connection sends.
+        if leaver.is_some()
+            && let Some((id, _)) = self.links.pop_first()
+        {
+            self.gateway.handle_disconnect(id);
+            self.connect(workloads::work);
+        }
+    }
+
+    fn receive(&mut self, id: ConnectionId) -> Check {
+        let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
+        ensure!(!self.gateway.is_finished(id), Integrity, "a gateway closed {:?}", link.socket);
+        while let output @ [_, ..] = self.gateway.output(id) {
+            let len = 1 + self.dice.index(output.len());
+            link.received.extend_from_slice(&output[..len]);
+            self.gateway.handle_sent(id, len);
+        }
+        let (mut socket, mut rest) = (link.socket.borrow_mut(), &link.received[..]);
+        while !rest.is_empty() {
+            let (reply, command) = (decode(&mut rest), socket.pending.pop_front());
+            let is_due = command.is_some_and(|(_, following)| socket.unsent.len() <= following);
+            ensure!(
+                reply.is_some() && is_due,
+                Integrity,
+                "a reply is malformed or answers no command: {}",
+                link.received.escape_ascii()
+            );
+            socket.replies.extend(reply);
+            link.turn = None;
+            if socket.pending.is_empty() {
+                socket.wakes = 0;
+            }
+        }
+        link.received.clear();
+        Ok(())
+    }
+
+    /// When its next turn is due. The gateway must not sleep beyond the time by which it owes a reply.
+    pub(super) fn sleep(&mut self, now: u64, clock: Clock) -> Result<Option<u64>, Violation> {
+        let local = clock.at(now);
+        let due = self.gateway.poll_timeout(local).map(|due| due.max(local));
+        let mut wakes = due.map_or(u64::MAX, |due| clock.when(due));
+        for link in self.links.values_mut() {
+            let socket = link.socket.borrow();
+            wakes = wakes.min(if socket.unsent.is_empty() { socket.wakes } else { link.sends_at });
+            if let Some((command, following)) = socket.pending.front()
+                && socket.unsent.len() <= *following
+            {
+                // Each request of a SCAN has its own timeout, and the last is repeated after a split.
+                let limit = self.settings.timeout * if command[0] == "SCAN" { 3 } else { 1 } + LATENESS;
+                let turn = *link.turn.get_or_insert(local);
+                ensure!(
+                    due.is_some_and(|due| due <= turn + limit),
+                    Live,
+                    "{command:?} is not answered within {limit:?}: its turn came at {turn:?}, and the gateway sleeps \
+                     from {local:?} until {due:?}"
+                );
+            }
+        }
+        let wakes = self.scripts.iter().map(|(ends, ..)| *ends).fold(wakes, u64::min).max(now);
+        let wakes = (wakes < u64::MAX).then_some(wakes);
+        self.alarm = wakes.map(|wakes| clock.at(wakes));
+        Ok(wakes)
+    }
+
+    /// Closes the idle connections. They must have held little, and leave nothing.
+    pub(super) fn close(&mut self) -> Check {
+        let [connections, bytes] = self.gateway.stats().gauges().map(|gauge| gauge.count);
+        ensure!(
+            bytes <= connections * IDLE_BYTES,
+            Memory,
+            "{connections} idle connections hold {bytes} bytes"
+        );
+        std::mem::take(&mut self.links).into_keys().for_each(|id| self.gateway.handle_disconnect(id));
+        let left = self.gateway.stats().gauges().map(|gauge| gauge.count);
+        ensure!(
+            left == [0, 0],
+            Memory,
+            "connections and bytes remain in a gateway without clients: {left:?}"
+        );
+        Ok(())
+    }
+
+    pub(crate) fn report(&self, coverage: &mut Coverage) {
+        let reachable = ["commands", "unavailable", "uncertain", "conflicts", "scripts_aborted"];
+        coverage.add_all("redis", self.gateway.stats().counters().filter(|it| reachable.contains(&it.name)));
+    }
+}

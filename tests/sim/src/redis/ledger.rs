@@ -1,0 +1,109 @@
+//! What Redis clients wrote and were told. It outlives the gateways' processes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::check::{Check, ensure};
+use crate::coverage::Coverage;
+
+/// Writes per tallied key. Each has two bits of a counter, or one letter of a string.
+pub(super) const TALLY_WRITES: usize = 20;
+/// The keys of one connection's sequence.
+pub(super) const SEQUENCE_KEYS: usize = 4;
+
+/// What a client knows of its write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Unknown,
+    Applied,
+    Never,
+}
+
+/// The writes to one counter or string.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) fates: Vec<Fate>,
+    /// How many writes each reply showed to have been applied.
+    pub(super) ranks: BTreeSet<i64>,
+}
+
+/// An atomic read of a sequence's keys.
+#[derive(Debug)]
+pub(super) struct Look {
+    pub(super) sequence: usize,
+    /// So many of its writes preceded the read.
+    pub(super) after: usize,
+    pub(super) values: Vec<i64>,
+}
+
+/// A `SCAN` between two calls.
+#[derive(Debug)]
+pub(super) struct Scan {
+    pub(super) cursor: String,
+    pub(super) missing: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    /// Writes so far in each series of tallied keys. The even ones are counters.
+    pub(super) lanes: [usize; 4],
+    /// By lane and number.
+    pub(super) tallies: BTreeMap<(usize, usize), Tally>,
+    /// Per connection, the key and fate of each write. A write's value is its position, from 1 on.
+    pub(super) sequences: Vec<Vec<(usize, Fate)>>,
+    pub(super) looks: Vec<Look>,
+    /// Keys that exist and are never deleted.
+    pub(super) stable: BTreeSet<String>,
+    pub(super) scans: Vec<Scan>,
+    counts: BTreeMap<&'static str, u64>,
+}
+
+impl Tally {
+    /// Compares the fates with how often each write is in the key's value.
+    pub(super) fn check(&self, key: &str, times: impl Fn(usize) -> usize) -> Check {
+        for slot in 0..TALLY_WRITES {
+            let (fate, times) = (self.fates.get(slot).copied().unwrap_or(Fate::Never), times(slot));
+            ensure!(
+                fate != Fate::Never || times == 0,
+                Definite,
+                "write {slot} to {key} failed, but was applied"
+            );
+            ensure!(
+                times == 1 || times == 0 && fate != Fate::Applied,
+                Counter,
+                "write {slot} to {key} is {fate:?}, and was applied {times} times"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Ledger {
+    pub(crate) const fn is_used(&self) -> bool {
+        !self.sequences.is_empty()
+    }
+
+    pub(super) fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
+    }
+
+    pub(crate) fn report(&self, coverage: &mut Coverage) {
+        coverage.add_all("redis", self.counts.iter().map(|(name, count)| (*name, *count)));
+    }
+
+    /// Whoever sees a write of a connection sees all that it had acknowledged before, and none that failed.
+    pub(crate) fn check(&self) -> Check {
+        for look @ Look { sequence, after, values } in &self.looks {
+            let writes = &self.sequences[*sequence];
+            let newest = values.iter().map(|value| *value as usize).fold(*after, usize::max);
+            for (key, value) in values.iter().map(|value| *value as usize).enumerate() {
+                let is_possible = value == 0
+                    || writes.get(value - 1).is_some_and(|(of, fate)| *of == key && *fate != Fate::Never);
+                ensure!(is_possible, Definite, "{look:?} found the failed write {value}");
+                let missed =
+                    writes.iter().take(newest).skip(value).any(|write| *write == (key, Fate::Applied));
+                ensure!(!missed, Linearizable, "{look:?} missed an earlier write to its key {key}");
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,304 @@
+//! What Redis clients do, and what their replies must be.
+
+use haystack_resp::Reply;
+
+use super::connection::{Command, Connection, command, unexpected};
+use super::ledger::{Fate, Look, SEQUENCE_KEYS, Scan, TALLY_WRITES};
+use crate::check::{Check, Violation, ensure};
+
+/// Keys that are always written and deleted together.
+const GROUP: &str = "g/0 g/1 g/2 g/3";
+/// They start absent, so the total is 0. Most transfers delete an account that becomes empty.
+const ACCOUNTS: &str = "m/0 m/1 m/2 m/3";
+const STABLE_KEYS_MAX: u64 = 40;
+
+const INCREMENT: &str = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
+const READ: &str =
+    "local all = {} for at, key in ipairs(KEYS) do all[at] = redis.call('GET', key) end return all";
+const TRANSFER: &str = "for at, key in ipairs(KEYS) do
+    if redis.call('INCRBY', key, ARGV[at]) == 0 then redis.call('DEL', key) end
+end";
+
+fn script(name: &str, source: &str, rest: &str) -> Command {
+    [vec![name.to_owned(), source.to_owned()], command(rest)].concat()
+}
+
+fn transaction(lines: impl IntoIterator<Item = String>) -> Vec<Command> {
+    [vec![command("MULTI")], lines.into_iter().map(|line| command(&line)).collect(), vec![command("EXEC")]]
+        .concat()
+}
+
+fn fate(reply: &Reply) -> Result<Fate, Violation> {
+    let definite = ["TRYAGAIN", "OOM", "ERR the script had no effect: aborted"];
+    match reply {
+        Reply::Error(text) if text.starts_with("UNCERTAIN") => Ok(Fate::Unknown),
+        Reply::Error(text) if definite.iter().any(|start| text.starts_with(start)) => Ok(Fate::Never),
+        Reply::Error(_) => Err(unexpected(reply)),
+        Reply::NilArray => Ok(Fate::Never),
+        _ => Ok(Fate::Applied),
+    }
+}
+
+/// An absent key counts as 0.
+fn number(reply: &Reply) -> Result<i64, Violation> {
+    match reply {
+        Reply::Nil => Some(0),
+        Reply::Integer(number) => Some(*number),
+        Reply::Bulk(digits) => String::from_utf8_lossy(digits).parse().ok(),
+        Reply::Array(items) if items.len() == 1 => return number(&items[0]),
+        _ => None,
+    }
+    .ok_or_else(|| unexpected(reply))
+}
+
+/// The values that a read has found, unless it failed.
+fn numbers(reply: &Reply) -> Result<Option<Vec<i64>>, Violation> {
+    match reply {
+        Reply::Array(items) => items.iter().map(number).collect::<Result<_, _>>().map(Some),
+        _ if fate(reply)? != Fate::Applied => Ok(None),
+        _ => Err(unexpected(reply)),
+    }
+}
+
+/// Reads keys atomically, in one of three ways.
+async fn read(io: &mut Connection, keys: &str) -> Result<Option<Vec<i64>>, Violation> {
+    let commands = match io.dice.below(4) {
+        0 => vec![script("EVAL_RO", READ, &format!("{} {keys}", keys.split(' ').count()))],
+        1 => transaction(keys.split(' ').map(|key| format!("GET {key}"))),
+        _ => vec![command(&format!("MGET {keys}"))],
+    };
+    numbers(&io.ask(commands).await?)
+}
+
+pub(super) async fn work(mut io: Connection) -> Check {
+    let own = io.ledger().sequences.len();
+    io.ledger().sequences.push(Vec::new());
+    while io.think().await {
+        match io.dice.weighted(&io.settings.weights) {
+            Some(0) => tally(&mut io).await?,
+            Some(1) if io.dice.coin() => extend_sequence(&mut io, own).await?,
+            Some(1) => {
+                let sequence = io.ledger().sequences.len().saturating_sub(1);
+                let sequence = sequence.saturating_sub(io.dice.index(12));
+                read_sequence(&mut io, sequence).await?;
+            }
+            Some(2) => group(&mut io).await?,
+            Some(3) if io.dice.chance(600_000) => transfer(&mut io).await?,
+            Some(3) => drop(read_bank(&mut io).await?),
+            _ => scan(&mut io).await?,
+        }
+    }
+    Ok(())
+}
+
+/// A pipeline of increments and appends, each of which can be recognized in the final value.
+async fn tally(io: &mut Connection) -> Check {
+    let (mut commands, mut writes) = (Vec::new(), Vec::new());
+    for _ in 0..io.dice.magnitude(1, 5) {
+        let lane = io.dice.index(4);
+        let count = io.ledger().lanes[lane];
+        let (id, slot) = ((lane, count / TALLY_WRITES), count % TALLY_WRITES);
+        io.ledger().lanes[lane] += 1;
+        io.ledger().tallies.entry(id).or_default().fates.push(Fate::Unknown);
+        let (key, amount) = (format!("t/{lane}/{}", id.1), 1_i64 << (2 * slot));
+        let line = match (lane % 2, slot) {
+            (0, 0) => format!("INCR {key}"),
+            (0, _) => format!("INCRBY {key} {amount}"),
+            _ => format!("APPEND {key} {}", char::from(b'a' + slot as u8)),
+        };
+        commands.extend(match io.dice.below(6) {
+            0 => transaction([line]),
+            1 => [vec![command(&format!("WATCH {key}"))], transaction([line])].concat(),
+            2 | 3 if lane % 2 == 0 => vec![script("EVAL", INCREMENT, &format!("1 {key} {amount}"))],
+            _ => vec![command(&line)],
+        });
+        writes.push((commands.len() - 1, id, slot));
+    }
+    let replies = io.pipeline(commands).await?;
+    for (at, id, slot) in writes {
+        let (reply, mut known) = (&replies[at], fate(&replies[at])?);
+        if known == Fate::Applied {
+            let value = number(reply)?;
+            let rank = if id.0 % 2 == 0 { value.count_ones().into() } else { value };
+            let is_new = io.ledger().tallies.entry(id).or_default().ranks.insert(rank);
+            let has_own = id.0 % 2 == 1 || (value >> (2 * slot)) & 3 == 1;
+            ensure!(
+                is_new && has_own,
+                Counter,
+                "write {slot} to {id:?} overlaps another: it returned {value}"
+            );
+        } else if let Reply::Error(text) = reply
+            && let Some(start) = text.find("HAYSTACK.RESOLVE")
+            && io.dice.chance(700_000)
+        {
+            let (resolved, name) = match io.insist(command(&text[start..])).await? {
+                Reply::Integer(0) => (Fate::Never, "resolved_never"),
+                Reply::Integer(1) => (Fate::Applied, "resolved_applied"),
+                reply if fate(&reply)? == Fate::Unknown => (Fate::Unknown, "resolved_expired"),
+                reply => return Err(unexpected(&reply)),
+            };
+            io.ledger().count(name);
+            known = resolved;
+        }
+        io.ledger().tallies.entry(id).or_default().fates[slot] = known;
+    }
+    Ok(())
+}
+
+fn sequence_keys(sequence: usize) -> String {
+    (0..SEQUENCE_KEYS).map(|key| format!("o/{sequence}/{key}")).collect::<Vec<_>>().join(" ")
+}
+
+/// A pipeline that writes ascending numbers to the connection's own keys, and reads them.
+async fn extend_sequence(io: &mut Connection, sequence: usize) -> Check {
+    let first = io.ledger().sequences[sequence].len();
+    let after = first + io.dice.magnitude(1, 12) as usize;
+    let mut commands = Vec::new();
+    for value in first + 1..=after {
+        let key = io.dice.index(SEQUENCE_KEYS);
+        io.ledger().sequences[sequence].push((key, Fate::Unknown));
+        commands.push(command(&format!("SET o/{sequence}/{key} {value}")));
+    }
+    commands.push(command(&format!("MGET {}", sequence_keys(sequence))));
+    let replies = io.pipeline(commands).await?;
+    let mut ledger = io.ledger();
+    for (write, reply) in ledger.sequences[sequence][first..].iter_mut().zip(&replies) {
+        write.1 = fate(reply)?;
+    }
+    ledger.looks.extend(numbers(&replies[after - first])?.map(|values| Look { sequence, after, values }));
+    Ok(())
+}
+
+async fn read_sequence(io: &mut Connection, sequence: usize) -> Result<bool, Violation> {
+    let acknowledged = io.ledger().sequences[sequence].iter().rposition(|(_, fate)| *fate == Fate::Applied);
+    let Some(values) = read(io, &sequence_keys(sequence)).await? else { return Ok(false) };
+    io.ledger().looks.push(Look { sequence, after: acknowledged.map_or(0, |at| at + 1), values });
+    Ok(true)
+}
+
+async fn group(io: &mut Connection) -> Check {
+    let value = 1 + io.dice.below(1 << 40);
+    let pairs = GROUP.split(' ').map(|key| format!(" {key} {value}")).collect::<String>();
+    let (line, whole) = match io.dice.below(12) {
+        0 | 1 => (format!("MSET{pairs}"), 0),
+        2 => (format!("MSETNX{pairs}"), 1),
+        3 | 4 => (format!("DEL {GROUP}"), 4),
+        5 => (format!("EXISTS {GROUP}"), 4),
+        _ => {
+            let Some(values) = read(io, GROUP).await? else { return Ok(()) };
+            io.ledger().count("groups_read");
+            ensure!(
+                values == [values[0]; 4],
+                Linearizable,
+                "a read found part of an MSET or DEL: {values:?}"
+            );
+            return Ok(());
+        }
+    };
+    let reply = io.ask(vec![command(&line)]).await?;
+    if fate(&reply)? == Fate::Applied && whole > 0 {
+        ensure!([0, whole].contains(&number(&reply)?), Linearizable, "{line} returned {reply:?}");
+    }
+    Ok(())
+}
+
+async fn transfer(io: &mut Connection) -> Check {
+    let mut accounts = command(ACCOUNTS);
+    io.dice.shuffle(&mut accounts);
+    let (from, to) = (&accounts[0], &accounts[1]);
+    let commands = match io.dice.below(5) {
+        0 => transaction([format!("DECR {from}"), format!("INCR {to}")]),
+        1 | 2 => vec![script("EVAL", TRANSFER, &format!("2 {from} {to} -1 1"))],
+        _ => {
+            // If only WATCH fails, EXEC must fail too.
+            let reads = ["WATCH", "MGET"].map(|name| command(&format!("{name} {from} {to}")));
+            match numbers(&io.ask(reads.into()).await?)?.as_deref() {
+                Some([moved, kept]) if moved + kept == 0 && *moved != 0 => {
+                    transaction([format!("DEL {from} {to}")])
+                }
+                Some([moved, kept]) => {
+                    transaction([format!("DEL {from}"), format!("SET {to} {}", moved + kept)])
+                }
+                _ => vec![command("UNWATCH")],
+            }
+        }
+    };
+    let reply = io.ask(commands).await?;
+    if reply == Reply::NilArray {
+        io.ledger().count("watches_fired");
+    }
+    fate(&reply).map(drop)
+}
+
+async fn read_bank(io: &mut Connection) -> Result<bool, Violation> {
+    let Some(balances) = read(io, ACCOUNTS).await? else { return Ok(false) };
+    io.ledger().count("banks_read");
+    ensure!(balances.iter().sum::<i64>() == 0, Bank, "the balances do not add up to 0: {balances:?}");
+    Ok(true)
+}
+
+/// Changes the scanned keys, or continues a scan that any gateway has begun.
+async fn scan(io: &mut Connection) -> Check {
+    let key = format!("s/{}", io.dice.below(STABLE_KEYS_MAX));
+    let line = match io.dice.below(12) {
+        0 | 1 => format!("SET {key} 1"),
+        2 => format!("SET {key}.brief 1"),
+        3 => format!("DEL {key}.brief"),
+        _ => return continue_scan(io).await.map(drop),
+    };
+    if fate(&io.ask(vec![command(&line)]).await?)? == Fate::Applied && !line.contains("brief") {
+        io.ledger().stable.insert(key);
+    }
+    Ok(())
+}
+
+/// Returns whether the scan is complete.
+async fn continue_scan(io: &mut Connection) -> Result<bool, Violation> {
+    let begun = io.ledger().scans.pop();
+    let mut scan =
+        begun.unwrap_or_else(|| Scan { cursor: "0".to_owned(), missing: io.ledger().stable.clone() });
+    let line = format!("SCAN {} MATCH s/* COUNT {}", scan.cursor, io.dice.magnitude(1, 30));
+    let reply = io.ask(vec![command(&line)]).await?;
+    // A gateway may refuse another one's cursor if the search for its key is slow.
+    let is_refused = matches!(&reply, Reply::Error(text) if text.ends_with("too large to search"));
+    if !is_refused && fate(&reply)? == Fate::Applied {
+        let Reply::Array(parts) = &reply else { return Err(unexpected(&reply)) };
+        let [cursor, Reply::Array(keys)] = &parts[..] else { return Err(unexpected(&reply)) };
+        scan.missing.retain(|key| !keys.iter().any(|found| matches!(found, Reply::Bulk(it) if it == key)));
+        scan.cursor = number(cursor)?.to_string();
+        if scan.cursor == "0" {
+            io.ledger().count("scans");
+            ensure!(scan.missing.is_empty(), Listing, "SCAN missed {:?}", scan.missing);
+            return Ok(true);
+        }
+    }
+    io.ledger().scans.push(scan);
+    Ok(false)
+}
+
+/// Writes to a healed cluster, and checks its final state.
+pub(super) async fn audit(mut io: Connection) -> Check {
+    while fate(&io.insist(command(&format!("DEL {GROUP}"))).await?)? != Fate::Applied {
+        io.think().await;
+    }
+    let ids: Vec<_> = io.ledger().tallies.keys().copied().collect();
+    for id @ (lane, count) in ids {
+        let key = format!("t/{lane}/{count}");
+        let reply = io.insist(command(&format!("GET {key}"))).await?;
+        match &reply {
+            Reply::Bulk(letters) if lane % 2 == 1 => io.ledger().tallies[&id]
+                .check(&key, |slot| letters.iter().filter(|letter| **letter == b'a' + slot as u8).count())?,
+            _ => {
+                let value = number(&reply)?;
+                io.ledger().tallies[&id].check(&key, |slot| (value >> (2 * slot)) as usize & 3)?;
+            }
+        }
+    }
+    let sequences = io.ledger().sequences.len();
+    for sequence in 0..sequences {
+        while !read_sequence(&mut io, sequence).await? {}
+    }
+    while !read_bank(&mut io).await? {}
+    while !continue_scan(&mut io).await? {}
+    Ok(())
+}
