@@ -10,7 +10,7 @@ use crate::float::Float;
 use crate::reply::{NOT_AN_INTEGER, OK, Reply};
 use crate::view::View;
 pub(crate) use direct::Plan;
-pub(crate) use parse::{Context, Name, Time, integer};
+pub(crate) use parse::{Context, Name, Time, check_database, integer};
 
 /// A command with valid arguments.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use crate::backend::Failure;
 use crate::command::{COMMANDS, Command, Local, command_names, lowercase, wrong_arity};
 use crate::glob;
 use crate::limits::{NAME_BYTES_MAX, PATTERN_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::op::integer;
+use crate::op::{check_database, integer};
 use crate::reply::{OK, Protocol, Reply, SYNTAX, echoed};
 
 /// The release of Redis whose commands these are. Clients choose features by it.
@@ -25,8 +25,7 @@ pub(crate) fn stateless(local: Local, words: &[Bytes], unix_ms: u64) -> Result<R
     match (local, &words[1..]) {
         (Local::Ping, []) => Ok(Reply::Status("PONG".into())),
         (Local::Ping | Local::Echo, [text]) => Ok(Reply::Bulk(text.clone())),
-        (Local::Select, [index]) if integer(index)? == 0 => Ok(OK),
-        (Local::Select, _) => Err(Reply::error("ERR DB index is out of range")),
+        (Local::Select, [index]) => check_database(index).map(|()| OK),
         (Local::Time, _) => Ok(Reply::Array(
             [unix_ms / 1000, unix_ms % 1000 * 1000].map(|part| Reply::bulk(part.to_string())).into(),
         )),

@@ -64,6 +64,16 @@ pub(crate) fn integer(word: &[u8]) -> Result<i64, Reply> {
     parse_number(word).ok_or(NOT_AN_INTEGER)
 }
 
+pub(crate) fn check_database(index: &[u8]) -> Result<(), Reply> {
+    match i32::try_from(integer(index)?) {
+        Ok(0) => Ok(()),
+        Ok(_) => Err(Reply::error("ERR DB index is out of range")),
+        Err(_) => {
+            Err(Reply::error("ERR value is out of range, value must between -2147483648 and 2147483647"))
+        }
+    }
+}
+
 pub(super) fn value_too_long(limit: usize) -> Reply {
     Reply::error(format!(
         "ERR string exceeds maximum allowed size ({limit} bytes; see `value_limit` in the daemon's config)"
@@ -264,8 +274,7 @@ impl<'a> Request<'a> {
         while let Some(word) = rest.next() {
             match &*lowercase(word) {
                 b"replace" => replaces = true,
-                b"db" if integer(rest.next().ok_or(SYNTAX)?)? == 0 => {}
-                b"db" => return Err(Reply::error("ERR DB index is out of range")),
+                b"db" => check_database(rest.next().ok_or(SYNTAX)?)?,
                 _ => return Err(SYNTAX),
             }
         }
