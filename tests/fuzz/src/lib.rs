@@ -8,6 +8,7 @@ pub mod disk;
 pub mod link;
 pub mod load_file;
 pub mod node;
+pub mod redis;
 pub mod state_dir;
 pub mod wire;
 

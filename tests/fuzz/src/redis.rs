@@ -1,0 +1,139 @@
+//! The targets of the Redis port. They take any bytes, and panic only if a rule is broken.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use haystack_resp::script::Scope;
+use haystack_resp::{Config, Gateway, Parsed, Parser, Port, Protocol, ProtocolError};
+use haystack_wire::Instant;
+use haystack_wire::rng::Rng;
+use serde_json::json;
+
+const UNIX_MS: u64 = 1_800_000_000_000;
+const VALUE_LIMIT: usize = 256;
+/// What an empty parser may keep.
+const IDLE_BYTES: usize = 8 << 10;
+/// Iterations within which a connection must end.
+const TURNS_MAX: usize = 100_000;
+
+fn parse(data: &[u8], piece: usize, is_anonymous: bool) -> (Vec<Parsed>, Option<ProtocolError>) {
+    let (mut parser, mut requests) = (Parser::default(), Vec::new());
+    for piece in data.chunks(piece) {
+        parser.push(piece);
+        while let Some(parsed) = parser.next(is_anonymous).transpose() {
+            match parsed {
+                Ok(request) => requests.push(request),
+                Err(error) => return (requests, Some(error)),
+            }
+        }
+        let backed = if parser.buffered() == 0 { 0 } else { 8 * data.len() };
+        assert!(parser.memory() <= IDLE_BYTES + backed, "the parser holds {} bytes", parser.memory());
+    }
+    assert_eq!(parser.position() + parser.buffered() as u64, data.len() as u64);
+    (requests, None)
+}
+
+/// However the input is cut, the parser finds the same requests, in memory that is proportional to it.
+pub fn parser(data: &[u8]) {
+    for is_anonymous in [false, true] {
+        let whole = parse(data, usize::MAX, is_anonymous);
+        for piece in [1, 2, 7, 3 + usize::from(data.last().copied().unwrap_or(0))] {
+            assert_eq!(parse(data, piece, is_anonymous), whole, "in pieces of {piece}");
+        }
+    }
+}
+
+/// The number of replies in some output, if it is well-formed RESP2 or RESP3.
+fn count_replies(mut output: &[u8]) -> Option<usize> {
+    let (mut replies, mut nested) = (0, 0_usize);
+    while !output.is_empty() {
+        let end = output.iter().position(|byte| matches!(byte, b'\r' | b'\n'))?;
+        let (kind, text) = str::from_utf8(&output[..end]).ok()?.split_at_checked(1)?;
+        output = output[end..].strip_prefix(b"\r\n")?;
+        replies += usize::from(nested == 0);
+        nested = nested.saturating_sub(1);
+        match (kind, text) {
+            ("+" | "-", _) | ("_", "") | ("#", "t" | "f") | ("$" | "*", "-1") => {}
+            (":", _) if text.parse::<i64>().is_ok() => {}
+            (",", _) if text.parse::<f64>().is_ok() => {}
+            ("$" | "=", _) => output = output.get(text.parse::<usize>().ok()?..)?.strip_prefix(b"\r\n")?,
+            ("*" | "~", _) => nested += text.parse::<usize>().ok()?,
+            ("%", _) => nested += 2 * text.parse::<usize>().ok()?,
+            _ => return None,
+        }
+    }
+    (nested == 0).then_some(replies)
+}
+
+/// A script's view of the keys `a`, which is absent, `b`, a number, and `c`, which expires.
+fn scope() -> Scope {
+    let cell = |entry| json!({ "entry": entry, "is_written": false, "keeps_deadline": true });
+    let cells = json!({
+        "a": cell(json!(null)),
+        "b": cell(json!({ "value": "10", "token": 1 })),
+        "c": cell(json!({ "value": "text", "ttl_ms": 5_000, "token": 2 })),
+    });
+    let scope = json!({
+        "view": { "cells": cells, "written_bytes": 0 },
+        "context": { "unix_ms": UNIX_MS, "value_limit": VALUE_LIMIT },
+        "may_read": true,
+        "may_write": true,
+        "is_read_only": false,
+    });
+    serde_json::from_value(scope).expect("these are the fields of a scope")
+}
+
+/// All output of a connection that sends these bytes to a gateway whose cluster is silent.
+fn converse(data: &[u8]) -> Vec<u8> {
+    let (address, mut now) = (SocketAddr::from((Ipv4Addr::LOCALHOST, 7400)), Instant::ZERO);
+    let config = Config { value_limit: VALUE_LIMIT, ..Config::default() };
+    let client = haystack_client::core::Config::new(vec![address]);
+    let mut gateway = Gateway::new(config, client, now, Rng::from_u64(1)).expect("there is an address");
+    let port = if data.len().is_multiple_of(2) { Port::Standalone } else { Port::Cluster };
+    let id = gateway.handle_connect(port, address, address).expect("there is room");
+    let (mut pieces, mut output, mut datagram) = (data.chunks(61).chain([&[][..]]), Vec::new(), Vec::new());
+    for _ in 0..TURNS_MAX {
+        match pieces.next() {
+            Some(piece) => gateway.handle_input(id, piece),
+            None => now = now.max(gateway.poll_timeout(now).expect("an open connection waits for something")),
+        }
+        gateway.run(now, UNIX_MS);
+        while gateway.client().poll_transmit(now, &mut datagram).is_some() {}
+        // Every script passes its arguments to `redis.pcall`.
+        while let Some((script, mut call)) = gateway.poll_script() {
+            let reply = call.scope.call(&call.arguments);
+            gateway.handle_script(now, script, Ok(call.scope.finish(&reply, call.protocol)));
+        }
+        while gateway.poll_ready().is_some() {
+            output.extend_from_slice(gateway.output(id));
+            gateway.handle_sent(id, gateway.output(id).len());
+        }
+        if gateway.is_finished(id) {
+            gateway.handle_disconnect(id);
+            assert_eq!(gateway.stats().gauges().map(|gauge| gauge.count), [0, 0], "something is left");
+            return output;
+        }
+    }
+    panic!("the connection does not end");
+}
+
+/// Every request gets one well-formed reply, both from a connection and when a script calls it.
+pub fn gateway(data: &[u8]) {
+    let (requests, error) = parse(data, usize::MAX, false);
+    let (mut scope, mut may_quit) = (scope(), false);
+    for request in &requests {
+        let Parsed::Request(words) = request else { continue };
+        may_quit |= words[0].eq_ignore_ascii_case(b"quit");
+        let reply = scope.call(words);
+        for protocol in [Protocol::V2, Protocol::V3] {
+            let mut output = Vec::new();
+            reply.encode(protocol, &mut output);
+            assert_eq!(count_replies(&output), Some(1), "{reply:?}");
+        }
+    }
+    let (output, expected) = (converse(data), requests.len() + usize::from(error.is_some()));
+    assert!(
+        count_replies(&output).is_some_and(|count| count == expected || may_quit && count < expected),
+        "{expected} requests got {}",
+        output.escape_ascii()
+    );
+}
