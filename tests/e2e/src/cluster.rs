@@ -97,7 +97,18 @@ impl Cluster {
         Self::found_with(binary("haystackd"), places, flags, Some(new_cluster_key([7; 32])))
     }
 
+    /// Founders that do not run until [`Cluster::start_all`], so that each can get flags of its own.
+    pub fn unstarted(count: usize, flags: &[&str]) -> Self {
+        Self::new(binary("haystackd"), Self::free_places(count), flags, None)
+    }
+
     fn found_with(haystackd: PathBuf, places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {
+        let mut cluster = Self::new(haystackd, places, flags, key);
+        cluster.start_all();
+        cluster
+    }
+
+    fn new(haystackd: PathBuf, places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {
         let dir = tempfile::Builder::new().prefix("haystack-e2e-").tempdir().unwrap();
         let founders = places.iter().map(|place| place.addr.clone()).collect();
         let mut flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
@@ -109,11 +120,8 @@ impl Cluster {
         }
         let mut cluster = Self { dir: Some(dir), key, flags, founders, haystackd, daemons: BTreeMap::new() };
         for (place, number) in places.into_iter().zip(1..) {
-            let name = format!("n{number}");
-            cluster.daemons.insert(name.clone(), Daemon { place, flags: Vec::new(), process: None });
-            cluster.start(&name);
+            cluster.daemons.insert(format!("n{number}"), Daemon { place, flags: Vec::new(), process: None });
         }
-        cluster.order(&["wait", "--ready", "--timeout", "60"]);
         cluster
     }
 
