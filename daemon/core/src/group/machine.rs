@@ -15,6 +15,7 @@ const DIRECTORY_MAX: usize = 4 << 20;
 
 /// A group's state machine: the directory's or a partition's.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "only one group is the small variant")]
 pub enum Machine {
     /// Group 0.
     Directory {

@@ -40,6 +40,10 @@ fn updates_of(decision: &Bytes) -> Vec<Update> {
     decode_whole::<Decision>(decision, "decision").map(|decision| decision.updates).unwrap_or_default()
 }
 
+fn too_large() -> Bytes {
+    encode_whole(&Decision { updates: Vec::new(), verdict: Verdict::Failed(Failure::TooLarge) })
+}
+
 impl Store {
     /// Applies a command or call that was stamped at `time`. Returns `None`, and changes nothing, if it cannot be decoded.
     pub(super) fn apply_stamped(&mut self, index: LogIndex, time: u64, body: &[u8]) -> Option<Outcome> {
@@ -160,6 +164,13 @@ impl Store {
             Some(locked) => locked.item.clone(),
             None => self.item(key, needs_value, self.clock),
         });
+        // Touching copies values that the entry does not carry.
+        let written = changes
+            .values()
+            .map(|change| if let Change::Put { value, .. } = change { value.len() } else { 0 });
+        if written.sum::<usize>() > TRANSACTION_BYTES_MAX {
+            return too_large();
+        }
         let updates = changes.extract_if(.., |key, _| remotes.contains_key(key));
         let updates =
             updates.map(|(key, change)| Update { key: key.clone(), lock: remotes[key].lock, change });
@@ -173,10 +184,7 @@ impl Store {
         changes: impl IntoIterator<Item = (&'k Bytes, Change)>,
     ) -> Bytes {
         if decision.encoded_len() > TRANSACTION_BYTES_MAX {
-            return encode_whole(&Decision {
-                updates: Vec::new(),
-                verdict: Verdict::Failed(Failure::TooLarge),
-            });
+            return too_large();
         }
         let mut deadlines = 0;
         for (key, change) in changes {

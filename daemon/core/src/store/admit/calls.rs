@@ -100,6 +100,8 @@ impl Store {
         let slot = self.owns_all(local_keys(transaction, &remotes)).and(self.owned(home))?;
         // Bytes of the records that it may set, and of values that its reply may hold.
         let (mut grown, mut pins, mut longest) = (0, 0, 0);
+        // Bytes of the values that it writes again. Counting them like pins bounds that work for the entries in flight.
+        let mut touched = 0;
         for Op { key, action } in transaction.ops() {
             let value = written_value(action);
             self.check_sizes(key, value)?;
@@ -117,6 +119,10 @@ impl Store {
                         .max(coming)
                         .max(self.records.get(key).map_or(0, |record| record.value.len() as u64))
                 }
+                (None, Action::Touch(_)) => {
+                    touched += self.records.get(key).map_or(0, |record| record.value.len() as u64);
+                    0
+                }
                 (None, _) => {
                     grown += self.growth_of(key, action, false);
                     0
@@ -129,8 +135,8 @@ impl Store {
         let pins = pins.min(TRANSACTION_BYTES_MAX as u64);
         let large_reply = if pins > SMALL_REPLY_BYTES { pins } else { 0 };
         // The oldest operation is exempt: the replies of later ones cannot be acknowledged before it has its own.
-        if large_reply > 0 && seq != ack_below {
-            self.check_pins(&Asked { session, id, ack_below, slot }, pins, pending)?;
+        if pins + touched > SMALL_REPLY_BYTES && seq != ack_below {
+            self.check_pins(&Asked { session, id, ack_below, slot }, pins + touched, pending)?;
         }
         if self.check_growth(grown + large_reply, pending).is_err() {
             // Only near the limit is it worth looking up what the writes replace.
@@ -142,7 +148,7 @@ impl Store {
             slot: Some(slot),
             session: Some(id),
             growth: grown + pins + REPLY_OVERHEAD + RESULT_OVERHEAD * transaction.ops().count() as u64,
-            pins,
+            pins: pins + touched,
             sets: Some(longest),
             opens: false,
         }))

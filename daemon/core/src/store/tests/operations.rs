@@ -400,3 +400,27 @@ fn a_touch_changes_the_version_and_keeps_the_value() {
     assert_eq!((after.value, after.ttl_ms), (before.value, Some(5)));
     assert_ne!(after.version, before.version);
 }
+
+#[test]
+fn touching_large_values_is_bounded_per_entry_and_in_flight() {
+    let (mut log, value) = (Log::new(), Bytes::from(vec![0; 1 << 20]));
+    let touch = |number| Op { key: key(true, number), action: Action::Touch(Expiry::After(5)) };
+    for number in 0..4 {
+        log.run(SECOND, &key(true, number), Action::Put { value: value.clone(), expiry: Expiry::Never });
+    }
+    let all = Transaction { then: (0..4).map(touch).collect(), ..Transaction::default() };
+    log.call(SECOND, &log.execute(all, Vec::new()));
+    assert_eq!(log.store.expiring(), 0);
+
+    let (mut pending, ack_below) = (Pending::default(), log.next);
+    let refused = (ack_below..ack_below + 20).position(|seq| {
+        let transaction = Transaction { then: vec![touch(0)], ..Transaction::default() };
+        let call = Call::Execute { session: id(0), seq, ack_below, transaction, remote: Vec::new() };
+        match log.store.admit(&encode_whole(&call), &mut pending) {
+            Ok(Admitted::Append(admission)) => pending.push(admission),
+            other => return other == Err(Refusal::Overloaded),
+        }
+        false
+    });
+    assert_eq!(refused, Some((log.store.limits().pinned >> 20) as usize));
+}
