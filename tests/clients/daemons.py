@@ -6,6 +6,7 @@ import signal
 import socket
 import subprocess
 import time
+import urllib.request
 from pathlib import Path
 
 HAYSTACKD, HAYSTACKCTL = (Path(os.environ["HAYSTACK_TARGET"], "debug", name) for name in ("haystackd", "haystackctl"))
@@ -47,10 +48,10 @@ def write_config(path, **settings):
     return path
 
 
-def certificate(directory, name="redis", algorithm="ed25519"):
+def certificate(directory, name="redis", algorithm="ed25519", days=30):
     """Writes a self-signed NAME.crt and NAME.key, and returns the settings that use them."""
     command = f"openssl req -x509 -newkey {algorithm} -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt"
-    run(*command.split(), "-addext", f"subjectAltName=IP:{HOST}", cwd=directory)
+    run(*command.split(), "-days", days, "-addext", f"subjectAltName=IP:{HOST}", cwd=directory)
     return {"resp_tls_cert": f"{name}.crt", "resp_tls_key": f"{name}.key"}
 
 
@@ -60,8 +61,8 @@ class Cluster:
     def __init__(self, directory, nodes=3, **settings):
         self.directory, self.settings, self.processes = directory, settings, []
         self.founders = [f"{HOST}:{port}" for port in free_ports(nodes, socket.SOCK_DGRAM)]
-        ports = free_ports(2 * nodes, socket.SOCK_STREAM)
-        self.ports, self.cluster_ports = ports[:nodes], ports[nodes:]
+        ports = free_ports(3 * nodes, socket.SOCK_STREAM)
+        self.ports, self.cluster_ports, self.metrics_ports = ports[::3], ports[1::3], ports[2::3]
         self.logs = [directory / f"n{node}.log" for node in range(nodes)]
 
     def __enter__(self):
@@ -92,12 +93,20 @@ class Cluster:
             partitions=8,
             resp=f"{HOST}:{self.ports[node]}",
             resp_cluster=f"{HOST}:{self.cluster_ports[node]}",
+            metrics=f"{HOST}:{self.metrics_ports[node]}",
             # Debug builds on a busy host may need more than the default.
             resp_timeout="4s",
             **self.settings,
         )
         with self.logs[node].open("w") as log:
             self.processes.append(subprocess.Popen([HAYSTACKD, "run", "--config", config], stderr=log))
+
+    def metric(self, name):
+        """A metric of the first daemon."""
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with direct.open(f"http://{HOST}:{self.metrics_ports[0]}/metrics", timeout=PATIENCE) as page:
+            lines = page.read().decode().splitlines()
+        return next(float(line.split()[1]) for line in lines if line.startswith(f"haystack_{name} "))
 
     def reload(self, outcome="config reloaded"):
         for process, log in zip(self.processes, self.logs, strict=True):

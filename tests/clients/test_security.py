@@ -3,6 +3,7 @@
 import os
 import socket
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -85,13 +86,14 @@ def test_reload_changes_the_rights_of_open_connections(tmp_path, user):
         valid = users.read_text()
         users.write_text("broken\n")
         cluster.reload("config reload failed")
-        assert web.set("a", 1)
+        assert web.set("a", 1) and cluster.metric("config_reload_failed") == 1
 
         users.write_text(valid.replace("read,write", "read"))
         cluster.reload()
         with pytest.raises(NoPermissionError):
             web.set("a", 2)
         assert web.get("a") == b"1" and web.client_id() == connection
+        assert cluster.metric("config_reload_failed") == 0 and cluster.metric("resp_users") == 1
 
         user("remove web")
         replacement = user("add web")
@@ -101,6 +103,8 @@ def test_reload_changes_the_rights_of_open_connections(tmp_path, user):
         with pytest.raises(redis.AuthenticationError):
             web.get("a")
         assert login(cluster, "web", replacement).incr("a") == 2
+        until(lambda: "failed to authenticate" in cluster.logs[0].read_text())
+        assert "set `key_file`" in cluster.logs[0].read_text()
 
 
 @pytest.mark.parametrize("algorithm", ["rsa:2048", "ec -pkeyopt ec_paramgen_curve:P-256", "ed25519"])
@@ -127,7 +131,8 @@ def test_certificate_reload(tmp_path):
             pem = (tmp_path / name).read_text()
             return redis.from_url(f"rediss://{HOST}:{cluster.ports[0]}", ssl_ca_data=pem)
 
-        certificate(tmp_path, "new")
+        certificate(tmp_path, "new", days=2)
+        assert "renew it" not in cluster.logs[0].read_text()
         established, old, stale, new = map(trusting, ["redis.crt"] * 3 + ["new.crt"])
         connection = established.client_id()
         (tmp_path / "new.crt").replace(tmp_path / "redis.crt")
@@ -138,6 +143,9 @@ def test_certificate_reload(tmp_path):
         assert new.ping() and established.client_id() == connection
         with pytest.raises(redis.ConnectionError, match="CERTIFICATE_VERIFY_FAILED"):
             stale.ping()
+        until(lambda: cluster.metric("resp_tls_failures_total") > 0)
+        assert 1 < (cluster.metric("resp_certificate_expiry_seconds") - time.time()) / 86400 <= 2
+        assert "renew it" in cluster.logs[0].read_text()
 
 
 def test_cluster_key_rotation_is_invisible(tmp_path):
@@ -190,6 +198,9 @@ EXPOSED = {"resp": "0.0.0.0"}
         ({"resp_cluster": "[::]:7379"} | TLS, "must authenticate"),
         (EXPOSED | USERS, "clear text"),
         (EXPOSED | USERS | {"insecure_resp_without_tls": "no"}, "invalid value"),
+        ({"resp": 6379}, 'resp = "127.0.0.1:6379"'),
+        ({"requirepass": "secret"}, "`resp_users`"),
+        ({"resp_tls_cert": "redis.key", "resp_tls_key": "redis.crt"}, "found a certificate"),
         ({"resp": "nowhere"}, "invalid address"),
         ({"resp_cluster": "127.0.0.1:6379"}, "another port"),
         ({"resp_cluster": "0.0.0.0:6379"} | USERS | TLS, "another port"),

@@ -56,7 +56,7 @@ pub(crate) enum User {
         /// Users file, as in `resp_users`; it is created if it does not exist
         #[structopt(long, value_name = "FILE", default_value = USERS_FILE, parse(from_os_str))]
         file: PathBuf,
-        /// Any of read, write and admin, with commas. FLUSHDB and SCRIPT FLUSH need admin
+        /// Any of read, write and admin, with commas. admin adds SCRIPT FLUSH and, with write, FLUSHDB
         #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = parse_rights))]
         rights: Rights,
         /// Allow only the keys that begin with this text; may be repeated [default: all keys]

@@ -396,7 +396,8 @@ impl EventLoop {
             measures: self.parts.node.metrics(now),
             counters: self.counters.iter().chain(self.inflow.arrivals.iter()).collect(),
             turns: self.took,
-            redis: self.parts.redis.as_ref().map(RedisPort::stats),
+            reload_failed: self.reload.has_failed,
+            redis: self.parts.redis.as_ref().map(RedisPort::report),
         }
     }
 

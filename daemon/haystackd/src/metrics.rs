@@ -23,6 +23,8 @@ use exposition::Exposition;
 use http::{Answer, Request};
 use listener::Listener;
 
+pub(crate) use exposition::process_bytes;
+
 /// The event loop has this long to answer (judgement: far longer than any turn, shorter than a scrape may take).
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -37,8 +39,10 @@ pub(crate) struct Snapshot {
     pub(crate) counters: Vec<Counter>,
     /// How long its turns took.
     pub(crate) turns: Durations,
+    /// Whether the latest reload of the configuration failed.
+    pub(crate) reload_failed: bool,
     /// What the Redis port counts, if there is one.
-    pub(crate) redis: Option<haystack_resp::Stats>,
+    pub(crate) redis: Option<crate::resp::Report>,
 }
 
 /// The event loop's side: questions, each with the way back.

@@ -3,6 +3,7 @@
 //! It is a client of the cluster like any other, with its own UDP socket. No Redis client can therefore delay the node's
 //! heartbeats, and the node handles its peers first.
 
+mod refusals;
 mod server;
 mod stream;
 mod workers;
@@ -12,7 +13,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
@@ -22,7 +23,7 @@ use haystack_socket::{Socket, bind_with_fallback};
 use haystack_wire::ids::NodeId;
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::admin::ClusterEvent;
-use haystack_wire::message::membership::{Member, MemberState};
+use haystack_wire::message::membership::{Member, MemberState, RESP_CLUSTER_TAG};
 use haystack_wire::rng::Rng;
 use mio::Waker;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -31,7 +32,7 @@ use slog::{Logger, crit, info, warn};
 use socket2::{Domain, Type};
 
 use crate::clock::Clock;
-use crate::config::resp::{CLUSTER_TAG, Resp};
+use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
 use server::Server;
@@ -43,15 +44,9 @@ const BACKLOG: i32 = 4096;
 
 /// What the event loop tells the thread.
 enum Order {
-    Reload { keys: KeyRing, access: Option<Access> },
-    Peers(Vec<Peer>),
+    Reload { keys: KeyRing, users: Option<Users>, tls: Option<Arc<ServerConfig>> },
+    Peers(Vec<Peer>, BTreeSet<NodeId>),
     Stop,
-}
-
-/// Who may connect, and how.
-struct Access {
-    users: Option<Users>,
-    tls: Option<Arc<ServerConfig>>,
 }
 
 /// The bound ports, before the thread runs.
@@ -69,7 +64,17 @@ pub(crate) struct RedisPort {
     ended: mpsc::Receiver<()>,
     config: Resp,
     suspects: BTreeSet<NodeId>,
-    peers: Vec<Peer>,
+    /// As last sent to the thread.
+    peers: (Vec<Peer>, BTreeSet<NodeId>),
+    log: Logger,
+}
+
+/// What the Redis port reports to the metrics.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Report {
+    pub(crate) stats: Stats,
+    /// When the certificate expires.
+    pub(crate) expiry: Option<SystemTime>,
 }
 
 fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
@@ -149,8 +154,9 @@ impl Listeners {
         let socket = Socket::bind(SocketAddr::new(udp.ip(), 0)).map_err(failure())?;
         let ((orders, inbox), (alive, ended), stats) =
             (mpsc::channel(), mpsc::channel::<()>(), Arc::default());
-        let (server, waker) = Server::new(gateway, clock, socket, sockets, config.tls.clone(), log.clone())
-            .map_err(failure())?;
+        let tls = config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
+        let (server, waker) =
+            Server::new(gateway, clock, socket, sockets, tls, log.clone()).map_err(failure())?;
         let (shared_stats, thread_log) = (Arc::clone(&stats), log.clone());
         let run = move || {
             let _alive = alive;
@@ -161,8 +167,10 @@ impl Listeners {
         thread::Builder::new().name("resp".to_owned()).spawn(run).map_err(failure())?;
         let shown = |addr: Option<SocketAddr>| addr.map(|addr| addr.to_string());
         info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),
-            "auth" => config.users.is_some(), "tls" => config.tls.is_some());
-        Ok(RedisPort { orders, waker, stats, ended, config, suspects: BTreeSet::new(), peers: Vec::new() })
+            "users" => config.users.as_ref().map(Users::count), "tls" => config.tls.is_some());
+        config.warnings(&node.keys).for_each(|warning| warn!(log, "{}", warning));
+        let (suspects, peers) = Default::default();
+        Ok(RedisPort { orders, waker, stats, ended, config, suspects, peers, log: log.clone() })
     }
 }
 
@@ -173,16 +181,23 @@ impl RedisPort {
         let _ = self.waker.wake();
     }
 
-    pub(crate) fn stats(&self) -> Stats {
-        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn report(&self) -> Report {
+        let stats = *self.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        Report { stats, expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry) }
     }
 
     /// Takes up new keys, users and certificates. An open port never loses its users or its TLS: that needs a restart,
     /// because the new config was checked for its own addresses.
-    pub(crate) fn reload(&self, keys: KeyRing, new: Option<Resp>) {
-        let access =
-            new.map(|new| Access { users: new.users, tls: new.tls.filter(|_| self.config.tls.is_some()) });
-        self.send(Order::Reload { keys, access });
+    pub(crate) fn reload(&mut self, keys: KeyRing, new: Option<Resp>) {
+        if let Some(new) = new {
+            self.config.users = new.users.or(self.config.users.take());
+            self.config.tls = self.config.tls.take().map(|old| new.tls.unwrap_or(old));
+        }
+        let (users, tls) =
+            (self.config.users.clone(), self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)));
+        users.iter().for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
+        self.config.warnings(&keys).for_each(|warning| warn!(self.log, "{}", warning));
+        self.send(Order::Reload { keys, users, tls });
     }
 
     /// Keeps the daemons up to date that cluster clients are sent to.
@@ -198,22 +213,22 @@ impl RedisPort {
             }
             _ => {}
         }
+        let is_up = |it: &&Member| it.state <= MemberState::Suspect && !self.suspects.contains(&it.node);
         let peer = |member: &Member| {
-            let (_, addr) = member.meta.tags.iter().find(|(name, _)| name == CLUSTER_TAG)?;
-            let mut addr: SocketAddr = addr.parse().ok()?;
+            let mut addr = member.meta.address(RESP_CLUSTER_TAG)?;
             if addr.ip().is_unspecified() {
                 addr.set_ip(member.addr.ip());
             }
-            let is_up = member.state <= MemberState::Suspect && !self.suspects.contains(&member.node);
             // The loopback address of another host would lead a client to this one.
             let is_reachable =
                 !addr.ip().is_loopback() || member.addr.ip().is_loopback() || member.node == node.id();
-            (is_up && is_reachable).then_some(Peer { node: member.node, addr })
+            is_reachable.then_some(Peer { node: member.node, addr })
         };
-        let peers: Vec<Peer> = node.members().filter_map(peer).collect();
+        let live = || node.members().filter(is_up);
+        let peers = (live().filter_map(peer).collect(), live().map(|member| member.node).collect());
         if peers != self.peers {
             self.peers.clone_from(&peers);
-            self.send(Order::Peers(peers));
+            self.send(Order::Peers(peers.0, peers.1));
         }
     }
 

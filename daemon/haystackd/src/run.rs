@@ -201,6 +201,9 @@ pub(crate) fn check_config(file: &Path) -> Result<(), Failure> {
     } else {
         String::new()
     };
+    for text in resolved.resp.iter().flat_map(|resp| resp.warnings(&resolved.node.keys)) {
+        warning += &format!("\n# warning: {text}");
+    }
     // Other errors may only mean that this user cannot read the state directory.
     if !resolved.durable
         && let Err(failure @ Failure::NotDurable { .. }) = storage::refuse_durable_data(&resolved.state_dir)

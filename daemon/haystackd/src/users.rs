@@ -17,7 +17,8 @@ use crate::{random, report};
 const HEADER: &str = "# Users of the Redis port: NAME sha256:HASH RIGHTS [PREFIX...]\n";
 /// Begins every token, so that none looks like an option, and a leaked one can be recognized.
 const TOKEN_TAG: &str = "hsr_";
-const RELOAD: &str = "Copy the file to every host, and run `systemctl reload haystackd` there.";
+const RELOAD: &str =
+    "Copy the file to every host, and reload the daemons (`systemctl reload haystackd`, or SIGHUP).";
 
 fn invalid(problem: String) -> Failure {
     Failure::Config(Problems(vec![Problem { place: "--file".to_owned(), text: problem }]))
@@ -50,8 +51,10 @@ pub(crate) fn run(command: cli::User) -> Result<(), Failure> {
             })?;
             let _ = writeln!(
                 io::stderr(),
-                "Added {name} ({}). Its token is shown only this once. {RELOAD}",
-                user.grants()
+                "Added {name} ({}) to {}. {RELOAD}\nThis token is its password, as in `redis-cli --user {name} \
+                 --askpass`, and is shown only once:",
+                user.grants(),
+                file.display()
             );
             print(&token)
         }

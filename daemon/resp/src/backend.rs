@@ -90,6 +90,10 @@ impl Failure {
         )))
     }
 
+    pub(crate) fn busy() -> Self {
+        Self::timeout("the commands that run on this daemon hold too much data")
+    }
+
     pub(crate) fn no_map() -> Self {
         Self::timeout("this daemon has not joined a cluster yet; see `haystackctl status`")
     }

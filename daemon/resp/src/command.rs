@@ -199,6 +199,14 @@ const UNSUPPORTED: [(&str, &str); 10] = [
     ("functions", "fcall fcall_ro"),
 ];
 
+/// Redis's administrative commands, by what replaces them.
+const REPLACED: [(&str, &str); 4] = [
+    ("use `haystackctl backup`", "bgrewriteaof bgsave lastsave save"),
+    ("use `systemctl stop haystackd`", "shutdown"),
+    ("the cluster manages its replicas; see `haystackctl status`", "failover replicaof slaveof"),
+    ("see `haystackctl status` and the daemon's metrics", "latency memory monitor object slowlog"),
+];
+
 /// The names of all commands, in lowercase and in alphabetical order.
 pub fn command_names() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|command| command.name)
@@ -229,6 +237,9 @@ pub(crate) fn wrong_arity(command: &str) -> Reply {
 pub(crate) fn unsupported(name: &[u8]) -> Option<Reply> {
     let (name, lower) = (echoed(name), lowercase(name));
     let lists = |names: &str| names.split(' ').any(|name| *name.as_bytes() == *lower);
+    if let Some((remedy, _)) = REPLACED.iter().find(|(_, names)| lists(names)) {
+        return Some(Reply::error(format!("ERR unknown command '{name}': {remedy}")));
+    }
     let (feature, _) = UNSUPPORTED.iter().find(|(_, names)| lists(names))?;
     Some(Reply::error(format!(
         "ERR unknown command '{name}': stormy-haystack does not support {feature}; COMMAND LIST shows what it does"

@@ -38,7 +38,7 @@ pub(crate) struct Executor {
     /// Jobs whose script no interpreter has taken.
     calls: VecDeque<u64>,
     done: VecDeque<(ConnectionId, Result<Done, Failure>)>,
-    /// Of the values that jobs have read.
+    /// Of what jobs have read, written and replied.
     bytes: usize,
     next_sweep: Instant,
     /// Commits that found a key changed.
@@ -66,15 +66,15 @@ impl Executor {
         found.cloned()
     }
 
-    fn start(&mut self, now: Instant, backend: &mut Backend, mut job: Job) {
+    fn start(&mut self, now: Instant, backend: &mut Backend, job: Job) {
         self.next_job += 1;
         for key in job.held_keys() {
             // A copy, since the queue may outlive the request.
             self.busy.entry(Bytes::copy_from_slice(key)).or_default();
         }
-        let progress = job.start(now, backend, self.next_job);
-        self.jobs.insert(self.next_job, Box::new(job));
-        self.handle_progress(now, backend, self.next_job, progress);
+        let id = self.next_job;
+        self.jobs.insert(id, Box::new(job));
+        self.advance(now, backend, id, |job, backend| job.start(now, backend, id));
     }
 
     pub(crate) fn handle_direct(
@@ -111,17 +111,23 @@ impl Executor {
         (id, part): (u64, usize),
         outcome: Result<Answer, Failure>,
     ) {
+        self.advance(now, backend, id, |job, backend| job.handle_answer(now, backend, part, outcome));
+    }
+
+    /// Lets a job take a step, unless the jobs hold too much memory already.
+    fn advance(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        id: u64,
+        step: impl FnOnce(&mut Job, &mut Backend) -> Progress,
+    ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let (bytes, conflicts) = (job.bytes(), job.conflicts());
-        let mut progress = job.handle_answer(now, backend, part, outcome);
+        let is_refused = self.bytes > BUFFERED_BYTES_MAX && job.may_abandon();
+        let progress = if is_refused { Progress::Failed(Failure::busy()) } else { step(job, backend) };
         self.bytes = self.bytes - bytes + job.bytes();
         self.conflicts += job.conflicts() - conflicts;
-        if self.bytes > BUFFERED_BYTES_MAX
-            && job.may_abandon()
-            && matches!(progress, Progress::Waits | Progress::Calls)
-        {
-            progress = Progress::Failed(Failure::timeout("running commands hold too much data"));
-        }
         self.handle_progress(now, backend, id, progress);
     }
 
@@ -138,10 +144,7 @@ impl Executor {
         CallId(id): CallId,
         outcome: Result<Outcome, String>,
     ) {
-        if let Some(job) = self.jobs.get_mut(&id) {
-            let progress = job.handle_script(now, backend, outcome);
-            self.handle_progress(now, backend, id, progress);
-        }
+        self.advance(now, backend, id, |job, backend| job.handle_script(now, backend, outcome));
     }
 
     pub(crate) fn has_done(&self) -> bool {
@@ -187,7 +190,7 @@ impl Executor {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
         let queues: Vec<_> = job.held_keys().filter_map(|key| self.busy.remove(key)).collect();
-        let (is_overdue, (units, bystanders)) = (job.deadline() <= now, job.into_units());
+        let (is_overdue, (units, writers)) = (job.deadline() <= now, job.into_units());
         let mut again = VecDeque::new();
         match outcome {
             Ok(results) => {
@@ -198,13 +201,14 @@ impl Executor {
                 again.extend(units.into_iter().map(|unit| Unit { is_solo: true, ..unit }));
             }
             Err(failure) => {
-                for unit in units {
-                    if matches!(failure, Failure::Unavailable(_)) && is_overdue && now < unit.deadline {
-                        again.push_back(unit);
-                    } else if matches!(failure, Failure::Uncertain(_)) && bystanders.contains(&unit.owner) {
-                        // The ticket would tell it that the others' writes were its own.
+                for (at, unit) in units.into_iter().enumerate() {
+                    // The ticket would tell a lost SET NX or an aborted EXEC that the others' writes were its own.
+                    if matches!(failure, Failure::Uncertain(_)) && !writers.contains(&at) {
                         let failure = Failure::timeout("an earlier write to its keys is uncertain");
                         self.done.push_back((unit.owner, Err(failure)));
+                    } else if matches!(failure, Failure::Unavailable(_)) && is_overdue && now < unit.deadline
+                    {
+                        again.push_back(unit);
                     } else {
                         self.done.push_back((unit.owner, Err(failure.clone())));
                     }

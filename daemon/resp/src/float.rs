@@ -1,12 +1,12 @@
 //! The arithmetic of `INCRBYFLOAT`. Redis uses the 80-bit `long double` and 17 decimals, so that 0.1 + 0.2 is 0.3.
 
+use rustc_apfloat::Float as _;
 use rustc_apfloat::ieee::X87DoubleExtended;
-use rustc_apfloat::{Float as _, Round, Status};
 
 use crate::reply::Reply;
 
-/// Longest text of a number, as in Redis.
-const TEXT_BYTES_MAX: usize = 5119;
+/// Longest text of a number. Numbers must also be within the range of a double, as conversions take quadratic time.
+const TEXT_BYTES_MAX: usize = 400;
 const DECIMALS: usize = 17;
 /// The exponent of a number whose 64-bit significand is its value.
 const INTEGER_EXPONENT: i32 = 16_383 + 63;
@@ -24,7 +24,7 @@ impl Float {
     /// The text of the sum.
     pub(crate) fn add(self, other: Self) -> Result<String, Reply> {
         let sum = (self.0 + other.0).value;
-        if !sum.is_finite() {
+        if !sum.is_finite() || sum.ilogb() >= f64::MAX_EXP {
             return Err(Reply::error("ERR increment would produce NaN or Infinity"));
         }
         let (significand, exponent) = (sum.to_bits() as u64, (sum.to_bits() >> 64) as i32 & 0x7fff);
@@ -42,9 +42,11 @@ fn read(text: &str) -> Option<X87DoubleExtended> {
     if !text.bytes().any(|byte| byte.is_ascii_digit()) {
         return Some(if rough < 0.0 { -X87DoubleExtended::INFINITY } else { X87DoubleExtended::INFINITY });
     }
-    let read = X87DoubleExtended::from_str_r(text, Round::NearestTiesToEven).ok()?;
-    let is_lost = read.status.contains(Status::UNDERFLOW) && read.value.is_zero();
-    (read.value.is_finite() && !is_lost).then_some(read.value)
+    if rough == 0.0 {
+        let is_zero = text.split(['e', 'E']).next()?.bytes().all(|byte| !matches!(byte, b'1'..=b'9'));
+        return is_zero.then_some(X87DoubleExtended::ZERO);
+    }
+    rough.is_finite().then(|| text.parse().ok())?
 }
 
 /// `significand / 2^shift`, rounded to even, without trailing zeros.
@@ -95,8 +97,8 @@ mod tests {
         ] {
             assert_eq!(sum(a, b).unwrap(), expected);
         }
-        assert_eq!(sum("1e4931", "0").unwrap().len(), 4932);
-        for bad in ["", " 1", "1 ", "nan", "1e", "1e5000", "1e-5000", "1e99999999999999999999", "inf"] {
+        assert_eq!(sum("1.5e308", "0").unwrap().len(), 309);
+        for bad in ["", " 1", "1 ", "nan", "1e", "1e309", "1e-400", "1e99999999999999999999", "inf"] {
             assert!(sum(bad, "0").is_err(), "{bad}");
         }
     }

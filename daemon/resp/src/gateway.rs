@@ -7,7 +7,7 @@ mod pipeline;
 mod session;
 mod work;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use haystack_client::Error;
 use haystack_client::core::{self, Client, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
 use haystack_wire::link::Counter;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
@@ -83,12 +84,16 @@ pub enum Port {
 pub struct Stats {
     connections: u64,
     buffered_bytes: u64,
+    /// Of running commands, which closing a connection does not free.
+    running_bytes: u64,
     accepted: u64,
     rejected: u64,
     evicted: u64,
     commands: u64,
     protocol_errors: u64,
     auth_failures: u64,
+    tls_failures: u64,
+    users: u64,
     unavailable: u64,
     uncertain: u64,
     conflicts: u64,
@@ -109,6 +114,7 @@ impl Stats {
             ("commands", "Redis commands received.", self.commands),
             ("protocol_errors", "Redis connections closed for malformed input.", self.protocol_errors),
             ("auth_failures", "Failed authentications on the Redis port.", self.auth_failures),
+            ("tls_failures", "Redis connections closed for a TLS error.", self.tls_failures),
             ("unavailable", "Redis commands answered with TRYAGAIN.", self.unavailable),
             ("uncertain", "Redis commands answered with UNCERTAIN.", self.uncertain),
             ("conflicts", "Optimistic commits that were repeated because a key had changed.", self.conflicts),
@@ -123,14 +129,15 @@ impl Stats {
     }
 
     /// The current values.
-    pub const fn gauges(&self) -> [Counter; 2] {
+    pub const fn gauges(&self) -> [Counter; 3] {
         [
             Counter { name: "connections", about: "Open Redis connections.", count: self.connections },
             Counter {
                 name: "buffered_bytes",
                 about: "Memory of the Redis connections' buffers.",
-                count: self.buffered_bytes,
+                count: self.buffered_bytes + self.running_bytes,
             },
+            Counter { name: "users", about: "Users that the Redis port has loaded.", count: self.users },
         ]
     }
 }
@@ -145,6 +152,12 @@ struct Shared {
     cursors: Cursors,
     /// This daemon first.
     peers: Vec<Peer>,
+    /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
+    live: BTreeSet<NodeId>,
+    /// For `INFO`.
+    resident_bytes: u64,
+    /// The latest client that has failed to authenticate.
+    refused: Option<SocketAddr>,
     /// Everyone, if there are no users.
     anyone: Arc<User>,
     stats: Stats,
@@ -161,7 +174,7 @@ impl Shared {
     }
 
     fn topology(&self) -> Option<Topology<'_>> {
-        self.backend.client.map().map(|map| Topology { map, peers: &self.peers })
+        self.backend.client.map().map(|map| Topology { map, peers: &self.peers, live: &self.live })
     }
 
     /// The user of a connection that has not authenticated.
@@ -202,6 +215,9 @@ impl Gateway {
             scripts: Cache::default(),
             cursors: Cursors::default(),
             peers: Vec::new(),
+            live: BTreeSet::new(),
+            resident_bytes: 0,
+            refused: None,
             anyone: Arc::new(User::unrestricted()),
             stats: Stats::default(),
             started: now,
@@ -224,8 +240,9 @@ impl Gateway {
     }
 
     /// Its counters.
-    pub const fn stats(&self) -> Stats {
-        Stats { conflicts: self.shared.executor.conflicts, ..self.shared.stats }
+    pub fn stats(&self) -> Stats {
+        let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
+        Stats { conflicts: self.shared.executor.conflicts, users, ..self.shared.stats }
     }
 
     /// Replaces the users. Open connections get their new rights, and are closed if their token is revoked.
@@ -234,9 +251,24 @@ impl Gateway {
         self.for_each(Connection::renew_user);
     }
 
-    /// Sets the daemons that cluster clients are sent to, this one first.
-    pub fn set_peers(&mut self, peers: Vec<Peer>) {
-        self.shared.peers = peers;
+    /// Sets the daemons that cluster clients are sent to, this one first, and all nodes that are up.
+    pub fn set_peers(&mut self, peers: Vec<Peer>, live: BTreeSet<NodeId>) {
+        (self.shared.peers, self.shared.live) = (peers, live);
+    }
+
+    /// Sets the memory of the process, which `INFO` reports.
+    pub const fn set_resident_bytes(&mut self, bytes: u64) {
+        self.shared.resident_bytes = bytes;
+    }
+
+    /// Counts a connection that the driver closes for a TLS error.
+    pub const fn handle_tls_failure(&mut self) {
+        self.shared.stats.tls_failures += 1;
+    }
+
+    /// The latest client that has failed to authenticate since the last call.
+    pub const fn poll_refused(&mut self) -> Option<SocketAddr> {
+        self.shared.refused.take()
     }
 
     /// Closes each connection once it has answered all that it has received. After one timeout, commands are refused.

@@ -13,6 +13,8 @@ const SKIPPED_BYTES_MAX: i64 = 512 << 20;
 const SKIPPED_ARGUMENTS_MAX: i64 = 1 << 20;
 /// Longest line that announces an array or a string.
 const HEADER_BYTES_MAX: usize = 32;
+/// Bytes of empty requests in a row, which take time and get no reply.
+const EMPTY_BYTES_MAX: u64 = 1 << 20;
 /// An empty buffer keeps this much memory.
 const KEPT_BYTES: usize = 4096;
 /// An idle parser keeps room for this many words.
@@ -83,7 +85,11 @@ impl Parser {
     /// # Errors
     /// If the bytes are not RESP.
     pub fn next(&mut self, is_anonymous: bool) -> Result<Option<Parsed>, ProtocolError> {
+        let begun = self.position();
         while self.remaining == 0 && self.skipping.is_none() {
+            if self.position() - begun > EMPTY_BYTES_MAX {
+                return error("too many empty requests");
+            }
             match self.buffer.get(self.start) {
                 None => return Ok(None),
                 Some(b'*') => {

@@ -103,18 +103,9 @@ impl Walk {
         })
     }
 
-    pub(crate) fn scan(
-        words: &[Bytes],
-        prefixes: &[Bytes],
-        map: &PartitionMap,
-        cursors: &Cursors,
-    ) -> Result<Self, Reply> {
-        let slot_of = |cursor: u64| (cursor % u64::from(SLOTS)) as u16;
-        let is_valid = |cursor: &u64| {
-            let slot = Slot(slot_of(*cursor));
-            cursor >> CURSOR_BITS == 0
-                && map.partition_of(slot).is_some_and(|partition| partition.first == slot)
-        };
+    pub(crate) fn scan(words: &[Bytes], prefixes: &[Bytes], cursors: &Cursors) -> Result<Self, Reply> {
+        // Any slot is valid: the cursor may come from a daemon that knows of a later split.
+        let is_valid = |cursor: &u64| cursor >> CURSOR_BITS == 0;
         let cursor = str::from_utf8(&words[1]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.filter(is_valid).ok_or(Reply::error("ERR invalid cursor"))?;
         let (mut count, mut pattern, mut prefixes) = (DEFAULT_COUNT, None, prefixes);
@@ -131,7 +122,7 @@ impl Walk {
             }
         }
         let mut walk = Self::new(Goal::Scan(count), prefixes, pattern)?;
-        walk.slot = slot_of(cursor);
+        walk.slot = (cursor % u64::from(SLOTS)) as u16;
         walk.after = cursors.get(&cursor).cloned();
         walk.seeking = (walk.after.is_none() && cursor >> SLOT_BITS != 0).then_some(cursor);
         Ok(walk)
@@ -146,14 +137,9 @@ impl Walk {
         self.writes() && self.prefixes.iter().any(|prefix| prefix == RESERVED_PREFIX)
     }
 
-    /// What to tell the client. A flush may have deleted keys before it failed.
-    pub(crate) fn failure(&self, failure: Failure) -> Failure {
-        match failure {
-            Failure::Unavailable(_) | Failure::Split if self.writes() && self.count > 0 => {
-                Failure::Uncertain(None)
-            }
-            failure => failure,
-        }
+    /// Whether it is a flush that may have had an effect.
+    pub(crate) fn has_deleted(&self) -> bool {
+        self.writes() && self.count > 0
     }
 
     /// Whether partitions report their sizes, so that only the reserved keys need to be listed.
@@ -268,11 +254,14 @@ impl Walk {
     /// Ends a scan that has taken long enough.
     pub(crate) fn cut_short(&mut self) -> Result<(), Failure> {
         if self.seeking.is_some() {
-            return Err(Failure::Refused(Reply::error(
-                "ERR invalid cursor: it is old or from another daemon, and its partition is too large to search",
-            )));
+            return Err(Failure::timeout(
+                "the cursor is old or from another daemon, and searching for its key took too long",
+            ));
         }
-        if let Goal::Scan(count) = &mut self.goal {
+        // The cursor of the very beginning would say that the scan is complete.
+        if let Goal::Scan(count) = &mut self.goal
+            && cursor(self.slot, self.after.as_ref()) != 0
+        {
             *count = 0;
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! The cluster as Redis Cluster clients see it: every daemon with a cluster port is a primary without replicas.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -25,12 +26,14 @@ pub struct Peer {
 pub(crate) struct Topology<'a> {
     pub(crate) map: &'a PartitionMap,
     pub(crate) peers: &'a [Peer],
+    /// The nodes that are up. Empty if that is unknown.
+    pub(crate) live: &'a BTreeSet<NodeId>,
 }
 
 impl Peer {
     /// Clients expect 40 hexadecimal digits.
     fn id(&self) -> String {
-        format!("{:0>40}", crate::words::hex(&self.node.0))
+        format!("{:0<40}", crate::words::hex(&self.node.0))
     }
 }
 
@@ -59,13 +62,7 @@ impl Topology<'_> {
         match (&*lowercase(&words[1]), &words[2..]) {
             (b"keyslot", [key]) => Reply::Integer(slot_of(key).0.into()),
             (b"myid", []) => self.peers.first().map_or(Reply::Nil, |me| Reply::bulk(me.id())),
-            (b"info", []) => Reply::Text(format!(
-                "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
-                 cluster_slots_fail:0\r\ncluster_known_nodes:{0}\r\ncluster_size:{0}\r\ncluster_current_epoch:{1}\r\n\
-                 cluster_my_epoch:{1}\r\n",
-                self.peers.len(),
-                self.map.epoch
-            )),
+            (b"info", []) => self.info(),
             (b"slots", []) => {
                 Reply::Array(self.map.partitions.iter().filter_map(|it| self.slots_entry(it)).collect())
             }
@@ -76,6 +73,24 @@ impl Topology<'_> {
             }
             _ => crate::gateway::unknown_subcommand(words, "INFO, KEYSLOT, MYID, NODES, SHARDS or SLOTS"),
         }
+    }
+
+    fn info(&self) -> Reply {
+        let lacks_majority = |partition: &&Partition| {
+            let up = partition.replicas.iter().filter(|node| self.live.contains(node)).count();
+            !self.live.is_empty() && 2 * up <= partition.replicas.len()
+        };
+        let failing = self.map.partitions.iter().filter(lacks_majority);
+        let failed: u64 = failing.map(|partition| u64::from(partition.last.0 - partition.first.0) + 1).sum();
+        Reply::Text(format!(
+            "cluster_state:{0}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{1}\r\ncluster_slots_pfail:0\r\n\
+             cluster_slots_fail:{failed}\r\ncluster_known_nodes:{2}\r\ncluster_size:{2}\r\ncluster_current_epoch:{3}\r\n\
+             cluster_my_epoch:{3}\r\n",
+            if failed == 0 { "ok" } else { "fail" },
+            SLOTS as u64 - failed,
+            self.peers.len(),
+            self.map.epoch
+        ))
     }
 
     fn slots_entry(&self, partition: &Partition) -> Option<Reply> {

@@ -192,6 +192,11 @@ impl Users {
         Ok(Self(users))
     }
 
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// The users by name, each with its line number.
     pub fn iter(&self) -> impl Iterator<Item = (usize, &User)> {
         self.0.values().map(|(line, user)| (*line, &**user))

@@ -38,6 +38,7 @@ struct Cell {
 pub(crate) struct View {
     cells: BTreeMap<Bytes, Cell>,
     written_bytes: usize,
+    writes: u64,
 }
 
 impl View {
@@ -63,6 +64,7 @@ impl View {
         if self.is_exhausted() {
             return Err(Reply::error("ERR the transaction or script writes too much data"));
         }
+        self.writes += 1;
         let cell = self.cells.entry(key.clone()).or_default();
         let ttl_ms = match expiry {
             Expiry::Keep => cell.entry.as_ref().and_then(|entry| entry.ttl_ms),
@@ -77,7 +79,17 @@ impl View {
     /// Returns whether the key existed.
     pub(crate) fn delete(&mut self, key: &Bytes) -> bool {
         let cell = self.cells.get_mut(key).filter(|cell| cell.entry.is_some());
+        self.writes += u64::from(cell.is_some());
         cell.map(|cell| *cell = Cell { entry: None, is_written: true, keeps_deadline: false }).is_some()
+    }
+
+    pub(crate) const fn written_bytes(&self) -> usize {
+        self.written_bytes
+    }
+
+    /// Grows with every change.
+    pub(crate) const fn writes(&self) -> u64 {
+        self.writes
     }
 
     /// Whether a write was refused for its size. The view must not be committed then.
@@ -99,9 +111,10 @@ impl View {
 
     /// Takes over what was written to these keys in a [part](Self::part).
     pub(crate) fn merge(&mut self, mut part: Self, keys: &[Bytes]) {
-        self.written_bytes = self.written_bytes.saturating_add(part.written_bytes);
+        self.written_bytes = self.written_bytes.saturating_add(part.written_bytes.min(WRITTEN_BYTES_MAX + 1));
         for key in keys {
             if let (Some(new), Some(cell)) = (part.cells.remove(key), self.cells.get_mut(key)) {
+                self.writes += 1;
                 *cell = Cell { keeps_deadline: cell.keeps_deadline && new.keeps_deadline, ..new };
             }
         }

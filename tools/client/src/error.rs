@@ -230,7 +230,7 @@ impl fmt::Display for Reason<'_> {
                  configuration"
             ),
             Refusal::OutOfWindow => f.write_str("the operation's sequence number is outside its session's window"),
-            Refusal::NotReady => f.write_str("the cluster is not ready: the partition has no leader yet, or a restore is unfinished; see `haystackctl status`"),
+            Refusal::NotReady => f.write_str("the cluster is not ready: the partition has no leader, as during an election or while a majority of its replicas is down, or a restore is unfinished; see `haystackctl status`"),
             Refusal::Forbidden => f.write_str("permission denied: the key file does not allow this operation"),
             Refusal::HistoryForked { history } => write!(f, "the partition was recovered (history {history})"),
             Refusal::TooFewReplicas { answer, needed } => write!(

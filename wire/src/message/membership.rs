@@ -54,7 +54,22 @@ pub struct Meta {
     pub tags: Vec<(String, String)>,
 }
 
+/// The tag that holds the address of a daemon's Redis port.
+pub const RESP_TAG: &str = "resp";
+/// The tag that holds the address of its port for Redis Cluster clients.
+pub const RESP_CLUSTER_TAG: &str = "resp_cluster";
+
+/// The status counter that holds the port of a node's [`RESP_TAG`] or [`RESP_CLUSTER_TAG`].
+pub fn port_counter(tag: &str, node: NodeId) -> String {
+    format!("{tag}.{node}.port")
+}
+
 impl Meta {
+    /// The address that a tag holds.
+    pub fn address(&self, tag: &str) -> Option<SocketAddr> {
+        self.tags.iter().find(|(name, _)| name == tag)?.1.parse().ok()
+    }
+
     /// Leaves behind the last tags that do not fit [`META_LIMIT`].
     pub fn cut(&mut self) {
         self.tags.truncate(TAGS_LIMIT);

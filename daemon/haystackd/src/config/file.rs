@@ -127,6 +127,9 @@ fn wrong_type(key: &str, value: &DeValue<'_>, said: &str) -> String {
     if LISTS.contains(&key) && value.is_str() {
         return format!("expected a list, found a string. Use {key} = [\"HOST:PORT\", ...]");
     }
+    if let ("resp" | "resp_cluster" | "metrics", DeValue::Integer(port)) = (key, value) {
+        return format!("expected an address, found a number. Use {key} = \"127.0.0.1:{port}\"");
+    }
     said.to_owned()
 }
 
@@ -135,6 +138,13 @@ fn meant(name: &str) -> Option<&'static str> {
     // Flags are spelled with dashes, keys with underscores.
     match name.replace('-', "_").to_ascii_lowercase().as_str() {
         "appendonly" | "appendfsync" | "fsync" | "persistence" | "persistent" => Some("durable"),
+        "redis" | "redis_port" | "resp_port" => Some("resp"),
+        "cluster_enabled" => Some("resp_cluster"),
+        "aclfile" | "requirepass" => Some("resp_users"),
+        "tls_cert_file" => Some("resp_tls_cert"),
+        "tls_key_file" => Some("resp_tls_key"),
+        "maxmemory" => Some("memory_limit"),
+        "dir" => Some("state_dir"),
         name => near_match(name, KEYS),
     }
 }
@@ -142,6 +152,11 @@ fn meant(name: &str) -> Option<&'static str> {
 /// What to say about a key that does not exist.
 fn unknown_key(name: &str) -> String {
     match meant(name) {
+        _ if ["port", "bind"].contains(&name) => {
+            format!(
+                "unknown key `{name}`: set `resp` for Redis clients, or `listen` for the cluster, to \"IP:PORT\""
+            )
+        }
         Some(near) => format!("unknown key `{name}`: did you mean `{near}`?"),
         None => format!("unknown key `{name}`. The keys are {}", KEYS.join(", ")),
     }

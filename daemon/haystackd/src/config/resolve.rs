@@ -14,12 +14,12 @@ use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::directory::{FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT};
 use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG};
 
 use super::dns::{self, Answers, is_name};
 use super::file::Places;
 use super::local_address::is_local;
 use super::names::Names;
-use super::resp::CLUSTER_TAG;
 use super::{INSECURE_WORDS, METRICS_PORT, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
 use crate::life;
@@ -155,9 +155,10 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let levels = check.parsed("log_level", settings.log_level.as_deref());
     let format = check.parsed("log_format", settings.log_format.as_deref());
     let metrics = check.tcp_address("metrics", settings.metrics.as_deref(), METRICS_PORT);
-    node.tags.extend(
-        resp.as_ref().and_then(|resp| resp.cluster).map(|addr| (CLUSTER_TAG.to_owned(), addr.to_string())),
-    );
+    for (tag, addr) in resp.iter().flat_map(|resp| [(RESP_TAG, resp.addr), (RESP_CLUSTER_TAG, resp.cluster)])
+    {
+        node.tags.extend(addr.map(|addr| (tag.to_owned(), addr.to_string())));
+    }
     check.end(&node)?;
     Ok(Resolved {
         node,

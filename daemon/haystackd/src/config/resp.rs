@@ -5,25 +5,25 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use haystack_input::units::format_millis;
 use haystack_resp::{Users, limits};
-use rustls::ServerConfig;
+use haystack_wire::keys::KeyRing;
 
 use super::resolve::Check;
-use super::tls::{self, Invalid};
+use super::tls::{self, Invalid, Tls};
 use super::{INSECURE_WORDS, Settings, quoted};
+use crate::clock;
 
 /// The ports where an address names none.
 pub(crate) const DEFAULT_PORT: u16 = 6379;
 pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 7379;
-/// The gossip tag that holds a daemon's cluster port.
-pub(crate) const CLUSTER_TAG: &str = "resp_cluster";
 const TIMEOUT_MIN_MS: u64 = 100;
 /// Twice this must fit into the time that systemd allows for a stop.
 const TIMEOUT_MAX_MS: u64 = 5000;
+/// How long before a certificate expires the daemon warns of it.
+const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 
 /// At least one of the addresses is set.
 #[derive(Clone, Debug)]
@@ -32,12 +32,29 @@ pub(crate) struct Resp {
     pub(crate) cluster: Option<SocketAddr>,
     pub(crate) timeout: Duration,
     pub(crate) users: Option<Users>,
-    pub(crate) tls: Option<Arc<ServerConfig>>,
+    pub(crate) tls: Option<Tls>,
     /// The files that `users` and `tls` come from, by key.
     files: Vec<(&'static str, PathBuf)>,
 }
 
 impl Resp {
+    /// What is valid but probably unintended. An expired certificate must not keep a replica from starting.
+    pub(crate) fn warnings(&self, keys: &KeyRing) -> impl Iterator<Item = String> + use<> {
+        let (expiry, now) = (
+            self.tls.as_ref().and_then(|tls| tls.expiry),
+            UNIX_EPOCH + Duration::from_millis(clock::unix_millis()),
+        );
+        let expiry = expiry.filter(|at| *at < now + RENEWAL).map(|at| {
+            let (verb, at) =
+                (if at < now { "expired" } else { "expires" }, humantime::format_rfc3339_seconds(at));
+            format!("the certificate in `resp_tls_cert` {verb} at {at}; renew it, and reload the daemon")
+        });
+        let bypass = (self.users.is_some() && keys.is_empty()).then(|| {
+            "`resp_users` protects only the Redis port; set `key_file`, or native clients can access all keys".to_owned()
+        });
+        expiry.into_iter().chain(bypass)
+    }
+
     /// An address that other hosts can reach, with its key.
     fn exposed(&self) -> Option<(&'static str, SocketAddr)> {
         let mut all = [("resp", self.addr), ("resp_cluster", self.cluster)].into_iter();
@@ -148,12 +165,21 @@ impl Check<'_> {
         addr
     }
 
-    fn tls(&mut self, cert: Option<&Path>, key: Option<&Path>) -> Option<Arc<ServerConfig>> {
+    fn tls(&mut self, cert: Option<&Path>, key: Option<&Path>) -> Option<Tls> {
         let Some((cert, key)) = cert.zip(key) else {
             cert.inspect(|_| self.wrong("resp_tls_key", "missing: `resp_tls_cert` needs its private key"));
             key.inspect(|_| self.wrong("resp_tls_cert", "missing: `resp_tls_key` needs its certificate"));
             return None;
         };
+        let is_certificate =
+            |text: String| text.contains("BEGIN CERTIFICATE") && !text.contains("PRIVATE KEY");
+        if read(key, 0).is_ok_and(is_certificate) {
+            self.wrong(
+                "resp_tls_key",
+                format!("{}: expected a private key, found a certificate", key.display()),
+            );
+            return None;
+        }
         let texts =
             self.file("resp_tls_cert", read(cert, 0)).zip(self.file("resp_tls_key", read(key, 0o007)))?;
         let invalid = |invalid| match invalid {

@@ -39,6 +39,8 @@ pub(super) struct Reload {
     under_way: Option<Receiver<Result<Resolved, Failure>>>,
     /// Whether it may have changed since that began.
     again: bool,
+    /// Whether the latest reload has left the previous configuration in force.
+    pub(super) has_failed: bool,
 }
 
 impl EventLoop {
@@ -75,7 +77,8 @@ impl EventLoop {
         self.end_reload(&outcome);
     }
 
-    fn end_reload(&self, outcome: &Result<Vec<String>, Failure>) {
+    fn end_reload(&mut self, outcome: &Result<Vec<String>, Failure>) {
+        self.reload.has_failed = outcome.is_err();
         let log = &self.parts.log;
         match outcome {
             Ok(later) if later.is_empty() => info!(log, "config reloaded"),
@@ -91,7 +94,7 @@ impl EventLoop {
         let mut later = new.settled_at_start(&self.parts.shown);
         later.retain(|key| key != "key_file");
         logging::set_levels(&new.levels);
-        self.parts.redis.iter().for_each(|redis| redis.reload(new.node.keys.clone(), new.resp.clone()));
+        self.parts.redis.iter_mut().for_each(|redis| redis.reload(new.node.keys.clone(), new.resp.clone()));
         let hears: Vec<String> = new.node.keys.cluster_keys().map(|key| key.to_string()).collect();
         match self.parts.node.set_keys(now, new.node.keys.clone()) {
             Ok(()) if hears.is_empty() => {}

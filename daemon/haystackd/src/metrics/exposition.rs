@@ -69,13 +69,18 @@ struct Page(Snapshot);
 impl Collector for Page {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let mut page = Families(encoder);
-        let Snapshot { ready, measures, counters, turns, redis } = &self.0;
+        let Snapshot { ready, measures, counters, turns, reload_failed, redis } = &self.0;
         page.gauge(
             "build_info",
             "The version of the daemon.",
             [(&[("version", env!("CARGO_PKG_VERSION"))], 1.0)],
         )?;
         page.gauge("ready", "Whether /readyz returns 200.", [(&PLAIN, f64::from(*ready))])?;
+        page.gauge(
+            "config_reload_failed",
+            "Whether the latest reload failed, and left the previous config in force.",
+            [(&PLAIN, f64::from(*reload_failed))],
+        )?;
         let standing = match measures.standing {
             Standing::Founding => "founding",
             Standing::Member => "member",
@@ -131,8 +136,12 @@ impl Collector for Page {
             page.counted("driver", counter)?;
         }
         if let Some(redis) = redis {
-            redis.counters().try_for_each(|counter| page.counted("resp", &counter))?;
-            for gauge in redis.gauges() {
+            if let Some(expiry) = redis.expiry.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
+                let about = "When the certificate of the Redis port expires, in Unix time.";
+                page.gauge("resp_certificate_expiry_seconds", about, [(&PLAIN, expiry.as_secs_f64())])?;
+            }
+            redis.stats.counters().try_for_each(|counter| page.counted("resp", &counter))?;
+            for gauge in redis.stats.gauges() {
                 page.gauge(&format!("resp_{}", gauge.name), gauge.about, [(&PLAIN, gauge.count as f64)])?;
             }
         }
@@ -266,7 +275,7 @@ fn is_gauge(part: &str, counter: &Counter) -> bool {
 }
 
 /// What the kernel counts as this process's memory, by its name for it (proc(5)).
-fn process_bytes(field: &str) -> Option<u64> {
+pub(crate) fn process_bytes(field: &str) -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     line.trim().strip_suffix(" kB")?.parse::<u64>().ok().map(|kib| kib * 1024)

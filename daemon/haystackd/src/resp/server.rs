@@ -14,10 +14,12 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use rustls::ServerConfig;
 use slog::{Logger, warn};
 
+use super::Order;
+use super::refusals::Refusals;
 use super::stream::{Lingering, Stream};
 use super::workers::{WORKERS_MAX, Workers};
-use super::{Access, Order};
 use crate::clock::{self, Clock};
+use crate::metrics::process_bytes;
 
 /// Connections have their ids as tokens, which never come near these.
 const WORKERS: usize = usize::MAX - WORKERS_MAX;
@@ -33,6 +35,8 @@ const TURN_HANDSHAKES: usize = 4;
 const READ_BYTES: usize = 64 << 10;
 /// How long accepting pauses after it has failed, as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How old the memory figure of `INFO` may be.
+const MEASURE_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) struct Server {
     gateway: Gateway,
@@ -54,6 +58,8 @@ pub(super) struct Server {
     lingering: Lingering,
     workers: Workers,
     buffer: Vec<u8>,
+    measure_at: Instant,
+    refusals: Refusals,
     log: Logger,
 }
 
@@ -77,6 +83,8 @@ impl Server {
             (Waker::new(poll.registry(), WAKER)?, Workers::new(poll.registry().try_clone()?, WORKERS));
         let server = Self {
             gateway,
+            measure_at: clock.now(),
+            refusals: Refusals::default(),
             clock,
             poll,
             socket,
@@ -142,15 +150,13 @@ impl Server {
 
     fn handle_order(&mut self, now: Instant, order: Order) {
         match order {
-            Order::Reload { keys, access } => {
+            Order::Reload { keys, users, tls } => {
                 // The node refuses the same keys, and reports that.
                 let _ = self.gateway.client().set_keys(now, keys);
-                if let Some(Access { users, tls }) = access {
-                    users.into_iter().for_each(|users| self.gateway.set_users(users));
-                    self.tls = tls.or(self.tls.take());
-                }
+                users.into_iter().for_each(|users| self.gateway.set_users(users));
+                self.tls = tls;
             }
-            Order::Peers(peers) => self.gateway.set_peers(peers),
+            Order::Peers(peers, live) => self.gateway.set_peers(peers, live),
             Order::Stop => {
                 self.listeners.clear();
                 self.gateway.stop(now);
@@ -183,7 +189,14 @@ impl Server {
             self.handshaking.pop_front().into_iter().for_each(|id| self.read(id));
         }
         let now = self.clock.now();
+        if self.measure_at <= now {
+            self.measure_at = now + MEASURE_PERIOD;
+            self.gateway.set_resident_bytes(process_bytes("VmRSS:").unwrap_or(0));
+        }
         self.gateway.run(now, clock::unix_millis());
+        if let Some(client) = self.gateway.poll_refused() {
+            self.refusals.auth(&self.log, now, client);
+        }
         self.workers.run(now, &mut self.gateway);
         self.transmit();
         while let Some(id) = self.gateway.poll_ready() {
@@ -264,7 +277,12 @@ impl Server {
         match stream.read(&mut self.buffer) {
             Ok(len) => self.gateway.handle_input(id, &self.buffer[..len]),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error) => return self.close(id, error.kind() == ErrorKind::InvalidData),
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                self.gateway.handle_tls_failure();
+                self.refusals.tls(&self.log, self.clock.now(), stream.peer(), error);
+                return self.close(id, true);
+            }
+            Err(_) => return self.close(id, false),
         }
         self.schedule_read(id);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,6 +72,10 @@ impl Stream {
         self.is_readable
     }
 
+    pub(super) fn peer(&self) -> Option<SocketAddr> {
+        self.socket.peer_addr().ok()
+    }
+
     pub(super) fn is_handshaking(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
@@ -101,11 +105,11 @@ impl Stream {
             if buffer[0] != HANDSHAKE {
                 self.tls = None;
                 self.write(b"-ERR this port requires TLS: use `redis-cli --tls` or a rediss:// URL\r\n")?;
-                return Err(ErrorKind::InvalidData.into());
+                return Err(io::Error::new(ErrorKind::InvalidData, "the client does not use TLS"));
             }
         }
         tls.read_tls(&mut self.socket).inspect_err(|_| self.is_readable = false)?;
-        tls.process_new_packets().map_err(|_| ErrorKind::InvalidData)?;
+        tls.process_new_packets().map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
         // The buffer has room for all that one read can yield.
         match tls.reader().read(buffer) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),

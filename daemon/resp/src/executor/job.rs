@@ -14,7 +14,6 @@ use haystack_wire::message::data::{
 use super::snapshot::{Round, Seen};
 use super::unit::{Done, Step, Unit, Watch};
 use crate::backend::{Backend, Failure, Owner};
-use crate::gateway::ConnectionId;
 use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
 use crate::reply::Reply;
 use crate::script::{Call, Outcome};
@@ -54,10 +53,10 @@ struct Evaluation {
     /// Of the current unit's finished steps.
     replies: Vec<Reply>,
     reply_bytes: usize,
-    /// The written keys as the finished units left them, if there are several units.
-    written: BTreeMap<Bytes, Option<Entry>>,
-    /// The owners of those that changed nothing.
-    bystanders: Vec<ConnectionId>,
+    /// The positions of the units that have written.
+    writers: Vec<usize>,
+    /// The view's count of writes when the current unit began.
+    writes_before: u64,
 }
 
 #[derive(Debug, Default)]
@@ -75,19 +74,6 @@ pub(super) struct Job {
     bytes: usize,
     evaluation: Evaluation,
     conflicts: u64,
-}
-
-/// Records the written keys of a unit that has just been evaluated, and returns whether it changed any.
-fn note_writes(unit: &Unit, view: &View, written: &mut BTreeMap<Bytes, Option<Entry>>) -> bool {
-    let mut has_changed = false;
-    unit.for_each_key(|key, _| {
-        if view.is_written(key) {
-            let entry = view.get(key);
-            has_changed |=
-                written.insert(key.clone(), entry.cloned()).is_none_or(|old| old.as_ref() != entry);
-        }
-    });
-    has_changed
 }
 
 impl Job {
@@ -118,9 +104,9 @@ impl Job {
         self.deadline
     }
 
-    /// Of the values that it has read.
+    /// At least the memory of what it has read, written and replied.
     pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.evaluation.view.written_bytes() + self.evaluation.reply_bytes
     }
 
     pub(super) const fn conflicts(&self) -> u64 {
@@ -136,16 +122,16 @@ impl Job {
         !matches!(self.phase, Phase::Committing)
     }
 
-    /// Its units, and the owners of those that have no part in its commit.
-    pub(super) fn into_units(self) -> (Vec<Unit>, Vec<ConnectionId>) {
-        (self.units, self.evaluation.bystanders)
+    /// With the positions of those that have written in the last evaluation.
+    pub(super) fn into_units(self) -> (Vec<Unit>, Vec<usize>) {
+        (self.units, self.evaluation.writers)
     }
 
     pub(super) fn start(&mut self, now: Instant, backend: &mut Backend, id: u64) -> Progress {
         self.id = id;
         match self.keys.len() {
             0 => self.begin_evaluation(now, backend, Vec::new(), true),
-            ..=KEYS_MAX => self.read(now, backend),
+            1..=KEYS_MAX => self.read(now, backend),
             count => Progress::Failed(Failure::Refused(Reply::error(format!(
                 "ERR {count} keys are too many for one command, transaction or script; the maximum is {KEYS_MAX}"
             )))),
@@ -265,8 +251,10 @@ impl Job {
         if results.len() != self.keys.len() {
             return self.read(now, backend);
         }
-        let item = |result| Seen::exactly(if let OpResult::Got(item) = result { item } else { None });
-        let seen: Vec<Seen> = results.into_iter().map(item).collect();
+        let refreshed = |(old, result): (&Seen, _)| {
+            old.refreshed(if let OpResult::Got(item) = result { item } else { None })
+        };
+        let seen: Vec<Seen> = self.seen.values().zip(results).map(refreshed).collect();
         self.bytes = seen.iter().map(Seen::bytes).sum();
         self.begin_evaluation(now, backend, seen, true)
     }
@@ -288,13 +276,12 @@ impl Job {
 
     /// Goes on until a script must run, or all units are evaluated.
     fn evaluate(&mut self, now: Instant, backend: &mut Backend) -> Progress {
-        let Evaluation { view, results, replies, reply_bytes, written, bystanders } = &mut self.evaluation;
+        let Evaluation { view, results, replies, reply_bytes, writers, writes_before } = &mut self.evaluation;
         while let Some(unit) = self.units.get(results.len()) {
             let has_changed = |Watch { key, seen }: &Watch| {
                 view.is_written(key) || !self.seen[key].is_unchanged_since(seen)
             };
             if replies.is_empty() && unit.watches.iter().any(has_changed) {
-                bystanders.push(unit.owner);
                 results.push(Done::Aborted);
                 continue;
             }
@@ -306,8 +293,8 @@ impl Job {
                 Some(Step::Reply(reply)) => reply.clone(),
                 Some(Step::Script(_)) => return Progress::Calls,
                 None => {
-                    if self.units.len() > 1 && !note_writes(unit, view, written) {
-                        bystanders.push(unit.owner);
+                    if std::mem::replace(writes_before, view.writes()) != view.writes() {
+                        writers.push(results.len());
                     }
                     results.push(Done::Replies(std::mem::take(replies)));
                     continue;
@@ -359,7 +346,6 @@ impl Job {
     fn conclude(&mut self, now: Instant, backend: &mut Backend) -> Progress {
         let changes = self.evaluation.view.changes();
         let then: Vec<Op> = changes.map(|(key, action)| Op { key: key.clone(), action }).collect();
-        self.evaluation.view = View::default();
         if then.is_empty() && self.is_atomic {
             return Progress::Done(std::mem::take(&mut self.evaluation.results));
         }

@@ -18,14 +18,14 @@ use crate::backend::{Backend, Failure, Owner};
 pub(super) struct Seen {
     pub(super) item: Option<Item>,
     at: LogIndex,
-    /// If the key is absent, it was not set from this position on.
+    /// The key was not set from this position on.
     unset_from: LogIndex,
 }
 
 impl Seen {
-    /// The state that a transaction has read. It tells nothing about earlier removals.
-    pub(super) fn exactly(item: Option<Item>) -> Self {
-        Self { item, ..Self::default() }
+    /// The state that a transaction has read later. That tells nothing about removals, so the earlier evidence stays.
+    pub(super) fn refreshed(&self, item: Option<Item>) -> Self {
+        Self { item, ..*self }
     }
 
     pub(super) fn is_unchanged_since(&self, earlier: &Self) -> bool {
@@ -97,7 +97,9 @@ impl Round {
             Ok(Answer::Response(Response::Observed { at, keys })) if keys.len() == positions.len() => {
                 for (position, observed) in positions.into_iter().zip(keys) {
                     self.seen[position] = match observed {
-                        Observed::Present(item) => Seen { item: Some(item), at, unset_from: at },
+                        Observed::Present(item) => {
+                            Seen { unset_from: item.version.index + 1, item: Some(item), at }
+                        }
                         Observed::Absent { unset_from } => Seen { item: None, at, unset_from },
                     };
                     self.bytes += self.seen[position].bytes();

@@ -74,8 +74,8 @@ pub(super) struct Connection {
     /// Whether the driver has stopped reading.
     is_paused: bool,
     pub(super) is_runnable: bool,
-    /// What [`Stats`] counts of it.
-    charged: usize,
+    /// What [`Stats`] counts of its buffers, and of its running command.
+    charged: [u64; 2],
 }
 
 pub(super) fn size_of_words(words: &[Bytes]) -> usize {
@@ -108,7 +108,7 @@ impl Connection {
             sent: 0,
             is_paused: false,
             is_runnable: false,
-            charged: 0,
+            charged: [0; 2],
         }
     }
 
@@ -160,6 +160,7 @@ impl Connection {
             self.output.drain(..std::mem::take(&mut self.sent));
             self.output.shrink_to(KEPT_BYTES.max(2 * self.output.len()));
         }
+        self.is_paused |= !self.wants_input();
     }
 
     pub(super) fn reply(&mut self, reply: &Reply) {
@@ -236,9 +237,11 @@ impl Connection {
 
     pub(super) fn charge(&mut self, stats: &mut Stats) {
         let running = if self.awaited.is_some() { self.running_bytes } else { 0 };
-        let bytes = if self.is_gone() { 0 } else { self.freeable_bytes() + running };
-        stats.buffered_bytes =
-            stats.buffered_bytes + bytes as u64 - std::mem::replace(&mut self.charged, bytes) as u64;
+        let charges =
+            [if self.is_gone() { 0 } else { self.freeable_bytes() }, running].map(|bytes| bytes as u64);
+        let [buffered, running] = std::mem::replace(&mut self.charged, charges);
+        stats.buffered_bytes = stats.buffered_bytes + charges[0] - buffered;
+        stats.running_bytes = stats.running_bytes + charges[1] - running;
     }
 
     /// Whether [`Self::advance`] may do something, or the driver must be told something.

@@ -246,10 +246,7 @@ impl Connection {
                 match listing {
                     Alone::Keys => walk(Goal::List, Some(words[1].clone())),
                     Alone::DbSize => walk(Goal::Count, None),
-                    _ => {
-                        let map = shared.backend.client.map().ok_or_else(|| Failure::no_map().reply())?;
-                        Walk::scan(words, &user.prefixes, map, &shared.cursors).map(Box::new).map(Work::Walk)
-                    }
+                    _ => Walk::scan(words, &user.prefixes, &shared.cursors).map(Box::new).map(Work::Walk),
                 }
             }
             _ => Ok(Work::Unit(self.unit(vec![self.eval(shared, command, words)?]), Form::Single)),
@@ -282,6 +279,7 @@ impl Connection {
             }
             steps.push(step);
         }
+        self.running_bytes += reply_bytes;
         let mut unit = self.unit(steps);
         unit.watches = watches.keys.into_values().collect();
         Ok(Work::Unit(unit, Form::Exec))

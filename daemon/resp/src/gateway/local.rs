@@ -86,11 +86,12 @@ fn config(shared: &Shared, words: &[Bytes]) -> Result<Reply, Reply> {
     ];
     match (&*lowercase(&words[1]), &words[2..]) {
         (b"get", patterns @ [_, ..]) => {
-            let patterns: Vec<Vec<u8>> = patterns
-                .iter()
-                .filter(|it| it.len() <= PATTERN_BYTES_MAX)
-                .map(|it| it.to_ascii_lowercase())
-                .collect();
+            if patterns.iter().map(|it| it.len() + 1).sum::<usize>() > PATTERN_BYTES_MAX {
+                return Err(Reply::error(format!(
+                    "ERR the patterns are longer than {PATTERN_BYTES_MAX} bytes"
+                )));
+            }
+            let patterns: Vec<Vec<u8>> = patterns.iter().map(|it| it.to_ascii_lowercase()).collect();
             let matching = settings
                 .into_iter()
                 .filter(|(name, _)| patterns.iter().any(|it| glob::matches(it, name.as_bytes())));
@@ -216,13 +217,20 @@ impl Connection {
             "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\nevicted_keys:0\n",
             stats.accepted, stats.commands, stats.rejected
         );
+        let memory = format!(
+            "used_memory:{0}\nused_memory_rss:{0}\nmaxmemory:{1}\nmaxmemory_policy:noeviction\n",
+            shared.resident_bytes, config.memory_limit
+        );
         let sections = [
             ("Server", server),
             (
                 "Clients",
-                format!("connected_clients:{}\nmaxclients:{}\n", stats.connections, config.connections),
+                format!(
+                    "connected_clients:{}\nblocked_clients:0\nmaxclients:{}\n",
+                    stats.connections, config.connections
+                ),
             ),
-            ("Memory", format!("maxmemory:{}\nmaxmemory_policy:noeviction\n", config.memory_limit)),
+            ("Memory", memory),
             ("Persistence", format!("loading:0\naof_enabled:{}\n", u8::from(config.is_durable))),
             ("Stats", totals),
             ("Replication", "role:master\nconnected_slaves:0\n".to_owned()),
@@ -248,9 +256,15 @@ impl Connection {
             Some(users) => users.authenticate(name, token),
             None => (name == b"default").then(|| Arc::clone(&shared.anyone)),
         };
-        shared.stats.auth_failures += u64::from(user.is_none());
-        self.session.user =
-            Some(user.ok_or(Reply::error("WRONGPASS invalid username-password pair or user is disabled."))?);
+        if user.is_none() {
+            shared.stats.auth_failures += 1;
+            shared.refused = Some(self.addresses.1);
+            let hint = if name == b"default" { " Without a user name, the user is `default`." } else { "" };
+            return Err(Reply::error(format!(
+                "WRONGPASS invalid username-password pair or user is disabled.{hint}"
+            )));
+        }
+        self.session.user = user;
         Ok(OK)
     }
 

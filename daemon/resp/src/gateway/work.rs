@@ -12,11 +12,14 @@ use super::pipeline::Allowance;
 use super::{Port, Shared};
 use crate::backend::{Doubt, Failure, Owner};
 use crate::executor::{Done, Step, Unit};
+use crate::limits::BUFFERED_BYTES_MAX;
 use crate::op::Op;
 use crate::reply::{OK, Reply};
 use crate::scan::Walk;
 use crate::script;
 
+/// Commands up to this size run however much memory the others hold.
+const SMALL_BYTES_MAX: usize = 16 << 10;
 /// A gateway with fewer requests in flight counts as idle.
 const IDLE_REQUESTS: usize = 16;
 /// A transaction that is made of a pipeline locks at most this many partitions.
@@ -85,7 +88,14 @@ impl Connection {
         if position < self.refused_below {
             return Some(Failure::Skipped);
         }
+        if self.is_too_costly(shared) {
+            return Some(Failure::busy());
+        }
         shared.stop_at.filter(|at| *at <= shared.now).map(|_| Failure::timeout("the daemon is stopping"))
+    }
+
+    const fn is_too_costly(&self, shared: &Shared) -> bool {
+        self.running_bytes > SMALL_BYTES_MAX && shared.stats.running_bytes > BUFFERED_BYTES_MAX as u64
     }
 
     pub(super) fn begin(&mut self, shared: &mut Shared, work: Work, position: u64) {
@@ -186,7 +196,17 @@ impl Connection {
                     .handle_answer(outcome)
                     .and_then(|()| if is_late { walk.cut_short() } else { Ok(()) });
                 match handled {
-                    Err(failure) => self.fail(shared, &Form::Single, &walk.failure(failure)),
+                    Err(failure) if walk.has_deleted() => {
+                        // A ticket would cover only the last page.
+                        if let Failure::Uncertain(doubt) = failure {
+                            self.doubts.extend(doubt);
+                        }
+                        self.fail(shared, &Form::Single, &Failure::Uncertain(None));
+                    }
+                    Err(failure) => self.fail(shared, &Form::Single, &failure),
+                    Ok(()) if self.is_too_costly(shared) && !walk.writes() => {
+                        self.fail(shared, &Form::Single, &Failure::busy())
+                    }
                     Ok(()) if self.is_abandoned() && !walk.writes() => {}
                     Ok(()) => self.walk(shared, walk),
                 }

@@ -223,7 +223,7 @@ impl Driver {
 
     /// Closes the idle connections. They must have held little, and leave nothing.
     pub(super) fn close(&mut self) -> Check {
-        let [connections, bytes] = self.gateway.stats().gauges().map(|gauge| gauge.count);
+        let [connections, bytes, _] = self.gateway.stats().gauges().map(|gauge| gauge.count);
         ensure!(
             bytes <= connections * IDLE_BYTES,
             Memory,
@@ -232,7 +232,7 @@ impl Driver {
         std::mem::take(&mut self.links).into_keys().for_each(|id| self.gateway.handle_disconnect(id));
         let left = self.gateway.stats().gauges().map(|gauge| gauge.count);
         ensure!(
-            left == [0, 0],
+            left[..2] == [0, 0],
             Memory,
             "connections and bytes remain in a gateway without clients: {left:?}"
         );

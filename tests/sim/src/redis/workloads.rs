@@ -259,9 +259,7 @@ async fn continue_scan(io: &mut Connection) -> Result<bool, Violation> {
         begun.unwrap_or_else(|| Scan { cursor: "0".to_owned(), missing: io.ledger().stable.clone() });
     let line = format!("SCAN {} MATCH s/* COUNT {}", scan.cursor, io.dice.magnitude(1, 30));
     let reply = io.ask(vec![command(&line)]).await?;
-    // A gateway may refuse another one's cursor if the search for its key is slow.
-    let is_refused = matches!(&reply, Reply::Error(text) if text.ends_with("too large to search"));
-    if !is_refused && fate(&reply)? == Fate::Applied {
+    if fate(&reply)? == Fate::Applied {
         let Reply::Array(parts) = &reply else { return Err(unexpected(&reply)) };
         let [cursor, Reply::Array(keys)] = &parts[..] else { return Err(unexpected(&reply)) };
         scan.missing.retain(|key| !keys.iter().any(|found| matches!(found, Reply::Bulk(it) if it == key)));

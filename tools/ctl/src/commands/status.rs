@@ -5,6 +5,7 @@ mod facts;
 mod health;
 mod level;
 mod memory;
+mod redis;
 mod roster;
 mod show;
 mod storage;

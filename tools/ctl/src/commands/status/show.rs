@@ -12,7 +12,7 @@ use super::facts::{Deficit, lag};
 use super::health::{Health, Report, cause};
 use super::roster::{Row, rows};
 use super::view::View;
-use super::{changes, level, memory, storage};
+use super::{changes, level, memory, redis, storage};
 use crate::failure::Failure;
 use crate::output::{self, Column};
 
@@ -27,7 +27,8 @@ pub(crate) fn text(view: &View, report: &Report, all_groups: bool) -> String {
     if !view.groups.is_empty() {
         text.push_str(&format!("{}\n", groups_in_short(view)));
     }
-    for line in storage::line(view).into_iter().chain(level::line(view)).chain(changes::lines(view)) {
+    let facts = storage::line(view).into_iter().chain(level::line(view)).chain(redis::lines(view));
+    for line in facts.chain(changes::lines(view)) {
         text.push_str(&format!("{line}\n"));
     }
     for (names, waits_for) in waits(view) {

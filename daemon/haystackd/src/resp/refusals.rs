@@ -1,0 +1,47 @@
+//! Log messages about clients that fail to connect, at a rate that they cannot raise.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use slog::{Logger, warn};
+
+/// Shortest time between two messages of a kind. The metrics count every failure.
+const PERIOD: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Refusals {
+    next_auth: Option<Instant>,
+    next_tls: Option<Instant>,
+}
+
+fn is_due(next: &mut Option<Instant>, now: Instant) -> bool {
+    let is_due = next.is_none_or(|at| at <= now);
+    if is_due {
+        *next = Some(now + PERIOD);
+    }
+    is_due
+}
+
+impl Refusals {
+    /// The user name is left out, since it may be a misplaced token.
+    pub(super) fn auth(&mut self, log: &Logger, now: Instant, client: SocketAddr) {
+        if is_due(&mut self.next_auth, now) {
+            warn!(log, "a Redis client failed to authenticate"; "client" => %client);
+        }
+    }
+
+    pub(super) fn tls(
+        &mut self,
+        log: &Logger,
+        now: Instant,
+        client: Option<SocketAddr>,
+        error: impl Display,
+    ) {
+        if is_due(&mut self.next_tls, now) {
+            warn!(log, "TLS failed with a Redis client";
+                "client" => client.map(|addr| addr.to_string()), "error" => %error);
+        }
+    }
+}

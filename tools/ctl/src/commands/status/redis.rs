@@ -1,0 +1,29 @@
+//! The nodes that serve Redis clients.
+
+use std::collections::BTreeMap;
+
+use haystack_client::NodeId;
+use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG, port_counter};
+
+use super::view::{View, counter};
+
+/// The TCP port that a node announces under a tag.
+fn port(view: &View, tag: &str, node: Option<NodeId>) -> Option<u64> {
+    view.answers.iter().find_map(|(_, status)| counter(status, &port_counter(tag, node?)))
+}
+
+/// One line for each kind of port that any node has.
+pub(super) fn lines(view: &View) -> impl Iterator<Item = String> {
+    let kinds = [("Redis port", RESP_TAG), ("Redis Cluster port", RESP_CLUSTER_TAG)];
+    kinds.into_iter().filter_map(|(title, tag)| {
+        let mut by_port: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        for row in &view.nodes {
+            port(view, tag, row.node)
+                .into_iter()
+                .for_each(|port| by_port.entry(port).or_default().push(&row.name));
+        }
+        let parts: Vec<String> =
+            by_port.iter().map(|(port, names)| format!("{port} on {}", names.join(", "))).collect();
+        (!parts.is_empty()).then(|| format!("{title}: {}", parts.join("; ")))
+    })
+}
