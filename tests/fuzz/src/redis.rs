@@ -109,7 +109,7 @@ fn converse(data: &[u8]) -> Vec<u8> {
         }
         if gateway.is_finished(id) {
             gateway.handle_disconnect(id);
-            assert_eq!(gateway.stats().gauges().map(|gauge| gauge.count), [0, 0], "something is left");
+            assert_eq!(gateway.stats().gauges().map(|gauge| gauge.count), [0; 3], "something is left");
             return output;
         }
     }

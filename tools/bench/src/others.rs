@@ -78,6 +78,19 @@ impl Other {
     }
 }
 
+/// Closed-loop load on a Redis port of ours.
+///
+/// # Errors
+/// If an operation fails, or it is over.
+pub(crate) fn load_redis_port(
+    name: &str,
+    port: u16,
+    shape: &Shape,
+    over: &AtomicBool,
+) -> Result<Measured, String> {
+    drive::run(name, addr(port), shape, || redis::Resp::new(false), over)
+}
+
 /// Where a program is, if it is installed.
 fn installed(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;

@@ -3,11 +3,10 @@
 use std::cell::Cell;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::daemons::{Daemons, VALUE};
-use crate::others::{Operation, Other, Running, Shape};
+use crate::others::{Operation, Other, Shape, load_redis_port};
 use crate::report::{Measured, machine};
 use crate::turns::{self, Run, WARM_UP};
 
@@ -18,8 +17,12 @@ const PIPELINE: usize = 16;
 const TURN_FACTOR: f64 = 3.0;
 /// Sizes the first turn. The later ones follow the measured rate.
 const FIRST_RATE: f64 = 20_000.0;
-/// The least rates of SET in memory mode, as shares of an unreplicated Redis and of one with `WAIT 1`.
-const TARGETS: [(usize, &str, f64); 2] = [(2, "unreplicated Redis", 0.5), (3, "Redis with `WAIT 1`", 1.0)];
+/// The least ratios of SET in memory mode to Redis, by their columns.
+const TARGETS: [(usize, usize, &str, f64); 3] = [
+    (0, 2, "unreplicated Redis", 0.5),
+    (3, 4, "Redis with `WAIT 1`, both by our generator", 1.0),
+    (0, 4, "Redis with `WAIT 1`, ours by `redis-benchmark`", 1.0),
+];
 
 fn benchmark<'a>(name: String, port: u16, command: &'a str, pipeline: usize) -> Run<'a> {
     let rate = Cell::new(FIRST_RATE);
@@ -46,10 +49,10 @@ fn benchmark<'a>(name: String, port: u16, command: &'a str, pipeline: usize) -> 
     })
 }
 
-/// `redis-benchmark` cannot send WAIT, so this load comes from our own generator.
-fn replicated<'a>(redis: &'a Running, what: &'a str, outstanding: usize, over: &'a AtomicBool) -> Run<'a> {
+/// SETs from our own generator, since `redis-benchmark` cannot send WAIT.
+fn sets<'a>(outstanding: usize, load: impl Fn(&Shape) -> Result<Measured, String> + 'a) -> Run<'a> {
     Box::new(move |duration| {
-        let shape = Shape {
+        load(&Shape {
             connections: CLIENTS,
             outstanding,
             operation: Operation::Put,
@@ -59,8 +62,7 @@ fn replicated<'a>(redis: &'a Running, what: &'a str, outstanding: usize, over: &
             operations: u64::MAX,
             duration,
             warm_up: WARM_UP,
-        };
-        redis.load(what, &shape, over)
+        })
     })
 }
 
@@ -79,23 +81,29 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
         let mut runs = Vec::from(
             ports.map(|(name, port)| benchmark(format!("{name}: {what}"), port, command, pipeline)),
         );
-        runs.extend((command == "SET").then(|| replicated(&waiting, &what, pipeline, over)));
+        if command == "SET" {
+            runs.push(sets(pipeline, |shape| {
+                load_redis_port("memory: own generator", ports[0].1, shape, over)
+            }));
+            runs.push(sets(pipeline, |shape| waiting.load(&what, shape, over)));
+        }
         rows.push((what.clone(), turns::alternate(&runs, duration, over)?));
     }
     println!("{}; Redis {}\n", machine(), redis.version);
     println!(
-        "| workload | memory | durable | Redis, unreplicated | Redis, `WAIT 1` |\n|---|---|---|---|---|"
+        "| workload | memory | durable | Redis, unreplicated | memory, our generator | Redis, `WAIT 1`, our generator |\n\
+         |---|---|---|---|---|---|"
     );
     for (what, row) in &rows {
         let cell = |at| {
             row.get(at)
                 .map_or(String::new(), |measured: &Measured| format!("{:.1}k/s", measured.rate() / 1e3))
         };
-        println!("| {what} | {} |", [0, 1, 2, 3].map(cell).join(" | "));
+        println!("| {what} | {} |", [0, 1, 2, 3, 4].map(cell).join(" | "));
     }
     println!("\n| SET in memory mode, to | measured | target | |\n|---|---|---|---|");
-    for (at, other, least) in TARGETS {
-        let ratio = rows[0].1[0].rate() / rows[0].1[at].rate();
+    for (ours, theirs, other, least) in TARGETS {
+        let ratio = rows[0].1[ours].rate() / rows[0].1[theirs].rate();
         println!(
             "| {other} | {ratio:.2} | at least {least} | {} |",
             if ratio >= least { "met" } else { "missed" }
