@@ -13,6 +13,7 @@ mod config;
 mod dev;
 mod error;
 mod event_loop;
+mod footprint;
 mod inflow;
 mod life;
 mod logging;

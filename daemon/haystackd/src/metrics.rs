@@ -23,8 +23,6 @@ use exposition::Exposition;
 use http::{Answer, Request};
 use listener::Listener;
 
-pub(crate) use exposition::process_bytes;
-
 /// The event loop has this long to answer (judgement: far longer than any turn, shorter than a scrape may take).
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 

@@ -73,7 +73,7 @@ fn scope() -> Scope {
         "c": cell(json!({ "value": "text", "ttl_ms": 5_000, "token": 2 })),
     });
     let scope = json!({
-        "view": { "cells": cells, "written_bytes": 0 },
+        "view": { "cells": cells, "written_bytes": 0, "writes": 0 },
         "context": { "unix_ms": UNIX_MS, "value_limit": VALUE_LIMIT },
         "may_read": true,
         "may_write": true,

@@ -13,6 +13,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use super::Snapshot;
+use crate::footprint::process_bytes;
 
 pub(super) use prometheus_text::CONTENT_TYPE;
 
@@ -272,13 +273,6 @@ impl Families<'_> {
 /// Whether it tells how things are now, and not how often something happened.
 fn is_gauge(part: &str, counter: &Counter) -> bool {
     part == MEMORY || part == "link" && GAUGES.contains(&counter.name)
-}
-
-/// What the kernel counts as this process's memory, by its name for it (proc(5)).
-pub(crate) fn process_bytes(field: &str) -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-    line.trim().strip_suffix(" kB")?.parse::<u64>().ok().map(|kib| kib * 1024)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use super::refusals::Refusals;
 use super::stream::{Lingering, Stream};
 use super::workers::{WORKERS_MAX, Workers};
 use crate::clock::{self, Clock};
-use crate::metrics::process_bytes;
+use crate::footprint::process_bytes;
 
 /// Connections have their ids as tokens, which never come near these.
 const WORKERS: usize = usize::MAX - WORKERS_MAX;

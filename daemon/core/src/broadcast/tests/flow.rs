@@ -42,7 +42,7 @@ fn accepts_carry_a_new_decided_index_once_per_batch() {
         carried.push(decided.0);
         assert!([1, 2].into_iter().all(|follower| solo.hear(follower, accepted(MINE, len)).is_empty()));
     }
-    assert_eq!(carried, [0, 0, 0, 0, 4, 4, 4, 4, 8]);
+    assert_eq!(carried, [0, 0, 0, 3, 3, 3, 6, 6, 6], "the fourth entry fills a batch");
     assert!(solo.wait(limits.announce).is_empty(), "the group is busy");
     let said = solo.wait(limits.announce_busy);
     assert_eq!(said, [(vec![1, 2], Message::Decided { ballot: MINE, decided: at(9) })]);

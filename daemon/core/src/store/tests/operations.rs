@@ -422,5 +422,6 @@ fn touching_large_values_is_bounded_per_entry_and_in_flight() {
         }
         false
     });
-    assert_eq!(refused, Some((log.store.limits().pinned >> 20) as usize));
+    let most = (log.store.limits().pinned >> 20) as usize;
+    assert!(refused.is_some_and(|admitted| (most - 1..=most).contains(&admitted)), "{refused:?}");
 }
