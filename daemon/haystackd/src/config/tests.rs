@@ -364,6 +364,8 @@ fn the_example_is_correct_and_shows_every_key_with_its_default() {
     given.sort_unstable();
     keys.sort_unstable();
     assert_eq!(given, keys);
+    // These name files that do not exist here.
+    let settings = Settings { resp_users: None, resp_tls_cert: None, resp_tls_key: None, ..settings };
     let full = resolve_on(&host(), settings, places).unwrap();
     let defaults = |resolved: &Resolved| {
         let node = &resolved.node;

@@ -138,6 +138,8 @@ pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
             "07 09 03 01 'k' 05 09 01 01 'v' 01 'k' 05 09 02 01 'k' 05 09 03",
         ),
         (Response::HistoryLost, "08"),
+        (Response::TooManyWatchers, "09"),
+        (Response::Skipped(text("k")), "0a 01 'k'"),
         (
             Response::Observed {
                 at,
@@ -146,8 +148,6 @@ pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
             "0b 09 02 01 01 'v' 05 09 01 43e8 02 09",
         ),
         (Response::Count(3), "0c 03"),
-        (Response::TooManyWatchers, "09"),
-        (Response::Skipped(text("k")), "0a 01 'k'"),
     ];
     let mut samples = responses.map(|(response, bytes)| (response.into(), format!("0a {bytes}"))).to_vec();
     samples.push((Outcome::Executed { at: VERSION, decision: text("d") }, "09 05 09 01 'd'".to_owned()));
@@ -183,7 +183,7 @@ fn calls_and_queries_have_these_bytes_and_are_no_commands() {
 fn their_results_have_these_bytes() {
     check(&decisions());
     check(&outcomes());
-    has_all_kinds(&outcomes()[..10], 1, 10);
+    has_all_kinds(&outcomes()[..12], 1, 12);
     for (decision, _) in decisions() {
         assert_eq!(Decision::has_updates(&encode_whole(&decision)), !decision.updates.is_empty());
     }
