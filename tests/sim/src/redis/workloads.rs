@@ -109,7 +109,7 @@ async fn tally(io: &mut Connection) -> Check {
         commands.extend(match io.dice.below(6) {
             0 => transaction([line]),
             1 => [vec![command(&format!("WATCH {key}"))], transaction([line])].concat(),
-            2 | 3 if lane % 2 == 0 => vec![script("EVAL", INCREMENT, &format!("1 {key} {amount}"))],
+            2 | 3 if lane.is_multiple_of(2) => vec![script("EVAL", INCREMENT, &format!("1 {key} {amount}"))],
             _ => vec![command(&line)],
         });
         writes.push((commands.len() - 1, id, slot));
