@@ -45,7 +45,7 @@ impl Store {
         keys.chain(self.history_deadlines().take_while(is_due)).take(limit).count()
     }
 
-    /// How many keys exist at `time`. Beyond [`UNCOUNTED_MAX`], expired keys count until they are freed.
+    /// How many keys exist at `time`. Beyond `UNCOUNTED_MAX`, expired keys count until they are freed.
     pub fn count(&self, time: u64) -> u64 {
         let expired = self.key_deadlines().take_while(|deadline| *deadline <= time).take(UNCOUNTED_MAX);
         self.len() - expired.count() as u64
