@@ -31,7 +31,7 @@ use rustls::ServerConfig;
 use slog::{Logger, crit, info, warn};
 use socket2::{Domain, Type};
 
-use crate::clock::Clock;
+use crate::clock::{Clock, unix_millis};
 use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
@@ -168,7 +168,7 @@ impl Listeners {
         let shown = |addr: Option<SocketAddr>| addr.map(|addr| addr.to_string());
         info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),
             "users" => config.users.as_ref().map(Users::count), "tls" => config.tls.is_some());
-        config.warnings(&node.keys).for_each(|warning| warn!(log, "{}", warning));
+        config.warnings(&node.keys, unix_millis()).for_each(|warning| warn!(log, "{}", warning));
         let (suspects, peers) = Default::default();
         Ok(RedisPort { orders, waker, stats, ended, config, suspects, peers, log: log.clone() })
     }
@@ -196,7 +196,7 @@ impl RedisPort {
         let (users, tls) =
             (self.config.users.clone(), self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)));
         users.iter().for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
-        self.config.warnings(&keys).for_each(|warning| warn!(self.log, "{}", warning));
+        self.config.warnings(&keys, unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
         self.send(Order::Reload { keys, users, tls });
     }
 

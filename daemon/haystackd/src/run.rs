@@ -14,7 +14,7 @@ use slog::{Logger, crit, info, warn};
 
 use crate::busy_poll::BusyPoll;
 use crate::cli;
-use crate::clock::Clock;
+use crate::clock::{Clock, unix_millis};
 use crate::config::{self, Resolved};
 use crate::error::Failure;
 use crate::event_loop::{CAUGHT, End, EventLoop, Parts, Source};
@@ -201,7 +201,7 @@ pub(crate) fn check_config(file: &Path) -> Result<(), Failure> {
     } else {
         String::new()
     };
-    for text in resolved.resp.iter().flat_map(|resp| resp.warnings(&resolved.node.keys)) {
+    for text in resolved.resp.iter().flat_map(|resp| resp.warnings(&resolved.node.keys, unix_millis())) {
         warning += &format!("\n# warning: {text}");
     }
     // Other errors may only mean that this user cannot read the state directory.

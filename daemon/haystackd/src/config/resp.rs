@@ -14,7 +14,6 @@ use haystack_wire::keys::KeyRing;
 use super::resolve::Check;
 use super::tls::{self, Invalid, Tls};
 use super::{INSECURE_WORDS, Settings, quoted};
-use crate::clock;
 
 /// The ports where an address names none.
 pub(crate) const DEFAULT_PORT: u16 = 6379;
@@ -39,11 +38,9 @@ pub(crate) struct Resp {
 
 impl Resp {
     /// What is valid but probably unintended. An expired certificate must not keep a replica from starting.
-    pub(crate) fn warnings(&self, keys: &KeyRing) -> impl Iterator<Item = String> + use<> {
-        let (expiry, now) = (
-            self.tls.as_ref().and_then(|tls| tls.expiry),
-            UNIX_EPOCH + Duration::from_millis(clock::unix_millis()),
-        );
+    pub(crate) fn warnings(&self, keys: &KeyRing, unix_ms: u64) -> impl Iterator<Item = String> + use<> {
+        let (expiry, now) =
+            (self.tls.as_ref().and_then(|tls| tls.expiry), UNIX_EPOCH + Duration::from_millis(unix_ms));
         let expiry = expiry.filter(|at| *at < now + RENEWAL).map(|at| {
             let (verb, at) =
                 (if at < now { "expired" } else { "expires" }, humantime::format_rfc3339_seconds(at));
