@@ -6,18 +6,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use haystack_client::{Connection, Options};
-
 use crate::process::{self, Process};
-
-/// Where the memory of a daemon goes.
-#[derive(Debug)]
-pub(crate) struct Parts {
-    /// What is resident, in MB.
-    pub(crate) resident: f64,
-    /// The program with its libraries, and what the daemon counts itself, in MB.
-    pub(crate) parts: Vec<(String, f64)>,
-}
 
 /// The daemon beside this program.
 pub(crate) fn haystackd() -> Result<PathBuf, String> {
@@ -82,25 +71,6 @@ impl Cluster {
         process::pause(duration);
         let most = taken()?.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before)).max();
         Ok(most.unwrap_or_default().as_secs_f64() / duration.as_secs_f64())
-    }
-
-    /// Where the memory of the first daemon goes.
-    ///
-    /// # Errors
-    /// If it does not answer.
-    pub(crate) fn memory(&self) -> Result<Parts, String> {
-        let (Some(addr), Some(process)) = (self.addresses.first(), self.processes.first()) else {
-            return Err("no daemon".to_owned());
-        };
-        let asked = Connection::open(Options::new([addr.to_string()])).and_then(|mut daemon| daemon.status());
-        let status = asked.map_err(|error| error.to_string())?;
-        let program = process::program(*process)?;
-        let parts = status.counters.iter().filter_map(|(name, bytes)| {
-            let part = name.strip_prefix("memory.")?.trim_end_matches("_bytes");
-            Some((part.to_owned(), *bytes as f64 / 1e6))
-        });
-        let parts = [("program".to_owned(), program)].into_iter().chain(parts).collect();
-        Ok(Parts { resident: process::memory(*process, "VmRSS:")?, parts })
     }
 
     /// Resident memory of the largest daemon, in MB.

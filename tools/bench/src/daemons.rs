@@ -1,4 +1,4 @@
-//! Three daemons with the default configuration: 64 partitions, encrypted. They can be killed and started again.
+//! Three daemons, by default as they are installed: 64 partitions, encrypted. They can be killed and started again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,6 +16,8 @@ use haystack_wire::slot::slot_of;
 use tempfile::TempDir;
 
 use crate::cluster::haystackd;
+use crate::hosts::{self, Hosts};
+use crate::keys::Choice;
 use crate::load::{self, Load};
 use crate::process::{Process, serve};
 use crate::report::Measured;
@@ -34,6 +36,7 @@ const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// The processes end before their directory is removed.
 pub(crate) struct Daemons {
     processes: Vec<Process>,
+    hosts: Hosts,
     addresses: Vec<SocketAddr>,
     keys: KeyRing,
     /// The first of their consecutive Redis ports.
@@ -53,18 +56,35 @@ impl Daemons {
         first: impl Into<Option<u16>>,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        let mut daemons =
-            Self::configure(parent, durable).map_err(|error| format!("{}: {error}", parent.display()))?;
-        daemons.redis_port = first.into();
+        Self::create(Hosts::Loopback, parent, &format!("durable = {durable}"), first.into(), over)
+    }
+
+    /// Bootstraps a cluster in memory mode, with these further lines in its configuration file.
+    pub(crate) fn in_memory(hosts: Hosts, settings: &str, over: &AtomicBool) -> Result<Self, String> {
+        Self::create(hosts, &std::env::temp_dir(), settings, None, over)
+    }
+
+    fn create(
+        hosts: Hosts,
+        parent: &Path,
+        settings: &str,
+        redis_port: Option<u16>,
+        over: &AtomicBool,
+    ) -> Result<Self, String> {
+        let mut daemons = Self::configure(hosts, parent, settings)
+            .map_err(|error| format!("{}: {error}", parent.display()))?;
+        daemons.redis_port = redis_port;
         daemons.start(over)?;
         Ok(daemons)
     }
 
-    fn configure(parent: &Path, durable: bool) -> io::Result<Self> {
+    fn configure(hosts: Hosts, parent: &Path, settings: &str) -> io::Result<Self> {
         let dir = tempfile::Builder::new().prefix("haystack-bench-").tempdir_in(parent.canonicalize()?)?;
         // All ports are held until all are known, so that they differ.
         let sockets = NAMES.iter().map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-        let addresses = sockets.iter().map(UdpSocket::local_addr).collect::<io::Result<Vec<_>>>()?;
+        let addresses =
+            (0..).zip(&sockets).map(|(host, socket)| Ok(hosts.addr(host, socket.local_addr()?.port())));
+        let addresses = addresses.collect::<io::Result<Vec<_>>>()?;
         let mut secret = [0; 32];
         getrandom::fill(&mut secret)?;
         let key = new_cluster_key(secret);
@@ -73,11 +93,11 @@ impl Daemons {
         file.write_all(key.as_bytes())?;
         let founders: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         let config = format!(
-            "founders = {founders:?}\nkey_file = \"cluster.key\"\ndurable = {durable}\nlog_level = \"warning\"\n"
+            "founders = {founders:?}\nkey_file = \"cluster.key\"\nlog_level = \"warning\"\n{settings}\n"
         );
         fs::write(dir.path().join("haystackd.toml"), config)?;
         let keys = KeyRing::from_file_text(&key).map_err(io::Error::other)?;
-        Ok(Self { processes: Vec::new(), addresses, keys, redis_port: None, dir })
+        Ok(Self { processes: Vec::new(), hosts, addresses, keys, redis_port: None, dir })
     }
 
     /// Starts all daemons, and returns once every partition has served a linearizable read.
@@ -87,7 +107,7 @@ impl Daemons {
             let redis = self
                 .redis_port
                 .map(|first| format!("--resp=127.0.0.1:{}", first + self.processes.len() as u16));
-            let started = Process::start(&program, |command| {
+            let started = self.hosts.start(self.processes.len() as u16, &program, |command| {
                 command.args(["run", "--name", name, "--listen", &address.to_string()]).args(redis);
                 command
                     .arg("--state-dir")
@@ -111,6 +131,11 @@ impl Daemons {
         killed.map_err(|error| format!("killing a daemon: {error}"))
     }
 
+    /// The resident memory of the largest daemon, in MB.
+    pub(crate) fn resident(&self) -> Result<f64, String> {
+        hosts::resident(&self.processes)
+    }
+
     pub(crate) fn state_dirs(&self) -> [PathBuf; 3] {
         NAMES.map(|name| self.dir.path().join(name))
     }
@@ -123,7 +148,7 @@ impl Daemons {
             outstanding,
             value: VALUE,
             keys,
-            random: true,
+            choice: Choice::Uniform,
             operations: u64::MAX,
             mix: load::Mix::Plain(0, 1, 0),
             duration: PATIENCE,
@@ -139,7 +164,11 @@ impl Daemons {
     /// Writes each of this many keys.
     pub(crate) fn fill(&self, keys: u64, over: &AtomicBool) -> Result<Measured, String> {
         let operations = keys + (BULK.0 * BULK.1) as u64;
-        let load = Load { random: false, operations, ..self.puts(&format!("{keys} records"), BULK, keys) };
+        let load = Load {
+            choice: Choice::Sequential,
+            operations,
+            ..self.puts(&format!("{keys} records"), BULK, keys)
+        };
         let measured = load::run_until(&load, over)?;
         eprintln!("{}", measured.line());
         turns::check(over).and(Ok(measured))

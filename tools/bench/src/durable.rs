@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::daemons::{Daemons, VALUE};
+use crate::keys::Choice;
 use crate::load;
 use crate::others::{Operation, Other, Running, Shape};
 use crate::report::{Measured, machine};
@@ -65,7 +66,7 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
     let splits = [(format!("{CLIENTS} clients"), split(CLIENTS)?), ("1 client".to_owned(), split(1)?)];
 
     println!("{}; {}", machine(), file_system(dir));
-    println!("haystack {}, etcd {etcd}, Redis {redis}", durable.observer()?()?[0].version);
+    println!("haystack {}, {etcd}, {redis}", durable.observer()?()?[0].version);
     println!("write and sync of 4 KiB, p50: {} alone, {} with three writers\n", p50(&sync_alone), p50(&sync));
     println!(
         "| workload | durable | memory | etcd | Redis, `appendfsync always`, `WAIT 1` |\n|---|---|---|---|---|"
@@ -108,9 +109,10 @@ impl Systems<'_> {
                     connections: clients,
                     outstanding: 1,
                     operation: Operation::Put,
+                    reads: 0,
                     value: VALUE,
                     keys: KEYS,
-                    random: true,
+                    choice: Choice::Uniform,
                     operations: u64::MAX,
                     duration,
                     warm_up: WARM_UP,

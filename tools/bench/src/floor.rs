@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
+use crate::hosts::{HOSTS, Hosts};
 use crate::process::Process;
 use crate::relay::{self, MARK};
 use crate::report::{Measured, Stopwatch};
@@ -26,20 +27,21 @@ impl Relay {
     ///
     /// # Errors
     /// If a process cannot be started or does not answer.
-    pub(crate) fn start(port: u16, batch: bool) -> io::Result<Self> {
-        let follower = |offset| format!("--follower={}", address(port + offset));
-        let mut leads = vec![follower(1), follower(2)];
+    pub(crate) fn start(hosts: Hosts, port: u16, batch: bool) -> io::Result<Self> {
+        let addrs = hosts.addrs(HOSTS, port);
+        let mut leads: Vec<String> = addrs[1..].iter().map(|addr| format!("--follower={addr}")).collect();
         leads.extend(batch.then(|| "--batch".to_owned()));
-        let processes = vec![process(port + 1, &[])?, process(port + 2, &[])?, process(port, &leads)?];
-        Self { processes, leader: address(port) }.begin()
+        let relay = |server: u16, more| process(hosts, server, addrs[usize::from(server)], more);
+        Self { processes: vec![relay(1, &[])?, relay(2, &[])?, relay(0, &leads)?], leader: addrs[0] }.begin()
     }
 
     /// Starts a lone process that acknowledges whatever comes: the floor of what is sent one way, and of one round trip.
     ///
     /// # Errors
     /// If it cannot be started or does not answer.
-    pub(crate) fn sink(port: u16) -> io::Result<Self> {
-        Self { processes: vec![process(port, &[])?], leader: address(port) }.begin()
+    pub(crate) fn sink(hosts: Hosts, port: u16) -> io::Result<Self> {
+        let leader = hosts.addr(0, port);
+        Self { processes: vec![process(hosts, 0, leader, &[])?], leader }.begin()
     }
 
     fn begin(mut self) -> io::Result<Self> {
@@ -49,7 +51,7 @@ impl Relay {
 
     /// Waits until a request gets through.
     fn wait(&mut self) -> io::Result<()> {
-        let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.set_read_timeout(Some(Duration::from_millis(50)))?;
         let mut buf = [0; 2_048];
         for _ in 0..100 {
@@ -66,13 +68,9 @@ impl Relay {
     }
 }
 
-fn address(port: u16) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
-}
-
-fn process(port: u16, more: &[String]) -> io::Result<Process> {
-    Process::start(&std::env::current_exe()?, |command| {
-        command.args(["relay", "--listen", &address(port).to_string()]).args(more);
+fn process(hosts: Hosts, server: u16, addr: SocketAddr, more: &[String]) -> io::Result<Process> {
+    hosts.start(server, &std::env::current_exe()?, |command| {
+        command.args(["relay", "--listen", &addr.to_string()]).args(more);
     })
 }
 
@@ -98,7 +96,7 @@ pub(crate) fn run(
     let mut poll = Poll::new()?;
     let mut all = Vec::with_capacity(clients);
     for token in 0..clients {
-        let mut socket = relay::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+        let mut socket = relay::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))?;
         poll.registry().register(&mut socket, Token(token), Interest::READABLE)?;
         all.push(Client { socket, number: 0, sent: Instant::now() });
     }

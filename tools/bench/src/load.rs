@@ -20,6 +20,7 @@ use haystack_wire::slot::slot_of;
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
+use crate::keys::Choice;
 use crate::relay;
 use crate::report::{Measured, Stopwatch};
 use crate::turns::{Run, WARM_UP};
@@ -56,8 +57,7 @@ pub(crate) struct Load {
     pub(crate) value: usize,
     /// Different keys.
     pub(crate) keys: u64,
-    /// Whether they are drawn; else they come in order, round and round.
-    pub(crate) random: bool,
+    pub(crate) choice: Choice,
     /// Operations after which it ends, even before its time.
     pub(crate) operations: u64,
     /// The operations.

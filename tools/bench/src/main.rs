@@ -8,6 +8,8 @@ mod compare;
 mod daemons;
 mod durable;
 mod floor;
+mod hosts;
+mod keys;
 mod links;
 mod load;
 mod messages;
@@ -37,6 +39,9 @@ use haystack_wire::link::Congestion;
 use mimalloc::MiMalloc;
 use structopt::StructOpt;
 
+use hosts::Hosts;
+use keys::Choice;
+
 /// That of the daemon, so that a client's part in what is measured is as small.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
@@ -46,8 +51,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 enum Command {
     /// Run a closed-loop workload against a running cluster
     Load(LoadOptions),
-    /// Compare with the raw UDP baseline, and with Redis and etcd if installed, on one and two cores. Run it under
-    /// `chrt -r 5` to reduce noise
+    /// Compare the installed configuration with the raw UDP baseline, and with Valkey or Redis and etcd if installed, on
+    /// two cores
     Compare(CompareOptions),
     /// Compare durable mode with memory mode and a bare sync, and with Redis and etcd on the same disk if installed
     Durable(DurableOptions),
@@ -99,6 +104,9 @@ struct LoadOptions {
     /// Choose keys at random instead of sequentially
     #[structopt(long)]
     random: bool,
+    /// Choose keys from a Zipfian distribution, as YCSB does
+    #[structopt(long, conflicts_with = "random")]
+    zipfian: bool,
     /// Share of gets
     #[structopt(long, default_value = "0")]
     get: u32,
@@ -140,12 +148,18 @@ struct FloorOptions {
 
 #[derive(StructOpt)]
 struct CompareOptions {
-    /// First of ten UDP and TCP ports on 127.0.0.1, for the baseline and the other systems
+    /// First of 20 UDP and TCP ports for the baseline and the other systems; Redis Cluster also uses these plus 10,000
     #[structopt(long, default_value = "7480")]
     port: u16,
     /// Seconds per measurement; about sixty measurements run in interleaved slices
     #[structopt(long, default_value = "2")]
     duration: f64,
+    /// Run the servers in three network namespaces with an MTU of 1500, instead of on loopback
+    #[structopt(long)]
+    namespaces: bool,
+    /// Also write the throughput as an SVG bar chart to this file
+    #[structopt(long)]
+    chart: Option<PathBuf>,
 }
 
 #[derive(StructOpt)]
@@ -274,7 +288,7 @@ struct RelayOptions {
 fn main() -> ExitCode {
     let result = match Command::from_args() {
         Command::Load(options) => load(&options),
-        Command::Compare(options) => compare::run(options.port, options.duration),
+        Command::Compare(options) => compare(&options),
         Command::Durable(options) => {
             durable::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
         }
@@ -361,7 +375,11 @@ fn load(options: &LoadOptions) -> Result<(), String> {
         outstanding: options.outstanding,
         value: options.value,
         keys: options.keys,
-        random: options.random,
+        choice: match *options {
+            LoadOptions { zipfian: true, keys, .. } => Choice::zipfian(keys),
+            LoadOptions { random: true, .. } => Choice::Uniform,
+            _ => Choice::Sequential,
+        },
         operations: u64::MAX,
         mix,
         warm_up: Duration::ZERO,
@@ -372,8 +390,14 @@ fn load(options: &LoadOptions) -> Result<(), String> {
     Ok(())
 }
 
+fn compare(options: &CompareOptions) -> Result<(), String> {
+    let hosts = if options.namespaces { Hosts::unshare()? } else { Hosts::Loopback };
+    compare::run(hosts, options.port, Duration::from_secs_f64(options.duration), options.chart.as_deref())
+}
+
 fn floor(options: &FloorOptions) -> Result<(), String> {
-    let relay = floor::Relay::start(options.port, options.batch).map_err(|error| error.to_string())?;
+    let relay = floor::Relay::start(Hosts::Loopback, options.port, options.batch)
+        .map_err(|error| error.to_string())?;
     let name = if options.batch { "baseline, batched" } else { "baseline" };
     let duration = Duration::from_secs_f64(options.duration);
     let measured = floor::run(name, &relay, options.connections, options.bytes, Duration::ZERO, duration);

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::daemons::{Daemons, VALUE};
+use crate::keys::Choice;
 use crate::load::{self, Load, Mix};
 use crate::others::{MEMORY, Operation, Other, Running, Shape};
 use crate::report::{Measured, machine};
@@ -40,12 +41,7 @@ pub(crate) fn run(dir: Option<&Path>, port: u16, duration: Duration) -> Result<(
     let [own_key, etcd_own_key] = systems.watches(Audience::OwnKeys)?;
     let [one_key, etcd_one_key] = systems.watches(Audience::OneKey)?;
     let Systems { ours, etcd, .. } = systems;
-    println!(
-        "{}; {} mode; etcd {}",
-        machine(),
-        if dir.is_some() { "durable" } else { "memory" },
-        etcd.version
-    );
+    println!("{}; {} mode; {}", machine(), if dir.is_some() { "durable" } else { "memory" }, etcd.version);
     drop(etcd);
     let [before, during] = expiry::measure(&ours, CLIENTS, KEYS, duration, over)?;
 
@@ -90,9 +86,10 @@ impl Systems<'_> {
                 connections: CLIENTS,
                 outstanding: 1,
                 operation: Operation::PutPair,
+                reads: 0,
                 value: VALUE,
                 keys,
-                random: true,
+                choice: Choice::Uniform,
                 operations: u64::MAX,
                 duration,
                 warm_up: WARM_UP,

@@ -1,10 +1,10 @@
-//! Other systems, as Debian packages them: what ours is compared with.
+//! The systems that ours is compared with, as they are found on the PATH. Valkey is preferred to Redis.
 
 mod drive;
 mod etcd;
 mod redis;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
+use crate::hosts::{self, HOSTS, Hosts};
 use crate::process::Process;
 use crate::report::Measured;
 use crate::watch::{Audience, Watched};
@@ -29,52 +30,68 @@ pub(crate) enum Other {
     Redis,
     /// Redis with two replicas; a write counts once one of them has it, too.
     RedisWait,
+    /// Redis Cluster with a primary on each host, each replicated like [`Self::RedisWait`].
+    RedisCluster,
     /// Three members of etcd, asked at the one that leads.
     Etcd,
 }
 
 impl Other {
-    /// All of them.
-    pub(crate) const ALL: [Self; 3] = [Self::Redis, Self::RedisWait, Self::Etcd];
+    /// All of them, with the number of ports that each uses.
+    pub(crate) const ALL: [(Self, u16); 4] = [
+        (Self::Redis, 1),
+        (Self::RedisWait, HOSTS),
+        (Self::RedisCluster, HOSTS * HOSTS),
+        (Self::Etcd, 2 * HOSTS),
+    ];
 
-    /// Its name in the table.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Redis => "Redis standalone",
-            Self::RedisWait => "Redis, WAIT 1",
-            Self::Etcd => "etcd",
-        }
-    }
-
-    /// Starts it on loopback, with its data in memory and ports from `port` on. None if it is not installed.
+    /// Starts it with its data in memory and ports from `port` on. None if it is not installed.
     ///
     /// # Errors
     /// If it is, and does not serve.
-    pub(crate) fn start(self, port: u16) -> Result<Option<Running>, String> {
-        self.start_in(Path::new(MEMORY), port, false)
+    pub(crate) fn start(self, hosts: Hosts, port: u16) -> Result<Option<Running>, String> {
+        self.start_in(hosts, Path::new(MEMORY), port, false)
     }
 
-    /// Like [`Self::start`], but it syncs every write to files in `parent`.
+    /// Starts it on loopback. It syncs every write to files in `parent`.
     pub(crate) fn start_durable(self, parent: &Path, port: u16) -> Result<Option<Running>, String> {
-        self.start_in(parent, port, true)
+        self.start_in(Hosts::Loopback, parent, port, true)
     }
 
-    fn start_in(self, parent: &Path, port: u16, durable: bool) -> Result<Option<Running>, String> {
-        let program = if self == Self::Etcd { "etcd" } else { "redis-server" };
-        let Some(program) = installed(program) else { return Ok(None) };
+    fn start_in(
+        self,
+        hosts: Hosts,
+        parent: &Path,
+        port: u16,
+        durable: bool,
+    ) -> Result<Option<Running>, String> {
+        let products: &[(&str, &str)] = match self {
+            Self::Etcd => &[("etcd", "etcd")],
+            _ => &[("Valkey", "valkey-server"), ("Redis", "redis-server")],
+        };
+        let found = products.iter().find_map(|(product, program)| Some((*product, installed(program)?)));
+        let Some((product, program)) = found else { return Ok(None) };
         let directory = tempfile::Builder::new().prefix("haystack-bench-").tempdir_in(parent);
         let directory = directory.map_err(|error| format!("{}: {error}", parent.display()))?;
         let version = Command::new(&program).arg("--version").output().map_err(|error| error.to_string())?;
         let version = String::from_utf8_lossy(&version.stdout);
         // "etcd Version: 3.4.23" or "Redis server v=7.0.15 sha=...".
-        let version =
-            version.split_whitespace().nth(2).unwrap_or_default().trim_start_matches("v=").to_owned();
-        let processes = match self {
-            Self::Redis => redis::start(&program, port, 0, directory.path(), durable),
-            Self::RedisWait => redis::start(&program, port, 2, directory.path(), durable),
-            Self::Etcd => etcd::start(&program, port, directory.path()),
+        let version = version.split_whitespace().nth(2).unwrap_or_default().trim_start_matches("v=");
+        let redis = redis::Servers { program: &program, hosts, port, directory: directory.path(), durable };
+        let (variant, servers, processes) = match self {
+            Self::Redis => (", unreplicated", 1, redis.replicated(0)?),
+            Self::RedisWait => (", WAIT 1", 1, redis.replicated(HOSTS - 1)?),
+            Self::RedisCluster => (" Cluster, WAIT 1", HOSTS, redis.cluster()?),
+            Self::Etcd => ("", HOSTS, etcd::start(&program, hosts, port, directory.path())?),
         };
-        Ok(Some(Running { system: self, version, port, processes: processes?, _directory: directory }))
+        Ok(Some(Running {
+            system: self,
+            name: format!("{product}{variant}"),
+            version: format!("{product} {version}"),
+            servers: hosts.addrs(servers, port),
+            processes,
+            _directory: directory,
+        }))
     }
 }
 
@@ -88,7 +105,7 @@ pub(crate) fn load_redis_port(
     shape: &Shape,
     over: &AtomicBool,
 ) -> Result<Measured, String> {
-    drive::run(name, addr(port), shape, || redis::Resp::new(false), over)
+    drive::run(name, &[Hosts::Loopback.addr(0, port)], shape, || redis::Resp::new(false), over)
 }
 
 /// Where a program is, if it is installed.
@@ -97,16 +114,15 @@ fn installed(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|directory| directory.join(program)).find(|file| file.is_file())
 }
 
-fn addr(port: u16) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
-}
-
 /// A system for the time of the measurement. Its processes end before its directory goes.
 #[derive(Debug)]
 pub(crate) struct Running {
-    system: Other,
+    pub(crate) system: Other,
+    pub(crate) name: String,
+    /// With the name of the product.
     pub(crate) version: String,
-    port: u16,
+    /// The primaries, or the members of etcd.
+    servers: Vec<SocketAddr>,
     processes: Vec<Process>,
     _directory: TempDir,
 }
@@ -117,14 +133,13 @@ impl Running {
     /// # Errors
     /// If an operation fails, or it is over.
     pub(crate) fn load(&self, what: &str, shape: &Shape, over: &AtomicBool) -> Result<Measured, String> {
-        let name = format!("{}: {what}", self.system.name());
-        let first = addr(self.port);
+        let name = format!("{}: {what}", self.name);
         match self.system {
-            Other::Redis => drive::run(&name, first, shape, || redis::Resp::new(false), over),
-            Other::RedisWait => drive::run(&name, first, shape, || redis::Resp::new(true), over),
             Other::Etcd => {
-                // It may have changed.
-                drive::run(&name, etcd::leader(self.port)?, shape, etcd::Grpc::default, over)
+                drive::run(&name, &[etcd::leader(&self.servers)?], shape, etcd::Grpc::default, over)
+            }
+            system => {
+                drive::run(&name, &self.servers, shape, || redis::Resp::new(system != Other::Redis), over)
             }
         }
     }
@@ -134,15 +149,15 @@ impl Running {
     /// # Errors
     /// If this is not etcd, or it does not serve.
     pub(crate) fn watchers(&self, audience: Audience) -> Result<impl Watched + use<>, String> {
-        let watchers = etcd::watch::Watchers::start(etcd::leader(self.port)?, audience);
+        let watchers = etcd::watch::Watchers::start(etcd::leader(&self.servers)?, audience);
         watchers.map_err(|error| format!("starting etcd's watchers: {error}"))
     }
 
-    /// Resident memory of its largest process, in MB.
+    /// Resident memory of its fullest host, in MB.
     ///
     /// # Errors
     /// If one has ended.
     pub(crate) fn resident(&self) -> Result<f64, String> {
-        self.processes.iter().try_fold(0.0, |largest: f64, process| Ok(largest.max(process.resident()?)))
+        hosts::resident(&self.processes)
     }
 }

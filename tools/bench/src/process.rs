@@ -76,26 +76,6 @@ pub(crate) fn memory(process: u32, field: &str) -> Result<f64, String> {
     Ok(kib * 1024.0 / 1e6)
 }
 
-/// Resident memory of a process's program, libraries and main stack, with what it has written there, in MB.
-///
-/// # Errors
-/// If it has ended.
-pub(crate) fn program(process: u32) -> Result<f64, String> {
-    let path = format!("/proc/{process}/smaps");
-    let maps = std::fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
-    let (mut is_named, mut kib) = (false, 0.0);
-    for line in maps.lines() {
-        if let Some(resident) = line.strip_prefix("Rss:") {
-            let resident: f64 = resident.trim().trim_end_matches(" kB").parse().unwrap_or_default();
-            kib += if is_named { resident } else { 0.0 };
-        } else if !line.contains(": ") {
-            // The head of a mapping: range, rights, offset, device, inode, and name if it has one.
-            is_named = line.split_whitespace().count() > 5;
-        }
-    }
-    Ok(kib * 1024.0 / 1e6)
-}
-
 /// What a process has had of a processor so far, all its threads together.
 ///
 /// # Errors
@@ -129,18 +109,4 @@ fn until(limit: Duration, mut is_so: impl FnMut() -> bool) -> bool {
         std::thread::sleep(LOOK);
     }
     true
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_program_is_a_part_of_what_is_resident() {
-        let me = std::process::id();
-        let (program, file, all) = (program(me), memory(me, "RssFile:"), memory(me, "VmRSS:"));
-        let [program, file, all] = [program, file, all].map(Result::unwrap);
-        // Pages come in while this asks.
-        assert!(file / 2.0 < program && program < all, "{file} / 2 < {program} < {all}");
-    }
 }

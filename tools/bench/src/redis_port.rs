@@ -6,6 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::daemons::{Daemons, VALUE};
+use crate::hosts::Hosts;
+use crate::keys::Choice;
 use crate::others::{Operation, Other, Shape, load_redis_port};
 use crate::report::{Measured, machine};
 use crate::turns::{self, Run, WARM_UP};
@@ -56,9 +58,10 @@ fn sets<'a>(outstanding: usize, load: impl Fn(&Shape) -> Result<Measured, String
             connections: CLIENTS,
             outstanding,
             operation: Operation::Put,
+            reads: 0,
             value: VALUE,
             keys: KEYS,
-            random: true,
+            choice: Choice::Uniform,
             operations: u64::MAX,
             duration,
             warm_up: WARM_UP,
@@ -72,8 +75,9 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
     let ports = [("memory", port + 4), ("durable", port + 7), ("Redis", port)];
     let _memory = Daemons::with_redis_ports(dir, false, ports[0].1, over)?;
     let _durable = Daemons::with_redis_ports(dir, true, ports[1].1, over)?;
-    let start =
-        |other: Other, port| other.start(port)?.ok_or_else(|| "redis-server is not installed".to_owned());
+    let start = |other: Other, port| {
+        other.start(Hosts::Loopback, port)?.ok_or_else(|| "redis-server is not installed".to_owned())
+    };
     let (redis, waiting) = (start(Other::Redis, port)?, start(Other::RedisWait, port + 1)?);
     let mut rows = Vec::new();
     for (command, pipeline) in [("SET", 1), ("GET", 1), ("SET", PIPELINE), ("GET", PIPELINE)] {
@@ -89,7 +93,7 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
         }
         rows.push((what.clone(), turns::alternate(&runs, duration, over)?));
     }
-    println!("{}; Redis {}\n", machine(), redis.version);
+    println!("{}; {}\n", machine(), redis.version);
     println!(
         "| workload | memory | durable | Redis, unreplicated | memory, our generator | Redis, `WAIT 1`, our generator |\n\
          |---|---|---|---|---|---|"

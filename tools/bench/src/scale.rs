@@ -5,6 +5,7 @@ use std::time::Duration;
 use haystack_client::core::Config;
 
 use crate::cluster::Cluster;
+use crate::keys::Choice;
 use crate::load::{self, Load};
 use crate::report::Measured;
 
@@ -64,7 +65,7 @@ fn put(cluster: &Cluster, clients: usize, value: usize, duration: Duration) -> R
         outstanding: 1,
         value,
         keys: (STORED / value).min(10_000) as u64,
-        random: false,
+        choice: Choice::Sequential,
         operations: u64::MAX,
         mix: load::Mix::Plain(0, 1, 0),
         duration,

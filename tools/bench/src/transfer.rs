@@ -11,6 +11,7 @@ use haystack_client::core::Config;
 use haystack_client::{Connection, Options, PartitionMap};
 
 use crate::cluster::Cluster;
+use crate::keys::Choice;
 use crate::load::{self, Load};
 use crate::report::Measured;
 
@@ -114,7 +115,7 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
         outstanding: shape.1,
         value: transfer.value,
         keys,
-        random: false,
+        choice: Choice::Sequential,
         operations,
         mix: load::Mix::Plain(0, 1, 0),
         duration,

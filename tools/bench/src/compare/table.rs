@@ -1,145 +1,168 @@
-//! How the figures are printed: a table in Markdown, with ratios.
+//! The results as Markdown tables.
 
-use super::{Figures, Regime};
+use super::{Results, Subject, Workload};
 use crate::others::Other;
-use crate::report::{Measured, machine};
 
-/// What a number counts.
-#[derive(Clone, Copy)]
-enum Unit {
-    Micros,
-    PerSecond,
-    Megabytes,
-    BytesPerSecond,
+const REDIS: Subject = Subject::Other(Other::RedisWait);
+const ETCD: Subject = Subject::Other(Other::Etcd);
+
+/// Ratios of throughput: a name, the workload, the two subjects, the least that is required, and the aim.
+const TARGETS: [(&str, Workload, [Subject; 2], f64, f64); 7] = {
+    use Subject::{BestCase, Installed, OnePartition, ThreePartitions};
+    [
+        (
+            "Pipelined PUT, one partition, to 10,000 keys in order",
+            Workload::PIPELINED,
+            [OnePartition, BestCase],
+            0.65,
+            0.85,
+        ),
+        ("PUT, 64 clients, 64 partitions to 3", Workload::PUT, [Installed, ThreePartitions], 0.9, 0.97),
+        ("GET, 64 clients, 64 partitions to 3", Workload::GET, [Installed, ThreePartitions], 0.9, 0.97),
+        ("Pipelined PUT, 64 partitions to 3", Workload::PIPELINED, [Installed, ThreePartitions], 0.9, 0.97),
+        ("PUT, 64 clients, to `WAIT 1`", Workload::PUT, [Installed, REDIS], 1.5, 2.5),
+        ("PUT, 64 clients, to etcd", Workload::PUT, [Installed, ETCD], 6.0, 12.0),
+        ("Pipelined PUT, to `WAIT 1`", Workload::PIPELINED, [Installed, REDIS], 1.3, 3.0),
+    ]
+};
+
+pub(super) fn render(results: &Results) -> String {
+    let failed: u64 = results.measured.iter().map(|(.., measured)| measured.failed).sum();
+    let tables = [systems(results), configurations(results), options(results), targets(results)];
+    format!("{}\n\n{}\nfailed operations: {failed}\n", results.setup, tables.join("\n"))
 }
 
-impl Unit {
-    fn write(self, value: f64) -> String {
-        match self {
-            Self::Micros => format!("{value:.1} us"),
-            Self::PerSecond => format!("{:.1}k/s", value / 1e3),
-            Self::Megabytes if value < 50.0 => format!("{value:.1} MB"),
-            Self::Megabytes => format!("{value:.0} MB"),
-            Self::BytesPerSecond => format!("{:.2} GB/s", value / 1e9),
-        }
-    }
+pub(super) fn rate(rate: f64) -> String {
+    format!("{:.1}k/s", rate / 1e3)
 }
 
-/// A line of the table.
-struct Row<'a> {
-    what: &'a str,
-    /// What ours should reach, for people.
-    aim: &'a str,
-    unit: Unit,
-    /// What ours is compared with first, if there is anything.
-    floor: Option<f64>,
-    /// The figure of a system.
-    of: &'a dyn Fn(&Figures) -> Option<f64>,
+fn micros(micros: f64) -> String {
+    format!("{micros:.0} us")
 }
 
-impl Row<'_> {
-    fn print(&self, regime: &Regime) {
-        let Some(ours) = (self.of)(&regime.ours) else { return };
-        let ratio = |other: Option<f64>| other.map_or(String::new(), |other| format!("{:.2}", ours / other));
-        let written = |value: Option<f64>| value.map_or(String::new(), |value| self.unit.write(value));
-        let mut cells = vec![
-            regime.cores.to_string(),
-            self.what.to_owned(),
-            written(self.floor),
-            written(Some(ours)),
-            ratio(self.floor),
-            self.aim.to_owned(),
-        ];
-        for (other, figures) in &regime.others {
-            let Some(figures) = figures else {
-                cells.push("not installed".to_owned());
-                cells.extend(has_ratio(*other).then(String::new));
-                continue;
-            };
-            let value = (self.of)(figures);
-            cells.push(written(value));
-            cells.extend(has_ratio(*other).then(|| ratio(value)));
-        }
-        println!("| {} |", cells.join(" | "));
-    }
+fn latency(results: &Results, workload: Workload, subject: Subject, quantile: f64) -> Option<f64> {
+    results.get(workload, subject).map(|measured| measured.percentile(quantile))
 }
 
-/// Whether it promises enough to be compared with.
-fn has_ratio(other: Other) -> bool {
-    other != Other::Redis
+fn memory(results: &Results, subject: Subject, at: usize) -> Option<f64> {
+    results.memory.iter().find(|(of, _)| *of == subject).map(|(_, megabytes)| megabytes[at])
 }
 
-/// Prints all that was measured.
-pub(super) fn print(regimes: &[Regime]) {
-    let mut head = ["cores", "workload", "baseline", "haystack", "ratio to baseline", "target"]
-        .map(str::to_owned)
-        .to_vec();
-    for other in Other::ALL {
-        head.push(other.name().to_owned());
-        head.extend(has_ratio(other).then(|| format!("ratio to {}", other.name())));
-    }
-    println!("{}\n", machine());
-    println!("| {} |\n|{}", head.join(" | "), "---|".repeat(head.len()));
-    for regime in regimes {
-        rows(regime);
-    }
-    parts(regimes);
-    println!("\nfailed operations: {}", regimes.iter().map(|regime| regime.failed).sum::<u64>());
+fn row(name: &str, cells: impl IntoIterator<Item = Option<String>>) -> String {
+    let cells: Vec<String> = cells.into_iter().map(Option::unwrap_or_default).collect();
+    format!("| {name} | {} |\n", cells.join(" | "))
 }
 
-fn rows(regime: &Regime) {
-    let ([floor, beside_get], batched) = (&regime.floor, &regime.floor_batched);
-    let latency = |what, aim, floor: Option<f64>, of: &dyn Fn(&Figures) -> Option<f64>| {
-        Row { what, aim, unit: Unit::Micros, floor, of }.print(regime);
+fn head(names: &[&str]) -> String {
+    format!("| {} |\n|{}\n", names.join(" | "), "---|".repeat(names.len()))
+}
+
+fn systems(results: &Results) -> String {
+    let systems = results.systems.iter().map(|(subject, name)| (*subject, &**name));
+    let (subjects, names): (Vec<Subject>, Vec<&str>) = systems.chain([(Subject::Relay, "UDP relay")]).unzip();
+    let mut table = head(&[&["Workload"], &*names].concat());
+    let mut add = |name: &str, cell: &dyn Fn(Subject) -> Option<String>| {
+        table += &row(name, subjects.iter().copied().map(cell));
     };
-    let p50 = |measured: &Measured| Some(measured.percentile(0.5));
-    let p99 = |measured: &Measured| Some(measured.percentile(0.99));
-    latency("PUT p50, 1 client", "1.15", p50(floor), &|of| p50(&of.put));
-    latency("PUT p99, 1 client", "1.25", p99(floor), &|of| p99(&of.put));
-    latency("GET p50, 1 client", "1.2", p50(beside_get), &|of| p50(&of.get));
-    let [leased, round_trip] = &regime.leased;
-    let ours_alone = |of: &Figures| p50(leased).filter(|_| std::ptr::eq(of, &regime.ours));
-    latency("GET p50, 1 client, `read_lease`", "1.25", p50(round_trip), &ours_alone);
-    if regime.ours.polling.is_some() {
-        let polling = |of: &Figures, at: usize, usual: &Measured| {
-            p50(of.polling.as_ref().map_or(usual, |polling| &polling[at]))
+    for workload in Workload::THROUGHPUT {
+        add(workload.name, &|subject| results.rate(workload, subject).map(rate));
+    }
+    for (name, workload, quantile) in [
+        ("PUT p50, 1 client", Workload::PUT_ONE, 0.5),
+        ("PUT p99, 1 client", Workload::PUT_ONE, 0.99),
+        ("GET p50, 1 client", Workload::GET_ONE, 0.5),
+        ("PUT p99, 64 clients", Workload::PUT, 0.99),
+    ] {
+        add(name, &|subject| latency(results, workload, subject, quantile).map(micros));
+    }
+    for (at, name) in ["Memory per host, idle", "Memory per host, 1M records"].into_iter().enumerate() {
+        add(name, &|subject| memory(results, subject, at).map(|megabytes| format!("{megabytes:.0} MB")));
+    }
+    table
+}
+
+fn configurations(results: &Results) -> String {
+    let workloads = [Workload::PUT, Workload::GET, Workload::PIPELINED];
+    let rows = [
+        ("One partition, 10,000 keys in order", Subject::BestCase),
+        ("One partition", Subject::OnePartition),
+        ("3 partitions", Subject::ThreePartitions),
+        ("64 partitions, as installed", Subject::Installed),
+    ]
+    .map(|(name, subject)| row(name, workloads.map(|workload| results.rate(workload, subject).map(rate))));
+    head(&[&["Configuration"][..], &workloads.map(|workload| workload.name)].concat()) + &rows.concat()
+}
+
+fn options(results: &Results) -> String {
+    let p50 =
+        |workload, subjects: [Subject; 2]| subjects.map(|it| latency(results, workload, it, 0.5).map(micros));
+    let cas =
+        [Subject::Cas, Subject::Installed].map(|subject| results.rate(Workload::PUT, subject).map(rate));
+    [
+        head(&["Option", "haystack", "Baseline"]),
+        row(
+            "PUT p50 with `busy_poll`, and the relay",
+            p50(Workload::PUT_ONE, [Subject::BusyPoll, Subject::Relay]),
+        ),
+        row(
+            "GET p50 with `busy_poll`, and the relay",
+            p50(Workload::GET_ONE, [Subject::BusyPoll, Subject::Relay]),
+        ),
+        row(
+            "GET p50 with `read_lease`, and one round trip",
+            p50(Workload::GET_ONE, [Subject::ReadLease, Subject::Echo]),
+        ),
+        row("CAS with 64 clients, and PUT", cas),
+        row(
+            "Bulk transfer, and bare UDP",
+            results.bulk.map(|bytes| Some(format!("{:.2} GB/s", bytes / 1e9))),
+        ),
+    ]
+    .concat()
+}
+
+fn targets(results: &Results) -> String {
+    let mut table = head(&["Ratio", "Measured", "Required", "Aim"]);
+    let mut add =
+        |name: &str, [ours, theirs]: [Option<f64>; 2], is_upper: bool, bound: f64, aim: Option<f64>| {
+            let Some(ratio) = ours.zip(theirs).map(|(ours, theirs)| ours / theirs) else { return };
+            let (is_met, word) = if is_upper { (ratio <= bound, "most") } else { (ratio >= bound, "least") };
+            let ratio = if is_met { format!("{ratio:.2}") } else { format!("**{ratio:.2}**, missed") };
+            table +=
+                &row(name, [Some(ratio), Some(format!("At {word} {bound}")), aim.map(|aim| aim.to_string())]);
         };
-        latency("PUT p50, 1 client, `busy_poll`", "1.15", p50(floor), &|of| polling(of, 0, &of.put));
-        latency("GET p50, 1 client, `busy_poll`", "1.2", p50(beside_get), &|of| polling(of, 1, &of.get));
+    for (name, workload, subjects, least, aim) in TARGETS {
+        add(name, subjects.map(|subject| results.rate(workload, subject)), false, least, Some(aim));
     }
-    let rate = |what, aim, floor, of: &dyn Fn(&Figures) -> Option<f64>| {
-        Row { what, aim, unit: Unit::PerSecond, floor, of }.print(regime);
-    };
-    rate("PUT, 64 clients", "0.85", Some(batched.rate()), &|of| Some(of.puts.rate()));
-    let puts = regime.ours.puts.rate();
-    rate("CAS to PUT, 64 clients", "0.97", Some(puts), &|of| of.cas.as_ref().map(Measured::rate));
-    rate("GET, 64 clients", "", None, &|of| Some(of.gets.rate()));
-    rate("PUT, 256 in flight from 4 clients", "1M/s", None, &|of| Some(of.piped.rate()));
-    let spread = |of: &Figures, at: usize, usual: &Measured| {
-        Some(of.spread.as_ref().map_or(usual, |spread| &spread[at]).rate())
-    };
-    rate("PUT, 64 clients, 8 partitions", "0.85", Some(batched.rate()), &|of| spread(of, 0, &of.puts));
-    rate("PUT, 256 in flight, 8 partitions", "1M/s", None, &|of| spread(of, 1, &of.piped));
-    let (unit, floor) = (Unit::BytesPerSecond, Some(regime.floor_bulk));
-    Row { what: "one-way bulk", aim: "4 GB/s", unit, floor, of: &|of| of.bulk }.print(regime);
-    let memory = |what, aim, of: &dyn Fn(&Figures) -> Option<f64>| {
-        Row { what, aim, unit: Unit::Megabytes, floor: None, of }.print(regime);
-    };
-    memory("memory, idle", "6 MB", &|of| of.memory.map(|memory| memory.idle));
-    memory("memory, 1M x 100 B", "150 MB", &|of| of.memory.map(|memory| memory.full));
+    let p50 = [Subject::Installed, Subject::Relay].map(|it| latency(results, Workload::PUT_ONE, it, 0.5));
+    add("PUT p50, 1 client, to the UDP relay", p50, true, 1.45, Some(1.15));
+    let records = [Subject::Installed, Subject::Other(Other::Redis)]
+        .map(|subject| Some(memory(results, subject, 1)? - memory(results, subject, 0)?));
+    add("Memory per record, to the unreplicated server", records, true, 0.85, None);
+    table
 }
 
-/// Where our memory goes.
-fn parts(regimes: &[Regime]) {
-    let all: Vec<_> = regimes.iter().flat_map(|regime| &regime.parts).collect();
-    let Some((_, first)) = all.first() else { return };
-    let names: Vec<&str> = first.parts.iter().map(|(name, _)| &**name).collect();
-    println!("\n| haystack memory, MB | resident | {} | accounted for |", names.join(" | "));
-    println!("|{}", "---|".repeat(names.len() + 3));
-    for (what, of) in all {
-        let cells: Vec<String> = of.parts.iter().map(|(_, part)| format!("{part:.2}")).collect();
-        let sum: f64 = of.parts.iter().map(|(_, part)| part).sum();
-        let share = 100.0 * sum / of.resident;
-        println!("| {what} | {:.1} | {} | {share:.0} % |", of.resident, cells.join(" | "));
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::report::Measured;
+
+    #[test]
+    fn a_missed_target_stands_out_and_one_without_its_peer_is_left_out() {
+        let put = |subject, done| {
+            (Workload::PUT, subject, Measured { done, took: Duration::from_secs(1), ..Measured::new("") })
+        };
+        let measured =
+            vec![put(Subject::Installed, 900), put(Subject::ThreePartitions, 900), put(REDIS, 750)];
+        let table = targets(&Results { measured, ..Results::default() });
+        assert_eq!(
+            table.lines().skip(2).collect::<Vec<_>>(),
+            [
+                "| PUT, 64 clients, 64 partitions to 3 | 1.00 | At least 0.9 | 0.97 |",
+                "| PUT, 64 clients, to `WAIT 1` | **1.20**, missed | At least 1.5 | 2.5 |",
+            ]
+        );
     }
 }

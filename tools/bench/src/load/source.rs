@@ -66,8 +66,7 @@ impl<'l> Source<'l> {
     }
 
     pub(super) fn key(&mut self) -> Bytes {
-        let keys = self.load.keys.max(1);
-        let number = if self.load.random { self.rng.below(keys) } else { self.counter % keys };
+        let number = self.load.choice.pick(self.load.keys, self.counter, &mut self.rng);
         self.reserve(KEY);
         self.piece.extend_from_slice(&numbered(number));
         self.piece.split().freeze()

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use haystack_wire::rng::Rng;
+use haystack_wire::slot::{SLOTS, slot_of};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
+use crate::keys::Choice;
 use crate::load::numbered;
 use crate::report::{Measured, Stopwatch};
 
@@ -48,18 +50,19 @@ pub(crate) trait Dialect {
 /// What to run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
-    /// Connections.
+    /// Clients. Each has a connection to every shard.
     pub(crate) connections: usize,
     /// Operations that each keeps under way.
     pub(crate) outstanding: usize,
     /// What they do.
     pub(crate) operation: Operation,
+    /// The percentage of operations that are reads instead.
+    pub(crate) reads: u32,
     /// Bytes of each value.
     pub(crate) value: usize,
     /// Different keys.
     pub(crate) keys: u64,
-    /// Whether they are drawn at random, or come in order.
-    pub(crate) random: bool,
+    pub(crate) choice: Choice,
     /// Operations after which it ends, even before its time.
     pub(crate) operations: u64,
     /// How long.
@@ -76,16 +79,13 @@ struct Connection<D> {
     sent: VecDeque<(u64, Instant)>,
     out: Vec<u8>,
     inbound: Vec<u8>,
-    /// Whether it had an answer.
-    heard: bool,
 }
 
 impl<D: Dialect> Connection<D> {
-    fn ask(&mut self, now: Instant, shape: &Shape, next_key: &mut impl FnMut() -> u64, value: &[u8]) {
-        let key = numbered(next_key());
+    fn ask(&mut self, now: Instant, operation: Operation, key: &[u8], value: &[u8]) {
         self.sent.push_back((self.asked, now));
         self.asked += 1;
-        self.dialect.ask(shape.operation, &key, value, &mut self.out);
+        self.dialect.ask(operation, key, value, &mut self.out);
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -122,6 +122,15 @@ impl<D: Dialect> Connection<D> {
     }
 }
 
+/// The first slot of a shard, where all shards have an equal share.
+pub(super) const fn first_slot(shard: usize, shards: usize) -> usize {
+    (shard * SLOTS as usize).div_ceil(shards)
+}
+
+pub(super) fn shard_of(key: &[u8], shards: usize) -> usize {
+    if shards == 1 { 0 } else { usize::from(slot_of(key).0) * shards / usize::from(SLOTS) }
+}
+
 /// Runs the load to its end, or until it is over. Every connection speaks a new dialect.
 ///
 /// # Errors
@@ -129,7 +138,7 @@ impl<D: Dialect> Connection<D> {
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run<D: Dialect>(
     name: &str,
-    addr: SocketAddr,
+    servers: &[SocketAddr],
     shape: &Shape,
     dialect: impl Fn() -> D,
     over: &AtomicBool,
@@ -138,35 +147,32 @@ pub(crate) fn run<D: Dialect>(
     let mut poll = Poll::new().map_err(told)?;
     let (mut counter, value) = (0, vec![b'v'; shape.value]);
     let mut rng = Rng::from_u64(getrandom::u64().map_err(|error| format!("generating a seed: {error}"))?);
-    let mut next_key = || {
+    let shards = servers.len();
+    let mut ask = |all: &mut [Connection<D>], client: usize, now| {
         counter += 1;
-        (if shape.random { rng.u64() } else { counter }) % shape.keys.max(1)
+        let key = numbered(shape.choice.pick(shape.keys, counter, &mut rng));
+        let is_read = shape.reads > 0 && rng.below(100) < shape.reads.into();
+        let operation = if is_read { Operation::Get } else { shape.operation };
+        all[client * shards + shard_of(&key, shards)].ask(now, operation, &key, &value);
     };
-    let mut all = Vec::with_capacity(shape.connections);
-    for token in 0..shape.connections {
-        let stream = std::net::TcpStream::connect(addr).map_err(told)?;
+    let mut all = Vec::with_capacity(shape.connections * shards);
+    for token in 0..shape.connections * shards {
+        let stream = std::net::TcpStream::connect(servers[token % shards]).map_err(told)?;
         stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true)).map_err(told)?;
         let mut stream = TcpStream::from_std(stream);
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut stream, Token(token), interest).map_err(told)?;
         let (out, inbound) = (Vec::new(), Vec::new());
-        all.push(Connection {
-            stream,
-            dialect: dialect(),
-            asked: 0,
-            sent: VecDeque::new(),
-            out,
-            inbound,
-            heard: false,
-        });
+        all.push(Connection { stream, dialect: dialect(), asked: 0, sent: VecDeque::new(), out, inbound });
     }
     let mut measured = Measured::new(name);
-    // What it takes to connect is no part of it: it begins when each connection has had an answer.
-    let (mut strangers, mut watch) = (all.len(), Stopwatch::start(shape.warm_up));
-    for connection in &mut all {
-        (0..shape.outstanding).for_each(|_| connection.ask(Instant::now(), shape, &mut next_key, &value));
-        connection.flush().map_err(told)?;
+    // Connecting is not measured: the time starts when each client has had an answer.
+    let (mut strangers, mut watch) = (shape.connections, Stopwatch::start(shape.warm_up));
+    let mut has_heard = vec![false; shape.connections];
+    for client in 0..shape.connections {
+        (0..shape.outstanding).for_each(|_| ask(&mut all, client, Instant::now()));
     }
+    all.iter_mut().try_for_each(Connection::flush).map_err(told)?;
     let (mut events, mut piece, mut done) = (Events::with_capacity(1_024), vec![0; PIECE], Vec::new());
     loop {
         let is_over = watch.read(&mut measured) >= shape.duration || measured.done >= shape.operations;
@@ -185,18 +191,19 @@ pub(crate) fn run<D: Dialect>(
             _ => {}
         }
         for event in &events {
-            let connection = &mut all[event.token().0];
-            connection.hear(&mut piece, &mut done).map_err(|why| format!("{name}: {why}"))?;
+            let (token, client) = (event.token().0, event.token().0 / shards);
+            all[token].hear(&mut piece, &mut done).map_err(|why| format!("{name}: {why}"))?;
             let now = Instant::now();
             for number in done.drain(..) {
+                let connection = &mut all[token];
                 let at = connection.sent.iter().position(|(asked, _)| *asked == number);
                 let (_, sent) = at.and_then(|at| connection.sent.remove(at)).ok_or("unsolicited response")?;
                 if is_ending {
                     continue;
                 }
                 measured.record(now - sent);
-                connection.ask(now, shape, &mut next_key, &value);
-                if !std::mem::replace(&mut connection.heard, true) {
+                ask(&mut all, client, now);
+                if !std::mem::replace(&mut has_heard[client], true) {
                     strangers -= 1;
                     if strangers == 0 {
                         (measured, watch) = (Measured::new(name), Stopwatch::start(shape.warm_up));
@@ -205,6 +212,9 @@ pub(crate) fn run<D: Dialect>(
             }
         }
         // After all have read, as with ours.
-        events.iter().try_for_each(|event| all[event.token().0].flush()).map_err(told)?;
+        for event in &events {
+            let first = event.token().0 / shards * shards;
+            all[first..first + shards].iter_mut().try_for_each(Connection::flush).map_err(told)?;
+        }
     }
 }

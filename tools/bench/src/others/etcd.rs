@@ -8,13 +8,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Stdio;
 
+use super::PATIENCE;
 use super::drive::{Dialect, Operation};
-use super::{PATIENCE, addr};
+use crate::hosts::{HOSTS, Hosts};
 use crate::load::partner;
 use crate::process::{Process, serve};
-
-/// Members.
-const MEMBERS: u16 = 3;
 
 /// A frame's header: length (3 B), type, flags, stream (4 B).
 const HEADER: usize = 9;
@@ -176,13 +174,18 @@ impl Dialect for Grpc {
 ///
 /// # Errors
 /// If they do not serve within a while.
-pub(super) fn start(program: &Path, port: u16, directory: &Path) -> Result<Vec<Process>, String> {
-    let client = |at: u16| format!("http://{}", addr(port + at));
-    let peer = |at: u16| format!("http://{}", addr(port + MEMBERS + at));
-    let cluster: Vec<String> = (0..MEMBERS).map(|at| format!("n{at}={}", peer(at))).collect();
+pub(super) fn start(
+    program: &Path,
+    hosts: Hosts,
+    port: u16,
+    directory: &Path,
+) -> Result<Vec<Process>, String> {
+    let client = |at: u16| format!("http://{}", hosts.addr(at, port + at));
+    let peer = |at: u16| format!("http://{}", hosts.addr(at, port + HOSTS + at));
+    let cluster: Vec<String> = (0..HOSTS).map(|at| format!("n{at}={}", peer(at))).collect();
     let mut processes = Vec::new();
-    for at in 0..MEMBERS {
-        let started = Process::start(program, |command| {
+    for at in 0..HOSTS {
+        let started = hosts.start(at, program, |command| {
             command.args(["--name", &format!("n{at}"), "--data-dir"]).arg(directory.join(at.to_string()));
             command.args(["--listen-client-urls", &client(at), "--advertise-client-urls", &client(at)]);
             command.args(["--listen-peer-urls", &peer(at), "--initial-advertise-peer-urls", &peer(at)]);
@@ -191,8 +194,9 @@ pub(super) fn start(program: &Path, port: u16, directory: &Path) -> Result<Vec<P
         });
         processes.push(started.map_err(|error| format!("etcd: {error}"))?);
     }
-    serve(&mut processes, PATIENCE, || leader(port).is_ok());
-    leader(port)?;
+    let members = hosts.addrs(HOSTS, port);
+    serve(&mut processes, PATIENCE, || leader(&members).is_ok());
+    leader(&members)?;
     Ok(processes)
 }
 
@@ -200,14 +204,14 @@ pub(super) fn start(program: &Path, port: u16, directory: &Path) -> Result<Vec<P
 ///
 /// # Errors
 /// If none does.
-pub(super) fn leader(port: u16) -> Result<SocketAddr, String> {
-    let leader = (port..port + MEMBERS).find(|port| leads(*port).unwrap_or(false));
-    leader.map(addr).ok_or_else(|| format!("etcd has no leader: are the ports from {port} on free?"))
+pub(super) fn leader(members: &[SocketAddr]) -> Result<SocketAddr, String> {
+    let leader = members.iter().copied().find(|member| leads(*member).unwrap_or(false));
+    leader.ok_or_else(|| format!("etcd has no leader among {members:?}: are the ports free?"))
 }
 
-/// Whether the member that serves clients at this port leads, by its metrics.
-fn leads(port: u16) -> std::io::Result<bool> {
-    let mut stream = TcpStream::connect(addr(port))?;
+/// Whether a member leads, by its metrics.
+fn leads(member: SocketAddr) -> std::io::Result<bool> {
+    let mut stream = TcpStream::connect(member)?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
     let mut page = String::new();
     stream.read_to_string(&mut page)?;

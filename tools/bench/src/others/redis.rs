@@ -1,13 +1,15 @@
-//! Redis: requests and answers in its protocol (RESP 2), and a primary with its replicas.
+//! Redis and Valkey: requests and answers in RESP2, a primary with its replicas, and a cluster.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Stdio;
 
-use super::drive::{Dialect, Operation};
-use super::{PATIENCE, addr};
+use super::PATIENCE;
+use super::drive::{Dialect, Operation, first_slot, shard_of};
+use crate::hosts::{HOSTS, Hosts};
+use crate::load::numbered;
 use crate::process::{Process, serve};
 
 /// What one connection says and hears.
@@ -93,51 +95,116 @@ fn command(words: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
-/// A primary at the first port, and so many replicas after it. If they are `durable`, each syncs every write.
-///
-/// # Errors
-/// If they do not run within a while.
-pub(super) fn start(
-    program: &Path,
-    port: u16,
-    replicas: u16,
-    directory: &Path,
-    durable: bool,
-) -> Result<Vec<Process>, String> {
-    let primary = addr(port);
-    let mut processes = Vec::new();
-    for at in 0..=replicas {
-        let directory = directory.join(at.to_string());
-        fs::create_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-        let started = Process::start(program, |command| {
-            command.args(["--bind", "127.0.0.1", "--port", &(port + at).to_string(), "--save", ""]);
-            command.args(["--appendonly", if durable { "yes" } else { "no" }, "--appendfsync", "always"]);
-            command.args(["--repl-diskless-sync-delay", "0", "--dir"]).arg(directory);
-            if at > 0 {
-                command.args(["--replicaof", "127.0.0.1", &port.to_string()]);
-            }
-            command.stdout(Stdio::null());
-        });
-        processes.push(started.map_err(|error| format!("redis-server: {error}"))?);
-    }
-    // A write that all replicas have.
-    let mut probe = Vec::new();
-    command(&[b"SET", b"probe", b""], &mut probe);
-    command(&[b"WAIT", replicas.to_string().as_bytes(), b"100"], &mut probe);
-    let wanted = format!("+OK\r\n:{replicas}\r\n");
-    let ready = serve(&mut processes, PATIENCE, || {
-        let mut answer = vec![0; wanted.len()];
-        let asked = TcpStream::connect(primary).and_then(|mut stream| {
-            stream.write_all(&probe)?;
-            stream.read_exact(&mut answer)
-        });
-        asked.is_ok() && answer == wanted.as_bytes()
-    });
-    if ready {
+/// How servers are started. They use consecutive ports from `port` on.
+pub(super) struct Servers<'a> {
+    pub(super) program: &'a Path,
+    pub(super) hosts: Hosts,
+    pub(super) port: u16,
+    pub(super) directory: &'a Path,
+    /// Whether each syncs every write.
+    pub(super) durable: bool,
+}
+
+impl Servers<'_> {
+    /// A primary, and its replicas after it.
+    pub(super) fn replicated(&self, replicas: u16) -> Result<Vec<Process>, String> {
+        let primary = self.hosts.addr(0, self.port);
+        let follows = format!("--replicaof {} {}", primary.ip(), primary.port());
+        let start = |server| self.start(server, if server > 0 { &follows } else { "" });
+        let mut processes = (0..=replicas).map(start).collect::<Result<Vec<_>, _>>()?;
+        await_replicas(&mut processes, primary, 0, replicas)?;
         Ok(processes)
-    } else {
-        Err(format!("redis-server does not answer at {primary}: is the port free?"))
     }
+
+    /// A primary on each host, and after them their replicas on the other hosts.
+    pub(super) fn cluster(&self) -> Result<Vec<Process>, String> {
+        let (all, shards) = (self.hosts.addrs(HOSTS * HOSTS, self.port), usize::from(HOSTS));
+        let start = |server| self.start(server, "--cluster-enabled yes");
+        let mut processes = (0..HOSTS * HOSTS).map(start).collect::<Result<Vec<_>, _>>()?;
+        let mut ids = Vec::new();
+        for (shard, primary) in all[..shards].iter().enumerate() {
+            let (first, end) = (first_slot(shard, shards), first_slot(shard + 1, shards));
+            expect(&mut processes, *primary, &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1), "+OK")?;
+            let id = expect(&mut processes, *primary, "CLUSTER MYID", "$40")?;
+            ids.push(id.lines().nth(1).unwrap_or_default().to_owned());
+        }
+        for server in &all[1..] {
+            expect(
+                &mut processes,
+                *server,
+                &format!("CLUSTER MEET {} {}", all[0].ip(), all[0].port()),
+                "+OK",
+            )?;
+        }
+        for (server, replica) in all.iter().enumerate().skip(shards) {
+            let primary = &ids[(server + server / shards) % shards];
+            expect(&mut processes, *replica, &format!("CLUSTER REPLICATE {primary}"), "+OK")?;
+        }
+        for (shard, primary) in all[..shards].iter().enumerate() {
+            let key = (0..).find(|number| shard_of(&numbered(*number), shards) == shard).unwrap_or_default();
+            await_replicas(&mut processes, *primary, key, HOSTS - 1)?;
+        }
+        Ok(processes)
+    }
+
+    fn start(&self, server: u16, flags: &str) -> Result<Process, String> {
+        let (addr, directory) =
+            (self.hosts.addr(server, self.port + server), self.directory.join(server.to_string()));
+        fs::create_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+        let started = self.hosts.start(server, self.program, |command| {
+            command.args([
+                "--bind",
+                &addr.ip().to_string(),
+                "--port",
+                &addr.port().to_string(),
+                "--save",
+                "",
+            ]);
+            command.args([
+                "--appendonly",
+                if self.durable { "yes" } else { "no" },
+                "--appendfsync",
+                "always",
+            ]);
+            command
+                .args(["--protected-mode", "no", "--repl-diskless-sync-delay", "0", "--dir"])
+                .arg(directory);
+            command.args(flags.split_whitespace()).stdout(Stdio::null());
+        });
+        started.map_err(|error| format!("{}: {error}", self.program.display()))
+    }
+}
+
+/// Waits until a write of the key with this number reaches all replicas.
+fn await_replicas(
+    processes: &mut [Process],
+    primary: SocketAddr,
+    key: u64,
+    replicas: u16,
+) -> Result<(), String> {
+    let commands = format!("SET {} 0\r\nWAIT {replicas} 100", numbered(key).escape_ascii());
+    expect(processes, primary, &commands, &format!("+OK\r\n:{replicas}\r\n")).map(drop)
+}
+
+/// Repeats inline commands until their replies start with `wanted`, and returns the replies.
+fn expect(
+    processes: &mut [Process],
+    server: SocketAddr,
+    commands: &str,
+    wanted: &str,
+) -> Result<String, String> {
+    let ask = || -> io::Result<String> {
+        let (mut stream, mut replies) = (TcpStream::connect(server)?, String::new());
+        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.write_all(format!("{commands}\r\nQUIT\r\n").as_bytes())?;
+        stream.read_to_string(&mut replies).map(|_| replies)
+    };
+    let mut replies = String::new();
+    let is_answered = serve(processes, PATIENCE, || {
+        replies = ask().unwrap_or_else(|error| format!("{error}; is the port free?"));
+        replies.starts_with(wanted)
+    });
+    if is_answered { Ok(replies) } else { Err(format!("Redis at {server}: {commands:?}: {replies}")) }
 }
 
 #[cfg(test)]

@@ -1,0 +1,71 @@
+//! Which key each operation of a load uses.
+
+use haystack_wire::rng::Rng;
+
+/// The skew of YCSB's Zipfian workloads.
+const THETA: f64 = 0.99;
+/// A prime that scatters the popular keys, which would otherwise be neighbors.
+const SCATTER: u64 = 2_654_435_761;
+
+/// The distribution of keys.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Choice {
+    /// In ascending order, again and again.
+    Sequential,
+    Uniform,
+    /// See [`Self::zipfian`].
+    Zipfian {
+        /// The sum of all keys' weights.
+        zeta: f64,
+        /// The method's constant for keys beyond the first two.
+        eta: f64,
+    },
+}
+
+impl Choice {
+    /// Zipfian over `keys` keys, by the method of Gray et al., "Quickly Generating Billion-Record Synthetic Databases".
+    pub(crate) fn zipfian(keys: u64) -> Self {
+        let zeta = zeta(keys);
+        let eta = (1.0 - (2.0 / keys as f64).powf(1.0 - THETA)) / (1.0 - self::zeta(2) / zeta);
+        Self::Zipfian { zeta, eta }
+    }
+
+    /// The key of operation number `counter`, as a number below `keys`.
+    pub(crate) fn pick(self, keys: u64, counter: u64, rng: &mut Rng) -> u64 {
+        let keys = keys.max(1);
+        match self {
+            Self::Sequential => counter % keys,
+            Self::Uniform => rng.below(keys),
+            Self::Zipfian { zeta, eta } => {
+                let uniform = (rng.u64() >> 11) as f64 / (1_u64 << 53) as f64;
+                let rank = match uniform * zeta {
+                    weight if weight < 1.0 => 0,
+                    weight if weight < self::zeta(2) => 1,
+                    _ => (keys as f64 * (eta * uniform - eta + 1.0).powf(1.0 / (1.0 - THETA))) as u64,
+                };
+                rank * SCATTER % keys
+            }
+        }
+    }
+}
+
+fn zeta(keys: u64) -> f64 {
+    (1..=keys).map(|rank| (rank as f64).powf(-THETA)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zipfian_keys_are_as_popular_as_their_weights_say() {
+        let (keys, draws, mut rng) = (10_000, 200_000, Rng::from_u64(1));
+        let (choice, mut counts) = (Choice::zipfian(keys), vec![0_u32; keys as usize]);
+        (0..draws).for_each(|counter| counts[choice.pick(keys, counter, &mut rng) as usize] += 1);
+        counts.sort_unstable_by(|a, b| b.cmp(a));
+        for top in [1, 10, 100, 1_000] {
+            let share = f64::from(counts[..top].iter().sum::<u32>()) / draws as f64;
+            assert!((share - zeta(top as u64) / zeta(keys)).abs() < 0.02, "the first {top} have {share}");
+        }
+    }
+}
