@@ -2,7 +2,7 @@
 //! and send as the event loop of a daemon does.
 
 use std::io::{self, Read as _};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -16,8 +16,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::time::Instant;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::hosts::Hosts;
-use crate::process;
+use crate::process::{self, Process};
 use crate::relay;
 
 /// Datagrams taken, and sent, in a turn, as in a daemon.
@@ -48,11 +47,11 @@ pub(crate) struct Stream {
 ///
 /// # Errors
 /// If they cannot be started, or do not meet.
-pub(crate) fn measure(hosts: Hosts, port: u16, duration: Duration) -> io::Result<f64> {
+pub(crate) fn measure(port: u16, duration: Duration) -> io::Result<f64> {
     let program = std::env::current_exe()?;
-    let addr = |offset: u16| hosts.addr(offset, port + offset).to_string();
+    let addr = |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port + offset)).to_string();
     let start = |offset: u16, more: &[&str]| {
-        hosts.start(offset, &program, |command| {
+        Process::start(&program, |command| {
             command.args(["stream", "--listen", &addr(offset), "--message", &BULK.to_string()]);
             command.args(["--duration", &duration.as_secs_f64().to_string()]).args(more);
             command.stdout(Stdio::piped());

@@ -13,6 +13,7 @@ mod groups;
 mod operation;
 mod ops;
 mod participants;
+mod probes;
 mod selection;
 mod servers;
 mod stats;

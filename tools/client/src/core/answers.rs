@@ -37,6 +37,10 @@ impl Client {
         if let Some(hint) = reply.hint {
             self.note_hint(now, link, key, hint);
         }
+        if let Some(op) = self.ops.get(key).filter(|op| op.is_probe(attempt)) {
+            // Without a hint, the reply is the leader's own.
+            self.end_probing(now, op.group, key, if reply.hint.is_some() { op.turns } else { 0 });
+        }
         let Some(op) = self.ops.get_mut(key) else {
             self.stats.late += 1;
             return;
@@ -254,8 +258,11 @@ impl Client {
     #[inline]
     fn note_leader(&mut self, now: Instant, group: GroupId, leader: NodeId, key: Key) {
         let before = self.groups.get_or_default(group).leader.replace(leader);
-        if self.has_watched && before != Some(leader) {
-            self.redirect_long_polls(now, group, key);
+        if before != Some(leader) {
+            self.end_probing(now, group, key, 0);
+            if self.has_watched {
+                self.redirect_long_polls(now, group, key);
+            }
         }
     }
 

@@ -238,7 +238,7 @@ impl Client {
             Ok(()) => {
                 op.begin_attempt();
                 op.first_sent.get_or_insert(now);
-                op.state = State::Sent(now);
+                (op.state, op.awaits_probe) = (State::Sent(now), false);
                 op.link = Some(link);
                 self.stats.attempts += 1;
             }
@@ -436,15 +436,20 @@ impl Client {
             op.wake = op.deadline;
             return self.wheel.arm(key.place, op.deadline);
         }
+        let retry = link.map_or(self.config.timeouts.retry, |link| self.usual_retry(link));
+        if let Some(link) = link {
+            self.suspect(link, since);
+        }
+        if self.awaits_probe(now, key, retry) {
+            return;
+        }
+        let Some(op) = self.ops.get_mut(key) else { return };
         op.turns = op.turns.wrapping_add(1);
         op.silences += 1;
         if op.silences > EAGER_RETRIES {
             op.retry = (op.retry * 2).min(most);
         }
         self.stats.retries += 1;
-        if let Some(link) = link {
-            self.suspect(link, since);
-        }
         self.route_again(now, key);
     }
 

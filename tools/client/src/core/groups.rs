@@ -10,6 +10,7 @@ use super::Client;
 use super::dispatch::Way;
 use super::operation::Work;
 use super::ops::{Key, Op, State};
+use super::probes::Probing;
 use super::window::Window;
 use crate::error::{Error, Wait};
 use haystack_wire::message::client::Refusal;
@@ -22,6 +23,7 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 pub(super) struct Group {
     /// Who answered last as its leader, or is said to lead.
     pub(super) leader: Option<NodeId>,
+    pub(super) probing: Probing,
     /// Of the write that was submitted last.
     way: Option<Way>,
     pub(super) session: Session,

@@ -109,6 +109,8 @@ pub(super) struct Op {
     pub(super) turns: u32,
     /// Attempts that had no answer in time.
     pub(super) silences: u32,
+    /// Whether its latest attempt has timed out, and another operation probes its group.
+    pub(super) awaits_probe: bool,
     /// How often it went on after a refusal without a rest.
     pub(super) jumps: u32,
     /// Attempts without an answer: bit `attempt % 64`.
@@ -146,6 +148,7 @@ impl Op {
             first_sent: None,
             turns: 0,
             silences: 0,
+            awaits_probe: false,
             jumps: 0,
             open: 0,
             lost: false,

@@ -85,6 +85,54 @@ fn a_leader_that_dies_is_left_within_a_second_and_the_write_applies_once() {
 }
 
 #[test]
+fn a_pause_of_the_leader_repeats_one_operation_of_a_burst() {
+    let mut sim = ClientSim::new(4, 3, 1);
+    written(sim.call(Operation::put("a", "1"), 5000));
+    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Keep);
+    let burst: Vec<_> =
+        (0..SESSION_WINDOW).map(|n| sim.submit(Operation::put(n.to_string(), ""), 5000)).collect();
+    sim.run(250);
+    sim.release(0);
+    let attempts: u32 = burst.iter().map(|op| sim.complete(*op).attempts).sum();
+    assert_eq!(attempts as usize, burst.len() + 2);
+}
+
+#[test]
+fn a_burst_follows_its_probe_to_the_next_leader_at_once() {
+    let mut sim = ClientSim::new(4, 3, 1);
+    written(sim.call(Operation::put("a", "1"), 5000));
+    sim.daemons[0].alive = false;
+    sim.cluster().group(1).leader = Some(1);
+    let start = sim.now;
+    let burst: Vec<_> =
+        (0..SESSION_WINDOW).map(|n| sim.submit(Operation::put(n.to_string(), ""), 5000)).collect();
+    burst.iter().for_each(|op| written(sim.finish(*op)));
+    assert!(sim.now - start < ms(150), "{:?}", sim.now - start);
+}
+
+#[test]
+fn a_burst_follows_its_probe_around_a_leader_that_ignores_this_client() {
+    let mut sim = ClientSim::new(4, 3, 1);
+    written(sim.call(Operation::put("a", "1"), 5000));
+    sim.daemons[0].habit = Act::Ignore;
+    let start = sim.now;
+    let burst: Vec<_> = (0..8).map(|n| sim.submit(Operation::put(n.to_string(), ""), 5000)).collect();
+    burst.iter().for_each(|op| written(sim.finish(*op)));
+    assert!(sim.now - start < ms(150), "{:?}", sim.now - start);
+}
+
+#[test]
+fn a_stale_read_does_not_wait_for_the_probe_of_a_write() {
+    let mut sim = ClientSim::new(4, 3, 1);
+    written(sim.call(Operation::put("a", "1"), 5000));
+    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Ignore);
+    sim.submit(Operation::put("a", "2"), 5000);
+    sim.run(10);
+    let read = sim.submit(Operation::Get { key: "a".into(), stale: true }, 350);
+    assert_eq!(sim.complete(read).attempts, 4);
+}
+
+#[test]
 fn a_dead_daemon_costs_the_other_groups_that_it_led_nothing_more() {
     let mut sim = ClientSim::new(16, 3, 2);
     let map = sim.cluster().map().clone();

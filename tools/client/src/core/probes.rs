@@ -1,0 +1,69 @@
+//! Keeps a leader's pause from causing a storm of retries.
+//!
+//! When a leader pauses for longer than the retry time, all operations in flight time out together. Repeating them all would
+//! only send the same leader their duplicates. Instead one operation per group and retry time is repeated as a probe. The others
+//! follow as soon as any daemon replies to a probe, or the leader changes.
+
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
+
+use super::Client;
+use super::operation::{Operation, Work};
+use super::ops::{Key, Op, State};
+
+/// A group's probing.
+#[derive(Debug, Default)]
+pub(super) struct Probing {
+    next_probe: Instant,
+    /// Whether operations may be waiting for a probe.
+    has_waiting: bool,
+}
+
+/// Whether a silent leader is what makes an operation time out. Any replica serves a stale read, and a long poll waits on purpose.
+fn needs_leader(op: &Op) -> bool {
+    match &op.work {
+        Work::User(Operation::Get { stale, .. }) => !stale,
+        Work::User(_) | Work::Data(_) => op.work.wait().is_none(),
+        Work::Open | Work::Close | Work::Admin { .. } => false,
+    }
+}
+
+impl Op {
+    /// Whether this attempt was made as a probe.
+    pub(super) fn is_probe(&self, attempt: u32) -> bool {
+        self.silences > 0 && attempt > 0 && needs_leader(self)
+    }
+}
+
+impl Client {
+    /// Lets an operation that has timed out wait for another's probe. Returns false if it is to be repeated itself.
+    pub(super) fn awaits_probe(&mut self, now: Instant, key: Key, retry: Duration) -> bool {
+        let Some(op) = self.ops.get_mut(key).filter(|op| needs_leader(op)) else { return false };
+        let probing = &mut self.groups.get_or_default(op.group).probing;
+        // A probe goes on, so that it tries every daemon.
+        if op.silences > 0 || probing.next_probe <= now {
+            probing.next_probe = now + retry;
+            return false;
+        }
+        (probing.has_waiting, op.awaits_probe, op.wake) = (true, true, now + retry);
+        self.wheel.arm(key.place, op.wake.min(op.deadline));
+        true
+    }
+
+    /// Repeats the operations that wait for a probe, on the route that `turns` selects. `except` is being answered.
+    pub(super) fn end_probing(&mut self, now: Instant, id: GroupId, except: Key, turns: u32) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        if !core::mem::take(&mut group.probing).has_waiting {
+            return;
+        }
+        for (key, op) in self.ops.iter_mut() {
+            if op.awaits_probe && op.group == id && matches!(op.state, State::Sent(_)) && key != except {
+                (op.state, op.wake, op.turns) = (State::Resting, now, turns);
+                self.stats.retries += 1;
+                self.wheel.arm(key.place, now);
+            }
+        }
+    }
+}
