@@ -34,6 +34,11 @@ const LOST_KEPT: Duration = Duration::from_secs(10);
 /// From this many probe timeouts in a row on, everything in flight is taken for lost. Memory stays bounded on a
 /// dead path, and what is sent when it heals is not held up by ghosts (RFC 9002, section 7.6: persistent congestion).
 const BLACKOUT_TIMEOUTS: u32 = 3;
+/// Probe timeouts without backoff on a path that is known to lose packets, as Linux has for thin streams
+/// (`tcp_thin_linear_timeouts`). Silence is then mostly chance, and doubling would give latency a heavy tail.
+const LINEAR_TIMEOUTS: u32 = 6;
+/// Only a sender with at most this much in flight counts as thin: four packets that any path takes.
+const THIN_BYTES: u64 = 4 * 1200;
 /// Backoff of probes ends here (docs/internals/links.md#loss-recovery: a healed partition flows again within about a
 /// second).
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -148,6 +153,8 @@ pub(super) struct Sent {
     last_eliciting: Instant,
     loss_at: Option<Instant>,
     timeouts: u32,
+    /// How many of these did not back off.
+    linear_timeouts: u32,
     delivered: u64,
     delivered_at: Instant,
     delivered_sent_at: Instant,
@@ -178,6 +185,7 @@ impl Sent {
             last_eliciting: now,
             loss_at: None,
             timeouts: 0,
+            linear_timeouts: 0,
             delivered: 0,
             delivered_at: now,
             delivered_sent_at: now,
@@ -280,7 +288,7 @@ impl Sent {
         result.newest = newest_in_flight.map(|number| self.measure(now, number));
         self.largest_acked = self.largest_acked.max(Some(largest));
         if self.delivered > before || result.spurious > 0 {
-            self.timeouts = 0;
+            (self.timeouts, self.linear_timeouts) = (0, 0);
         }
         self.retire(now);
         Ok(result)
@@ -398,11 +406,13 @@ impl Sent {
 
     /// No acknowledgement came within the probe timeout. The oldest packets are taken for lost, so that probes carry
     /// what they carried; after [`BLACKOUT_TIMEOUTS`] in a row, all are. Not a sign of congestion.
-    pub(super) fn on_probe_timeout(&mut self, mut missing: impl FnMut(&Run)) -> Lost {
+    pub(super) fn on_probe_timeout(&mut self, is_lossy: bool, mut missing: impl FnMut(&Run)) -> Lost {
         /// Probes per timeout (docs/internals/links.md#loss-recovery).
         const PROBES: u64 = 2;
         self.timeouts = self.timeouts.saturating_add(1);
-        let limit = if self.timeouts >= BLACKOUT_TIMEOUTS { u64::MAX } else { PROBES };
+        self.linear_timeouts +=
+            u32::from(is_lossy && self.in_flight <= THIN_BYTES && self.timeouts <= LINEAR_TIMEOUTS);
+        let limit = if self.is_unresponsive() { u64::MAX } else { PROBES };
         let mut lost = Lost::default();
         while self.cursor < self.next() && lost.packets < limit {
             let at = (self.cursor - self.base) as usize;
@@ -418,6 +428,11 @@ impl Sent {
 
     /// Whether the path has swallowed everything for so long that its state is unknown.
     pub(super) const fn is_blackout(&self) -> bool {
+        self.timeouts - self.linear_timeouts >= BLACKOUT_TIMEOUTS
+    }
+
+    /// Whether several probes in a row went unanswered, with or without backoff.
+    pub(super) const fn is_unresponsive(&self) -> bool {
         self.timeouts >= BLACKOUT_TIMEOUTS
     }
 
@@ -449,7 +464,7 @@ impl Sent {
         if self.timeouts == 0 {
             return base;
         }
-        (base * (1u32 << self.timeouts.min(16))).min(BACKOFF_MAX.max(base))
+        (base * (1u32 << (self.timeouts - self.linear_timeouts).min(16))).min(BACKOFF_MAX.max(base))
     }
 
     /// Takes everything in flight for lost: the association ends, or goes on elsewhere.

@@ -182,8 +182,13 @@ impl Path {
     /// How long the client on this path holds acknowledgements back. Each end judges by its own inbound loss. If they differ,
     /// the daemon sends a needless probe or a later one.
     pub(super) fn client_ack_hold(&self) -> Duration {
-        let is_lazy = self.agreed.features.has(Features::LAZY_ACKS) && self.received.loss_ppm() < LOSSY_PPM;
+        let is_lazy = self.agreed.features.has(Features::LAZY_ACKS) && !self.is_lossy();
         if is_lazy { LAZY_ACK_HOLD } else { ACK_HOLD }
+    }
+
+    /// Whether the path loses packets, judged by the inbound direction.
+    pub(super) fn is_lossy(&self) -> bool {
+        self.received.loss_ppm() >= LOSSY_PPM
     }
 
     /// Whether the congestion window has room.

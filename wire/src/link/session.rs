@@ -444,7 +444,7 @@ impl Link {
         let Some(path) = self.path.as_deref_mut() else { return };
         context.stats.probe_timeouts += 1;
         let (send, recv) = (&mut self.send, &mut self.recv);
-        let lost = path.sent.on_probe_timeout(|run| requeue(send, recv, run));
+        let lost = path.sent.on_probe_timeout(path.is_lossy(), |run| requeue(send, recv, run));
         context.stats.packets_lost += lost.packets;
         if path.mtu.on_silence(now, lost.shortest) {
             path.on_narrowed(context.stats);
@@ -518,7 +518,7 @@ impl Link {
     /// Whether the path has been dead for long enough to ask who is there now.
     pub(super) fn is_suspect(&self, now: Instant) -> bool {
         let silent = self.last_heard + SUSPECT_AFTER <= now;
-        self.path.as_deref().is_none_or(|path| silent && path.sent.is_blackout())
+        self.path.as_deref().is_none_or(|path| silent && path.sent.is_unresponsive())
     }
 }
 

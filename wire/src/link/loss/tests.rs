@@ -98,19 +98,33 @@ fn probes_repeat_the_oldest_and_at_the_third_in_a_row_all() {
     assert_eq!(first, at(9) + 10 * MS + 20 * MS + 9 * MS, "srtt + 4 rttvar + delay after the last");
     for (round, expected) in [vec![0, 1], vec![2, 3], (4..10).collect()].into_iter().enumerate() {
         let mut missing = Vec::new();
-        sent.on_probe_timeout(|run| missing.push(*run));
+        sent.on_probe_timeout(false, |run| missing.push(*run));
         assert_eq!(missing, expected.into_iter().map(run).collect::<Vec<_>>(), "round {round}");
     }
     assert!(sent.is_blackout() && !sent.awaits());
     assert_eq!((sent.in_flight(), sent.probe_at(&rtt)), (0, None));
     for _ in 0..100 {
-        sent.on_probe_timeout(|_| ());
+        sent.on_probe_timeout(false, |_| ());
         assert!(sent.backed_off(&rtt) <= Duration::from_secs(1));
     }
     let (acked, _) = ack(&mut sent, at(5000), &[3..=3]);
     assert_eq!(acked.spurious, 1);
     assert!(!sent.is_blackout());
     assert_eq!(sent.threshold, THRESHOLD_INITIAL, "silence is not reordering");
+}
+
+#[test]
+fn a_thin_sender_on_a_lossy_path_backs_off_later() {
+    let (mut bulk, mut sent, rtt) = (sent(100), sent(1), rtt(10));
+    (0..3).for_each(|_| _ = bulk.on_probe_timeout(true, |_| ()));
+    assert!(bulk.is_blackout());
+    let factors = [(); 9].map(|()| {
+        assert!(!sent.is_blackout());
+        sent.on_probe_timeout(true, |_| ());
+        sent.backed_off(&rtt).as_nanos() / rtt.probe_timeout().as_nanos()
+    });
+    assert_eq!(factors, [1, 1, 1, 1, 1, 1, 2, 4, 8]);
+    assert!(sent.is_blackout());
 }
 
 #[test]
