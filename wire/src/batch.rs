@@ -1,4 +1,4 @@
-//! Batches: several requests, or several replies, in one message of a link.
+//! Batches: several requests, replies or replication messages in one message of a link.
 //!
 //! A link numbers, frames, keeps and acknowledges each message, which costs as much as a small operation itself. So what is said
 //! in one turn travels as one: a zero, which is no message's tag, and then the messages one after another. Each of them is an
@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{Decode, DecodeError, Encode, Reader};
+use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole};
 
 /// The first byte of a batch.
 const TAG: u8 = 0;
@@ -49,6 +49,24 @@ pub fn read<T: Decode>(
             reader.finish("message")?;
         }
         take(message)?;
+        if reader.remaining() == 0 {
+            return Ok(());
+        }
+    }
+}
+
+/// Like [`read`], for a receiver that looks ahead: appends the messages to `all`.
+///
+/// # Errors
+/// At the first that cannot be decoded. Those before it are appended.
+pub fn read_into<T: Decode>(bytes: &Bytes, all: &mut Vec<T>) -> Result<(), DecodeError> {
+    if !is_batch(bytes) || bytes.len() > LIMIT {
+        return decode_whole(bytes, "message").map(|message| all.push(message));
+    }
+    let mut reader = Reader::shared(bytes);
+    reader.u8("batch")?;
+    loop {
+        all.push(T::decode(&mut reader)?);
         if reader.remaining() == 0 {
             return Ok(());
         }
@@ -99,6 +117,18 @@ mod tests {
         assert_eq!(read(&[2, 5, 9, 2, 6, 9]), [None], "two without the tag");
         assert_eq!(read(&[0, 2, 5, 9, 2, 6]), [Some(ask(5)), None], "cut short");
         assert_eq!(read(&[0, 2, 5, 9, 99, 2, 6, 9]), [Some(ask(5)), None]);
+    }
+
+    #[test]
+    fn a_batch_is_decoded_ahead_up_to_the_first_error() {
+        let ahead = |bytes: &[u8]| {
+            let mut all = Vec::<ClientMessage>::new();
+            (read_into(&Bytes::copy_from_slice(bytes), &mut all).is_ok(), all)
+        };
+        assert_eq!(ahead(&[2, 5, 9]), (true, vec![ask(5)]));
+        assert_eq!(ahead(&[0, 2, 5, 9, 2, 6, 9]), (true, vec![ask(5), ask(6)]));
+        assert_eq!(ahead(&[0, 2, 5, 9, 0, 2, 6, 9]), (false, vec![ask(5)]));
+        assert_eq!(ahead(&[vec![0], [2, 5, 9].repeat(LIMIT / 3 + 1)].concat()), (false, Vec::new()));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub mod command;
 pub mod coordinator;
+pub(crate) mod deltas;
 #[cfg(test)]
 mod fixture;
 pub mod health;

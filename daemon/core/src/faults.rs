@@ -27,7 +27,7 @@ mod disabled {
             Self
         }
 
-        pub(crate) const fn copies(&mut self, _: NodeId, _: &Bytes) -> usize {
+        pub(crate) fn copies(&mut self, _: NodeId, _: impl FnOnce() -> Bytes) -> usize {
             1
         }
 

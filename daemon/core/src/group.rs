@@ -12,6 +12,7 @@ mod image;
 mod machine;
 mod memory;
 mod outputs;
+mod prefetch;
 mod proposals;
 mod reads;
 mod reconfiguration;
@@ -31,7 +32,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::cache::prefetch;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::PeerMessage;
@@ -223,13 +223,6 @@ impl Group {
             mutations: config.mutations,
             began,
         }
-    }
-
-    /// Starts loading what a request or a message needs into the processor's cache.
-    pub(crate) fn prefetch(&self) {
-        prefetch(self);
-        prefetch(self.replicas());
-        self.broadcast.prefetch();
     }
 
     /// The group's number.

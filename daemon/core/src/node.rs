@@ -19,7 +19,7 @@ mod worker;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use haystack_wire::codec::{DecodeError, decode_whole};
+use haystack_wire::codec::DecodeError;
 use haystack_wire::ids::{Ballot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{Endpoint, LinkId, Transmit};
@@ -73,6 +73,8 @@ pub struct Node {
     router: Router,
     worker: Worker,
     control: Control,
+    /// Reused for the messages of each delivery from a peer.
+    batch: Vec<PeerMessage>,
     /// Bytes in the driver's buffers, for the metrics.
     driver_bytes: u64,
     /// Whether to emit [`Event::Sent`].
@@ -111,6 +113,7 @@ impl Node {
             control: Control::new(config.clone(), identity, now, &mut rng, log.clone()),
             router: Router::new(rng.fork()),
             worker: Worker::new(Config { keys: KeyRing::empty(), ..config }, local.node, rng, log),
+            batch: Vec::new(),
             driver_bytes: 0,
         };
         if let Some(stored) = stored {
@@ -379,10 +382,7 @@ impl Node {
         while let Some(incoming) = self.transport.poll_incoming() {
             match incoming {
                 Incoming::Client { link, rights, bytes } => self.on_client_bytes(now, link, rights, &bytes),
-                Incoming::Peer { link, from, bytes } => match decode_whole(&bytes, "peer message") {
-                    Ok(message) => self.on_peer_message(now, link, from, message),
-                    Err(_) => self.transport.count_malformed(),
-                },
+                Incoming::Peer { link, from, bytes } => self.on_peer_bytes(now, link, from, &bytes),
                 Incoming::Unblocked { link, peer } => {
                     self.worker.handle_writable(now, peer, self.transport.take_blocked(peer));
                     self.with_control(now, |control, cx| control.handle_writable(cx, link));
@@ -469,6 +469,17 @@ impl Node {
         while let Some((group, response)) = self.router.poll_response() {
             self.worker.handle_response(now, group, response);
         }
+    }
+
+    /// A peer's link delivers either one message or a batch.
+    fn on_peer_bytes(&mut self, now: Instant, link: LinkId, from: NodeId, bytes: &Bytes) {
+        let mut messages = std::mem::take(&mut self.batch);
+        if batch::read_into(bytes, &mut messages).is_err() {
+            self.transport.count_malformed();
+        }
+        self.worker.prefetch_messages(&messages);
+        messages.drain(..).for_each(|message| self.on_peer_message(now, link, from, message));
+        self.batch = messages;
     }
 
     fn on_peer_message(&mut self, now: Instant, link: LinkId, from: NodeId, message: PeerMessage) {

@@ -89,6 +89,8 @@ counters! {
     requests,
     /// Requests forwarded to a leader.
     forwarded,
+    /// Bytes of partition maps and map deltas sent to peers that pulled them.
+    map_bytes_sent,
     /// Writes refused because they would exceed the memory limit of a replica's node.
     writes_refused_full,
     /// Writes refused, and replication messages dropped, because a disk is full or behind.

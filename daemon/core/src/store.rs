@@ -103,6 +103,7 @@ pub use pending::{Admission, Pending};
 pub use read::{Listing, Obstacle, PAGE_LIMIT, Page};
 pub use restore::{Restore, RestoreError};
 pub use subscriptions::ByPattern;
+pub use tree::Lookup;
 
 use digest::Digest;
 use frozen::Frozen;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::config::DATAGRAM_MAX_BYTES;
-use super::path::Path;
+use super::config::Features;
 use super::session::Link;
 use super::{Endpoint, LinkId, SendError};
 use crate::codec::Encode;
@@ -33,10 +33,28 @@ impl Endpoint {
     /// # Errors
     /// If it was not taken. Nothing has happened then.
     pub fn send_batched(&mut self, link: LinkId, message: &impl Encode) -> Result<(), SendError> {
+        self.accept_batched(link, Class::Client, Features::BATCHES, message)
+    }
+
+    /// Like [`Self::send_batched`], for a peer and on [`Class::Broadcast`], whose order it keeps.
+    ///
+    /// # Errors
+    /// If it was not taken. Nothing has happened then.
+    pub fn send_batched_to_peer(&mut self, link: LinkId, message: &impl Encode) -> Result<(), SendError> {
+        self.accept_batched(link, Class::Broadcast, Features::PEER_BATCHES, message)
+    }
+
+    fn accept_batched(
+        &mut self,
+        link: LinkId,
+        class: Class,
+        feature: Features,
+        message: &impl Encode,
+    ) -> Result<(), SendError> {
         let len = message.encoded_len();
-        self.accept(link, Class::Client, len, |link| {
-            let room = link.path.as_deref().map_or(0, Path::batch_room);
-            link.send[Class::Client.index()].push_batched(message, len, room);
+        self.accept(link, class, len, |link| {
+            let room = link.path.as_deref().map_or(0, |path| path.batch_room(feature));
+            link.send[class.index()].push_batched(message, len, room);
         })
     }
 

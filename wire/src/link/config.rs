@@ -66,8 +66,13 @@ impl Features {
     pub const BATCHES: Self = Self(1);
     /// A client delays its acknowledgements for longer, and a daemon allows for that.
     pub const LAZY_ACKS: Self = Self(2);
+    /// It reads [map deltas](crate::message::directory::MapDelta).
+    pub const MAP_DELTAS: Self = Self(4);
+    /// It reads batches from peers too.
+    pub const PEER_BATCHES: Self = Self(8);
     /// Everything that this release can do.
-    pub const ALL: Self = Self(Self::BATCHES.0 | Self::LAZY_ACKS.0);
+    pub const ALL: Self =
+        Self(Self::BATCHES.0 | Self::LAZY_ACKS.0 | Self::MAP_DELTAS.0 | Self::PEER_BATCHES.0);
 
     /// Those of these that the other end has told of too.
     pub(super) fn shared(self, told: Option<u64>) -> Self {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-use super::config::EndpointConfig;
+use super::config::{EndpointConfig, Features};
 use super::handshake::Handshakes;
 use super::incomplete::Incomplete;
 use super::life::PEERS_MORE;
@@ -168,6 +168,13 @@ impl Endpoint {
             bytes_in: link.bytes_in,
             bytes_out: link.bytes_out,
         })
+    }
+
+    /// Whether both ends of a link have a feature. False while the link has no association.
+    pub fn has_feature(&self, link: LinkId, feature: Features) -> bool {
+        self.link(link)
+            .and_then(|link| link.path.as_deref())
+            .is_some_and(|path| path.agreed.features.has(feature))
     }
 
     /// About how long what waits in a class takes to arrive, a congestion window in each round trip. Unknown without an

@@ -174,9 +174,9 @@ impl Path {
         self.congestion.set_packet(self.mtu.get());
     }
 
-    /// Bytes up to which a batch grows: it is lost or arrives with one datagram. None if the other end knows no batches.
-    pub(super) fn batch_room(&self) -> usize {
-        if self.agreed.features.has(Features::BATCHES) { self.mtu.get() - BESIDE_BATCH } else { 0 }
+    /// Bytes up to which a batch grows: it is lost or arrives with one datagram. 0 if the other end lacks the feature.
+    pub(super) fn batch_room(&self, feature: Features) -> usize {
+        if self.agreed.features.has(feature) { self.mtu.get() - BESIDE_BATCH } else { 0 }
     }
 
     /// How long the client on this path holds acknowledgements back. Each end judges by its own inbound loss. If they differ,

@@ -192,6 +192,29 @@ pub enum DirectoryMessage {
     },
     /// The partition map.
     Map(PartitionMap),
+    /// Answers [`Self::MapPull`] on a link with [`Features::MAP_DELTAS`](crate::link::Features::MAP_DELTAS).
+    MapDelta(MapDelta),
+}
+
+/// What has changed in the partition map since the epoch that a node holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MapDelta {
+    /// The epoch of the new map.
+    pub epoch: Epoch,
+    /// See [`PartitionMap::degree`].
+    pub degree: u32,
+    /// See [`PartitionMap::settings`].
+    pub settings: Settings,
+    /// See [`PartitionMap::directory`].
+    pub directory: GroupView,
+    /// Nodes that are new or have changed.
+    pub nodes: Vec<NodeRecord>,
+    /// Nodes that are no longer listed.
+    pub removed: Vec<NodeId>,
+    /// Partitions that are new or have changed.
+    pub partitions: Vec<Partition>,
+    /// The XXH3-64 of the new map's encoding.
+    pub checksum: u64,
 }
 
 /// Slots and the group that serves them.

@@ -302,7 +302,8 @@ impl Bootstrap {
             }
             DirectoryMessage::Introduce { .. }
             | DirectoryMessage::MapPull { .. }
-            | DirectoryMessage::Map(_) => {}
+            | DirectoryMessage::Map(_)
+            | DirectoryMessage::MapDelta(_) => {}
         }
     }
 

@@ -72,7 +72,7 @@ impl Injector {
     }
 
     /// How many copies of a consensus message to send now.
-    pub(crate) fn copies(&mut self, to: NodeId, bytes: &Bytes) -> usize {
+    pub(crate) fn copies(&mut self, to: NodeId, bytes: impl FnOnce() -> Bytes) -> usize {
         if self.loses() {
             return 0;
         }
@@ -80,7 +80,7 @@ impl Injector {
             if self.held.len() == HELD_MAX {
                 self.held.pop_front();
             }
-            self.held.push_back((to, bytes.clone()));
+            self.held.push_back((to, bytes()));
             self.counters.message_held += 1;
             return 0;
         }

@@ -21,9 +21,6 @@ use crate::mutation::mutated;
 use crate::store::FrozenId;
 use crate::{broadcast, election};
 
-/// Entries whose memory is requested together, before the first of them is applied.
-const PREFETCH_ENTRIES: u64 = 16;
-
 impl Group {
     /// Routes outputs between the parts until all are quiet.
     pub(super) fn pump(&mut self, now: Instant, sink: &mut Sink) {
@@ -161,9 +158,8 @@ impl Group {
         let mut index = self.broadcast.applied();
         let mut prefetched = index;
         while index < upto && !self.halted {
-            if index == prefetched && upto - index > 1 {
-                prefetched = upto.min(index + PREFETCH_ENTRIES);
-                self.prefetch_entries(index, prefetched);
+            if index == prefetched {
+                prefetched = self.prefetch_entries(index, upto);
             }
             self.audit_at(index, sink);
             if self.transfer.giving().awaits(index) {
@@ -212,14 +208,6 @@ impl Group {
         self.transfer.giving().come_by(now, index, &mut self.machine);
         self.broadcast.share(self.transfer.giving().helps().map(|snapshot| snapshot.index));
         self.broadcast.applied_to(index);
-    }
-
-    fn prefetch_entries(&mut self, first: LogIndex, end: LogIndex) {
-        if let Machine::Data(store) = &mut self.machine {
-            store.prefetch(
-                (first.0..end.0).filter_map(|index| Some(self.broadcast.entry(LogIndex(index))?.body)),
-            );
-        }
     }
 
     /// Leaders append only commands that they can decode, so this one is from a newer release. Skipping it would diverge.

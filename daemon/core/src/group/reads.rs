@@ -124,6 +124,11 @@ impl Reads {
         !self.waiting.is_empty()
     }
 
+    /// The reads that the current round covers.
+    pub(super) const fn asked(&self) -> &VecDeque<Read> {
+        &self.asked
+    }
+
     /// What waits and needs no round.
     pub(super) fn take_waiting(&mut self, at: LogIndex) -> Asked {
         let reads = core::mem::take(&mut self.waiting);

@@ -88,6 +88,7 @@ impl Group {
             "a decided prefix is applied at once"
         );
         let time = self.time(now);
+        self.prefetch_reads(asked.reads.iter());
         for read in asked.reads {
             self.serve_read(now, read, time, sink);
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::Instant;
-use haystack_wire::codec::{Encode, decode_whole};
+use haystack_wire::codec::{Encode, decode_whole, encode_whole};
 use haystack_wire::datagram::Versions;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, LinkEnd, NodeId};
@@ -233,12 +233,17 @@ impl Transport {
         self.stats.drop_malformed += 1;
     }
 
-    /// Sends a consensus message, encoded once for all receivers.
+    /// Sends a consensus message. A long one is encoded once for all receivers.
     ///
     /// `Decided` is only a hint and goes unreliably. Election messages also go unreliably ahead of queued entries: on a slow
     /// link the next candidate would otherwise start before the last one had its promises.
     pub(super) fn send_consensus(&mut self, now: Instant, to: &[NodeId], message: &PeerMessage) {
-        use BroadcastMessage::{Decided, Nack, Prepare, Promise};
+        use BroadcastMessage::{Accept, Accepted, Decided, Nack, Prepare, Promise};
+        if let PeerMessage::Broadcast { group, message: Accept { .. } | Accepted { .. }, .. } = message
+            && message.encoded_len() < CHUNK_BYTES
+        {
+            return self.send_batched(now, to, *group, message);
+        }
         let bytes = self.encode(message);
         let is_hint = matches!(message, PeerMessage::Broadcast { message: Decided { .. }, .. });
         let elects = matches!(
@@ -253,13 +258,32 @@ impl Transport {
             if is_hint {
                 continue;
             }
-            for _ in 0..self.faults.copies(*node, &bytes) {
+            for _ in 0..self.faults.copies(*node, || bytes.clone()) {
                 let sent = self.reliable(now, *node, Class::Broadcast, bytes.clone());
                 if let (Err(SendError::WouldBlock), PeerMessage::Broadcast { group, .. }) = (sent, message) {
                     self.blocked.entry(*node).or_default().insert(*group);
                 }
             }
         }
+        self.release_held(now);
+    }
+
+    /// Adds a short message to the batch of all groups for each receiver.
+    fn send_batched(&mut self, now: Instant, to: &[NodeId], group: GroupId, message: &PeerMessage) {
+        for node in to {
+            for _ in 0..self.faults.copies(*node, || encode_whole(message)) {
+                let link = self.endpoint.link_to(*node).ok_or(SendError::Gone);
+                let sent = link.and_then(|link| self.endpoint.send_batched_to_peer(link, message));
+                if self.counted(sent) == Err(SendError::WouldBlock) {
+                    self.blocked.entry(*node).or_default().insert(group);
+                }
+            }
+        }
+        self.release_held(now);
+    }
+
+    /// Sends a message that fault injection has delayed.
+    fn release_held(&mut self, now: Instant) {
         if let Some((node, bytes)) = self.faults.release() {
             let _ = self.reliable(now, node, Class::Broadcast, bytes);
         }
@@ -414,7 +438,7 @@ impl Transport {
                     let count = fitting(rest.as_slice(), room);
                     let bytes = self.encode(&PeerMessage::Heartbeats(rest.by_ref().take(count).collect()));
                     if urgent {
-                        for _ in 0..self.faults.copies(to, &bytes) {
+                        for _ in 0..self.faults.copies(to, || bytes.clone()) {
                             let _ = self.reliable(now, to, Class::Membership, bytes.clone());
                         }
                     } else {
@@ -449,6 +473,10 @@ impl Transport {
     fn reliable(&mut self, now: Instant, to: NodeId, class: Class, bytes: Bytes) -> Result<(), SendError> {
         let link = self.endpoint.link_to(to).ok_or(SendError::Gone);
         let sent = link.and_then(|link| self.endpoint.send(now, link, class, bytes));
+        self.counted(sent)
+    }
+
+    const fn counted(&mut self, sent: Result<(), SendError>) -> Result<(), SendError> {
         match &sent {
             Ok(()) => {}
             Err(SendError::WouldBlock) => self.stats.drop_backpressure += 1,

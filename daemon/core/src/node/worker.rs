@@ -7,6 +7,7 @@ mod dirty;
 mod durability;
 mod integrity;
 mod memory;
+mod prefetch;
 mod reclaimer;
 mod reconfiguration;
 mod recovery;
@@ -204,6 +205,7 @@ impl Worker {
     }
 
     pub(super) fn handle_heartbeats(&mut self, now: Instant, from: NodeId, heartbeats: &[GroupHeartbeat]) {
+        self.prefetch_heartbeats(heartbeats);
         for heartbeat in heartbeats {
             let Some(group) = self.groups.get_mut(&heartbeat.group) else {
                 self.on_unknown_group(from, heartbeat);

@@ -15,7 +15,7 @@ use super::digest::{Digest, KeyHash};
 use super::frozen::Frozen;
 use super::sessions::{Answer, Open, Remembered, Session, Window, window};
 use super::tables::Table;
-use super::tree::{Change, Contents, Record};
+use super::tree::{Change, Contents, Lookup, Record};
 use crate::mutation::mutated;
 
 impl Store {
@@ -43,15 +43,20 @@ impl Store {
         outcome
     }
 
-    /// Starts loading what applying these commands will need, so that their cache misses overlap.
-    pub fn prefetch<'a>(&mut self, bodies: impl Iterator<Item = &'a [u8]>) {
-        if self.records.is_sequential() {
-            return;
-        }
-        for write in bodies.filter_map(BorrowedWrite::of) {
-            self.records.prefetch(write.change.key());
+    /// The lookups that applying these commands will need. Also starts loading their sessions.
+    pub fn write_lookups<'a>(
+        &'a self,
+        bodies: impl Iterator<Item = &'a [u8]>,
+    ) -> impl Iterator<Item = Lookup<'a>> {
+        // Writes in key order find their leaves in the cache.
+        bodies.take_while(|_| !self.records.is_sequential()).filter_map(BorrowedWrite::of).map(|write| {
             self.sessions.get(write.session).into_iter().for_each(prefetch);
-        }
+            let value_len = match write.change {
+                BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. } => value.len(),
+                BorrowedChange::Delete { .. } => 0,
+            };
+            self.records.lookup(write.change.key(), value_len)
+        })
     }
 
     /// Applies a stamped entry or a session command. Returns `None` if it cannot be decoded.
@@ -106,7 +111,6 @@ impl Store {
 
     pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
         let (seq, key) = (write.seq, write.change.key());
-        self.records.prefetch(key);
         let slot = self.owned_slot(key);
         let Some(session) = self.sessions.open(write.session) else { return self.unknown(slot) };
         let ack_below = write.ack_below.max(session.ack_below);

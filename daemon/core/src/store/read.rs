@@ -6,7 +6,7 @@ use haystack_wire::message::data::{Item, Listed, Observed};
 
 use super::Store;
 use super::tables::Table;
-use super::tree::Record;
+use super::tree::{Lookup, Record};
 use crate::mutation::mutated;
 
 /// Most that the pairs of a page take, in bytes, whatever is asked (judgement: a page is read in one go, and
@@ -55,7 +55,14 @@ impl Store {
         Some(Versioned { value: record.share(), version: record.version })
     }
 
-    /// The same with its time to live at `time`.
+    /// The lookup that reading a key will need.
+    pub fn read_lookup<'a>(&'a self, key: &'a [u8]) -> Lookup<'a> {
+        /// The processor follows a longer value by itself.
+        const VALUE_BYTES: usize = 100;
+        self.records.lookup(key, VALUE_BYTES)
+    }
+
+    /// Like [`Self::get`], with its time to live at `time`.
     pub fn item(&self, key: &[u8], needs_value: bool, time: u64) -> Option<Item> {
         let record = self.records.get(key)?;
         let deadline = self.deadline(key);

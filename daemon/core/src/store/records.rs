@@ -11,7 +11,7 @@ use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::slot::slot_of;
 
 use super::digest::{Digest, KeyHash};
-use super::tree::{Change, Contents, Iter, Record, Shape, Tree};
+use super::tree::{Change, Contents, Iter, Lookup, Record, Shape, Tree};
 
 /// Records that are moved before their old places are cleared.
 const BATCH: usize = 64;
@@ -108,9 +108,9 @@ impl Records {
         self.tree.is_sequential()
     }
 
-    /// Starts loading the leaf of a key that is about to be written.
-    pub(super) fn prefetch(&mut self, key: &[u8]) {
-        self.tree.prefetch(key);
+    /// Ignores a split in preparation, which at worst loads the wrong memory.
+    pub(super) fn lookup<'a>(&'a self, key: &'a [u8], value_len: usize) -> Lookup<'a> {
+        self.tree.lookup(key, value_len)
     }
 
     /// Shows the record under `key` to `decide`, which keeps the store's digest in step, and does what it says.

@@ -13,6 +13,7 @@ mod build;
 mod inner;
 mod iter;
 mod leaf;
+mod lookup;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,7 @@ use leaf::Leaf;
 
 pub(super) use build::{Remains, Run};
 pub(super) use iter::Iter;
+pub use lookup::Lookup;
 
 /// A record as it lies in the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,8 +141,8 @@ struct Context {
     bytes: u64,
     /// Whether the change under way made a leaf smaller.
     shrunk: bool,
-    /// Whether the last change was to the key after the one before it in its leaf, or to the same key.
-    is_sequential: bool,
+    /// How many changes in a row were to the key after the previous one in its leaf, or to the same key.
+    sequential_run: u8,
     /// Buffer for compaction, reused.
     scratch: Vec<u8>,
 }
@@ -160,15 +162,8 @@ type Fences<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 impl Tree {
     /// An empty map for a group whose own versions are the common ones.
     pub(super) fn new(home: GroupId, shape: Shape) -> Self {
-        let context = Context {
-            home,
-            shape,
-            len: 0,
-            bytes: 0,
-            shrunk: false,
-            is_sequential: false,
-            scratch: Vec::new(),
-        };
+        let context =
+            Context { home, shape, len: 0, bytes: 0, shrunk: false, sequential_run: 0, scratch: Vec::new() };
         Self { root: Node::Leaf(Leaf::default()), context }
     }
 
@@ -196,14 +191,8 @@ impl Tree {
     }
 
     pub(super) const fn is_sequential(&self) -> bool {
-        self.context.is_sequential
-    }
-
-    /// Starts loading the leaf of `key`, unless writes come in order and keep their leaf in the cache.
-    pub(super) fn prefetch(&mut self, key: &[u8]) {
-        if !self.context.is_sequential {
-            self.root.leaf_for(key).prefetch();
-        }
+        // One random key in about fifteen looks sequential.
+        self.context.sequential_run >= 2
     }
 
     /// Shows the record under `key` to `decide` and does what it says.

@@ -287,6 +287,7 @@ fn directory(message: &DirectoryMessage, names: &Names) -> String {
         }
         DirectoryMessage::MapPull { held } => format!("MapPull above {held}"),
         DirectoryMessage::Map(map) => format!("Map {}", map.epoch),
+        DirectoryMessage::MapDelta(delta) => format!("MapDelta {}", delta.epoch),
     }
 }
 

@@ -3,9 +3,9 @@
 use bytes::BufMut;
 
 use super::{
-    DirectoryMessage, FOUNDERS_LIMIT, FoundingList, GROUPS_LIMIT, GroupView, ListId, NAME_LIMIT, NODES_LIMIT,
-    NodeInfo, NodeRecord, NodeState, Partition, PartitionMap, REPLICAS_LIMIT, SUCCEEDS_LIMIT, Standing,
-    Testimony,
+    DirectoryMessage, FOUNDERS_LIMIT, FoundingList, GROUPS_LIMIT, GroupView, ListId, MapDelta, NAME_LIMIT,
+    NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap, REPLICAS_LIMIT, SUCCEEDS_LIMIT,
+    Standing, Testimony,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::message::format::{ADDR_LEAST, Addr, Fixed, Format, Many, Maybe, Plain, Text, record, tagged};
@@ -41,6 +41,7 @@ tagged!(DirectoryMessage {
     7 => Testify { list: Plain, subject: Plain, testimony: Plain, founded: Maybe(Plain) },
     8 => MapPull { held: Plain },
     9 => Map(map: Plain),
+    10 => MapDelta(delta: Plain),
 });
 
 tagged!(Testimony {
@@ -150,6 +151,17 @@ impl Decode for ListId {
 const PARTITION_LEAST: usize = 1 + 1 + 1 + 2 + 2 + 1;
 const PARTITIONS: Many<Plain> = Many::of(GROUPS_LIMIT, PARTITION_LEAST, Plain);
 const RECORDS: Many<Plain> = Many::of(NODES_LIMIT, INFO_LEAST + 1, Plain);
+
+record!(MapDelta {
+    epoch: Plain,
+    degree: Degree,
+    settings: Plain,
+    directory: Plain,
+    nodes: RECORDS,
+    removed: ids(NODES_LIMIT),
+    partitions: PARTITIONS,
+    checksum: Fixed,
+});
 
 impl Encode for PartitionMap {
     fn encode<B: BufMut>(&self, out: &mut B) {

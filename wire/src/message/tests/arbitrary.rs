@@ -304,6 +304,19 @@ fn directory() -> BoxedStrategy<DirectoryMessage> {
             .prop_map(|(list, subject, testimony, founded)| Testify { list, subject, testimony, founded }),
         epoch().prop_map(|held| MapPull { held }),
         map().prop_map(Map),
+        (map(), vec(node(), 0..3), any::<u64>()).prop_map(|(map, removed, checksum)| {
+            let PartitionMap { epoch, degree, settings, directory, nodes, partitions, .. } = map;
+            MapDelta(self::MapDelta {
+                epoch,
+                degree,
+                settings,
+                directory,
+                nodes,
+                removed,
+                partitions,
+                checksum,
+            })
+        }),
     ]
     .boxed()
 }

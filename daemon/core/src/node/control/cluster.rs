@@ -31,6 +31,7 @@ use slog::{Logger, debug, info, warn};
 use super::Context;
 use crate::config::Config;
 use crate::directory::bootstrap::Bootstrap;
+use crate::directory::deltas::Changes;
 use crate::group::Group;
 use crate::membership::detector;
 use crate::membership::swim::{self, Conflict};
@@ -71,6 +72,7 @@ pub(in crate::node) struct Cluster {
     /// The latest known epoch and coordinator.
     beacon: Beacon,
     map: Option<Arc<PartitionMap>>,
+    map_changes: Changes,
     next_map_check: Instant,
     next_keepalive: Instant,
     events: EventLog,
@@ -97,6 +99,7 @@ impl Cluster {
             names,
             beacon: Beacon::default(),
             map: None,
+            map_changes: Changes::default(),
             next_map_check: now + map::CHECK_PERIOD,
             next_keepalive: now + KEEPALIVE_PERIOD,
             events: EventLog::default(),

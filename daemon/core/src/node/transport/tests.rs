@@ -1,4 +1,5 @@
 use haystack_wire::ids::{Ballot, Boot, LogIndex, ViewId};
+use haystack_wire::link::Features;
 use haystack_wire::message::election::{HEARTBEAT_MOST, HeartbeatAck, HeartbeatBody};
 use haystack_wire::message::membership::{Beacon, GossipBody};
 
@@ -57,9 +58,15 @@ fn deliver(from: &mut Transport, to: &mut Transport) {
 }
 
 fn linked() -> (Transport, Transport, LinkId) {
+    linked_to_peer_with(Features::ALL)
+}
+
+fn linked_to_peer_with(features: Features) -> (Transport, Transport, LinkId) {
     let [mut local, mut peer] = [1, 2].map(|host| {
         let end = LinkEnd { node: NodeId([host; 16]), boot: Boot(0) };
-        Transport::new(&Config::new("n", addr(host), Vec::new()), end, NOW, Rng::from_u64(host.into()))
+        let mut config = Config::new("n", addr(host), Vec::new());
+        config.links.features = if end.node == PEER { features } else { Features::ALL };
+        Transport::new(&config, end, NOW, Rng::from_u64(host.into()))
     });
     local.dial(NOW, [addr(2)].into());
     for _ in 0..8 {
@@ -90,6 +97,26 @@ fn hints_are_unreliable_and_election_messages_overtake_queued_entries() {
     local.endpoint.send(NOW, link, Class::Broadcast, vec![0; BYPASS_BYTES].into()).unwrap();
     let events = received(&mut local, BroadcastMessage::Nack { promised: BALLOT });
     assert!(matches!(events[..], [LinkEvent::Datagram { .. }, ..]), "{events:?}");
+}
+
+#[test]
+fn short_replication_messages_share_a_batch_in_order_if_the_peer_reads_batches() {
+    let accepted =
+        |len| BroadcastMessage::Accepted { ballot: BALLOT, len: LogIndex(len), missing: None, credit: 0 };
+    let all = [accepted(1), accepted(2), BroadcastMessage::Nack { promised: BALLOT }, accepted(3)];
+    for (features, sizes) in [(Features::ALL, &[2, 1, 1][..]), (Features::BATCHES, &[1; 4])] {
+        let (mut local, mut peer, _) = linked_to_peer_with(features);
+        all.iter().for_each(|message| send(&mut local, message.clone()));
+        deliver(&mut local, &mut peer);
+        let mut batches: Vec<Vec<_>> = Vec::new();
+        while let Some(Incoming::Peer { bytes, .. }) = peer.poll_incoming() {
+            batches.push(haystack_wire::batch::messages::<PeerMessage>(&bytes).map(Result::unwrap).collect());
+        }
+        assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), sizes);
+        let sent =
+            all.clone().map(|message| PeerMessage::Broadcast { group: GROUP, view: ViewId(1), message });
+        assert_eq!(batches.concat(), sent);
+    }
 }
 
 /// A transport whose full link has refused a message.

@@ -1,5 +1,7 @@
 //! The groups that may have something to flush.
 
+use haystack_wire::cache::prefetch;
+use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::GroupId;
 
 use crate::group::Group;
@@ -12,22 +14,32 @@ pub(super) struct Dirty {
 }
 
 impl Dirty {
-    pub(super) fn insert(&mut self, id: GroupId) {
-        if let Err(at) = self.ids.binary_search_by(|other| id.cmp(other)) {
-            self.ids.insert(at, id);
-        }
+    /// Returns whether the group was clean.
+    pub(super) fn insert(&mut self, id: GroupId) -> bool {
+        self.ids.binary_search_by(|other| id.cmp(other)).map_err(|at| self.ids.insert(at, id)).is_err()
     }
 
     /// Marks a group that is about to get an input, and prefetches it once per loop iteration.
     pub(super) fn visit(&mut self, id: GroupId, group: &Group) {
-        if let Err(at) = self.ids.binary_search_by(|other| id.cmp(other)) {
-            group.prefetch();
-            self.ids.insert(at, id);
+        if self.insert(id) {
+            prefetch(group);
+            group.prefetch_parts();
+        }
+    }
+
+    /// Like [`Self::visit`] for several groups, whose cache misses then overlap.
+    pub(super) fn visit_all(&mut self, groups: &GroupMap<Group>, ids: impl Iterator<Item = GroupId> + Clone) {
+        let is_clean = |id: &GroupId| self.ids.binary_search_by(|other| id.cmp(other)).is_err();
+        ids.clone().filter(is_clean).filter_map(|id| groups.get(&id)).for_each(prefetch);
+        for (id, group) in ids.filter_map(|id| Some((id, groups.get(&id)?))) {
+            if self.insert(id) {
+                group.prefetch_parts();
+            }
         }
     }
 
     pub(super) fn extend(&mut self, ids: impl IntoIterator<Item = GroupId>) {
-        ids.into_iter().for_each(|id| self.insert(id));
+        ids.into_iter().for_each(|id| _ = self.insert(id));
     }
 
     pub(super) fn remove(&mut self, id: &GroupId) {

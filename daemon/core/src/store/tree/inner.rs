@@ -1,5 +1,7 @@
 //! Inner nodes: separators and children.
 
+use haystack_wire::cache::prefetch;
+
 use super::{Context, Fences, Node, Split, below, common};
 
 /// Bytes of a head.
@@ -78,6 +80,12 @@ impl Inner {
     /// A child.
     pub(super) fn child(&self, index: usize) -> &Node {
         &self.children[index]
+    }
+
+    /// Starts loading what [`Self::find`] reads.
+    pub(super) fn prefetch_heads(&self) {
+        prefetch(&*self.heads);
+        self.guard.as_deref().into_iter().for_each(prefetch);
     }
 
     /// The child that `key` belongs to.

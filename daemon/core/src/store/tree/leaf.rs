@@ -83,10 +83,20 @@ impl Leaf {
         self.bigs.as_ref().map_or(0, |bigs| bigs.0.len())
     }
 
-    /// Starts loading the slots, and the place of a new record.
-    pub(super) fn prefetch(&self) {
+    pub(super) fn prefetch_slots(&self) {
         prefetch(&self.buffer[..self.start()]);
-        prefetch_bytes(self.buffer.as_ptr_range().end, STEP / 2);
+    }
+
+    /// Starts loading the probable record of `key`, or the place for a new one.
+    pub(super) fn prefetch_record(&self, key: &[u8], value_len: usize) {
+        let heads = self.buffer[..self.len() * HEAD].as_chunks::<HEAD>().0;
+        let (low, high) = below(heads, |bytes| u32::from_le_bytes(*bytes), &head(key, self.prefix.into()));
+        let at = match (low < high).then(|| self.place(low)) {
+            None => self.buffer.len(),
+            Some(place) if place & ALONE == 0 => self.start() + usize::from(place),
+            Some(_) => return,
+        };
+        prefetch_bytes(self.buffer[at..].as_ptr(), (HEADER + key.len() + value_len).min(STEP));
     }
 
     /// Where the records start in the buffer.
@@ -236,7 +246,8 @@ impl Leaf {
         let plain_len = plain.map(|old| old.value.len());
         let (change, answer) = decide(old);
         let (Ok(index) | Err(index)) = found;
-        context.is_sequential = index == self.len() || index.abs_diff(self.guess.into()) <= 1;
+        let is_next = index == self.len() || index.abs_diff(self.guess.into()) <= 1;
+        context.sequential_run = if is_next { context.sequential_run.saturating_add(1) } else { 0 };
         self.guess = found.map_or(0, |index| index as u16 + 1);
         match (change, found) {
             (Change::Keep, _) | (Change::Remove, Err(_)) => {}

@@ -127,5 +127,20 @@ pub(super) fn directories() -> Vec<(DirectoryMessage, String)> {
         (testify(Testimony::Unknown, None), "07 1112131415161718 bb*16 05 00".to_owned()),
         (MapPull { held: Epoch(3) }, "08 03".to_owned()),
         (Map(map()), format!("09 {MAP}")),
+        (
+            MapDelta(crate::message::directory::MapDelta {
+                epoch: Epoch(4),
+                degree: 3,
+                settings: Settings::default(),
+                directory: map().directory,
+                nodes: map().nodes,
+                removed: vec![B],
+                partitions: map().partitions.split_off(1),
+                checksum: 0x1112_1314_1516_1718,
+            }),
+            "0a 04 03 01 00 08 00 00 02 01 aa*16 01 aa*16 02 'n1' 04 7f000001 1ce8 01 'z' 02 'h1' 02 01 bb*16 \
+             01 02 03 02 2000 3fff 01 aa*16 1112131415161718"
+                .to_owned(),
+        ),
     ]
 }

@@ -170,12 +170,9 @@ impl Cluster {
                     send(cx, from, DirectoryMessage::MapPull { held: self.epoch() });
                 }
             }
-            DirectoryMessage::MapPull { held } => {
-                if let Some(map) = self.map().filter(|map| map.epoch > held) {
-                    send(cx, from, DirectoryMessage::Map(map.clone()));
-                }
-            }
+            DirectoryMessage::MapPull { held } => self.on_map_pull(cx, link, from, held),
             DirectoryMessage::Map(map) => self.on_map_from_peer(cx, map),
+            DirectoryMessage::MapDelta(delta) => self.on_map_delta(cx, from, delta),
             other => self.bootstrap.on_message(cx.now, from, other),
         }
     }

@@ -1,18 +1,21 @@
 //! Keeps the partition map current. Replicas of the directory read it from their log. Other nodes learn the epoch from the
-//! gossiped beacon, and pull the map from a peer.
+//! gossiped beacon, and pull the changes from a peer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use haystack_wire::ids::{GroupId, HistoryId, NodeId};
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
+use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::ClusterEvent;
-use haystack_wire::message::directory::{DirectoryMessage, NodeState, Partition, PartitionMap};
+use haystack_wire::message::directory::{DirectoryMessage, MapDelta, NodeState, Partition, PartitionMap};
 use haystack_wire::message::membership::Beacon;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
 use super::{Cluster, on_removed};
+use crate::directory::deltas;
 use crate::group::{Group, Machine};
 use crate::node::control::Context;
 
@@ -46,6 +49,7 @@ impl Cluster {
         self.bootstrap.on_map(&map);
         map.nodes.iter().for_each(|record| self.names.remember(&record.info));
         let previous = self.map.replace(Arc::clone(&map));
+        self.map_changes.record(previous.as_deref(), &map);
         self.apply_node_states(cx, previous.as_deref(), &map);
         self.events.publish(cx.now, ClusterEvent::Map { epoch: map.epoch });
         self.update_gossip_seeds(cx.now);
@@ -121,6 +125,26 @@ impl Cluster {
     pub(super) fn on_map_from_peer(&mut self, cx: &mut Context<'_>, map: PartitionMap) {
         if self.id() == Some(map.cluster) && pulls_maps(cx, map.history) {
             self.adopt_map(cx, map);
+        }
+    }
+
+    pub(super) fn on_map_pull(&mut self, cx: &mut Context<'_>, link: LinkId, from: NodeId, held: Epoch) {
+        let Some(map) = self.map().filter(|map| map.epoch > held) else { return };
+        let reads_deltas = cx.transport.endpoint().has_feature(link, Features::MAP_DELTAS);
+        let delta = reads_deltas.then(|| self.map_changes.delta(map, held)).flatten();
+        let answer = delta.map_or_else(|| DirectoryMessage::Map(map.clone()), DirectoryMessage::MapDelta);
+        self.stats.map_bytes_sent += answer.encoded_len() as u64;
+        cx.transport.send_control(cx.now, &[from], &PeerMessage::Directory(answer));
+    }
+
+    pub(super) fn on_map_delta(&mut self, cx: &mut Context<'_>, from: NodeId, delta: MapDelta) {
+        let Some(held) = self.map().filter(|held| held.epoch < delta.epoch) else { return };
+        match deltas::apply(held, delta) {
+            Some(map) => self.on_map_from_peer(cx, map),
+            None => {
+                let whole = DirectoryMessage::MapPull { held: Epoch(0) };
+                cx.transport.send_control(cx.now, &[from], &PeerMessage::Directory(whole));
+            }
         }
     }
 
