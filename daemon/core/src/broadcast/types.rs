@@ -60,7 +60,7 @@ impl Default for Limits {
             window: 4 << 20,
             gap: 4 << 20,
             inflight: 16 << 20,
-            tail_min: 256 << 10,
+            tail_min: 128 << 10,
             tail_lagging: 16 << 20,
             tail_transfer: 256 << 20,
             stage: 320 << 20,
