@@ -16,9 +16,9 @@ use crate::scenario::Addressing;
 /// The port of host 0; the others follow.
 const PORT: u16 = 7400;
 /// Hosts at most: after each move a host has a port higher by this.
-const HOSTS_MOST: usize = 64;
+const HOSTS_MOST: usize = 320;
 /// Moves with an address of their own.
-const MOVES_MOST: usize = 500;
+const MOVES_MOST: usize = 180;
 
 const MILLION: u64 = 1_000_000;
 /// No simulation lasts longer: five hours in nanoseconds, a million times which is still a number.

@@ -1,6 +1,7 @@
 //! `haystack-sim`: runs clusters in virtual time. One seed is one run; a violation ends with status 1 and the line
 //! that shows it again.
 
+mod figures;
 mod mutants;
 mod night;
 
@@ -112,6 +113,10 @@ struct Cli {
 enum Part {
     /// Measures failure detector and membership.
     Membership(membership::Options),
+    /// Measures what whole clusters of several sizes cost each node.
+    Cost(figures::Cost),
+    /// Measures the latency of 64 clients at several rates of packet loss.
+    Loss(figures::Loss),
     /// Runs seeds for hours, and ends with a table of what they reached.
     Soak(night::Night),
 }
@@ -186,6 +191,8 @@ fn main() -> ExitCode {
         Some(Part::Membership(options)) => {
             return membership::tables(options).map_or_else(usage, |()| ExitCode::SUCCESS);
         }
+        Some(Part::Cost(cost)) => return cost.check().map_or_else(usage, |()| figures::status(cost.print())),
+        Some(Part::Loss(loss)) => return figures::status(loss.print()),
         Some(Part::Soak(night)) => return night.pass().map_or_else(usage, ExitCode::from),
         None => {}
     }

@@ -1,0 +1,124 @@
+//! What a whole cluster costs each of its nodes: when idle, and while the partition map keeps changing.
+
+use haystack_core::mutation::Mutations;
+use haystack_core::node::Node;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::GroupId;
+use haystack_wire::link::Features;
+use haystack_wire::message::directory::NodeState;
+use slog::{Logger, o};
+
+use crate::check::{Check, Violation, ensure};
+use crate::cluster::{Cluster, Setting};
+use crate::scenario::{MILLIS, SECONDS};
+use crate::shape::{Joiner, Luggage};
+
+/// Larger clusters are bootstrapped by this many nodes, and the others join.
+const FOUNDERS_MAX: usize = 60;
+const IDLE_SECONDS: u64 = 5;
+/// The longest that a cluster may take to become stable.
+const TIMEOUT: u64 = 600 * SECONDS;
+
+/// The mean and the maximum over all nodes.
+pub type Spread = [f64; 2];
+
+/// Figures per node.
+#[derive(Clone, Copy, Debug)]
+pub struct Cost {
+    /// Links to peers.
+    pub links: Spread,
+    /// Datagrams sent per second while idle.
+    pub datagrams: Spread,
+    /// Bytes sent per second while idle.
+    pub bytes: Spread,
+    /// Bytes of the whole map.
+    pub map_bytes: usize,
+    /// Epochs from the loss of a node until its replicas were replaced.
+    pub epochs: u64,
+    /// Bytes of maps and deltas sent during these.
+    pub map_traffic: Spread,
+}
+
+/// Grows a cluster until it is balanced, leaves it idle, and then kills a node.
+///
+/// # Errors
+/// If a check of the simulation fails, or the cluster does not become stable.
+pub fn measure(nodes: usize, partitions: u32, has_deltas: bool) -> Result<Cost, Violation> {
+    let founders = nodes.min(FOUNDERS_MAX);
+    let mut scenario = crate::drill::calm(founders, partitions, false);
+    scenario.shape.joiners =
+        vec![Joiner { starts: 0, luggage: Luggage::Own, seeds: vec![0, 1] }; nodes - founders];
+    (scenario.load.clients, scenario.later, scenario.early_wakeups) = (0, 0, 0);
+    if !has_deltas {
+        scenario.links.features = Features::PEER_BATCHES;
+    }
+    let log = Logger::root(slog::Discard, o!());
+    let mut sim = Cluster::new(Setting { seed: 1, scenario, mutations: Mutations::none(), log });
+    (founders..nodes).for_each(|at| sim.start_at(at, 2 * SECONDS + (at - founders) as u64 * 20 * MILLIS));
+    settle(&mut sim, nodes)?;
+
+    let sent = |node: &Node| [node.endpoint().stats().datagrams_out, node.endpoint().stats().bytes_out];
+    let before: Vec<[u64; 2]> = sim.nodes().map(|(_, node)| sent(node)).collect();
+    sim.run(sim.queue.now() + IDLE_SECONDS * SECONDS)?;
+    let [datagrams, bytes] =
+        [0, 1].map(|what| spread(&sim, |at, node| (sent(node)[what] - before[at][what]) / IDLE_SECONDS));
+    let links = spread(&sim, |_, node| {
+        node.members().filter_map(|it| node.endpoint().link_to(it.node)).count() as u64
+    });
+
+    let before: Vec<u64> = sim.nodes().map(|(_, node)| node.stats().map_bytes_sent).collect();
+    let epoch = |sim: &Cluster| sim.record.canons.map().map_or(0, |map| map.epoch.0);
+    let first_epoch = epoch(&sim);
+    let victim = sim.daemons().find(|at| sim.replica(*at, GroupId::DIRECTORY).is_none()).unwrap_or_default();
+    sim.retired.insert(victim);
+    sim.kill(victim);
+    settle(&mut sim, nodes - 1)?;
+    Ok(Cost {
+        links,
+        datagrams,
+        bytes,
+        map_bytes: sim.record.canons.map().map_or(0, |map| map.encoded_len()),
+        epochs: epoch(&sim) - first_epoch,
+        map_traffic: spread(&sim, |at, node| node.stats().map_bytes_sent - before[at]),
+    })
+}
+
+fn spread(sim: &Cluster, of: impl Fn(usize, &Node) -> u64) -> Spread {
+    let all: Vec<f64> = sim.nodes().map(|(at, node)| of(at, node) as f64).collect();
+    [all.iter().sum::<f64>() / all.len() as f64, all.iter().copied().fold(0.0, f64::max)]
+}
+
+/// Waits until exactly `live` nodes are up and hold the replicas, and all have had the latest map for some seconds.
+fn settle(sim: &mut Cluster, live: usize) -> Check {
+    let (deadline, mut stable_for) = (sim.queue.now() + TIMEOUT, 0);
+    while stable_for < 3 {
+        ensure!(sim.queue.now() < deadline, Live, "{live} nodes do not become stable: {}", sim.scene());
+        sim.run(sim.queue.now() + SECONDS)?;
+        let is_stable = sim.record.canons.map().is_some_and(|map| {
+            let up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
+            let held = up
+                .clone()
+                .map(|up| map.partitions.iter().filter(|it| it.replicas.contains(&up.info.node)).count());
+            up.count() == live
+                && held.clone().all(|replicas| replicas > 0)
+                && held.sum::<usize>() == map.partitions.len() * map.degree as usize
+                && sim.nodes().all(|(_, node)| node.map() == Some(map))
+        });
+        stable_for = if is_stable { stable_for + 1 } else { 0 };
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deltas_spread_the_same_maps_with_a_fraction_of_the_traffic() {
+        let [deltas, whole] = [true, false].map(|has_deltas| measure(9, 32, has_deltas).unwrap());
+        assert!(
+            deltas.map_traffic[0] > 0.0 && deltas.map_traffic[0] * 3.0 < whole.map_traffic[0],
+            "{deltas:?} {whole:?}"
+        );
+    }
+}

@@ -1,0 +1,51 @@
+//! The latency of 64 clients on a network that loses packets, as the netem scenario `writers` measures it.
+
+use std::time::Duration;
+
+use haystack_core::mutation::Mutations;
+use slog::{Logger, o};
+
+use crate::check::{Violation, ensure};
+use crate::cluster::{Cluster, Setting};
+use crate::scenario::{MILLIS, SECONDS};
+use crate::verdict::{self, Looked};
+
+const CLIENTS: usize = 64;
+const LOSSY_FOR: u64 = 10 * SECONDS;
+
+/// The p50, the p99 and the maximum, when every host loses `percent` of what it sends and of what it receives.
+///
+/// # Errors
+/// If a check of the simulation fails, or an operation is never answered.
+pub fn latencies(seed: u64, partitions: u32, percent: u32) -> Result<[Duration; 3], Violation> {
+    let mut scenario = crate::drill::calm(3, partitions, false);
+    let load = &mut scenario.load;
+    (load.clients, load.depth, load.think, load.mix) = (CLIENTS, (1, 1), 400 * MILLIS, [1, 1, 0, 0, 0, 0]);
+    (load.keys, load.patience) = (4 * CLIENTS, (LOSSY_FOR, LOSSY_FOR));
+    let log = Logger::root(slog::Discard, o!());
+    let mut sim = Cluster::new(Setting { seed, scenario, mutations: Mutations::none(), log });
+    sim.run(8 * SECONDS)?;
+    let first = sim.record.history.ops.len();
+    sim.net.faults.loss = 1.0 - (1.0 - f64::from(percent) / 100.0).powi(2);
+    sim.run(sim.queue.now() + LOSSY_FOR)?;
+    let begun = first..sim.record.history.ops.len();
+    let is_answered =
+        sim.reach(LOSSY_FOR, |sim| sim.record.history.ops[begun.clone()].iter().all(|op| !op.is_open()))?;
+    ensure!(is_answered, Live, "operations are unanswered at {percent} % loss: {}", sim.scene());
+    verdict::check(&sim.record, &mut Looked::default())?;
+    let mut all: Vec<u64> =
+        sim.record.history.ops[begun].iter().filter_map(|op| Some(op.end? - op.start)).collect();
+    all.sort_unstable();
+    Ok([50, 99, 100].map(|percentile| Duration::from_nanos(all[(all.len() - 1) * percentile / 100])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_requests_recover_quickly_from_heavy_loss() {
+        let [_, p99, _] = latencies(1, 4, 20).unwrap();
+        assert!(p99 < Duration::from_millis(500), "{p99:?}");
+    }
+}
