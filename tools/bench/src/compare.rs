@@ -103,8 +103,8 @@ struct Results {
     measured: Vec<(Workload, Subject, Measured)>,
     /// Resident memory of the fullest host in MB: idle, and with [`KEYS`] records.
     memory: Vec<(Subject, [f64; 2])>,
-    /// Bytes per second in one direction: over a link, and bare.
-    bulk: [f64; 2],
+    /// Bytes per second in one direction: over a link, and bare. The baseline's datagrams fit only loopback.
+    bulk: Option<[f64; 2]>,
 }
 
 impl Results {
@@ -122,7 +122,6 @@ impl Results {
 
 /// The running systems.
 struct Bench<'a> {
-    hosts: Hosts,
     port: u16,
     ours: Vec<(Subject, Daemons)>,
     others: Vec<Running>,
@@ -146,7 +145,7 @@ pub(crate) fn run(hosts: Hosts, port: u16, duration: Duration, chart: Option<&Pa
         setup: format!("{}; {cores} cores; {}; {}", machine(), hosts.name(), versions.join(", ")),
         systems: [(Subject::Installed, "haystack".to_owned())].into_iter().chain(others).collect(),
         memory: bench.fill()?,
-        bulk: bench.bulk(duration)?,
+        bulk: (hosts == Hosts::Loopback).then(|| bench.bulk(duration)).transpose()?,
         ..Results::default()
     };
     for workload in [Workload::PUT_ONE, Workload::GET_ONE].into_iter().chain(Workload::THROUGHPUT) {
@@ -202,7 +201,7 @@ impl<'a> Bench<'a> {
             Relay::start(hosts, port + 3, true).map_err(text)?,
         ];
         let echo = Relay::sink(hosts, port + 6).map_err(text)?;
-        Ok(Self { hosts, port, ours, others, relays, echo, over })
+        Ok(Self { port, ours, others, relays, echo, over })
     }
 
     fn daemons(&self, subject: Subject) -> &Daemons {
@@ -214,11 +213,15 @@ impl<'a> Bench<'a> {
         let mut memory = Vec::new();
         for (subject, daemons) in &self.ours {
             let idle = daemons.resident()?;
-            daemons.fill(if *subject == Subject::BestCase { FEW_KEYS } else { KEYS }, self.over)?;
+            daemons.fill(
+                if *subject == Subject::BestCase { FEW_KEYS } else { KEYS },
+                Choice::Permuted,
+                self.over,
+            )?;
             memory.push((*subject, [idle, daemons.resident()?]));
         }
         let all = Shape {
-            choice: Choice::Sequential,
+            choice: Choice::Permuted,
             operations: KEYS,
             duration: FILL_TIMEOUT,
             warm_up: Duration::ZERO,
@@ -269,8 +272,7 @@ impl<'a> Bench<'a> {
         for _ in 0..BULK_TURNS {
             let run = floor::run("bulk", &self.echo, in_flight, bytes, Duration::ZERO, duration);
             bare += run.map_err(|error| error.to_string())?.rate() * bytes as f64;
-            link +=
-                stream::measure(self.hosts, self.port + 7, duration).map_err(|error| error.to_string())?;
+            link += stream::measure(self.port + 7, duration).map_err(|error| error.to_string())?;
             turns::check(self.over)?;
         }
         Ok([link, bare].map(|sum| sum / f64::from(BULK_TURNS)))

@@ -162,13 +162,9 @@ impl Daemons {
     }
 
     /// Writes each of this many keys.
-    pub(crate) fn fill(&self, keys: u64, over: &AtomicBool) -> Result<Measured, String> {
+    pub(crate) fn fill(&self, keys: u64, choice: Choice, over: &AtomicBool) -> Result<Measured, String> {
         let operations = keys + (BULK.0 * BULK.1) as u64;
-        let load = Load {
-            choice: Choice::Sequential,
-            operations,
-            ..self.puts(&format!("{keys} records"), BULK, keys)
-        };
+        let load = Load { choice, operations, ..self.puts(&format!("{keys} records"), BULK, keys) };
         let measured = load::run_until(&load, over)?;
         eprintln!("{}", measured.line());
         turns::check(over).and(Ok(measured))

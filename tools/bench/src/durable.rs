@@ -61,7 +61,7 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
         .map(|other| other.as_ref().map_or("not installed".into(), |it| it.version.clone()));
     drop(systems);
 
-    let fill = durable.fill(KEYS, over)?;
+    let fill = durable.fill(KEYS, Choice::Sequential, over)?;
     let split = |clients| checkpoints::measure(&durable, clients, KEYS, duration, over);
     let splits = [(format!("{CLIENTS} clients"), split(CLIENTS)?), ("1 client".to_owned(), split(1)?)];
 

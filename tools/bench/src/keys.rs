@@ -4,7 +4,7 @@ use haystack_wire::rng::Rng;
 
 /// The skew of YCSB's Zipfian workloads.
 const THETA: f64 = 0.99;
-/// A prime that scatters the popular keys, which would otherwise be neighbors.
+/// A prime that scatters consecutive numbers over all keys.
 const SCATTER: u64 = 2_654_435_761;
 
 /// The distribution of keys.
@@ -12,6 +12,8 @@ const SCATTER: u64 = 2_654_435_761;
 pub(crate) enum Choice {
     /// In ascending order, again and again.
     Sequential,
+    /// Like [`Self::Sequential`], but in no order: each key once per round.
+    Permuted,
     Uniform,
     /// See [`Self::zipfian`].
     Zipfian {
@@ -35,6 +37,7 @@ impl Choice {
         let keys = keys.max(1);
         match self {
             Self::Sequential => counter % keys,
+            Self::Permuted => counter % keys * SCATTER % keys,
             Self::Uniform => rng.below(keys),
             Self::Zipfian { zeta, eta } => {
                 let uniform = (rng.u64() >> 11) as f64 / (1_u64 << 53) as f64;

@@ -13,6 +13,7 @@ use rustix::fs::{Advice, fadvise};
 
 use crate::daemons::{BULK, Daemons, counter};
 use crate::durable::file_system;
+use crate::keys::Choice;
 use crate::load::{self, Load};
 use crate::report::machine;
 use crate::{process, turns};
@@ -31,7 +32,7 @@ pub(crate) fn run(dir: &Path, sizes: &[u64], overwrites: u64) -> Result<(), Stri
     let (mut restarts, mut disk_use) = (Vec::new(), None);
     for records in sizes.iter().copied() {
         let mut daemons = Daemons::bootstrap(dir, true, over)?;
-        daemons.fill(records, over)?;
+        daemons.fill(records, Choice::Sequential, over)?;
         restarts.push(measure_restarts(&mut daemons, &records.to_string(), records, over)?);
         if overwrites > 0 && disk_use.is_none() {
             disk_use = Some(overwrite(&daemons, records, overwrites, over)?);

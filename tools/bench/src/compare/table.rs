@@ -96,8 +96,8 @@ fn configurations(results: &Results) -> String {
 fn options(results: &Results) -> String {
     let p50 =
         |workload, subjects: [Subject; 2]| subjects.map(|it| latency(results, workload, it, 0.5).map(micros));
-    let cas =
-        [Subject::Cas, Subject::Installed].map(|subject| results.rate(Workload::PUT, subject).map(rate));
+    let cas = results.rate(Workload::PUT, Subject::Cas).map(rate);
+    let bulk = results.bulk.map(|both| both.map(|bytes| Some(format!("{:.2} GB/s", bytes / 1e9))));
     [
         head(&["Option", "haystack", "Baseline"]),
         row(
@@ -112,11 +112,8 @@ fn options(results: &Results) -> String {
             "GET p50 with `read_lease`, and one round trip",
             p50(Workload::GET_ONE, [Subject::ReadLease, Subject::Echo]),
         ),
-        row("CAS with 64 clients, and PUT", cas),
-        row(
-            "Bulk transfer, and bare UDP",
-            results.bulk.map(|bytes| Some(format!("{:.2} GB/s", bytes / 1e9))),
-        ),
+        row("CAS, 64 clients with one key each", [cas, None]),
+        bulk.map_or_else(String::new, |bulk| row("Bulk transfer, and bare UDP", bulk)),
     ]
     .concat()
 }
