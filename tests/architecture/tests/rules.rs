@@ -26,7 +26,8 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     ("tools/client", &["haystack-wire", "haystack-socket"]),
-    ("tools/ctl", &["haystack-wire", "haystack-client", "haystack-input"]),
+    ("tools/ctl", &["haystack-wire", "haystack-client", "haystack-input", "haystack-status"]),
+    ("tools/status", &["haystack-wire", "haystack-client", "haystack-input"]),
     ("tools/input", &[]),
     (
         "tools/bench",

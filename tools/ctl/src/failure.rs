@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use haystack_client::{Error, Refusal, Ticket, Usage, Wait};
+use haystack_status::NotBootstrapped;
 use serde_json::{Map, Value, json};
 
 /// The exit statuses, for `--help`.
@@ -82,6 +83,12 @@ pub(crate) struct Circumstance {
     pub(crate) cluster: String,
     /// The time limit.
     pub(crate) timeout: Duration,
+}
+
+impl From<NotBootstrapped> for Failure {
+    fn from(NotBootstrapped(why): NotBootstrapped) -> Self {
+        Self::new(Exit::Unreachable, why)
+    }
 }
 
 impl Failure {

@@ -9,6 +9,9 @@ mod clock;
 mod commands;
 mod context;
 mod failure;
+#[cfg(test)]
+#[path = "../../status/src/fixtures.rs"]
+mod fixtures;
 mod lines;
 mod output;
 mod platform;
@@ -16,13 +19,13 @@ mod platform;
 #[allow(unreachable_pub, reason = "a library for the fuzz targets")]
 #[path = "../../../tests/fuzz/src/seeds.rs"]
 mod seeds;
-mod units;
 
 use std::process::ExitCode;
 
 use cli::Asked;
 use context::{Context, say};
 use failure::{Exit, Failure};
+use haystack_status::units;
 
 fn main() -> ExitCode {
     if let Some(exit) = commands::run_if_helper() {

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use comfy_table::presets::NOTHING;
-use comfy_table::{CellAlignment, Table};
 use haystack_client::Versioned;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde_json::{Map, Value};
 
 use crate::failure::{Exit, Failure};
+pub(crate) use haystack_status::text::{Column, count, table};
 
 /// Writes bytes to standard output. A closed pipe is no error: the reader, such as `head`, reports its own failures.
 ///
@@ -108,50 +107,9 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     }
 }
 
-/// A number of things, in words.
-pub(crate) fn count(number: u64, what: &str) -> String {
-    match what.strip_suffix('y') {
-        _ if number == 1 => format!("1 {what}"),
-        Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{number} {stem}ies"),
-        _ => format!("{number} {what}s"),
-    }
-}
-
 /// What `load` and `restore` say about the keys that have a time to live.
 pub(crate) fn will_expire(keys: u64) -> String {
     format!("{} will expire; the stored time to live is counted from now", count(keys, "key"))
-}
-
-/// A column of a table.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Column {
-    name: &'static str,
-    alignment: CellAlignment,
-}
-
-impl Column {
-    /// A column of words.
-    pub(crate) const fn left(name: &'static str) -> Self {
-        Self { name, alignment: CellAlignment::Left }
-    }
-
-    /// A column of numbers.
-    pub(crate) const fn right(name: &'static str) -> Self {
-        Self { name, alignment: CellAlignment::Right }
-    }
-}
-
-/// A table for people, without a line feed at its end.
-pub(crate) fn table(columns: &[Column], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING).set_header(columns.iter().map(|column| column.name));
-    for (cells, column) in table.column_iter_mut().zip(columns) {
-        cells.set_cell_alignment(column.alignment);
-    }
-    for row in rows {
-        table.add_row(row);
-    }
-    table.trim_fmt()
 }
 
 #[cfg(test)]
@@ -165,11 +123,5 @@ mod tests {
         assert_eq!(quoted(b"\xff"), "`\\xff`");
         let long = quoted(&[b'x'; 1000]);
         assert!(long.len() < 100 && long.ends_with("... (1000 bytes)"), "{long}");
-    }
-
-    #[test]
-    fn numbers_agree_with_their_nouns() {
-        assert_eq!((count(1, "key"), count(0, "key")), ("1 key".to_owned(), "0 keys".to_owned()));
-        assert_eq!((count(1, "entry"), count(2, "entry")), ("1 entry".to_owned(), "2 entries".to_owned()));
     }
 }

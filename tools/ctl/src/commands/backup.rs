@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use haystack_client::{ClusterId, Connection, PartitionMap, SlotRange};
+use haystack_status::events::time;
 use serde_json::{Value, json};
 
-use super::events::{on_interrupt, time};
+use super::events::on_interrupt;
 use super::meter::Meter;
 use super::walk::{Order, Walk, slots_of};
 use crate::archive::{Header, Reader, Summary, Totals, Writer};

@@ -50,8 +50,8 @@ fn shape(view: &View) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::status::tests::{ballot, founding, status_of, view_of, without};
     use super::*;
+    use crate::fixtures::{ballot, founding, status_of, view_of, without};
 
     #[test]
     fn the_coordinator_is_told_with_its_ballot_and_whether_it_answers() {
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn before_founding_there_is_none_and_it_is_said_why() {
-        let failure = view_of([founding()]).founded().unwrap_err();
+        let failure = Failure::from(view_of([founding()]).founded().unwrap_err());
         assert_eq!(failure.exit, Exit::Unreachable);
         let said = "the cluster is not bootstrapped yet: founding: waiting for 127.0.0.3:7400";
         assert_eq!(failure.message, said);

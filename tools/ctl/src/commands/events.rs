@@ -1,13 +1,13 @@
 //! `events`: what happened in the cluster, as one daemon saw it.
 
 mod follow;
-mod show;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use haystack_client::{AdminTarget, Connection, Error, NodeId, Status};
+use haystack_status::events::{self as show, time};
 use haystack_wire::message::admin::EventRecord;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -18,7 +18,6 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use follow::{Follower, Source, Told};
-pub(crate) use show::time;
 
 /// Time between two questions while events are followed (judgement: below what people notice).
 const PERIOD: Duration = Duration::from_millis(200);
@@ -86,8 +85,22 @@ fn tell(told: &Told, follower: &Follower, as_json: bool) -> Result<(), Failure> 
             }
         }
         other => {
-            say(&show::notice(other));
+            say(&notice(other));
             Ok(())
+        }
+    }
+}
+
+/// What is said to people beside the events.
+fn notice(told: &Told) -> String {
+    match told {
+        Told::Event { seen_by, record } => format!("{seen_by}: event {}", record.number),
+        Told::Forgotten(1) => "1 event was discarded before it could be read".to_owned(),
+        Told::Forgotten(count) => format!("{count} events were discarded before they could be read"),
+        Told::Lost(name) => format!("{name} stopped responding; trying another node"),
+        Told::Follows { name, instead: false } => format!("events seen by {name}:"),
+        Told::Follows { name, instead: true } => {
+            format!("continuing with events seen by {name}, which has its own numbering:")
         }
     }
 }

@@ -64,8 +64,8 @@ fn shape(view: &View, group: &GroupStatus, key: &[u8], slot: Slot) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::status::tests::{status_of, view_of, without};
     use super::*;
+    use crate::fixtures::{status_of, view_of, without};
 
     #[test]
     fn a_key_is_located_by_its_slot() {

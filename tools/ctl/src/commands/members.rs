@@ -76,8 +76,8 @@ fn shape(view: &View) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::status::tests::{founding, status_of, view_of, without, words};
     use super::*;
+    use crate::fixtures::{founding, status_of, view_of, without, words};
 
     #[test]
     fn members_are_shown_with_what_gossip_and_directory_say() {

@@ -75,9 +75,9 @@ mod tests {
     use haystack_wire::message::plan::Plans;
 
     use super::super::status::before_restart;
-    use super::super::status::tests::{node, status_of, view_of};
     use super::*;
     use crate::failure::Exit;
+    use crate::fixtures::{node, status_of, view_of};
 
     #[test]
     fn a_node_is_found_by_name_address_or_the_beginning_of_its_id() {

@@ -2,15 +2,16 @@
 //! `split`, `transfer-leader`, `abort`.
 
 use haystack_client::{Connection, GroupId, GroupStatus, NodeId};
+use haystack_status::plans;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
 use serde_json::json;
 
 use super::ask::{self, Denial, Taken};
 use super::node::{find_node, find_replaced_node, find_silent_node};
+use super::status;
 use super::status::{View, look};
 use super::until::{Goal, wait};
-use super::{plans, status};
 use crate::cli::{
     Abort, How, Keep, Leave, Rebalance, Remove, Replace, Set, SetCommand, Split, TransferLeader,
 };

@@ -6,13 +6,13 @@ use haystack_wire::message::plan::PlanStatus;
 use serde_json::{Value, json};
 
 use super::node::find_node;
-use super::plans::{change, purpose};
 use super::status::{View, ask, group_json, lag};
 use crate::cli::Partitions;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Column};
 use crate::units;
+use haystack_status::plans::{change, purpose};
 
 /// Shows the directory and the partitions, or those that a node has a replica of.
 ///
@@ -102,8 +102,8 @@ fn shape(view: &View, shown: &[&GroupStatus]) -> Value {
 mod tests {
     use haystack_client::LogIndex;
 
-    use super::super::status::tests::{node, status_of, view_of, without, words};
     use super::*;
+    use crate::fixtures::{node, status_of, view_of, without, words};
 
     #[test]
     fn partitions_are_shown_with_slots_leader_view_and_lagging_replicas() {

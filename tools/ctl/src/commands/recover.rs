@@ -338,9 +338,9 @@ mod tests {
     use haystack_wire::ids::ViewId;
     use haystack_wire::message::admin::ReplicaStatus;
 
-    use super::super::status::durable;
-    use super::super::status::tests::{node, status_of, view_of, without};
     use super::*;
+    use crate::fixtures::durable;
+    use crate::fixtures::{node, status_of, view_of, without};
 
     /// A view of a partition that nobody leads, with replicas by their numbers and the views that they report.
     fn leaderless(replicas: &[(u8, Option<u32>)]) -> View {

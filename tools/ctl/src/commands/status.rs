@@ -1,20 +1,12 @@
 //! `status` and `wait`: how things stand, by the first daemon that answers.
 
-mod changes;
-mod facts;
-mod health;
-mod level;
-mod memory;
-mod redis;
-mod roster;
-mod show;
-mod storage;
 mod survey;
-mod view;
 
 use std::time::Duration;
 
 use haystack_client::{Connection, Error};
+use haystack_status::{Health, Survey, judge, show};
+use serde_json::{Value, json};
 
 use super::ask;
 use crate::cli::Status as Asked;
@@ -22,17 +14,14 @@ use crate::clock::{Limit, pause};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
-use health::Health;
-use survey::{Survey, survey};
+use survey::survey;
 
-pub(crate) use facts::lag;
-pub(crate) use health::{before_restart, group_name, names, who};
-pub(crate) use level::Levels;
-pub(crate) use show::{coordinator_json, group_json, member_word, standing_word, state_word};
-#[cfg(test)]
-pub(crate) use storage::tests::durable;
-pub(crate) use storage::{can_return, is_restoring};
-pub(crate) use view::{View, counter};
+pub(crate) use haystack_status::show::{
+    coordinator_json, group_json, member_word, standing_word, state_word,
+};
+pub(crate) use haystack_status::{
+    Levels, View, before_restart, can_return, counter, group_name, is_restoring, lag, names, who,
+};
 
 /// Time between two looks at a cluster that is waited for (judgement: below what people notice).
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
@@ -50,16 +39,16 @@ const LOOK_LIMIT: Duration = Duration::from_secs(1);
 pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> {
     let mut connection = context.open_for_status()?;
     let view = match look(&mut connection, context.timeout) {
-        Ok(view) => view.with_plans(&mut connection, context),
+        Ok(view) => with_plans(view, &mut connection, context),
         Err(error) => return unseen(&context.failure(&error, false), context),
     };
-    let report = health::judge(&view);
+    let report = judge(&view);
     if context.json {
         output::json(&show::json(&view, &report))?;
     } else {
         output::line(&show::text(&view, &report, asked.groups))?;
     }
-    Ok(report.health.exit())
+    Ok(exit(report.health))
 }
 
 /// Asks how things stand, for another command than `status`.
@@ -69,7 +58,7 @@ pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> 
 pub(crate) fn ask(context: &Context) -> Result<View, Failure> {
     let mut connection = context.open_for_status()?;
     let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
-    Ok(view.with_plans(&mut connection, context))
+    Ok(with_plans(view, &mut connection, context))
 }
 
 /// Asks one daemon how things stand as it sees them, and no other even if that one knows little.
@@ -100,20 +89,25 @@ pub(crate) fn look(connection: &mut Connection, limit: Duration) -> Result<View,
 fn unseen(failure: &Failure, context: &Context) -> Result<Exit, Failure> {
     say(&failure.message);
     if context.json {
-        output::json(&show::unseen(failure))?;
+        output::json(&unseen_json(failure))?;
     }
-    Ok(Health::Unavailable.exit())
+    Ok(exit(Health::Unavailable))
 }
 
-impl View {
-    /// The same, with what is being changed, if the coordinator says so soon.
-    fn with_plans(mut self, connection: &mut Connection, context: &Context) -> Self {
-        if self.coordinator().is_some_and(|known| known.answers) {
-            connection.set_timeout(context.timeout.min(PLANS_PATIENCE));
-            self.plans = ask::plans(connection, self.adviser()).ok();
-        }
-        self
+fn unseen_json(failure: &Failure) -> Value {
+    let mut shape = failure.to_json();
+    shape["health"] = Health::Unavailable.word().into();
+    shape["problems"] = json!([failure.message]);
+    shape
+}
+
+/// Adds the open plans, if the coordinator answers soon.
+fn with_plans(mut view: View, connection: &mut Connection, context: &Context) -> View {
+    if view.coordinator().is_some_and(|known| known.answers) {
+        connection.set_timeout(context.timeout.min(PLANS_PATIENCE));
+        view.plans = ask::plans(connection, view.adviser()).ok();
     }
+    view
 }
 
 /// Waits until every group has a leader and its replicas, and every founder is a member.
@@ -127,13 +121,13 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
     loop {
         let seen = look(&mut connection, limit.left().min(LOOK_LIMIT));
         let missing = match &seen {
-            Ok(view) => health::missing(view).join("; "),
+            Ok(view) => haystack_status::missing(view).join("; "),
             Err(error) if error.is_cluster_conflict() => return Err(context.failure(error, false)),
             Err(_) => format!("no daemon answers at {}", context.addresses.join(", ")),
         };
         if let (Ok(view), true) = (&seen, missing.is_empty()) {
             if context.json {
-                output::json(&show::json(view, &health::judge(view)))?;
+                output::json(&show::json(view, &judge(view)))?;
             }
             return Ok(Exit::Done);
         }
@@ -155,16 +149,33 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
     }
 }
 
-impl Health {
-    /// The exit status of `status`.
-    const fn exit(self) -> Exit {
-        match self {
-            Self::Ok => Exit::Done,
-            Self::Degraded => Exit::No,
-            Self::Unavailable => Exit::Unreachable,
-        }
+/// The exit status of `status`.
+const fn exit(health: Health) -> Exit {
+    match health {
+        Health::Ok => Exit::Done,
+        Health::Degraded => Exit::No,
+        Health::Unavailable => Exit::Unreachable,
     }
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_exit_status_follows_the_health() {
+        let exits = [Health::Ok, Health::Degraded, Health::Unavailable].map(|health| exit(health) as u8);
+        assert_eq!(exits, [0, 1, 5]);
+    }
+
+    #[test]
+    fn an_unseen_cluster_is_unavailable_in_json_too() {
+        assert_eq!(
+            unseen_json(&Failure::new(Exit::Unreachable, "nobody")),
+            json!({
+                "health": "unavailable", "problems": ["nobody"],
+                "error": { "kind": "unreachable", "message": "nobody" }
+            })
+        );
+    }
+}

@@ -174,7 +174,7 @@ impl Watch {
         let behind = if *goal == Goal::Restart { self.behind(view) } else { Vec::new() };
         match goal.left(view, &plans) {
             Some(left) => {
-                let bytes = super::plans::sum(view, &plans);
+                let bytes = haystack_status::plans::sum(view, &plans);
                 Seen::Left(left, plans, bytes)
             }
             None if *goal == Goal::Level && !self.is_steady(view) => {

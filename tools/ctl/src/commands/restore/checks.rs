@@ -73,8 +73,8 @@ impl Sizes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::status::tests::{node, status_of, view_of};
     use super::*;
+    use crate::fixtures::{node, status_of, view_of};
 
     #[test]
     fn each_limit_is_checked_against_the_share_of_the_node() {

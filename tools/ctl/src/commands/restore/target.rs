@@ -186,7 +186,7 @@ impl<'a> Target<'a> {
         let (mut seen, mut limit, mut meter) = (BTreeSet::new(), Limit::of(timeout), Meter::new());
         loop {
             self.check_interrupt()?;
-            let pending = match self.look().and_then(|view| view.founded().map(|()| view)) {
+            let pending = match self.look().and_then(|view| Ok(view.founded().map(|()| view)?)) {
                 Ok(view) => step(self, &view)?,
                 Err(failure) => Some(failure.message),
             };

@@ -5,10 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use haystack_client::{AdminTarget, ClusterConflict, Connection, Error, NodeId, Status};
+use haystack_status::{Health, Survey, View, judge};
 use haystack_wire::message::directory::Standing;
 
-use super::health::{Health, judge};
-use super::view::View;
 use crate::clock::Limit;
 
 /// How long other daemons are asked, should the first say that data is not served: it may be the one that is cut off
@@ -18,15 +17,6 @@ const SECOND_OPINIONS: Duration = Duration::from_secs(2);
 const SECOND_OPINION: Duration = Duration::from_millis(700);
 /// How long one is waited for that has not answered a handshake by then (judgement: a few round trips around the world).
 const STRANGER: Duration = Duration::from_millis(400);
-
-/// What the daemons said.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Survey {
-    /// The answers, with the address that was asked. The first daemon that answers is mostly the only one.
-    pub(crate) answers: Vec<(String, Status)>,
-    /// Those that were asked and gave none, and why.
-    pub(crate) silent: Vec<(String, Error)>,
-}
 
 /// Who can be asked: a connection, or a test.
 pub(crate) trait Daemons {

@@ -1,10 +1,10 @@
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Purpose;
 
-use super::super::plans::tests::{plan, plans, split};
-use super::super::status::tests::{node, status_of, view_of, without};
 use super::progress::Tally;
 use super::*;
+use crate::fixtures::{node, status_of, view_of, without};
+use crate::fixtures::{plan, plans, split};
 
 fn left(goal: &Goal, view: &View, plans: &Plans) -> (usize, String) {
     goal.left(view, plans).map_or((0, String::new()), |left| (left.steps, left.what.join("; ")))

@@ -1,7 +1,7 @@
 use haystack_client::Wait;
 
-use super::super::tests::{founding, node, standby, status_of, view_of, without};
 use super::*;
+use crate::fixtures::{founding, node, standby, status_of, view_of, without};
 
 /// Daemons by address, of which the first answers first.
 struct Fake {

@@ -7,12 +7,12 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{Condition, DiskState};
 use serde_json::{Value, json};
 
-use super::health::who;
-use super::view::{View, counter};
-use crate::output::count;
+use crate::health::who;
+use crate::text::count;
+use crate::view::{View, counter};
 
 /// The problem while a restore is unfinished.
-pub(super) const RESTORING: &str = "a restore is unfinished, so other clients are refused: wait for it, or resume it with \
+pub(crate) const RESTORING: &str = "a restore is unfinished, so other clients are refused: wait for it, or resume it with \
      `haystackctl restore` and the same file";
 
 /// Which guarantee the voters give together.
@@ -62,7 +62,7 @@ fn voters(view: &View) -> impl Iterator<Item = NodeId> {
 }
 
 /// The guarantee that holds now.
-pub(super) fn line(view: &View) -> Option<String> {
+pub(crate) fn line(view: &View) -> Option<String> {
     Some(match Guarantee::of(view)? {
         Guarantee::Durable => {
             "storage: durable; acknowledged writes survive a power cut of all hosts".to_owned()
@@ -87,7 +87,7 @@ pub(super) fn line(view: &View) -> Option<String> {
 }
 
 /// The `storage` field.
-pub(super) fn json(view: &View) -> Value {
+pub(crate) fn json(view: &View) -> Value {
     let (mode, to_convert) = match Guarantee::of(view) {
         None => return Value::Null,
         Some(Guarantee::Durable) => ("durable", Vec::new()),
@@ -99,7 +99,7 @@ pub(super) fn json(view: &View) -> Value {
 }
 
 /// Nodes with files in quarantine, and nodes in memory mode that would end the guarantee of a durable cluster.
-pub(super) fn warnings(view: &View) -> impl Iterator<Item = String> {
+pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     let is_durable = Guarantee::of(view) == Some(Guarantee::Durable);
     let may_vote = |row: &&NodeStatus| row.up && row.state != Some(NodeState::Draining);
     let in_memory = move |row: &&NodeStatus| is_durable && row.node.is_some_and(|node| !node.is_durable());
@@ -119,12 +119,12 @@ pub(super) fn warnings(view: &View) -> impl Iterator<Item = String> {
 }
 
 /// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
-pub(crate) fn is_restoring(view: &View) -> Option<bool> {
+pub fn is_restoring(view: &View) -> Option<bool> {
     counter(&view.base, "cluster.restoring").map(|restoring| restoring > 0)
 }
 
 /// Whether a node that does not answer still has its replicas, and votes again once it is started.
-pub(crate) fn can_return(view: &View, node: NodeId) -> bool {
+pub fn can_return(view: &View, node: NodeId) -> bool {
     let Some(row) = view.row(node) else { return false };
     let is_replaced =
         view.nodes.iter().any(|other| other.up && other.name == row.name && other.node != row.node);
@@ -132,7 +132,7 @@ pub(crate) fn can_return(view: &View, node: NodeId) -> bool {
 }
 
 /// Whether starting its stopped durable nodes would give a group its majority back.
-pub(super) fn awaits_start(view: &View, group: &GroupStatus) -> bool {
+pub(crate) fn awaits_start(view: &View, group: &GroupStatus) -> bool {
     let facts = view.facts(group);
     let stopped =
         group.replicas.iter().filter(|replica| replica.report.is_none() && can_return(view, replica.node));
@@ -141,12 +141,12 @@ pub(super) fn awaits_start(view: &View, group: &GroupStatus) -> bool {
 }
 
 /// Whether all replicas of a group are on disk.
-pub(super) fn is_durable(group: &GroupStatus) -> bool {
+pub(crate) fn is_durable(group: &GroupStatus) -> bool {
     group.replicas.iter().all(|replica| replica.node.is_durable())
 }
 
 /// What is wrong with the disks and replicas of the nodes whose condition is `wanted`.
-pub(super) fn problems(view: &View, wanted: fn(&Condition) -> bool) -> impl Iterator<Item = String> {
+pub(crate) fn problems(view: &View, wanted: fn(&Condition) -> bool) -> impl Iterator<Item = String> {
     view.nodes.iter().flat_map(move |node| {
         let troubles = view.condition(node.node).filter(wanted).into_iter().flat_map(troubles);
         troubles.map(move |trouble| format!("{}: {trouble}", who(node)))
@@ -154,7 +154,7 @@ pub(super) fn problems(view: &View, wanted: fn(&Condition) -> bool) -> impl Iter
 }
 
 /// Whether all of a node's replicas can vote.
-pub(super) fn can_vote(condition: &Condition) -> bool {
+pub(crate) fn can_vote(condition: &Condition) -> bool {
     matches!(condition.disk, DiskState::Healthy | DiskState::Low)
         && condition.halted == 0
         && condition.vacant == 0
@@ -181,7 +181,7 @@ fn troubles(Condition { disk, halted, vacant, .. }: Condition) -> impl Iterator<
 }
 
 /// The `condition` field of a node.
-pub(super) fn condition_json(view: &View, node: &NodeStatus) -> Value {
+pub(crate) fn condition_json(view: &View, node: &NodeStatus) -> Value {
     let Some(condition) = view.condition(node.node) else { return Value::Null };
     let disk = match condition.disk {
         DiskState::Healthy => "ok",
@@ -199,4 +199,4 @@ pub(super) fn condition_json(view: &View, node: &NodeStatus) -> Value {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

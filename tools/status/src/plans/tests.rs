@@ -1,45 +1,5 @@
-use haystack_wire::ids::{HistoryId, Slot, ViewId};
-use haystack_wire::message::directory::Partition;
-use haystack_wire::message::plan::PlanId;
-
-use super::super::status::tests::{node, status_of, view_of, words};
 use super::*;
-
-/// A plan for a partition of the nodes 1, 2 and 3.
-pub(crate) fn plan(id: u64, group: u32, next: &[u8], purpose: Purpose) -> PlanStatus {
-    PlanStatus {
-        plan: Plan {
-            id: PlanId(id),
-            group: GroupId(group),
-            view: ViewId(0),
-            replicas: next.iter().copied().map(node).collect(),
-            purpose,
-            split: None,
-        },
-        before: [1, 2, 3].map(node).to_vec(),
-        age_ms: 90_000,
-        copied: 0,
-        total: 0,
-    }
-}
-
-pub(crate) fn plans(plans: impl IntoIterator<Item = PlanStatus>) -> Plans {
-    Plans { plans: plans.into_iter().collect(), held_up: String::new() }
-}
-
-/// One that divides partition 2.
-pub(crate) fn split() -> PlanStatus {
-    let mut split = plan(3, 2, &[1, 2, 3], Purpose::Split);
-    split.plan.split = Some(Partition {
-        group: GroupId(9),
-        history: HistoryId(0),
-        view: ViewId(0),
-        first: Slot(12_288),
-        last: Slot(16_383),
-        replicas: Vec::new(),
-    });
-    split
-}
+use crate::fixtures::{plan, plans, split, status_of, view_of, words};
 
 #[test]
 fn a_plan_is_told_by_what_it_changes() {

@@ -7,15 +7,15 @@ use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
 
-use super::super::plans::newcomers;
-use super::roster::{Row, rows};
-use super::storage;
-use super::view::View;
-use crate::output::count;
+use crate::plans::newcomers;
+use crate::roster::{Row, rows};
+use crate::storage;
+use crate::text::count;
+use crate::view::View;
 
 /// How well the cluster is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Health {
+pub enum Health {
     /// All nodes serve, and every group is complete.
     Ok,
     /// All data is served, and less may fail than should.
@@ -26,7 +26,7 @@ pub(crate) enum Health {
 
 impl Health {
     /// The word for it.
-    pub(crate) const fn word(self) -> &'static str {
+    pub const fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Degraded => "degraded",
@@ -37,15 +37,15 @@ impl Health {
 
 /// The health with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Report {
+pub struct Report {
     /// The health: that of the worst problem.
-    pub(crate) health: Health,
+    pub health: Health,
     /// What is wrong, the worst first.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
 }
 
 /// Judges a view.
-pub(crate) fn judge(view: &View) -> Report {
+pub fn judge(view: &View) -> Report {
     let unfounded = no_cluster(view).map(|why| (Health::Unavailable, why.to_owned()));
     let mut problems: Vec<(Health, String)> = unfounded.into_iter().collect();
     if is_hasty(view) {
@@ -57,7 +57,7 @@ pub(crate) fn judge(view: &View) -> Report {
     problems.extend(of_nodes(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(strangers(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(to_settle(view).map(|problem| (Health::Degraded, problem)));
-    problems.extend(super::memory::problems(view).map(|problem| (Health::Degraded, problem)));
+    problems.extend(crate::memory::problems(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(storage::problems(view, |_| true).map(|problem| (Health::Degraded, problem)));
     problems.extend(restore(view).map(|problem| (Health::Unavailable, problem)));
     problems.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
@@ -67,7 +67,7 @@ pub(crate) fn judge(view: &View) -> Report {
 
 /// What is missing until the cluster is ready: every group has a leader and its replicas, and every founder is a reachable
 /// member.
-pub(crate) fn missing(view: &View) -> Vec<String> {
+pub fn missing(view: &View) -> Vec<String> {
     if let Some(why) = founding(view) {
         return vec![why];
     }
@@ -100,7 +100,7 @@ fn awaits_replica(view: &View, group: &GroupStatus) -> bool {
 
 /// What is missing until the next daemon may be restarted: every group is led and complete, and stays alive without one of
 /// its replicas; every node is there; nothing is being moved.
-pub(crate) fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
+pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     if let Some(why) = founding(view) {
         return vec![why];
     }
@@ -141,7 +141,7 @@ pub(crate) fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
 }
 
 /// Why there is no cluster with partitions, if there is none, and what is waited for.
-pub(super) fn founding(view: &View) -> Option<String> {
+pub(crate) fn founding(view: &View) -> Option<String> {
     let why = no_cluster(view)?;
     let waits_for = &view.base.waits_for;
     Some(if waits_for.is_empty() { why.to_owned() } else { format!("{why}: {waits_for}") })
@@ -240,7 +240,7 @@ fn of_nodes(view: &View) -> impl Iterator<Item = String> {
 }
 
 /// What is wrong with a node, if anything.
-pub(super) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
+pub(crate) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
     let conflict = row.conflict(view).map(|conflict| format!("{} {conflict}", who(row.current)));
     let holds_replicas =
         |node| view.groups.iter().flat_map(|group| &group.replicas).any(|held| held.node == node);
@@ -305,17 +305,17 @@ fn to_settle(view: &View) -> impl Iterator<Item = String> {
 }
 
 /// A node by name and address.
-pub(crate) fn who(node: &NodeStatus) -> String {
+pub fn who(node: &NodeStatus) -> String {
     if node.name.is_empty() { node.addr.to_string() } else { format!("{} ({})", node.name, node.addr) }
 }
 
 /// A group by name.
-pub(crate) fn group_name(group: GroupId) -> String {
+pub fn group_name(group: GroupId) -> String {
     if group == GroupId::DIRECTORY { "the directory".to_owned() } else { format!("partition {group}") }
 }
 
 /// The groups by name, none if there are none: `the directory, partitions 1, 2 and 5`.
-pub(crate) fn names<'a>(groups: impl Iterator<Item = &'a GroupStatus>) -> Option<String> {
+pub fn names<'a>(groups: impl Iterator<Item = &'a GroupStatus>) -> Option<String> {
     let mut parts = Vec::new();
     let mut numbers = Vec::new();
     for group in groups {

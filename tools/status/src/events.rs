@@ -6,15 +6,15 @@ use std::time::{Duration, SystemTime};
 use haystack_client::NodeId;
 use haystack_wire::ids::Ballot;
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
-use haystack_wire::message::plan::Purpose;
 use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 
-use super::super::status::{group_name, state_word};
-use super::follow::Told;
+use crate::health::group_name;
+use crate::plans::purpose as purpose_word;
+use crate::show::state_word;
 
 /// When something happened that is so old: in UTC, to the millisecond, `2026-01-31T12:34:56.789Z`.
-pub(crate) fn time(wall: SystemTime, age_ms: u64) -> String {
+pub fn time(wall: SystemTime, age_ms: u64) -> String {
     let since = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let since = since.saturating_sub(Duration::from_millis(age_ms));
     let at =
@@ -25,20 +25,8 @@ pub(crate) fn time(wall: SystemTime, age_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z")
 }
 
-/// Why replicas move, in a word.
-const fn purpose_word(purpose: Purpose) -> &'static str {
-    match purpose {
-        Purpose::Repair => "repair",
-        Purpose::Drain => "drain",
-        Purpose::Replace => "replace",
-        Purpose::Degree => "degree",
-        Purpose::Balance => "balance",
-        Purpose::Split => "split",
-    }
-}
-
 /// An event as a line.
-pub(super) fn text(record: &EventRecord, time: &str, names: &BTreeMap<NodeId, String>) -> String {
+pub fn text(record: &EventRecord, time: &str, names: &BTreeMap<NodeId, String>) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
     let leader = |ballot: &Ballot| format!("{} (ballot {})", name(&ballot.node), ballot.n);
     let what = match &record.event {
@@ -68,12 +56,7 @@ pub(super) fn text(record: &EventRecord, time: &str, names: &BTreeMap<NodeId, St
 }
 
 /// An event in the documented shape.
-pub(super) fn json(
-    record: &EventRecord,
-    time: &str,
-    seen_by: &str,
-    names: &BTreeMap<NodeId, String>,
-) -> Value {
+pub fn json(record: &EventRecord, time: &str, seen_by: &str, names: &BTreeMap<NodeId, String>) -> Value {
     let mut object = Map::new();
     object.insert("number".into(), record.number.into());
     object.insert("time".into(), time.into());
@@ -116,16 +99,5 @@ pub(super) fn json(
     Value::Object(object)
 }
 
-/// What is said to people beside the events.
-pub(super) fn notice(told: &Told) -> String {
-    match told {
-        Told::Event { seen_by, record } => format!("{seen_by}: event {}", record.number),
-        Told::Forgotten(1) => "1 event was discarded before it could be read".to_owned(),
-        Told::Forgotten(count) => format!("{count} events were discarded before they could be read"),
-        Told::Lost(name) => format!("{name} stopped responding; trying another node"),
-        Told::Follows { name, instead: false } => format!("events seen by {name}:"),
-        Told::Follows { name, instead: true } => {
-            format!("continuing with events seen by {name}, which has its own numbering:")
-        }
-    }
-}
+#[cfg(test)]
+mod tests;

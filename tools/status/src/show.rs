@@ -8,16 +8,15 @@ use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use serde_json::{Map, Value, json};
 
-use super::facts::{Deficit, lag};
-use super::health::{Health, Report, cause};
-use super::roster::{Row, rows};
-use super::view::View;
-use super::{changes, level, memory, redis, storage};
-use crate::failure::Failure;
-use crate::output::{self, Column};
+use crate::facts::{Deficit, lag};
+use crate::health::{Health, Report, cause};
+use crate::roster::{Row, rows};
+use crate::text::{self, Column};
+use crate::view::View;
+use crate::{changes, level, memory, redis, storage};
 
 /// The nodes, the partitions that are not well or all, what is missing and waited for, and the health in the last line.
-pub(crate) fn text(view: &View, report: &Report, all_groups: bool) -> String {
+pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     let mut text = format!("{}\n\n{}\n\n", headline(view), nodes(view));
     let shown: Vec<&GroupStatus> =
         view.groups.iter().filter(|group| all_groups || !is_well(view, group)).collect();
@@ -99,7 +98,7 @@ fn summary(view: &View, report: &Report) -> String {
         rows.iter().filter(|row| row.is_up(view)).count(),
         rows.len(),
         view.partitions().count(),
-        output::count(view.keys(), "key")
+        text::count(view.keys(), "key")
     )
 }
 
@@ -108,7 +107,7 @@ fn deficit(view: &View) -> Option<String> {
     let deficit = Deficit::of(&view.groups, view.base.degree);
     let directory = view.groups.iter().find(|group| group.group == GroupId::DIRECTORY);
     let size = directory.map_or(0, |group| group.replicas.len());
-    let count = |number: usize, what| output::count(number as u64, what);
+    let count = |number: usize, what| text::count(number as u64, what);
     let Deficit { replicas, partitions, directory, leaderless, without_majority } = &deficit;
     let replicas = format!("{} of {}", count(*replicas, "replica"), count(*partitions, "partition"));
     let parts: Vec<String> = [
@@ -188,7 +187,7 @@ fn nodes(view: &View) -> String {
         cells.extend(has_memory.then(|| memory::cell(view, node)));
         cells
     });
-    output::table(&columns, rows)
+    text::table(&columns, rows)
 }
 
 fn or(text: &str, instead: &str) -> String {
@@ -212,7 +211,7 @@ fn groups_in_short(view: &View) -> String {
     let worst = view.groups.iter().map(|group| (view.facts(group).lag, group.group)).max();
     let lag = match worst {
         Some((lag, group)) if lag > 0 => {
-            format!("largest lag {} ({})", output::count(lag, "entry"), super::group_name(group))
+            format!("largest lag {} ({})", text::count(lag, "entry"), crate::group_name(group))
         }
         _ => "no lag".to_owned(),
     };
@@ -251,11 +250,11 @@ fn groups(view: &View, shown: &[&GroupStatus]) -> String {
             stored(told(|report| report.bytes)),
         ]
     });
-    output::table(&columns, rows)
+    text::table(&columns, rows)
 }
 
 /// The word for where a process stands.
-pub(crate) const fn standing_word(standing: Standing) -> &'static str {
+pub const fn standing_word(standing: Standing) -> &'static str {
     match standing {
         Standing::Founding => "founding",
         Standing::Member => "member",
@@ -264,7 +263,7 @@ pub(crate) const fn standing_word(standing: Standing) -> &'static str {
 }
 
 /// The word for what the directory has decided about a node.
-pub(crate) const fn state_word(state: NodeState) -> &'static str {
+pub const fn state_word(state: NodeState) -> &'static str {
     match state {
         NodeState::Joining => "joining",
         NodeState::Up => "up",
@@ -276,7 +275,7 @@ pub(crate) const fn state_word(state: NodeState) -> &'static str {
 }
 
 /// The word for what the members take a node for.
-pub(crate) const fn member_word(state: MemberState) -> &'static str {
+pub const fn member_word(state: MemberState) -> &'static str {
     match state {
         MemberState::Alive => "alive",
         MemberState::Suspect => "suspect",
@@ -286,7 +285,7 @@ pub(crate) const fn member_word(state: MemberState) -> &'static str {
 }
 
 /// The documented shape.
-pub(crate) fn json(view: &View, report: &Report) -> Value {
+pub fn json(view: &View, report: &Report) -> Value {
     let base = &view.base;
     let loads = loads(view);
     json!({
@@ -327,16 +326,8 @@ pub(crate) fn json(view: &View, report: &Report) -> Value {
     })
 }
 
-/// The shape where no daemon answers.
-pub(crate) fn unseen(failure: &Failure) -> Value {
-    let mut shape = failure.to_json();
-    shape["health"] = Health::Unavailable.word().into();
-    shape["problems"] = json!([failure.message]);
-    shape
-}
-
 /// The coordinator, or null.
-pub(crate) fn coordinator_json(view: &View) -> Value {
+pub fn coordinator_json(view: &View) -> Value {
     let Some(known) = view.coordinator() else { return Value::Null };
     let node = known.ballot.node;
     json!({
@@ -387,7 +378,7 @@ fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
 }
 
 /// A group in the documented shape.
-pub(crate) fn group_json(view: &View, group: &GroupStatus) -> Value {
+pub fn group_json(view: &View, group: &GroupStatus) -> Value {
     let facts = view.facts(group);
     let told = |what: fn(&ReplicaReport) -> u64| facts.best.as_ref().map_or(0, what);
     json!({

@@ -6,20 +6,20 @@
 use haystack_client::NodeStatus;
 use haystack_wire::message::directory::{NodeState, Standing};
 
-use super::view::View;
+use crate::view::View;
 
 /// The processes that share a node name.
 #[derive(Debug)]
-pub(super) struct Row<'a> {
+pub(crate) struct Row<'a> {
     /// The process that represents the name.
-    pub(super) current: &'a NodeStatus,
+    pub(crate) current: &'a NodeStatus,
     /// Its predecessors, and live daemons with the same name.
-    pub(super) others: Vec<&'a NodeStatus>,
+    pub(crate) others: Vec<&'a NodeStatus>,
 }
 
 impl Row<'_> {
     /// Why the name has several processes, if that needs attention.
-    pub(super) fn conflict(&self, view: &View) -> Option<String> {
+    pub(crate) fn conflict(&self, view: &View) -> Option<String> {
         if !self.current.up {
             return None;
         }
@@ -39,14 +39,14 @@ impl Row<'_> {
     }
 
     /// Whether the node counts as up. Once there is a cluster, only members do.
-    pub(super) fn is_up(&self, view: &View) -> bool {
+    pub(crate) fn is_up(&self, view: &View) -> bool {
         let is_member = self.current.standing == Some(Standing::Member);
         self.current.up && (is_member || view.base.standing == Standing::Founding)
     }
 }
 
 /// The rows, in the order of the view.
-pub(super) fn rows(view: &View) -> Vec<Row<'_>> {
+pub(crate) fn rows(view: &View) -> Vec<Row<'_>> {
     let rank = |node: &NodeStatus| {
         (
             node.up,

@@ -4,22 +4,22 @@ use haystack_client::Status;
 use haystack_wire::message::maintenance::LEVEL_DATA;
 use serde_json::{Value, json};
 
-use super::view::{View, counter};
+use crate::view::{View, counter};
 
 /// Feature levels, as one status shows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Levels {
+pub struct Levels {
     /// The level in force.
-    pub(crate) current: u32,
+    pub current: u32,
     /// The highest level that all reporting members support.
-    pub(crate) common: u32,
+    pub common: u32,
     /// The highest level that any member supports.
-    pub(crate) newest: u32,
+    pub newest: u32,
 }
 
 impl Levels {
     /// `None` if the answering daemon runs the first release, which has no levels.
-    pub(crate) fn of(view: &View) -> Option<Self> {
+    pub fn of(view: &View) -> Option<Self> {
         let current = Self::current(&view.base)?;
         let supported =
             || view.members().filter_map(|row| view.condition(row.node)).map(|node| node.supported);
@@ -31,7 +31,7 @@ impl Levels {
     }
 
     /// The level that one daemon knows to be in force. `None` as above.
-    pub(crate) fn current(status: &Status) -> Option<u32> {
+    pub fn current(status: &Status) -> Option<u32> {
         u32::try_from(counter(status, "cluster.feature_level")?).ok()
     }
 }
@@ -43,7 +43,7 @@ fn raisable(view: &View, levels: Levels) -> Option<u32> {
 }
 
 /// The level, and how to raise it.
-pub(super) fn line(view: &View) -> Option<String> {
+pub(crate) fn line(view: &View) -> Option<String> {
     let levels = Levels::of(view).filter(|_| !view.groups.is_empty())?;
     let advice = match raisable(view, levels) {
         Some(level) => format!("; all nodes support {level}: run `haystackctl upgrade finalize`"),
@@ -61,7 +61,7 @@ pub(super) fn line(view: &View) -> Option<String> {
 }
 
 /// The `feature_level` field.
-pub(super) fn json(view: &View) -> Value {
+pub(crate) fn json(view: &View) -> Value {
     let levels = Levels::of(view).filter(|_| !view.groups.is_empty());
     levels.map_or(
         Value::Null,

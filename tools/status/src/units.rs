@@ -5,13 +5,13 @@ use std::time::Duration;
 use haystack_input::units::SIZE_UNITS;
 
 /// Bytes for people, about: `1.5 MiB`.
-pub(crate) fn about(bytes: u64) -> String {
+pub fn about(bytes: u64) -> String {
     let (unit, shift) = unit_of(bytes);
     format!("{} {unit}", in_unit(bytes, shift))
 }
 
 /// A part of so many bytes for people, about: `120 of 800 MiB`.
-pub(crate) fn part(bytes: u64, all: u64) -> String {
+pub fn part(bytes: u64, all: u64) -> String {
     let (unit, shift) = unit_of(all);
     format!("{} of {} {unit}", in_unit(bytes, shift), in_unit(all, shift))
 }
@@ -27,7 +27,7 @@ fn in_unit(bytes: u64, shift: u32) -> String {
 }
 
 /// A time for people, about: `8 s`, `12 min`, `3.5 h`.
-pub(crate) fn about_time(time: Duration) -> String {
+pub fn about_time(time: Duration) -> String {
     match time.as_secs_f64() {
         seconds if seconds < 99.5 => format!("{seconds:.0} s"),
         seconds if seconds < 99.5 * 60.0 => format!("{:.0} min", seconds / 60.0),

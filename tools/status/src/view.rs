@@ -8,37 +8,48 @@ use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{PlanStatus, Plans};
 
-use super::facts::Facts;
-use super::health::founding;
-use super::storage::is_restoring;
-use super::survey::Survey;
-use crate::failure::{Exit, Failure};
+use crate::facts::Facts;
+use crate::health::founding;
+use crate::storage::is_restoring;
+
+/// What the daemons said.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// The answers, with the address that was asked. The first daemon that answers is mostly the only one.
+    pub answers: Vec<(String, Status)>,
+    /// Those that were asked and gave none, and why.
+    pub silent: Vec<(String, Error)>,
+}
+
+/// There is no cluster with partitions yet: why, and what it waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NotBootstrapped(pub String);
 
 /// The cluster as the answers together show it.
 #[derive(Clone, Debug)]
-pub(crate) struct View {
+pub struct View {
     /// The answer that the nodes are taken from: of those that see most, the first.
-    pub(crate) base: Status,
+    pub base: Status,
     /// The nodes as the base sees them. What a node says of its own standing counts more; and where the base has no part
     /// in the cluster it does not talk with the others all the time, so that one which answers here is up.
-    pub(crate) nodes: Vec<NodeStatus>,
+    pub nodes: Vec<NodeStatus>,
     /// The groups of the base, with what all answers say of their replicas.
-    pub(crate) groups: Vec<GroupStatus>,
+    pub groups: Vec<GroupStatus>,
     /// All answers, with the address that was asked.
-    pub(crate) answers: Vec<(String, Status)>,
+    pub answers: Vec<(String, Status)>,
     /// Addresses that were asked and did not answer in time.
-    pub(crate) silent: Vec<String>,
+    pub silent: Vec<String>,
     /// What is being changed, if that was asked and told.
-    pub(crate) plans: Option<Plans>,
+    pub plans: Option<Plans>,
 }
 
 /// The coordinator, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Coordinator {
+pub struct Coordinator {
     /// The ballot in which it leads the directory.
-    pub(crate) ballot: Ballot,
+    pub ballot: Ballot,
     /// Whether it told, when this was asked, that it leads the directory.
-    pub(crate) answers: bool,
+    pub answers: bool,
 }
 
 impl View {
@@ -46,7 +57,7 @@ impl View {
     ///
     /// # Errors
     /// If there are none: the first reason.
-    pub(crate) fn of(survey: Survey) -> Result<Self, Error> {
+    pub fn of(survey: Survey) -> Result<Self, Error> {
         let Survey { answers, silent } = survey;
         let Some((_, base)) = answers.iter().max_by_key(|(_, status)| (sight(status), Reverse(status.node)))
         else {
@@ -75,12 +86,12 @@ impl View {
 
     /// Whom to give what is meant for the coordinator: who sees most also knows the way. One that is no member, though it
     /// may be the first that answers, would not.
-    pub(crate) const fn adviser(&self) -> AdminTarget {
+    pub const fn adviser(&self) -> AdminTarget {
         AdminTarget::Node(self.base.node)
     }
 
     /// A node's name, if it is known.
-    pub(crate) fn known_name(&self, node: NodeId) -> Option<&str> {
+    pub fn known_name(&self, node: NodeId) -> Option<&str> {
         let told = self.answers.iter().map(|(_, status)| (Some(status.node), &*status.name));
         let seen = self.nodes.iter().map(|row| (row.node, &*row.name));
         let found = told.chain(seen).find(|(id, name)| *id == Some(node) && !name.is_empty());
@@ -88,17 +99,17 @@ impl View {
     }
 
     /// A node's name, or the beginning of its id.
-    pub(crate) fn name_of(&self, node: NodeId) -> String {
+    pub fn name_of(&self, node: NodeId) -> String {
         self.known_name(node).map_or_else(|| node.short(), str::to_owned)
     }
 
     /// A node's row.
-    pub(crate) fn row(&self, node: NodeId) -> Option<&NodeStatus> {
+    pub fn row(&self, node: NodeId) -> Option<&NodeStatus> {
         self.nodes.iter().find(|row| row.node == Some(node))
     }
 
     /// Whether `row` is a dead process without replicas, whose name has passed to another member.
-    pub(crate) fn is_superseded(&self, row: &NodeStatus) -> bool {
+    pub fn is_superseded(&self, row: &NodeStatus) -> bool {
         let matters = |row: &NodeStatus| {
             let mut replicas = self.groups.iter().flat_map(|group| &group.replicas);
             row.up || replicas.any(|replica| Some(replica.node) == row.node)
@@ -111,42 +122,42 @@ impl View {
     }
 
     /// A node's condition. `None` if it did not report, or if the answering daemons run the first release.
-    pub(crate) fn condition(&self, node: Option<NodeId>) -> Option<Condition> {
+    pub fn condition(&self, node: Option<NodeId>) -> Option<Condition> {
         self.answers.iter().find_map(|(_, status)| Condition::from_status(status, node?))
     }
 
     /// The nodes that the directory has admitted and not given up.
-    pub(crate) fn members(&self) -> impl Iterator<Item = &NodeStatus> {
+    pub fn members(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes.iter().filter(|row| row.state.is_some_and(|state| state != NodeState::Gone))
     }
 
     /// Whether the node itself answered.
-    pub(crate) fn answered(&self, node: Option<NodeId>) -> bool {
+    pub fn answered(&self, node: Option<NodeId>) -> bool {
         self.answers.iter().any(|(_, status)| Some(status.node) == node)
     }
 
     /// The partitions: all groups but the directory.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = &GroupStatus> {
+    pub fn partitions(&self) -> impl Iterator<Item = &GroupStatus> {
         self.groups.iter().filter(|group| group.group != GroupId::DIRECTORY)
     }
 
     /// The number of keys in all partitions that report.
-    pub(crate) fn keys(&self) -> u64 {
+    pub fn keys(&self) -> u64 {
         self.partitions().filter_map(|group| self.facts(group).best).map(|report| report.keys).sum()
     }
 
     /// The open plan of a group.
-    pub(crate) fn plan_of(&self, group: GroupId) -> Option<&PlanStatus> {
+    pub fn plan_of(&self, group: GroupId) -> Option<&PlanStatus> {
         self.plans.as_ref()?.plans.iter().find(|status| status.plan.group == group)
     }
 
     /// What the reports of a group's replicas come to.
-    pub(crate) fn facts(&self, group: &GroupStatus) -> Facts {
+    pub fn facts(&self, group: &GroupStatus) -> Facts {
         Facts::of(group, self.base.degree)
     }
 
     /// The coordinator: who says that it leads the directory, else the one that the word of mouth names.
-    pub(crate) fn coordinator(&self) -> Option<Coordinator> {
+    pub fn coordinator(&self) -> Option<Coordinator> {
         let directory = self.groups.iter().find(|group| group.group == GroupId::DIRECTORY);
         let leads = directory.and_then(|group| group.leader);
         // A ballot above that of the leader in sight is of somebody whom the asked daemon does not reach.
@@ -159,12 +170,12 @@ impl View {
     ///
     /// # Errors
     /// If not: why, and what is waited for.
-    pub(crate) fn founded(&self) -> Result<(), Failure> {
-        founding(self).map_or(Ok(()), |why| Err(Failure::new(Exit::Unreachable, why)))
+    pub fn founded(&self) -> Result<(), NotBootstrapped> {
+        founding(self).map_or(Ok(()), |why| Err(NotBootstrapped(why)))
     }
 
     /// Whether the system is founded, every group has a leader, and no restore is unfinished.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.base.standing == Standing::Member
             && !self.groups.is_empty()
             && is_restoring(self) != Some(true)
@@ -173,7 +184,7 @@ impl View {
 }
 
 /// One of a daemon's counters. Older releases lack some.
-pub(crate) fn counter(status: &Status, wanted: &str) -> Option<u64> {
+pub fn counter(status: &Status, wanted: &str) -> Option<u64> {
     status.counters.iter().find(|(name, _)| name == wanted).map(|(_, count)| *count)
 }
 

@@ -1,30 +1,10 @@
-use haystack_client::Status;
 use haystack_wire::message::plan::Plans;
 
 use super::super::health::{Health, before_restart, judge, missing};
 use super::super::show;
-use super::super::tests::{node, status_of, text_of, view_of, without};
 use super::*;
-
-/// The same status with durable ids for these nodes.
-pub(crate) fn durable(mut status: Status, numbers: &[u8]) -> Status {
-    let convert = |id: &mut NodeId| *id = NodeId::new(id.0, numbers.contains(&id.0[0]));
-    convert(&mut status.node);
-    status.coordinator.iter_mut().for_each(|ballot| convert(&mut ballot.node));
-    status.nodes.iter_mut().flat_map(|row| &mut row.node).for_each(convert);
-    for group in &mut status.groups {
-        group.leader.iter_mut().for_each(|ballot| convert(&mut ballot.node));
-        for replica in &mut group.replicas {
-            convert(&mut replica.node);
-            replica
-                .report
-                .iter_mut()
-                .flat_map(|report| &mut report.leader)
-                .for_each(|ballot| convert(&mut ballot.node));
-        }
-    }
-    status
-}
+use crate::fixtures::{durable, node, status_of, view_of, without};
+use crate::tests::text_of;
 
 /// A cluster at `level` whose nodes are in these conditions.
 fn with(level: u64, conditions: &[Condition]) -> View {

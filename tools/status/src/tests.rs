@@ -1,162 +1,17 @@
-use std::net::SocketAddr;
-
-use haystack_client::{Error, GroupId, GroupStatus, LogIndex, NodeId, NodeStatus, Status, Wait};
-use haystack_wire::ids::{Ballot, ClusterId, Epoch, HistoryId, Slot, ViewId};
-use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus, SlotRange};
+use haystack_client::{Error, GroupId, GroupStatus, LogIndex, NodeStatus, Status, Wait};
+use haystack_wire::ids::ClusterId;
+use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Plans, Purpose};
 
-use super::super::plans::tests::{plan, plans};
 use super::facts::Deficit;
+use super::fixtures::*;
 use super::health::{Report, judge, missing};
 use super::*;
 
-pub(crate) fn node(number: u8) -> NodeId {
-    NodeId([number; 16])
-}
-
-pub(crate) fn ballot(n: u64, leader: u8) -> Ballot {
-    Ballot { n, priority: 0, node: node(leader) }
-}
-
-fn report(group: u32, leader: u8) -> ReplicaReport {
-    ReplicaReport {
-        group: GroupId(group),
-        history: HistoryId(0),
-        view: ViewId(0),
-        accepted: ballot(1, leader),
-        leader: Some(ballot(1, leader)),
-        live: 3,
-        len: LogIndex(10),
-        decided: LogIndex(10),
-        applied: LogIndex(10),
-        keys: 5,
-        bytes: 50,
-        sessions: 1,
-        stuck: false,
-    }
-}
-
-/// A group of the nodes 1, 2 and 3.
-fn group(number: u32, leader: u8, slots: Option<(u16, u16)>) -> GroupStatus {
-    let replica = |replica| ReplicaStatus { node: node(replica), report: Some(report(number, leader)) };
-    GroupStatus {
-        group: GroupId(number),
-        slots: slots.map(|(first, last)| SlotRange { first: Slot(first), last: Slot(last) }),
-        history: HistoryId(0),
-        view: ViewId(0),
-        leader: Some(ballot(1, leader)),
-        replicas: (1..=3).map(replica).collect(),
-    }
-}
-
-/// What a node of a healthy cluster of three answers.
-pub(crate) fn status_of(number: u8) -> Status {
-    let nodes = (1..=3).map(|other| NodeStatus {
-        node: Some(node(other)),
-        name: format!("n{other}"),
-        addr: SocketAddr::from(([127, 0, 0, other], 7400)),
-        up: true,
-        standing: Some(Standing::Member),
-        state: Some(NodeState::Up),
-        member: Some(MemberState::Alive),
-        reported: true,
-        zone: String::new(),
-        host: String::new(),
-        rtt_us: 250,
-        loss_ppm: 1_000,
-    });
-    Status {
-        node: node(number),
-        name: format!("n{number}"),
-        version: "0.1.0".to_owned(),
-        standing: Standing::Member,
-        waits_for: String::new(),
-        cluster: Some(ClusterId([9; 16])),
-        history: HistoryId(0),
-        epoch: Epoch(1),
-        degree: 3,
-        coordinator: Some(ballot(1, 1)),
-        founders: (1..=3).map(|other| format!("127.0.0.{other}:7400")).collect(),
-        nodes: nodes.collect(),
-        groups: vec![group(0, 1, None), group(1, 1, Some((0, 8191))), group(2, 2, Some((8192, 16383)))],
-        counters: vec![("node.requests".to_owned(), 7)],
-    }
-}
-
-/// What is answered once a node has died and its groups have found out: it led none, or others lead now.
-pub(crate) fn without(mut status: Status, dead: u8) -> Status {
-    for row in status.nodes.iter_mut().filter(|row| row.node == Some(node(dead))) {
-        (row.up, row.reported, row.member) = (false, false, Some(MemberState::Dead));
-        row.state = Some(NodeState::Suspect);
-    }
-    for group in &mut status.groups {
-        silence(group, dead);
-    }
-    status
-}
-
-/// A replica of the group does not report any more, nor answer the leader.
-fn silence(group: &mut GroupStatus, dead: u8) {
-    for replica in &mut group.replicas {
-        if replica.node == node(dead) {
-            replica.report = None;
-        } else if let Some(report) = &mut replica.report {
-            report.live -= 1;
-        }
-    }
-    if group.leader.is_some_and(|leader| leader.node == node(dead)) {
-        leave_headless(group);
-    }
-}
-
-/// Nobody leads the group.
-fn leave_headless(group: &mut GroupStatus) {
-    group.leader = None;
-    group.replicas.iter_mut().filter_map(|replica| replica.report.as_mut()).for_each(|report| {
-        report.leader = None;
-    });
-}
-
 fn change(group: &mut GroupStatus, change: impl Fn(&mut ReplicaReport)) {
     group.replicas.iter_mut().filter_map(|replica| replica.report.as_mut()).for_each(change);
-}
-
-/// What a node answers that waits in a cluster where it has no part.
-pub(super) fn standby(number: u8) -> Status {
-    let mut status = status_of(number);
-    status.standing = Standing::Standby;
-    status.waits_for = "standby: no vote".to_owned();
-    status.groups.clear();
-    status.epoch = Epoch(0);
-    for other in &mut status.nodes {
-        // Those without a part do not talk with each other all the time.
-        other.up = other.node == Some(node(number));
-    }
-    status
-}
-
-/// What a node answers that waits for the third founder.
-pub(crate) fn founding() -> Status {
-    let mut status = status_of(1);
-    status.standing = Standing::Founding;
-    status.groups.clear();
-    (status.cluster, status.coordinator) = (None, None);
-    (status.epoch, status.degree) = (Epoch(0), 0);
-    status.waits_for = "founding: waiting for 127.0.0.3:7400".to_owned();
-    for row in &mut status.nodes {
-        (row.standing, row.state, row.member, row.reported) = (Some(Standing::Founding), None, None, false);
-    }
-    let stranger = &mut status.nodes[2];
-    (stranger.node, stranger.up, stranger.standing) = (None, false, None);
-    stranger.name.clear();
-    status
-}
-
-pub(crate) fn view_of(answers: impl IntoIterator<Item = Status>) -> View {
-    let answers = answers.into_iter().map(|status| (format!("{}:7400", status.name), status)).collect();
-    View::of(Survey { answers, silent: Vec::new() }).unwrap()
 }
 
 fn judged(answers: impl IntoIterator<Item = Status>) -> Report {
@@ -165,10 +20,6 @@ fn judged(answers: impl IntoIterator<Item = Status>) -> Report {
 
 pub(super) fn text_of(view: &View) -> String {
     show::text(view, &judge(view), false)
-}
-
-pub(crate) fn words(text: &str) -> Vec<Vec<&str>> {
-    text.lines().map(|line| line.split_whitespace().collect()).collect()
 }
 
 #[test]
@@ -520,10 +371,4 @@ fn an_answer_without_any_report_says_nothing_of_the_groups() {
     let report = judged([status]);
     assert_eq!(report.health, Health::Unavailable);
     assert_eq!(report.problems, ["n1 did not collect replica status in time: try again"]);
-}
-
-#[test]
-fn the_exit_status_follows_the_health() {
-    let exits = [Health::Ok, Health::Degraded, Health::Unavailable].map(|health| health.exit() as u8);
-    assert_eq!(exits, [0, 1, 5]);
 }

@@ -3,9 +3,9 @@ use haystack_wire::ids::ViewId;
 use serde_json::json;
 
 use super::super::health::judge;
-use super::super::tests::{founding, node, status_of, text_of, view_of, without, words};
 use super::*;
-use crate::failure::Exit;
+use crate::fixtures::{founding, node, status_of, view_of, without, words};
+use crate::tests::text_of;
 
 #[test]
 fn the_deficit_is_told_in_words_above_the_health() {
@@ -172,16 +172,4 @@ fn the_status_has_the_documented_shape() {
         (&json!(null), &json!(null), &json!(false))
     );
     assert_eq!(early["waits_for"], "founding: waiting for 127.0.0.3:7400");
-}
-
-#[test]
-fn an_unseen_cluster_is_unavailable_in_json_too() {
-    let json = unseen(&Failure::new(Exit::Unreachable, "nobody"));
-    assert_eq!(
-        json,
-        json!({
-            "health": "unavailable", "problems": ["nobody"],
-            "error": { "kind": "unreachable", "message": "nobody" }
-        })
-    );
 }

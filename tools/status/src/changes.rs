@@ -3,13 +3,13 @@
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
-use super::super::plans::{in_short, sum};
-use super::health::who;
-use super::view::View;
-use crate::output::count;
+use crate::health::who;
+use crate::plans::{in_short, sum};
+use crate::text::count;
+use crate::view::View;
 
 /// A line each for the nodes that are drained or join, for all plans together, and for what keeps them from being more.
-pub(super) fn lines(view: &View) -> Vec<String> {
+pub(crate) fn lines(view: &View) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for row in &view.nodes {
         let has = |group: &&haystack_client::GroupStatus| {
@@ -34,7 +34,7 @@ pub(super) fn lines(view: &View) -> Vec<String> {
 }
 
 /// The plans in numbers; null if they are not known.
-pub(super) fn json(view: &View) -> Value {
+pub(crate) fn json(view: &View) -> Value {
     let Some(plans) = &view.plans else { return Value::Null };
     let (copied, bytes) = sum(view, plans);
     json!({

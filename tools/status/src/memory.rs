@@ -4,10 +4,10 @@ use haystack_client::{NodeId, NodeStatus};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use serde_json::{Value, json};
 
-use super::super::plans::newcomers;
-use super::health::{group_name, who};
-use super::view::View;
+use crate::health::{group_name, who};
+use crate::plans::newcomers;
 use crate::units;
+use crate::view::View;
 
 const REMEDY: &str = "delete keys, add nodes, or raise `memory_limit` (a restart is safe only when `haystackctl rolling-check` allows it)";
 
@@ -29,14 +29,14 @@ fn describe(usage: MemoryUsage) -> String {
 }
 
 /// Full nodes, which make the cluster degraded.
-pub(super) fn problems(view: &View) -> impl Iterator<Item = String> {
+pub(crate) fn problems(view: &View) -> impl Iterator<Item = String> {
     nodes_under(view, Pressure::Full).map(|(node, usage)| {
         format!("{node}: memory is full ({usage}); its partitions refuse writes beyond the limit: {REMEDY}")
     })
 }
 
 /// Nodes that will soon be full, and planned copies that do not fit. Neither changes the health.
-pub(super) fn warnings(view: &View) -> Vec<String> {
+pub(crate) fn warnings(view: &View) -> Vec<String> {
     let high = nodes_under(view, Pressure::High)
         .map(|(node, usage)| format!("{node} is approaching its memory limit ({usage}): {REMEDY}"));
     let blocked = view.partitions().filter_map(|group| {
@@ -58,17 +58,17 @@ pub(super) fn warnings(view: &View) -> Vec<String> {
 }
 
 /// Whether the table of nodes has a memory column.
-pub(super) fn is_reported(view: &View) -> bool {
+pub(crate) fn is_reported(view: &View) -> bool {
     view.nodes.iter().any(|node| usage(view, node.node).is_some())
 }
 
 /// A node's cell in that column.
-pub(super) fn cell(view: &View, node: &NodeStatus) -> String {
+pub(crate) fn cell(view: &View, node: &NodeStatus) -> String {
     usage(view, node.node).map_or_else(|| "-".to_owned(), describe)
 }
 
 /// The `memory` field of a node.
-pub(super) fn json(view: &View, node: &NodeStatus) -> Value {
+pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
     usage(view, node.node).map_or(Value::Null, |usage| {
         json!({"used_bytes": usage.used, "limit_bytes": usage.limit, "full": usage.pressure() == Pressure::Full})
     })

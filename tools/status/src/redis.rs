@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use haystack_client::NodeId;
 use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG, port_counter};
 
-use super::view::{View, counter};
+use crate::view::{View, counter};
 
 /// The TCP port that a node announces under a tag.
 fn port(view: &View, tag: &str, node: Option<NodeId>) -> Option<u64> {
@@ -13,7 +13,7 @@ fn port(view: &View, tag: &str, node: Option<NodeId>) -> Option<u64> {
 }
 
 /// One line for each kind of port that any node has.
-pub(super) fn lines(view: &View) -> impl Iterator<Item = String> {
+pub(crate) fn lines(view: &View) -> impl Iterator<Item = String> {
     let kinds = [("Redis port", RESP_TAG), ("Redis Cluster port", RESP_CLUSTER_TAG)];
     kinds.into_iter().filter_map(|(title, tag)| {
         let mut by_port: BTreeMap<u64, Vec<&str>> = BTreeMap::new();

@@ -5,26 +5,26 @@ use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
 
 /// What the reports of a group's replicas come to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub struct Facts {
     /// Replicas in its view.
-    pub(crate) replicas: usize,
+    pub replicas: usize,
     /// Replicas that report.
-    pub(crate) reporting: usize,
+    pub reporting: usize,
     /// Replicas that should: the degree of replication; the directory has a size of its own.
-    pub(crate) wanted: usize,
+    pub wanted: usize,
     /// Replicas that answer the leader, itself included; without a leader, those that report.
-    pub(crate) live: usize,
+    pub live: usize,
     /// So many are a majority.
-    pub(crate) majority: usize,
+    pub majority: usize,
     /// The most that a replica is behind, see [`lag`].
-    pub(crate) lag: u64,
+    pub lag: u64,
     /// What the replica says that is nearest to the truth: the leader, else the one with the longest log.
-    pub(crate) best: Option<ReplicaReport>,
+    pub best: Option<ReplicaReport>,
 }
 
 impl Facts {
     /// Of a group of a cluster with this degree of replication.
-    pub(crate) fn of(group: &GroupStatus, degree: u32) -> Self {
+    pub fn of(group: &GroupStatus, degree: u32) -> Self {
         let reports = || group.replicas.iter().filter_map(|replica| replica.report);
         let leads = |replica: &&ReplicaStatus| group.leader.is_some_and(|leader| leader.node == replica.node);
         let leader = group.replicas.iter().find(leads).and_then(|replica| replica.report);
@@ -42,34 +42,34 @@ impl Facts {
     }
 
     /// Replicas that are missing.
-    pub(crate) const fn missing(&self) -> usize {
+    pub const fn missing(&self) -> usize {
         self.wanted.saturating_sub(self.reporting)
     }
 
     /// Whether enough replicas are there to decide anything.
-    pub(crate) const fn has_majority(&self) -> bool {
+    pub const fn has_majority(&self) -> bool {
         self.live >= self.majority
     }
 
     /// Whether a replica is missing, or does not answer the leader.
-    pub(crate) fn is_worn(&self) -> bool {
+    pub fn is_worn(&self) -> bool {
         self.missing() > 0 || self.there() < self.replicas
     }
 
     /// Whether the loss of one more replica ends the group.
-    pub(crate) fn is_last_majority(&self) -> bool {
+    pub fn is_last_majority(&self) -> bool {
         self.there() <= self.majority
     }
 
     /// Replicas that answer both the leader and the daemon that was asked.
-    pub(crate) fn there(&self) -> usize {
+    pub fn there(&self) -> usize {
         self.reporting.min(self.live)
     }
 }
 
 /// How many entries a replica has yet to apply of those that are known to be decided. Reports are not taken at the same
 /// moment, so that under load all but the last to report have some.
-pub(crate) fn lag(group: &GroupStatus, replica: &ReplicaStatus) -> Option<u64> {
+pub fn lag(group: &GroupStatus, replica: &ReplicaStatus) -> Option<u64> {
     let decided = group.replicas.iter().filter_map(|other| other.report).map(|report| report.decided).max();
     let report = replica.report?;
     Some(decided.unwrap_or(LogIndex::ZERO).saturating_since(report.applied))

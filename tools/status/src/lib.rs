@@ -1,0 +1,29 @@
+//! Interprets the statuses that daemons report, so that `haystackctl` and the status page agree. It does no I/O.
+
+#[cfg(test)]
+extern crate self as haystack_status;
+
+mod changes;
+pub mod events;
+mod facts;
+#[cfg(test)]
+mod fixtures;
+mod health;
+mod level;
+mod memory;
+pub mod plans;
+mod redis;
+mod roster;
+pub mod show;
+mod storage;
+#[cfg(test)]
+mod tests;
+pub mod text;
+pub mod units;
+mod view;
+
+pub use facts::{Facts, lag};
+pub use health::{Health, Report, before_restart, group_name, judge, missing, names, who};
+pub use level::Levels;
+pub use storage::{can_return, is_restoring};
+pub use view::{Coordinator, NotBootstrapped, Survey, View, counter};

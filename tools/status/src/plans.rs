@@ -1,0 +1,144 @@
+//! Replica moves and splits, as text and as JSON.
+
+use std::time::Duration;
+
+use haystack_client::{GroupId, NodeId};
+use haystack_wire::message::plan::{Plan, PlanStatus, Plans, Purpose};
+use serde_json::{Value, json};
+
+use crate::text::{self, Column};
+use crate::units;
+use crate::view::View;
+
+/// The plans for people: those that are open, or, if it is `dry`, those that there would be.
+pub fn text(view: &View, plans: &Plans, dry: bool) -> String {
+    let held_up =
+        if plans.held_up.is_empty() { String::new() } else { format!("\nblocked: {}", plans.held_up) };
+    if plans.plans.is_empty() {
+        return format!("{}{held_up}", if dry { "no replica would be moved" } else { "no open plans" });
+    }
+    let mut columns = if dry { Vec::new() } else { vec![Column::right("plan")] };
+    columns.extend(["partition", "from", "to", "why"].map(Column::left));
+    columns.extend(if dry { &["bytes"][..] } else { &["copied", "age"] }.iter().copied().map(Column::right));
+    let rows = plans.plans.iter().map(|status| {
+        let (from, to) = change(view, status);
+        let mut cells = if dry { Vec::new() } else { vec![status.plan.id.to_string()] };
+        cells.extend([partition(status.plan.group), from, to, purpose(status.plan.purpose).to_owned()]);
+        let bytes = bytes(view, status);
+        if dry {
+            cells.push(bytes.map_or_else(|| "-".to_owned(), units::about));
+        } else {
+            cells.push(bytes.map_or_else(|| "-".to_owned(), |all| units::part(status.copied, all)));
+            cells.push(units::about_time(Duration::from_millis(status.age_ms)));
+        }
+        cells
+    });
+    let table = text::table(&columns, rows);
+    if dry { format!("{table}{held_up}") } else { format!("{table}\n\n{}{held_up}", in_short(view, plans)) }
+}
+
+/// All plans in a line: `3 plans open, 120 of 800 MiB copied`.
+pub fn in_short(view: &View, plans: &Plans) -> String {
+    let open = text::count(plans.plans.len() as u64, "plan");
+    match sum(view, plans) {
+        (_, 0) => format!("{open} open"),
+        (copied, all) => format!("{open} open, {} copied", units::part(copied, all)),
+    }
+}
+
+/// Bytes that are copied, and that are to be as far as is known.
+pub fn sum(view: &View, plans: &Plans) -> (u64, u64) {
+    let each = plans.plans.iter().filter_map(|status| Some((status.copied, bytes(view, status)?)));
+    each.fold((0, 0), |sum, (copied, all)| (sum.0 + copied.min(all), sum.1 + all))
+}
+
+/// Bytes that the newcomers of a plan are to have. Until the group's leader has told, as many as there are of keys and
+/// values.
+fn bytes(view: &View, status: &PlanStatus) -> Option<u64> {
+    if status.total > 0 {
+        return Some(status.total);
+    }
+    let newcomers = newcomers(status).count() as u64;
+    let group = view.groups.iter().find(|group| group.group == status.plan.group)?;
+    let stored = view.facts(group).best?.bytes;
+    (newcomers > 0 && stored > 0).then(|| (stored * newcomers).max(status.copied))
+}
+
+/// Who gets a replica.
+pub fn newcomers(status: &PlanStatus) -> impl Iterator<Item = NodeId> {
+    status.plan.replicas.iter().copied().filter(|node| !status.before.contains(node))
+}
+
+/// Who gives one up.
+fn leavers(status: &PlanStatus) -> impl Iterator<Item = NodeId> {
+    status.before.iter().copied().filter(|node| !status.plan.replicas.contains(node))
+}
+
+/// What changes, from what to what.
+pub fn change(view: &View, status: &PlanStatus) -> (String, String) {
+    let names = |nodes: Vec<NodeId>| {
+        let names: Vec<String> = nodes.into_iter().map(|node| view.name_of(node)).collect();
+        if names.is_empty() { "-".to_owned() } else { names.join(", ") }
+    };
+    let Plan { split, replicas, .. } = &status.plan;
+    if let Some(new) = split {
+        return ("-".to_owned(), format!("partition {} (slots {}-{})", new.group, new.first, new.last));
+    }
+    let (from, to): (Vec<_>, Vec<_>) = (leavers(status).collect(), newcomers(status).collect());
+    let first = |nodes: &[NodeId]| nodes.first().map(|node| view.name_of(*node)).unwrap_or_default();
+    if from.is_empty() && to.is_empty() {
+        return (format!("{} leads", first(&status.before)), format!("{} leads", first(replicas)));
+    }
+    (names(from), names(to))
+}
+
+fn partition(group: GroupId) -> String {
+    if group == GroupId::DIRECTORY { "directory".to_owned() } else { group.to_string() }
+}
+
+/// The word for why replicas move.
+pub const fn purpose(purpose: Purpose) -> &'static str {
+    match purpose {
+        Purpose::Repair => "repair",
+        Purpose::Drain => "drain",
+        Purpose::Replace => "replace",
+        Purpose::Degree => "degree",
+        Purpose::Balance => "balance",
+        Purpose::Split => "split",
+    }
+}
+
+/// The documented shape.
+pub fn shape(view: &View, plans: &Plans, dry: bool) -> Value {
+    let nodes = |nodes: Vec<NodeId>| -> Vec<Value> {
+        nodes
+            .into_iter()
+            .map(|node| json!({ "id": node.to_string(), "name": view.known_name(node) }))
+            .collect()
+    };
+    let one = |status: &PlanStatus| {
+        let Plan { id, group, replicas, purpose: why, split, .. } = &status.plan;
+        json!({
+            "plan": (!dry).then_some(id.0),
+            "group": group.0,
+            "purpose": purpose(*why),
+            "from": nodes(leavers(status).collect()),
+            "to": nodes(newcomers(status).collect()),
+            "replicas": nodes(replicas.clone()),
+            "split": split.as_ref().map(|new| json!({
+                "group": new.group.0,
+                "slots": [new.first.0, new.last.0],
+            })),
+            "copied": status.copied,
+            "bytes": bytes(view, status),
+            "age_ms": (!dry).then_some(status.age_ms),
+        })
+    };
+    json!({
+        "plans": plans.plans.iter().map(one).collect::<Vec<_>>(),
+        "held_up": (!plans.held_up.is_empty()).then_some(&plans.held_up),
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,56 @@
+//! Counts and tables for a terminal.
+
+use comfy_table::presets::NOTHING;
+use comfy_table::{CellAlignment, Table};
+
+/// A number of things, in words.
+pub fn count(number: u64, what: &str) -> String {
+    match what.strip_suffix('y') {
+        _ if number == 1 => format!("1 {what}"),
+        Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{number} {stem}ies"),
+        _ => format!("{number} {what}s"),
+    }
+}
+
+/// A column of a table.
+#[derive(Clone, Copy, Debug)]
+pub struct Column {
+    name: &'static str,
+    alignment: CellAlignment,
+}
+
+impl Column {
+    /// A column of words.
+    pub const fn left(name: &'static str) -> Self {
+        Self { name, alignment: CellAlignment::Left }
+    }
+
+    /// A column of numbers.
+    pub const fn right(name: &'static str) -> Self {
+        Self { name, alignment: CellAlignment::Right }
+    }
+}
+
+/// A table for people, without a line feed at its end.
+pub fn table(columns: &[Column], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header(columns.iter().map(|column| column.name));
+    for (cells, column) in table.column_iter_mut().zip(columns) {
+        cells.set_cell_alignment(column.alignment);
+    }
+    for row in rows {
+        table.add_row(row);
+    }
+    table.trim_fmt()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_agree_with_their_nouns() {
+        assert_eq!((count(1, "key"), count(0, "key")), ("1 key".to_owned(), "0 keys".to_owned()));
+        assert_eq!((count(1, "entry"), count(2, "entry")), ("1 entry".to_owned(), "2 entries".to_owned()));
+    }
+}
