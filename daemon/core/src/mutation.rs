@@ -269,6 +269,15 @@ impl Mutations {
         Self::default()
     }
 
+    /// Breaks the rule of this name. `None` if there is none, or without the feature.
+    pub fn named(name: &str) -> Option<Self> {
+        let found = Mutation::all().find(|mutation| format!("{mutation:?}") == name);
+        #[cfg(feature = "mutations")]
+        return found.map(Self::only);
+        #[cfg(not(feature = "mutations"))]
+        return found.and(None);
+    }
+
     /// Breaks one rule.
     #[cfg(feature = "mutations")]
     pub const fn only(mutation: Mutation) -> Self {

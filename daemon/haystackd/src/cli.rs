@@ -4,10 +4,11 @@ use std::io;
 use std::path::PathBuf;
 
 use haystack_input::args::{self, Checked};
+use haystack_input::completions;
 use haystack_resp::parse_rights;
 use haystack_wire::keys::Rights;
 use structopt::StructOpt;
-use structopt::clap::{AppSettings, ArgGroup, ErrorKind};
+use structopt::clap::{AppSettings, ArgGroup, ErrorKind, Shell};
 
 use crate::config::{Settings, values};
 use crate::error::{EXIT_CODES, Failure};
@@ -41,6 +42,12 @@ pub(crate) enum Cli {
     Storage(Storage),
     /// Add, remove or list the users of the Redis port
     User(User),
+    /// Print a shell completion script
+    Completions {
+        /// Shell
+        #[structopt(value_name = "SHELL", possible_values = &completions::SHELLS)]
+        shell: Shell,
+    },
     /// Run the scripts of the parent daemon
     #[structopt(setting = AppSettings::Hidden)]
     ScriptWorker,
@@ -148,6 +155,10 @@ pub(crate) struct Dev {
     /// taken or --port is set; none with --key-file]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
     pub(crate) resp_port: Option<u16>,
+    /// First of the consecutive TCP ports for the status page and metrics; 0 picks free ports [default: 9742, or free
+    /// ports if that is taken or --port is set]
+    #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
+    pub(crate) metrics_port: Option<u16>,
     /// Cluster key file; enables encryption and authentication
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) key_file: Option<PathBuf>,
@@ -201,6 +212,10 @@ pub(crate) fn parse() -> Result<Asked, Failure> {
             _ => Err(Failure::Usage(error.message.trim_start_matches("error: ").to_owned())),
         },
     }
+}
+
+pub(crate) fn print_completions(shell: Shell) -> Result<(), Failure> {
+    print_help(&completions::script(Cli::clap(), shell)).map(|_| ())
 }
 
 /// Prints help or the version. A pager may close the pipe early.

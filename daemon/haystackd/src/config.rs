@@ -31,7 +31,7 @@ pub(crate) use names::{Looked, Names};
 pub(crate) use values::Size;
 
 /// The TCP port of metrics where their address names none.
-const METRICS_PORT: u16 = 9742;
+pub(crate) const METRICS_PORT: u16 = 9742;
 
 /// The words that lift the rule that a daemon without a key serves this host only.
 pub(crate) const INSECURE_WORDS: &str = "yes-i-know";
@@ -115,7 +115,7 @@ pub(crate) struct Settings {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = values::micros))]
     #[serde(deserialize_with = "values::de_micros")]
     pub(crate) busy_poll: Option<u32>,
-    /// HTTP address for /metrics (Prometheus), /healthz and /readyz [default: none]
+    /// HTTP address for the status page, /metrics (Prometheus), /healthz and /readyz [default: none]
     #[structopt(long, value_name = "IP[:PORT]")]
     pub(crate) metrics: Option<String>,
     /// TCP address for Redis clients. Beyond loopback it needs --resp-users and TLS [default: none]

@@ -24,7 +24,7 @@ use crate::outlook::Replicas;
 use crate::report::print;
 use layout::{Home, Layout, NODES_LIMIT};
 use member::{Member, State};
-use ports::RedisPorts;
+use ports::Ports;
 
 /// The signals' mark among the event sources; the daemons' are their positions.
 const SIGNALS: Token = Token(usize::MAX - 1);
@@ -56,7 +56,7 @@ struct Cluster {
     options: Dev,
     layout: Layout,
     addrs: Vec<SocketAddr>,
-    redis: RedisPorts,
+    ports: Ports,
     members: Vec<Member>,
     poll: Poll,
     signals: Signals,
@@ -85,7 +85,7 @@ impl Cluster {
         let clock = Clock::start();
         let started = clock.now();
         Ok(Self {
-            redis: RedisPorts::of(&options, &layout.addrs())?,
+            ports: Ports::of(&options, &layout.addrs())?,
             options,
             addrs: layout.addrs(),
             layout,
@@ -145,8 +145,9 @@ impl Cluster {
     fn settings(&self, position: usize) -> config::Settings {
         let name = format!("n{}", position + 1);
         config::Settings {
-            resp: self.redis.standalone.get(position).map(SocketAddr::to_string),
-            resp_cluster: self.redis.cluster.get(position).map(SocketAddr::to_string),
+            resp: self.ports.standalone.get(position).map(SocketAddr::to_string),
+            resp_cluster: self.ports.cluster.get(position).map(SocketAddr::to_string),
+            metrics: self.ports.metrics.get(position).map(SocketAddr::to_string),
             ..member::settings(&self.options, &name, self.addrs[position], &self.layout, &self.home)
         }
     }
@@ -288,7 +289,7 @@ impl Cluster {
         }
         format!(
             "In another terminal:\n  {ctl} put greeting hello\n  {ctl} get greeting\n  {ctl} status\n{}Ctrl-C stops it.",
-            self.redis.advice()
+            self.ports.advice()
         )
     }
 

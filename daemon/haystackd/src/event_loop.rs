@@ -129,7 +129,7 @@ pub(crate) struct Parts {
     /// What is looked up again when nobody answers.
     pub(crate) names: Names,
     /// Where to serve metrics, if anywhere.
-    pub(crate) metrics: Option<SocketAddr>,
+    pub(crate) metrics: Option<(SocketAddr, metrics::Access)>,
     /// The Redis port, if there is one.
     pub(crate) redis: Option<RedisPort>,
     /// Whether the cluster has no other founder.
@@ -211,11 +211,11 @@ impl EventLoop {
         let names = std::mem::take(&mut parts.names);
         let resolver = Resolver::start(names, Arc::clone(&waker), now)
             .map_err(Failure::system("start the resolver thread"))?;
-        let metrics = |addr| {
-            let started = metrics::start(addr, Arc::clone(&waker), parts.log.clone());
+        let metrics = |(addr, access)| {
+            let started = metrics::start(addr, access, Arc::clone(&waker), parts.log.clone());
             started.map_err(|source| Failure::Metrics { addr, source })
         };
-        let questions = parts.metrics.map(metrics).transpose()?;
+        let questions = parts.metrics.take().map(metrics).transpose()?;
         let (writer, lanes) = (start_writer(&parts, &waker)?, start_lanes(&parts, &waker)?);
         Ok(Self {
             parts,

@@ -74,6 +74,7 @@ fn start(asked: Asked) -> Result<(), Failure> {
         Cli::Dev(options) => dev::dev(&options),
         Cli::Storage(command) => storage::offline::run(command),
         Cli::User(command) => users::run(command),
+        Cli::Completions { shell } => cli::print_completions(shell),
         Cli::ScriptWorker => {
             // Otherwise `ps` would call it `exe`.
             let _ = rustix::thread::set_name(c"haystackd-lua");

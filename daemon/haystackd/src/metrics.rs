@@ -1,11 +1,12 @@
-//! Metrics over HTTP: `/metrics` for Prometheus, `/healthz` and `/readyz` for whoever starts and balances.
+//! The HTTP port: `/metrics` for Prometheus, `/healthz` and `/readyz` for probes, and the status page.
 //!
-//! A thread of its own serves them and asks the event loop for the numbers. The loop answers
-//! between two turns and waits for nobody; that it answers at all is what `/healthz` tells.
+//! A thread of its own serves them, and asks the event loop for the numbers. The loop answers between two iterations and
+//! never blocks; `/healthz` reports that it answers at all.
 
 mod exposition;
 mod http;
 mod listener;
+mod survey;
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,12 +17,23 @@ use std::time::Duration;
 
 use haystack_core::node::Metrics;
 use haystack_core::stats::{Counter, Durations};
+use haystack_wire::keys::KeyRing;
 use mio::Waker;
 use slog::{Logger, error};
 
 use exposition::Exposition;
 use http::{Answer, Request};
 use listener::Listener;
+pub(crate) use survey::Access;
+use survey::Surveyor;
+
+/// The status page: path, type and content.
+const ASSETS: [(&str, &str, &str); 4] = [
+    ("/", "text/html; charset=utf-8", include_str!("../page/index.html")),
+    ("/page.css", "text/css; charset=utf-8", include_str!("../page/page.css")),
+    ("/page.js", "text/javascript; charset=utf-8", include_str!("../page/page.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("../page/icon.svg")),
+];
 
 /// The event loop has this long to answer (judgement: far longer than any turn, shorter than a scrape may take).
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -44,9 +56,14 @@ pub(crate) struct Snapshot {
 }
 
 /// The event loop's side: questions, each with the way back.
-pub(crate) struct Questions(Receiver<SyncSender<Box<Snapshot>>>);
+pub(crate) struct Questions(Receiver<SyncSender<Box<Snapshot>>>, Surveyor);
 
 impl Questions {
+    /// Passes reloaded keys on to the status page.
+    pub(crate) fn set_keys(&self, keys: KeyRing) {
+        self.1.set_keys(keys);
+    }
+
     /// Answers one question, so that a stream of scrapes cannot hold the event loop. The next one wakes it again.
     pub(crate) fn answer(&self, snapshot: impl Fn() -> Snapshot) {
         if let Ok(asker) = self.0.try_recv() {
@@ -60,30 +77,47 @@ impl Questions {
 ///
 /// # Errors
 /// If the address cannot be had, or the system has no room for a thread.
-pub(crate) fn start(addr: SocketAddr, waker: Arc<Waker>, log: Logger) -> io::Result<Questions> {
+pub(crate) fn start(
+    addr: SocketAddr,
+    access: Access,
+    waker: Arc<Waker>,
+    log: Logger,
+) -> io::Result<Questions> {
     let listener = Listener::bind(addr)?;
     let (ask, asked) = mpsc::sync_channel(1);
-    let mut server = Server { ask, waker, exposition: Exposition::default() };
+    let surveyor = Surveyor::start(access, listener.waker()?)?;
+    let mut server = Server { ask, waker, exposition: Exposition::default(), surveyor: surveyor.clone() };
     thread::Builder::new().name("metrics".to_owned()).spawn(move || {
         let error = listener.run(&log, |request| server.answer(request));
         error!(log, "metrics listener failed"; "error" => %error);
     })?;
-    Ok(Questions(asked))
+    Ok(Questions(asked, surveyor))
 }
 
 struct Server {
     ask: SyncSender<SyncSender<Box<Snapshot>>>,
     waker: Arc<Waker>,
     exposition: Exposition,
+    surveyor: Surveyor,
 }
 
 impl Server {
-    fn answer(&mut self, request: &Request) -> Answer {
-        match request.path.as_str() {
-            "/metrics" | "/healthz" | "/readyz" => {}
-            "/" => return Answer::text(200, "haystackd: /metrics, /healthz, /readyz\n"),
-            _ => return Answer::text(404, "not found; use /metrics, /healthz or /readyz\n"),
+    /// `None` if the request has to wait for a survey.
+    fn answer(&mut self, request: &Request) -> Option<Answer> {
+        if let Some(&(_, kind, body)) = ASSETS.iter().find(|(path, ..)| *path == request.path) {
+            return Some(Answer { status: 200, kind, body: body.to_owned() });
         }
+        Some(match request.path.as_str() {
+            "/metrics" | "/healthz" | "/readyz" => self.measure(request),
+            "/page.json" => match self.surveyor.poll()? {
+                Ok(body) => Answer { status: 200, kind: "application/json", body },
+                Err(why) => Answer::text(503, &format!("{why}\n")),
+            },
+            _ => Answer::text(404, "not found; use /, /metrics, /healthz or /readyz\n"),
+        })
+    }
+
+    fn measure(&mut self, request: &Request) -> Answer {
         let Some(snapshot) = self.snapshot() else {
             return Answer::text(503, "the event loop is not responding\n");
         };

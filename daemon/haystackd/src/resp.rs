@@ -10,7 +10,7 @@ mod workers;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -125,16 +125,16 @@ impl Listeners {
         Ok(Self { sockets: ports.into_iter().filter_map(bind).collect::<Result<_, _>>()?, config })
     }
 
-    /// Starts serving. `udp` is the address that the node is bound to.
+    /// Starts serving. `udp` is the address that the node is bound to, and `own` is where this host reaches it.
     pub(crate) fn start(
         self,
         node: &Config,
         udp: SocketAddr,
+        own: SocketAddr,
         is_durable: bool,
         log: &Logger,
     ) -> Result<RedisPort, Failure> {
         let Self { config, sockets } = self;
-        let own = if udp.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, udp.port()).into() } else { udp };
         let client = haystack_client::core::Config {
             keys: node.keys.clone(),
             network: node.network,

@@ -1,6 +1,6 @@
 //! `haystackd run`: puts the parts together, in the order that safety needs.
 
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +20,7 @@ use crate::error::Failure;
 use crate::event_loop::{CAUGHT, End, EventLoop, Parts, Source};
 use crate::life::{LifeFile, interruptible};
 use crate::logging::{self, Format};
+use crate::metrics::Access;
 use crate::random;
 use crate::report::Reporter;
 use crate::resp::Listeners;
@@ -37,6 +38,8 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
         resolved.node.bootstrap_delay = Duration::ZERO;
     }
     let log = logging::start(&resolved.levels, resolved.format, &resolved.node.name);
+    #[cfg(debug_assertions)]
+    mutate(&mut resolved, &log)?;
     let state_dir = resolved.state_dir.clone();
     let (format, durable) = (resolved.format, resolved.durable);
     let end = serve(resolved, source, signals, options.child_of_dev, &log).map_err(|failure| match format {
@@ -52,6 +55,19 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     if end? == End::ParentGone && !durable {
         remove_state(&state_dir);
     }
+    Ok(())
+}
+
+/// Breaks the protocol rule that `HAYSTACK_MUTATION` names, for tests that must notice (docs/internals/testing.md#mutations).
+#[cfg(debug_assertions)]
+fn mutate(resolved: &mut Resolved, log: &Logger) -> Result<(), Failure> {
+    let Ok(name) = std::env::var("HAYSTACK_MUTATION") else { return Ok(()) };
+    resolved.node.mutations = haystack_core::mutation::Mutations::named(&name).ok_or_else(|| {
+        Failure::Usage(format!(
+            "HAYSTACK_MUTATION: this build has no mutation `{name}`; build with --workspace"
+        ))
+    })?;
+    crit!(log, "running with a deliberate protocol bug"; "mutation" => name);
     Ok(())
 }
 
@@ -119,7 +135,10 @@ fn serve(
     let Some(node) = node else { return Ok(End::Stopped) };
     tell_start(&resolved, &socket, log);
     let udp = socket.local_addr().unwrap_or(resolved.listen);
-    let redis = listeners.map(|listeners| listeners.start(&resolved.node, udp, durable, log)).transpose()?;
+    let own = if udp.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, udp.port()).into() } else { udp };
+    let access = Access { addr: own, cluster: resolved.cluster.clone(), keys: resolved.node.keys.clone() };
+    let redis =
+        listeners.map(|listeners| listeners.start(&resolved.node, udp, own, durable, log)).transpose()?;
     let process = node.id();
     let shown = resolved.to_string();
     let alone = resolved.node.founders.len() == 1 && resolved.node.seeds.is_empty();
@@ -137,7 +156,7 @@ fn serve(
         life,
         reporter,
         names,
-        metrics: resolved.metrics,
+        metrics: resolved.metrics.map(|addr| (addr, access)),
         redis,
         alone,
         leave_within: resolved.leave_within,

@@ -23,10 +23,15 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "haystack-client",
             "haystack-resp",
             "haystack-script",
+            "haystack-status",
         ],
     ),
     ("tools/client", &["haystack-wire", "haystack-socket"]),
-    ("tools/ctl", &["haystack-wire", "haystack-client", "haystack-input", "haystack-status"]),
+    (
+        "tools/ctl",
+        &["haystack-wire", "haystack-client", "haystack-input", "haystack-linear", "haystack-status"],
+    ),
+    ("tools/linear", &[]),
     ("tools/status", &["haystack-wire", "haystack-client", "haystack-input"]),
     ("tools/input", &[]),
     (

@@ -4,7 +4,6 @@
 #![allow(clippy::unwrap_used, reason = "a test helper that cannot go on fails its test")]
 
 mod cluster;
-pub mod linear;
 pub mod load;
 pub mod metrics;
 pub mod operations;
@@ -15,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 
 pub use cluster::{Cluster, Place, is_whole, poll};
+pub use haystack_linear as linear;
 
 /// The directory of the checkout.
 pub fn root() -> PathBuf {

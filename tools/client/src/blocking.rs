@@ -275,7 +275,16 @@ impl Connection {
     /// [`Error::Busy`] if too many results are waiting to be collected with [`completion`](Self::completion),
     /// [`Error::Usage`] if the operation is invalid.
     pub fn submit(&mut self, operation: Operation) -> Result<OpId, Error> {
-        self.driver().submit(operation)
+        self.driver().submit(operation, 0)
+    }
+
+    /// Like [`submit`](Self::submit), but first through the node at position `via`, which forwards it unless it leads. This
+    /// is for testing a cluster; see [`Client::submit_via`](crate::core::Client::submit_via).
+    ///
+    /// # Errors
+    /// As [`submit`](Self::submit).
+    pub fn submit_via(&mut self, operation: Operation, via: u16) -> Result<OpId, Error> {
+        self.driver().submit(operation, via)
     }
 
     /// Waits up to `wait` for an operation started by [`submit`](Self::submit) to complete. Returns `None` if no
@@ -285,6 +294,14 @@ impl Connection {
     /// [`Error::Io`] if the socket fails.
     pub fn completion(&mut self, wait: Duration) -> Result<Option<Completion>, Error> {
         self.driver().completion(wait)
+    }
+
+    /// Like [`submit`](Self::submit), for an admin request. It completes with [`Answer::Admin`].
+    ///
+    /// # Errors
+    /// As [`submit`](Self::submit).
+    pub fn submit_admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<OpId, Error> {
+        self.driver().submit_admin(target, request)
     }
 
     /// Like [`submit`](Self::submit), for a request of feature level 3.

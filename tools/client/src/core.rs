@@ -192,8 +192,25 @@ impl Client {
     /// [`Error::Usage`] if it can never succeed, [`Error::Busy`] if as much is under way as the limits allow: then hand
     /// back completions first.
     pub fn submit(&mut self, now: Instant, operation: Operation, deadline: Instant) -> Result<OpId, Error> {
+        self.submit_via(now, operation, 0, deadline)
+    }
+
+    /// Like [`submit`](Self::submit), but the first attempt goes to the node at position `via`: 0 is the leader, followed
+    /// by the other replicas and then the other connected nodes. It wraps around.
+    ///
+    /// # Errors
+    /// As [`submit`](Self::submit).
+    pub fn submit_via(
+        &mut self,
+        now: Instant,
+        operation: Operation,
+        via: u16,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
         self.check(&operation)?;
-        self.admit(now, Op::new(Work::User(operation), deadline, GroupId::DIRECTORY))
+        let mut op = Op::new(Work::User(operation), deadline, GroupId::DIRECTORY);
+        op.turns = via.into();
+        self.admit(now, op)
     }
 
     /// Begins an administrator's request. One that may be repeated goes to another daemon if `target` allows it and the

@@ -8,6 +8,7 @@ mod key;
 mod load;
 mod lock;
 mod txn;
+mod verify;
 mod watch;
 
 use std::ffi::OsString;
@@ -18,12 +19,13 @@ use std::time::Duration;
 
 use haystack_client::{GroupId, LogIndex, Version};
 use haystack_input::args::{self, Checked, DASH_HINT};
+use haystack_input::completions;
 use haystack_input::near::did_you_mean;
 use haystack_input::units;
 use haystack_wire::address::Address;
 use haystack_wire::keys::Rights;
 use structopt::StructOpt;
-use structopt::clap::{AppSettings, ArgGroup, Error, ErrorKind};
+use structopt::clap::{AppSettings, ArgGroup, Error, ErrorKind, Shell};
 
 use crate::failure::{EXIT_STATUS, Failure};
 pub(crate) use admin::{
@@ -37,6 +39,7 @@ pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
 pub(crate) use load::{Format, Load};
 pub(crate) use lock::Lock;
 pub(crate) use txn::Txn;
+pub(crate) use verify::Verify;
 pub(crate) use watch::Watch;
 
 /// Read, write and administer a stormy-haystack cluster
@@ -70,8 +73,8 @@ pub(crate) struct Options {
     /// Cluster name [default: haystack]
     #[structopt(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Timeout, such as 500ms or 2min; per operation for `load`, `dump`, `list`, `delete --prefix`, `backup` and `restore`
-    /// [default: 10s; with `--wait`, `watch` and `lock`, only for the first response]
+    /// Timeout, such as 500ms or 2min; per operation for `load`, `dump`, `list`, `delete --prefix`, `backup`, `restore` and
+    /// `verify` [default: 10s; with `--wait`, `watch` and `lock`, only for the first response]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = timeout), allow_hyphen_values = true)]
     pub(crate) timeout: Option<Duration>,
     /// Print JSON to standard output
@@ -125,6 +128,8 @@ pub(crate) enum Command {
     Events(Events),
     /// Wait until the cluster is ready
     Wait(Wait),
+    /// Test a live cluster for linearizability while you cause faults; exit 1 on a violation
+    Verify(Verify),
     /// Import records from a dump, TSV, CSV, JSON, or a Consul or etcd export
     Load(Load),
     /// Export all keys and values in a format that `load` reads
@@ -167,6 +172,8 @@ pub(crate) enum Command {
     Key(Key),
     /// Bootstrap a new, empty cluster after the data of all nodes was lost
     Found(Found),
+    /// Print a shell completion script
+    Completions(Completions),
 }
 
 /// A command without arguments.
@@ -265,6 +272,20 @@ pub(crate) struct Found {
     options: Options,
 }
 
+/// Arguments of `completions`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Completions {
+    /// Shell
+    #[structopt(value_name = "SHELL", possible_values = &completions::SHELLS)]
+    shell: Shell,
+}
+
+impl Completions {
+    pub(crate) fn script(&self) -> String {
+        completions::script(Cli::clap(), self.shell)
+    }
+}
+
 /// What the command line asks for.
 #[derive(Debug)]
 pub(crate) enum Asked {
@@ -357,7 +378,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// What may be meant by what starts with a dash.
-const FLAGS: [&str; 37] = [
+const FLAGS: [&str; 40] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -395,10 +416,13 @@ const FLAGS: [&str; 37] = [
     "--no-wait",
     "--conflict-exit-code",
     "--null",
+    "--duration",
+    "--rate",
+    "--history",
 ];
 
 /// The names of the commands.
-const COMMANDS: [&str; 40] = [
+const COMMANDS: [&str; 42] = [
     "get",
     "put",
     "delete",
@@ -418,6 +442,7 @@ const COMMANDS: [&str; 40] = [
     "where",
     "events",
     "wait",
+    "verify",
     "load",
     "dump",
     "backup",
@@ -439,12 +464,16 @@ const COMMANDS: [&str; 40] = [
     "init",
     "key",
     "found",
+    "completions",
 ];
 
 impl Command {
     /// Whether it is done here, and no daemon is asked.
     pub(crate) const fn is_local(&self) -> bool {
-        matches!(self, Self::Init(_) | Self::Key(_) | Self::Backup(Backup { verify: true, .. }))
+        matches!(
+            self,
+            Self::Init(_) | Self::Key(_) | Self::Completions(_) | Self::Backup(Backup { verify: true, .. })
+        )
     }
 
     /// The options after the command's name. clap hands global options down, and never up.
@@ -470,6 +499,7 @@ impl Command {
             | Self::Watch(Watch { options, .. })
             | Self::Lock(Lock { options, .. })
             | Self::Wait(Wait { options, .. })
+            | Self::Verify(Verify { options, .. })
             | Self::Load(Load { options, .. })
             | Self::Backup(Backup { options, .. })
             | Self::Restore(Restore { options, .. })
@@ -486,6 +516,7 @@ impl Command {
             | Self::Recover(Recover { options, .. })
             | Self::Init(Init { options, .. })
             | Self::Found(Found { options, .. }) => options.clone(),
+            Self::Completions(_) => Options::default(),
             Self::Upgrade(upgrade) => upgrade.all_options(),
             Self::Set(set) => set.all_options(),
             Self::Config(config) => config.all_options(),

@@ -29,6 +29,7 @@ mod status;
 mod txn;
 mod until;
 mod upgrade;
+mod verify;
 mod walk;
 mod watch;
 mod write;
@@ -38,6 +39,7 @@ use haystack_wire::message::data::Expiry;
 use crate::cli::Command;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::output;
 pub(crate) use lock::run_if_helper;
 
 /// Does a command.
@@ -65,6 +67,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Where(asked) => locate::locate(asked, context),
         Command::Events(asked) => events::events(asked, context),
         Command::Wait(_) => status::wait_ready(context),
+        Command::Verify(asked) => verify::verify(asked, context),
         Command::Load(asked) => load::load(asked, context),
         Command::Dump(asked) => dump::dump(asked, context),
         Command::Backup(asked) => backup::backup(asked, context),
@@ -86,5 +89,6 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Init(asked) => init::init(asked, context),
         Command::Key(asked) => key::key(&asked.command, context),
         Command::Found(asked) => found::found(asked, context),
+        Command::Completions(asked) => output::write(asked.script().as_bytes()).map(|()| Exit::Done),
     }
 }

@@ -27,9 +27,14 @@ pub fn time(wall: SystemTime, age_ms: u64) -> String {
 
 /// An event as a line.
 pub fn text(record: &EventRecord, time: &str, names: &BTreeMap<NodeId, String>) -> String {
+    format!("{time} {:>6} {:<11} {}", record.number, record.event.name(), subject(&record.event, names))
+}
+
+/// What an event is about.
+pub(crate) fn subject(event: &ClusterEvent, names: &BTreeMap<NodeId, String>) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
     let leader = |ballot: &Ballot| format!("{} (ballot {})", name(&ballot.node), ballot.n);
-    let what = match &record.event {
+    match event {
         ClusterEvent::Alive { info } => format!("{} ({})", name(&info.node), info.addr),
         ClusterEvent::Suspect { node }
         | ClusterEvent::Restore { node }
@@ -51,8 +56,7 @@ pub fn text(record: &EventRecord, time: &str, names: &BTreeMap<NodeId, String>) 
         ClusterEvent::Done { plan, group } | ClusterEvent::Aborted { plan, group } => {
             format!("plan {plan}: {}", group_name(*group))
         }
-    };
-    format!("{time} {:>6} {:<11} {what}", record.number, record.event.name())
+    }
 }
 
 /// An event in the documented shape.

@@ -1,5 +1,6 @@
 //! What a view of the cluster comes to.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use haystack_client::{DEFAULT_PORT, GroupId, GroupStatus, NodeStatus};
@@ -12,6 +13,9 @@ use crate::roster::{Row, rows};
 use crate::storage;
 use crate::text::count;
 use crate::view::View;
+
+/// Most runs of partition numbers that a message lists in full.
+const RUNS_MAX: usize = 6;
 
 /// How well the cluster is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -314,33 +318,32 @@ pub fn group_name(group: GroupId) -> String {
     if group == GroupId::DIRECTORY { "the directory".to_owned() } else { format!("partition {group}") }
 }
 
-/// The groups by name, none if there are none: `the directory, partitions 1, 2 and 5`.
+/// The groups by name, none if there are none: `the directory, partitions 1, 2, 5`.
 pub fn names<'a>(groups: impl Iterator<Item = &'a GroupStatus>) -> Option<String> {
-    let mut parts = Vec::new();
-    let mut numbers = Vec::new();
-    for group in groups {
-        if group.group == GroupId::DIRECTORY {
-            parts.push(group_name(group.group));
-        } else {
-            numbers.push(group.group.0);
-        }
-    }
-    // A partition that was divided has a later number beside it.
-    numbers.sort_unstable();
-    if !numbers.is_empty() {
-        let word = if numbers.len() == 1 { "partition" } else { "partitions" };
-        parts.push(format!("{word} {}", ranges(&numbers)));
+    names_of(groups.map(|group| group.group))
+}
+
+/// Like [`names`], from ids. A long list is shortened to `40 partitions (1, 2, 5-7, ...)`.
+pub fn names_of(groups: impl Iterator<Item = GroupId>) -> Option<String> {
+    let mut groups: BTreeSet<GroupId> = groups.collect();
+    let mut parts = Vec::from_iter(groups.take(&GroupId::DIRECTORY).map(group_name));
+    let runs = runs(groups.iter().map(|group| group.0));
+    match groups.len() {
+        0 => {}
+        1 => parts.extend(groups.first().copied().map(group_name)),
+        _ if runs.len() <= RUNS_MAX => parts.push(format!("partitions {}", runs.join(", "))),
+        all => parts.push(format!("{all} partitions ({}, ...)", runs[..RUNS_MAX / 2].join(", "))),
     }
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
-/// Ascending numbers, runs of three or more as `1-8`.
-fn ranges(numbers: &[u32]) -> String {
+/// Ascending numbers as runs, with three or more as `1-8`.
+fn runs(numbers: impl Iterator<Item = u32>) -> Vec<String> {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
         match runs.last_mut() {
-            Some((_, last)) if *last + 1 == *number => *last = *number,
-            _ => runs.push((*number, *number)),
+            Some((_, last)) if *last + 1 == number => *last = number,
+            _ => runs.push((number, number)),
         }
     }
     let text = |(first, last): (u32, u32)| match last - first {
@@ -348,5 +351,5 @@ fn ranges(numbers: &[u32]) -> String {
         1 => format!("{first}, {last}"),
         _ => format!("{first}-{last}"),
     };
-    runs.into_iter().map(text).collect::<Vec<_>>().join(", ")
+    runs.into_iter().map(text).collect()
 }

@@ -11,6 +11,7 @@ mod fixtures;
 mod health;
 mod level;
 mod memory;
+mod overview;
 pub mod plans;
 mod redis;
 mod roster;
@@ -23,7 +24,8 @@ pub mod units;
 mod view;
 
 pub use facts::{Facts, lag};
-pub use health::{Health, Report, before_restart, group_name, judge, missing, names, who};
+pub use health::{Health, Report, before_restart, group_name, judge, missing, names, names_of, who};
 pub use level::Levels;
+pub use overview::Overview;
 pub use storage::{can_return, is_restoring};
 pub use view::{Coordinator, NotBootstrapped, Survey, View, counter};

@@ -54,7 +54,7 @@ pub fn sum(view: &View, plans: &Plans) -> (u64, u64) {
 
 /// Bytes that the newcomers of a plan are to have. Until the group's leader has told, as many as there are of keys and
 /// values.
-fn bytes(view: &View, status: &PlanStatus) -> Option<u64> {
+pub(crate) fn bytes(view: &View, status: &PlanStatus) -> Option<u64> {
     if status.total > 0 {
         return Some(status.total);
     }

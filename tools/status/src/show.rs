@@ -1,6 +1,6 @@
 //! A view of the cluster, for people and for programs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use haystack_client::{GroupId, GroupStatus, NodeId, NodeStatus};
 use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
@@ -9,18 +9,25 @@ use haystack_wire::message::membership::MemberState;
 use serde_json::{Map, Value, json};
 
 use crate::facts::{Deficit, lag};
-use crate::health::{Health, Report, cause};
+use crate::health::{Health, Report, cause, names};
 use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::View;
 use crate::{changes, level, memory, redis, storage};
+
+/// Most unhealthy groups that get a row each.
+const UNGROUPED_MAX: usize = 4;
+/// Most node names in a cell.
+const NAMES_MAX: usize = 4;
 
 /// The nodes, the partitions that are not well or all, what is missing and waited for, and the health in the last line.
 pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     let mut text = format!("{}\n\n{}\n\n", headline(view), nodes(view));
     let shown: Vec<&GroupStatus> =
         view.groups.iter().filter(|group| all_groups || !is_well(view, group)).collect();
-    if !shown.is_empty() {
+    if !all_groups && shown.len() > UNGROUPED_MAX {
+        text.push_str(&format!("{}\n\n", groups_by_condition(view, &shown)));
+    } else if !shown.is_empty() {
         text.push_str(&format!("{}\n\n", groups(view, &shown)));
     }
     if !view.groups.is_empty() {
@@ -48,7 +55,7 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     text + &summary(view, report)
 }
 
-fn warnings(view: &View) -> Vec<String> {
+pub(crate) fn warnings(view: &View) -> Vec<String> {
     memory::warnings(view).into_iter().chain(storage::warnings(view)).collect()
 }
 
@@ -89,7 +96,7 @@ fn waits(view: &View) -> Vec<(Vec<&str>, &str)> {
     said
 }
 
-fn summary(view: &View, report: &Report) -> String {
+pub(crate) fn summary(view: &View, report: &Report) -> String {
     let rows = rows(view);
     let led = view.partitions().filter(|group| group.leader.is_some()).count();
     format!(
@@ -125,7 +132,7 @@ fn deficit(view: &View) -> Option<String> {
 
 /// Replicas of partitions that a node has by the map, those of them that it reports, and the partitions that it leads.
 #[derive(Clone, Copy, Debug, Default)]
-struct Load {
+pub(crate) struct Load {
     replicas: usize,
     reported: usize,
     leads: usize,
@@ -133,7 +140,7 @@ struct Load {
 
 impl Load {
     /// Includes the replicas that the map still assigns to earlier processes of the node.
-    fn of(row: &Row<'_>, loads: &BTreeMap<NodeId, Self>) -> Self {
+    pub(crate) fn of(row: &Row<'_>, loads: &BTreeMap<NodeId, Self>) -> Self {
         let load = |node: &NodeStatus| node.node.and_then(|id| loads.get(&id)).copied().unwrap_or_default();
         let mut sum = load(row.current);
         sum.replicas += row.others.iter().map(|other| load(other).replicas).sum::<usize>();
@@ -141,7 +148,7 @@ impl Load {
     }
 }
 
-fn loads(view: &View) -> BTreeMap<NodeId, Load> {
+pub(crate) fn loads(view: &View) -> BTreeMap<NodeId, Load> {
     let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
     for group in view.partitions() {
         for replica in &group.replicas {
@@ -199,7 +206,7 @@ fn state_of(node: &NodeStatus) -> Option<&'static str> {
     node.state.map(state_word).or_else(|| node.standing.filter(|_| node.up).map(standing_word))
 }
 
-fn is_well(view: &View, group: &GroupStatus) -> bool {
+pub(crate) fn is_well(view: &View, group: &GroupStatus) -> bool {
     let facts = view.facts(group);
     group.leader.is_some() && facts.has_majority() && !facts.is_worn()
 }
@@ -221,6 +228,40 @@ fn groups_in_short(view: &View) -> String {
     format!(
         "{well} of {all} groups (the directory and the partitions) have a leader and all replicas, {views}, {lag}"
     )
+}
+
+/// One row for all groups that are degraded alike.
+fn groups_by_condition(view: &View, shown: &[&GroupStatus]) -> String {
+    let mut alike: BTreeMap<(bool, usize, usize), Vec<&GroupStatus>> = BTreeMap::new();
+    for group in shown {
+        let facts = view.facts(group);
+        alike.entry((group.leader.is_some(), facts.there(), facts.wanted)).or_default().push(group);
+    }
+    let listed = |nodes: BTreeSet<NodeId>, instead: &str| {
+        let names = Vec::from_iter(nodes.into_iter().map(|node| view.name_of(node)).collect::<BTreeSet<_>>());
+        if names.len() > NAMES_MAX {
+            format!("{} nodes", names.len())
+        } else {
+            or(&names.join(", "), instead)
+        }
+    };
+    let rows = alike.into_iter().map(|((_, there, wanted), groups)| {
+        let silent =
+            groups.iter().flat_map(|group| &group.replicas).filter(|replica| replica.report.is_none());
+        vec![
+            names(groups.iter().copied()).unwrap_or_default(),
+            listed(groups.iter().filter_map(|group| Some(group.leader?.node)).collect(), "NONE"),
+            format!("{there}/{wanted}"),
+            listed(silent.map(|replica| replica.node).collect(), "-"),
+        ]
+    });
+    let columns = [
+        Column::left("unhealthy (--groups lists each)"),
+        Column::left("leaders"),
+        Column::right("replicas"),
+        Column::left("missing on"),
+    ];
+    text::table(&columns, rows)
 }
 
 fn groups(view: &View, shown: &[&GroupStatus]) -> String {
@@ -350,7 +391,7 @@ fn deficit_json(deficit: &Deficit) -> Value {
     })
 }
 
-fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
+pub(crate) fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
     let node = row.current;
     let process = |other: &&NodeStatus| json!({ "id": other.node.map(|id| id.to_string()), "address": other.addr.to_string(), "up": other.up });
     json!({

@@ -38,6 +38,8 @@ pub(super) struct Dial {
     pub(super) wanted: bool,
     pub(super) call: Option<Call>,
     timer: Option<Instant>,
+    /// When a handshake or gossip datagram last came from this address. Not authenticated.
+    pub(super) last_arrival: Option<Instant>,
 }
 
 impl Endpoint {
@@ -53,6 +55,12 @@ impl Endpoint {
         } else if dial.call.is_none() {
             self.call(now, addr);
         }
+    }
+
+    /// When a datagram outside any link last came from an address that is being called. It shows that one direction of a
+    /// path works, and is only for diagnostics, since anyone can send one.
+    pub fn last_arrival(&self, addr: SocketAddr) -> Option<Instant> {
+        self.handshakes.dials.get(&addr)?.last_arrival
     }
 
     /// Stops calling this address. A link that is up stays up.

@@ -205,6 +205,9 @@ impl Endpoint {
                 None => self.handle_unknown(now, from, dst_cid, datagram),
             },
             Ok(Peeked::Long { version, kind, dst_cid, src_cid }) => {
+                if let Some(dial) = self.handshakes.dials.get_mut(&from) {
+                    dial.last_arrival = Some(now);
+                }
                 self.handle_long(now, from, datagram, (version, kind), (dst_cid, src_cid));
             }
             Ok(Peeked::VersionNegotiation { dst_cid, versions, .. }) => {

@@ -24,6 +24,16 @@ pub const EVENTS_LIMIT: usize = 1024;
 /// Most counters in a status.
 pub const COUNTERS_LIMIT: usize = 1024;
 
+/// The counter with the milliseconds since anything arrived from a peer. A status has it only for peers that the answerer
+/// needs and does not reach.
+pub fn silence_counter(peer: NodeId) -> String {
+    format!("peer.{peer}.silence_ms")
+}
+
+/// The prefixes of the latency histograms of reads and of writes among the counters. The upper bound of a bucket in
+/// microseconds follows, or `inf`. Buckets are not cumulative.
+pub const LATENCY_COUNTERS: [&str; 2] = ["latency.read.", "latency.write."];
+
 /// An administrator's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminRequest {

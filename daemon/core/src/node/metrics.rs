@@ -1,11 +1,12 @@
 //! Collects the metrics of all components.
 
 use std::collections::BTreeMap;
+use std::ops::Add;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
-use haystack_wire::message::admin::Status;
+use haystack_wire::message::admin::{LATENCY_COUNTERS, Status};
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::memory::MemoryUsage;
@@ -130,7 +131,14 @@ impl Source<'_> {
     /// Puts the node's counters first in a status.
     pub(super) fn add_counters(&self, status: &mut Status) {
         let named = |of: PartCounter| (format!("{}.{}", of.part, of.counter.name), of.counter.count);
-        status.counters.splice(..0, self.counters().into_iter().chain(self.gauges()).map(named));
+        let Latencies { reads, writes, .. } = self.router.latencies();
+        let buckets = LATENCY_COUNTERS.into_iter().zip([reads, writes]).flat_map(|(prefix, durations)| {
+            let bounds = Durations::BOUNDS_US.iter().map(u64::to_string).chain(["inf".to_owned()]);
+            bounds.map(move |bound| format!("{prefix}{bound}")).zip(durations.counts)
+        });
+        status
+            .counters
+            .splice(..0, self.counters().into_iter().chain(self.gauges()).map(named).chain(buckets));
     }
 
     /// All counters, sorted by name.
@@ -142,15 +150,13 @@ impl Source<'_> {
         };
         self.stats().iter().for_each(|counter| add("node", counter));
         self.transport.endpoint().stats().iter().for_each(|counter| add("link", counter));
-        for group in self.worker.groups() {
-            group.broadcast().counters().iter().for_each(|counter| add("broadcast", counter));
-            if let Some(election) = group.election() {
-                election.stats().iter().for_each(|counter| add("election", counter));
-            }
-            if let Some(store) = group.store() {
-                store.stats().iter().for_each(|counter| add("store", counter));
-            }
-        }
+        let groups = || self.worker.groups();
+        let broadcast = groups().map(|group| *group.broadcast().counters()).reduce(Add::add);
+        let election = groups().filter_map(Group::election).map(|it| *it.stats()).reduce(Add::add);
+        let store = groups().filter_map(Group::store).map(|it| *it.stats()).reduce(Add::add);
+        broadcast.iter().flat_map(|sum| sum.iter()).for_each(|counter| add("broadcast", counter));
+        election.iter().flat_map(|sum| sum.iter()).for_each(|counter| add("election", counter));
+        store.iter().flat_map(|sum| sum.iter()).for_each(|counter| add("store", counter));
         self.control.cluster().membership().counters().for_each(|(part, counter)| add(part, counter));
         self.worker
             .journal()
@@ -178,6 +184,12 @@ impl Source<'_> {
             ),
             gauge("store", "watchers", "Watch requests that wait at this node.", watchers),
             gauge("cluster", "feature_level", "The cluster's feature level.", mode.level.into()),
+            gauge(
+                "cluster",
+                "replication_factor",
+                "Replicas that each partition should have; 0 before bootstrap.",
+                self.control.cluster().map().map_or(0, |map| map.degree.into()),
+            ),
             gauge("cluster", "restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
             gauge(
                 "node",

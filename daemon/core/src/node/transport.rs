@@ -396,6 +396,12 @@ impl Transport {
         self.path_to(node).is_some_and(|path| now.saturating_since(path.last_heard) < HEARD_WITHIN)
     }
 
+    /// How long nothing at all has arrived from a peer. `None` if it is neither linked nor dialed.
+    pub(super) fn silence(&self, now: Instant, node: NodeId, addr: SocketAddr) -> Option<Duration> {
+        let last = self.path_to(node).map(|path| path.last_heard).max(self.endpoint.last_arrival(addr));
+        last.map(|last| now.saturating_since(last)).or(self.dialed.contains(&addr).then_some(Duration::MAX))
+    }
+
     /// Snapshot bytes that the link to a peer accepts now.
     pub(super) fn bulk_capacity(&self, node: NodeId) -> Option<usize> {
         self.link_to(node).map(|link| self.endpoint.capacity(link, Class::Bulk))

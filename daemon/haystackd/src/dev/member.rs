@@ -106,6 +106,7 @@ impl Member {
         flag(&mut command, "--busy-poll", settings.busy_poll.map(|micros| micros.to_string()));
         flag(&mut command, "--resp", settings.resp.as_deref());
         flag(&mut command, "--resp-cluster", settings.resp_cluster.as_deref());
+        flag(&mut command, "--metrics", settings.metrics.as_deref());
         flag(&mut command, "--log-level", settings.log_level.as_deref());
         flag(&mut command, "--log-format", settings.log_format.as_deref());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());

@@ -99,6 +99,7 @@ impl EventLoop {
         match self.parts.node.set_keys(now, new.node.keys.clone()) {
             Ok(()) if hears.is_empty() => {}
             Ok(()) => {
+                self.questions.iter().for_each(|port| port.set_keys(new.node.keys.clone()));
                 self.parts.config.keys = new.node.keys;
                 info!(self.parts.log, "cluster keys loaded"; "speaks" => &hears[0], "hears" => hears.join(" "))
             }

@@ -9,9 +9,12 @@ use std::io::{self, Read};
 const REQUEST_LIMIT: usize = 8 * 1024;
 /// Most header fields of a request.
 const HEADERS_LIMIT: usize = 64;
+/// A browser may load only this port's own files, and scripts cannot turn text into markup.
+const POLICY: &str = "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nContent-Security-Policy: default-src 'self'; \
+                      base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'\r\n";
 
 /// What is asked for.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Request {
     /// The path, without what follows a question mark.
     pub(super) path: String,
@@ -49,7 +52,7 @@ impl Answer {
         let (status, kind, len) = (self.status, self.kind, self.body.len());
         let body = if head { "" } else { &self.body };
         format!(
-            "HTTP/1.1 {status} {reason}\r\nContent-Type: {kind}\r\nContent-Length: {len}\r\n{allow}Connection: close\r\n\r\n{body}"
+            "HTTP/1.1 {status} {reason}\r\nContent-Type: {kind}\r\nContent-Length: {len}\r\n{allow}{POLICY}Connection: close\r\n\r\n{body}"
         )
     }
 }

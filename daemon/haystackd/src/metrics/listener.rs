@@ -13,7 +13,7 @@ use haystack_socket::bind_with_fallback;
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
 use mio::net::{TcpListener, TcpStream};
-use mio::{Events, Interest, Poll, Token};
+use mio::{Events, Interest, Poll, Token, Waker};
 use slog::{Logger, warn};
 
 use super::http::{self, Answer, Request};
@@ -29,8 +29,9 @@ const BUFFERED_MAX: usize = 16 << 20;
 const ACCEPT_BUDGET: usize = 32;
 /// Pause in accepting after the system ran out of memory or file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
-/// Connections count up from the next token.
 const LISTENER: Token = Token(0);
+/// Connections count up from the next token.
+const WAKER: Token = Token(1);
 
 /// The listening socket and its connections.
 pub(super) struct Listener {
@@ -47,7 +48,9 @@ pub(super) struct Listener {
 struct Connection {
     stream: TcpStream,
     deadline: Instant,
-    request: Vec<u8>,
+    received: Vec<u8>,
+    /// A complete request that has no response yet.
+    deferred: Option<Request>,
     response: Option<Arc<str>>,
     written: usize,
 }
@@ -58,12 +61,21 @@ impl Listener {
         let poll = Poll::new()?;
         poll.registry().register(&mut socket, LISTENER, Interest::READABLE)?;
         let connections = BTreeMap::new();
-        Ok(Self { socket, poll, clock: Clock::start(), connections, last_token: LISTENER, accept_at: None })
+        Ok(Self { socket, poll, clock: Clock::start(), connections, last_token: WAKER, accept_at: None })
     }
 
-    /// Serves until the poller fails, and returns its error.
-    pub(super) fn run(mut self, log: &Logger, mut answer: impl FnMut(&Request) -> Answer) -> io::Error {
-        let mut events = Events::with_capacity(CONNECTIONS_MAX + 1);
+    /// Waking it retries the deferred requests.
+    pub(super) fn waker(&self) -> io::Result<Waker> {
+        Waker::new(self.poll.registry(), WAKER)
+    }
+
+    /// Serves until the poller fails, and returns its error. `answer` defers a request by returning `None`.
+    pub(super) fn run(
+        mut self,
+        log: &Logger,
+        mut answer: impl FnMut(&Request) -> Option<Answer>,
+    ) -> io::Error {
+        let mut events = Events::with_capacity(CONNECTIONS_MAX + 2);
         loop {
             let oldest = self.connections.values().next().map(|connection| connection.deadline);
             let timeout = earliest([oldest, self.accept_at]).map(|at| at.saturating_since(self.clock.now()));
@@ -73,11 +85,18 @@ impl Listener {
             }
             // Equal requests that arrive together share a response, and interrupt the event loop once.
             let mut responses = BTreeMap::new();
-            let mut respond = |request: Request| {
-                let encode = |request: &Request| Arc::<str>::from(answer(request).encode(request.head));
-                Arc::clone(responses.entry(request).or_insert_with_key(encode))
+            let mut respond = |request: &Request| {
+                let encode =
+                    |request: &Request| Some(Arc::<str>::from(answer(request)?.encode(request.head)));
+                responses.entry(request.clone()).or_insert_with_key(encode).clone()
             };
-            for token in events.iter().map(mio::event::Event::token) {
+            let mut ready: Vec<Token> = events.iter().map(mio::event::Event::token).collect();
+            if ready.contains(&WAKER) {
+                ready.extend(
+                    self.connections.iter().filter(|(_, it)| it.deferred.is_some()).map(|(token, _)| *token),
+                );
+            }
+            for token in ready {
                 if token == LISTENER {
                     self.accept_at.get_or_insert(Instant::ZERO);
                 } else if let Some(connection) = self.connections.get_mut(&token)
@@ -128,7 +147,14 @@ impl Listener {
                 Interest::READABLE | Interest::WRITABLE,
             )?;
             let deadline = now + CONNECTION_TIMEOUT;
-            let connection = Connection { stream, deadline, request: Vec::new(), response: None, written: 0 };
+            let connection = Connection {
+                stream,
+                deadline,
+                received: Vec::new(),
+                deferred: None,
+                response: None,
+                written: 0,
+            };
             self.connections.insert(self.last_token, connection);
         }
         Ok(())
@@ -147,13 +173,19 @@ impl Listener {
 
 impl Connection {
     /// Reads the request and writes the response. Any result but `WouldBlock` ends the connection.
-    fn advance(&mut self, respond: impl FnOnce(Request) -> Arc<str>) -> io::Result<()> {
+    fn advance(&mut self, respond: impl FnOnce(&Request) -> Option<Arc<str>>) -> io::Result<()> {
         let response = match &mut self.response {
             Some(response) => response,
-            none => none.insert(match http::read(&mut self.stream, &mut self.request)? {
-                Ok(request) => respond(request),
-                Err(refusal) => refusal.encode(false).into(),
-            }),
+            none => {
+                let request = match self.deferred.take() {
+                    Some(request) => Ok(request),
+                    None => http::read(&mut self.stream, &mut self.received)?,
+                };
+                let response =
+                    request.as_ref().map_or_else(|refusal| Some(refusal.encode(false).into()), respond);
+                self.deferred = request.ok().filter(|_| response.is_none());
+                none.insert(response.ok_or(ErrorKind::WouldBlock)?)
+            }
         };
         while self.written < response.len() {
             self.written += self.stream.write(&response.as_bytes()[self.written..])?;
@@ -170,10 +202,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_deferred_request_delays_no_probe_and_is_answered_after_a_wake() {
+        let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (addr, waker) = (listener.socket.local_addr().unwrap(), listener.waker().unwrap());
+        let ((deferred, is_deferred), (ready, is_ready)) =
+            (std::sync::mpsc::channel(), std::sync::mpsc::channel());
+        let answer = move |request: &Request| {
+            let waits = request.path == "/late" && is_ready.try_recv().is_err() && deferred.send(()).is_ok();
+            (!waits).then(|| Answer::text(200, &request.path))
+        };
+        std::thread::spawn(move || listener.run(&Logger::root(slog::Discard, slog::o!()), answer));
+        let get = |path: &str| {
+            let mut stream = TcpStream::connect(addr).unwrap();
+            stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).unwrap();
+            stream
+        };
+        let late = get("/late");
+        is_deferred.recv().unwrap();
+        assert!(io::read_to_string(get("/probe")).unwrap().ends_with("/probe"));
+        ready.send(()).unwrap();
+        waker.wake().unwrap();
+        assert!(io::read_to_string(late).unwrap().ends_with("/late"));
+    }
+
+    #[test]
     fn slow_readers_delay_no_probe_and_their_memory_is_bounded() {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let addr = listener.socket.local_addr().unwrap();
-        let answer = |request: &Request| Answer::text(200, &"x".repeat(request.path[1..].parse().unwrap()));
+        let answer =
+            |request: &Request| Some(Answer::text(200, &"x".repeat(request.path[1..].parse().unwrap())));
         std::thread::spawn(move || listener.run(&Logger::root(slog::Discard, slog::o!()), answer));
         // The large responses exceed the kernel's buffers, and are not read until the probe is answered.
         let [older, newer, probe] = [BUFFERED_MAX, BUFFERED_MAX, 1].map(|len| {

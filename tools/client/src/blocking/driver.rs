@@ -103,9 +103,13 @@ impl Driver {
     }
 
     pub(super) fn admin(&mut self, target: AdminTarget, request: AdminRequest) -> End {
-        let now = self.io.now();
-        let op = self.io.client.submit_admin(now, target, request, now + self.timeout)?;
+        let op = self.submit_admin(target, request)?;
         self.finish(op)
+    }
+
+    pub(super) fn submit_admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<OpId, Error> {
+        let now = self.io.now();
+        self.io.client.submit_admin(now, target, request, now + self.timeout)
     }
 
     pub(super) fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> End {
@@ -121,11 +125,11 @@ impl Driver {
         self.finish(op)
     }
 
-    pub(super) fn submit(&mut self, operation: Operation) -> Result<OpId, Error> {
+    pub(super) fn submit(&mut self, operation: Operation, via: u16) -> Result<OpId, Error> {
         let deadline = self.deadline();
         self.note_submission()?;
         self.make_room(operation.bytes(), deadline)?;
-        self.io.client.submit(self.io.now(), operation, deadline)
+        self.io.client.submit_via(self.io.now(), operation, via, deadline)
     }
 
     pub(super) fn submit_data(&mut self, request: data::Request) -> Result<OpId, Error> {
@@ -174,7 +178,7 @@ impl Driver {
     ) -> Result<Vec<End>, Error> {
         let mut pipe = Pipe::default();
         for operation in operations {
-            match self.submit(operation) {
+            match self.submit(operation, 0) {
                 Ok(op) => pipe.begin(op),
                 Err(error @ Error::Io { .. }) => return Err(error),
                 Err(error) => pipe.ends.push(Err(error)),

@@ -134,7 +134,7 @@ fn config(asked: &Init) -> Result<String, Failure> {
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
          {storage}\n\
-         # Prometheus metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
+         # Status page, metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
          metrics = \"127.0.0.1:9742\"\n",
         list.join(", ")
     ))

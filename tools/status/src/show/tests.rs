@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::super::health::judge;
 use super::*;
-use crate::fixtures::{founding, node, status_of, view_of, without, words};
+use crate::fixtures::{founding, group, node, status_of, view_of, without, words};
 use crate::tests::text_of;
 
 #[test]
@@ -172,4 +172,22 @@ fn the_status_has_the_documented_shape() {
         (&json!(null), &json!(null), &json!(false))
     );
     assert_eq!(early["waits_for"], "founding: waiting for 127.0.0.3:7400");
+}
+
+#[test]
+fn many_partitions_that_are_degraded_alike_fit_one_screen() {
+    let mut status = status_of(1);
+    // The dead node leads every third partition, so their numbers form no runs.
+    status.groups.truncate(1);
+    status.groups.extend((1..=1024).map(|number| group(number, (number % 3 + 1) as u8, None)));
+    let view = view_of([without(status, 3)]);
+    let text = text_of(&view);
+    assert!(text.lines().count() <= 24 && text.lines().all(|line| line.len() <= 160), "{text}");
+    let lines = words(&text);
+    assert!(
+        lines.contains(&vec!["341", "partitions", "(2,", "5,", "8,", "...)", "NONE", "2/3", "n3"]),
+        "{text}"
+    );
+    assert!(text.contains("the directory, 683 partitions (1, 3, 4, 6, 7, ...)"), "{text}");
+    assert!(super::text(&view, &judge(&view), true).lines().count() > 1024);
 }

@@ -10,7 +10,7 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{
-    AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
+    AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status, silence_counter,
 };
 use haystack_wire::message::directory::{NodeInfo, Standing};
 use haystack_wire::message::maintenance::Condition;
@@ -29,6 +29,8 @@ use crate::store::Store;
 const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 /// Most clients that share one round. Further ones get a status without reports.
 const CLIENTS_MAX: usize = 64;
+/// Most unreachable peers whose silence a status reports, so that other counters still fit.
+const SILENCES_MAX: usize = 128;
 
 type Reports = BTreeMap<NodeId, Vec<ReplicaReport>>;
 
@@ -130,6 +132,13 @@ impl StatusCollector {
         status.counters.push(("limits.value_bytes".to_owned(), cluster.config().value_limit as u64));
         let restore = cx.worker.mode().restore;
         status.counters.extend(restore.map(|restore| ("restore.history".to_owned(), restore.history.0)));
+        let liveness = cluster.liveness(cx.now, cx.transport);
+        let silences = status.nodes.iter().filter_map(|row| {
+            let node = row.node.filter(|node| !liveness.reaches(*node))?;
+            let silence = cx.transport.silence(cx.now, node, row.addr)?;
+            Some((silence_counter(node), silence.as_millis().min(u32::MAX.into()) as u64))
+        });
+        status.counters.extend(silences.take(SILENCES_MAX));
         // A long list is truncated, so nodes in trouble come first.
         let condition = |node: &NodeId| Some((*node, cluster.profiles().condition_of(cx.worker, *node)?));
         let (healthy, troubled): (Vec<_>, Vec<_>) =

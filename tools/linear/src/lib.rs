@@ -1,17 +1,17 @@
-//! Whether what clients saw of one key is linearizable: as if there were one copy, and one operation at a time, each at
-//! some moment between its begin and its end.
+//! Checks the history of one key for linearizability.
 //!
-//! The judge is exact: just-in-time linearization (Lowe, "Testing for linearizability", 2017), with every state
-//! remembered. It walks through the begins and ends in their order and keeps all *configurations* in which the key can
-//! be: its value, and which of the operations under way have taken effect. An operation takes effect at an end only, its
-//! own or a later one's: nobody can tell that from an earlier moment. If no configuration is left, there is no order.
+//! The check is exact: just-in-time linearization (Lowe, "Testing for linearizability", 2017) with memoization. It visits
+//! invocations and responses in order, and keeps all possible *configurations*: the key's value, and which pending
+//! operations have taken effect. Operations take effect only at a response, their own or a later one, since no client can
+//! tell that from an earlier moment. If no configuration is left, the history is not linearizable.
 //!
-//! It knows nothing of the product, and shares nothing with the checkers of the simulator.
+//! It depends on nothing in the product, and shares no code with the simulator's checkers.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
 /// What a client asked for. Values stand for themselves.
@@ -57,6 +57,27 @@ pub struct Operation {
     pub ended: Option<(Duration, Answer)>,
 }
 
+/// The first operation that no order explains.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// The operation.
+    pub operation: Operation,
+    /// The values that the key could have had before it ended.
+    pub possible: BTreeSet<Option<u64>>,
+    /// The other operations that were pending then.
+    pub concurrent: Vec<Operation>,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { operation, possible, concurrent } = self;
+        write!(
+            f,
+            "no order explains {operation:?}: possible values {possible:?}, concurrent operations {concurrent:#?}"
+        )
+    }
+}
+
 /// A way in which the key can be now.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
@@ -86,8 +107,8 @@ impl Operation {
 /// Judges the history of one key, which has no value at first.
 ///
 /// # Errors
-/// If there is no order that explains it: the first operation that fits none, and what was possible before.
-pub fn check(history: &[Operation]) -> Result<(), String> {
+/// If it is not linearizable.
+pub fn check(history: &[Operation]) -> Result<(), Box<Violation>> {
     // At the same moment begins come first: what only touches was under way together.
     let begins = history.iter().enumerate().map(|(place, operation)| (operation.begun, false, place));
     let ends = history.iter().enumerate();
@@ -104,13 +125,12 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
         }
         let after = linearize(history, &under_way, &possible, place);
         if after.is_empty() {
-            let values: BTreeSet<Option<u64>> = possible.iter().map(|way| way.value).collect();
-            let others: Vec<&Operation> = under_way.iter().map(|other| &history[*other]).collect();
-            return Err(format!(
-                "no order explains {:?}: before its end the value could be one of {values:?}, with these under way: \
-                 {others:#?}",
-                history[place]
-            ));
+            let others = under_way.iter().filter(|other| **other != place);
+            return Err(Box::new(Violation {
+                operation: history[place],
+                possible: possible.iter().map(|way| way.value).collect(),
+                concurrent: others.map(|other| history[*other]).collect(),
+            }));
         }
         under_way.remove(&place);
         possible = after;

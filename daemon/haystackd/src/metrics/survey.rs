@@ -1,0 +1,182 @@
+//! Gathers the data of the status page, on a thread that is a client of the cluster.
+//!
+//! It works only when a page asks, and all pages share one result.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use haystack_client::{
+    AdminReply, AdminRequest, AdminTarget, Answer, Connection, Error, KeyRing, Options, Timeouts, Wait,
+};
+use haystack_status::{Overview, Survey, View};
+use haystack_wire::Instant;
+use mio::Waker;
+
+use crate::clock::Clock;
+
+/// How long a result is reused: less than the 2 s between two requests of a page.
+const FRESH: Duration = Duration::from_millis(1700);
+/// How long a node may take. It waits up to 400 ms for its own peers.
+const TIMEOUT: Duration = Duration::from_millis(900);
+/// The connection is closed once no page has asked for this long.
+const IDLE: Duration = Duration::from_secs(20);
+
+/// The page's JSON document, or why there is none.
+type Document = Result<String, String>;
+
+/// How to reach this daemon as a client.
+#[derive(Clone, Debug)]
+pub(crate) struct Access {
+    pub(crate) addr: SocketAddr,
+    pub(crate) cluster: String,
+    pub(crate) keys: KeyRing,
+}
+
+#[derive(Default)]
+struct Shared {
+    latest: Option<(Instant, Document)>,
+    new_keys: Option<KeyRing>,
+}
+
+/// A handle on the thread.
+#[derive(Clone)]
+pub(super) struct Surveyor {
+    shared: Arc<Mutex<Shared>>,
+    requests: SyncSender<()>,
+    clock: Clock,
+}
+
+impl Surveyor {
+    /// Starts the thread, which wakes `done` after each survey.
+    pub(super) fn start(access: Access, done: Waker) -> io::Result<Self> {
+        let (requests, inbox) = mpsc::sync_channel(1);
+        let surveyor = Self { shared: Arc::default(), requests, clock: Clock::start() };
+        let own = surveyor.clone();
+        thread::Builder::new()
+            .name("status-page".to_owned())
+            .spawn(move || own.run(access, &inbox, &done))?;
+        Ok(surveyor)
+    }
+
+    /// A fresh document. Without one, it starts a survey and returns `None`.
+    pub(super) fn poll(&self) -> Option<Document> {
+        let fresh = self.fresh();
+        if fresh.is_none() {
+            // The channel is full if one is requested already.
+            let _ = self.requests.try_send(());
+        }
+        fresh
+    }
+
+    pub(super) fn set_keys(&self, keys: KeyRing) {
+        self.lock().new_keys = Some(keys);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn fresh(&self) -> Option<Document> {
+        let shared = self.lock();
+        let (at, document) = shared.latest.as_ref()?;
+        (self.clock.now() < *at + FRESH).then(|| document.clone())
+    }
+
+    fn run(&self, mut access: Access, inbox: &Receiver<()>, done: &Waker) {
+        let mut session = None;
+        loop {
+            match inbox.recv_timeout(IDLE) {
+                Ok(()) if self.fresh().is_some() => {}
+                Ok(()) => {
+                    let new_keys = self.lock().new_keys.take();
+                    if let Some(keys) = new_keys {
+                        (access.keys, session) = (keys, None);
+                    }
+                    let document =
+                        session.take().map_or_else(|| Session::open(&access), Ok).and_then(|mut open| {
+                            let document = open.survey(access.addr, self.clock)?;
+                            session = Some(open);
+                            Ok(document)
+                        });
+                    let document =
+                        document.map_err(|error| format!("the daemon does not report its status: {error}"));
+                    self.lock().latest = Some((self.clock.now(), document));
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    (session, self.lock().latest) = (None, None);
+                    continue;
+                }
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            // It fails only if the listener has ended.
+            let _ = done.wake();
+        }
+    }
+}
+
+struct Session {
+    connection: Connection,
+    overview: Overview,
+}
+
+impl Session {
+    fn open(access: &Access) -> Result<Self, Error> {
+        let options =
+            Options::new([access.addr.to_string()]).cluster(&*access.cluster).keys(access.keys.clone());
+        let options = options.timeouts(Timeouts { retry: 2 * TIMEOUT, ..Timeouts::default() });
+        Ok(Self { connection: Connection::open(options)?, overview: Overview::default() })
+    }
+
+    /// Asks this daemon, and then at once some others. No majority is needed.
+    fn survey(&mut self, addr: SocketAddr, clock: Clock) -> Result<String, Error> {
+        let Self { connection, overview } = self;
+        let now = || clock.now().saturating_since(Instant::ZERO);
+        let local = AdminTarget::Address(addr);
+        connection.set_timeout(2 * TIMEOUT);
+        let own = connection.status_of(local)?;
+        let (node, cluster, began) = (own.node, own.cluster, now());
+        overview.observe(began, &own);
+        connection.set_timeout(TIMEOUT);
+        let mut others = BTreeMap::new();
+        for other in overview.targets(&own) {
+            others.insert(connection.submit_admin(AdminTarget::Address(other), AdminRequest::Status)?, other);
+        }
+        connection.submit_admin(local, AdminRequest::Events { from: 0 })?;
+        // A node that is cut off from the coordinator could not forward the request.
+        let coordinator = own.coordinator.filter(|ballot| ballot.node != node).map(|ballot| ballot.node);
+        let coordinator =
+            own.nodes.iter().find(|row| coordinator.is_some() && row.node == coordinator && !row.up);
+        connection.submit_admin(
+            coordinator.map_or(local, |row| AdminTarget::Address(row.addr)),
+            AdminRequest::Plans,
+        )?;
+        let mut survey = Survey { answers: vec![(addr.to_string(), own)], silent: Vec::new() };
+        let (mut events, mut plans) = (Vec::new(), None);
+        while connection.outstanding() > 0 {
+            let Some(completion) = connection.completion(TIMEOUT)? else { continue };
+            let reply = if let Ok(Answer::Admin(reply)) = completion.outcome { Some(*reply) } else { None };
+            match (reply, others.get(&completion.op)) {
+                // The address may have passed to a node of another cluster.
+                (Some(AdminReply::Status(status)), Some(other))
+                    if cluster.zip(status.cluster).is_none_or(|(a, b)| a == b) =>
+                {
+                    overview.observe(now(), &status);
+                    survey.answers.push((other.to_string(), *status));
+                }
+                (_, Some(other)) => {
+                    survey.silent.push((other.to_string(), Error::Unreachable(Wait::Connection)))
+                }
+                (Some(AdminReply::Events(records)), None) => events = records,
+                (Some(AdminReply::Plans(open)), None) => plans = Some(open),
+                (_, None) => {}
+            }
+        }
+        let view = View { plans, ..View::of(survey)? };
+        Ok(overview.render(began, node, &view, &events).to_string())
+    }
+}

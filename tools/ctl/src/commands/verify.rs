@@ -1,0 +1,159 @@
+//! `verify`: tests a live cluster for linearizability, with one scratch key per partition.
+
+mod client;
+mod file;
+mod history;
+mod plan;
+mod report;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use haystack_client::{Connection, Error, Operation, Refusal, Ticket};
+use haystack_linear::Action;
+
+use super::events::on_interrupt_or_termination;
+use super::meter::Meter;
+use crate::cli::Verify;
+use crate::clock::{now, wall};
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+use crate::output::{self, count, quoted};
+use client::Client;
+use file::HistoryFile;
+use history::{History, Record};
+use plan::{CLIENTS, Plan};
+use report::Report;
+
+/// Records on their way from the clients. If the history file is slow, the clients wait.
+const QUEUED_MAX: usize = 1 << 16;
+/// How soon a signal is noticed.
+const POLL_PERIOD: Duration = Duration::from_millis(50);
+
+/// Runs the test, removes its keys, and prints the result.
+///
+/// # Errors
+/// If it cannot start, its key lacks a right, or the history cannot be written.
+pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure> {
+    let rate = plan::rate(asked)?;
+    let mut connection = context.open()?;
+    let map = connection.map().map_err(|error| context.failure(&error, false))?;
+    let plan = Plan::new(asked, rate, &map)?;
+    let connections = (0..CLIENTS).map(|_| context.open()).collect::<Result<Vec<_>, _>>()?;
+    let file = asked.history.as_deref().map(HistoryFile::create).transpose()?;
+    let interrupt = on_interrupt_or_termination()?;
+    say(&format!(
+        "testing {} for {:?}, under the prefix {}. Cause faults now; Ctrl-C ends the test early",
+        count(plan.keys.len() as u64, "partition"),
+        plan.duration,
+        quoted(plan.prefix.as_bytes()),
+    ));
+    let (started, history) = (wall(), History::new(&plan));
+    let mut run = Run { plan: &plan, context, start: now(), history, file, failure: None };
+    let tickets = run.load(connections, &interrupt);
+    let duration = run.start.elapsed();
+    let left = run.clean_up(&mut connection, tickets);
+    let written = run.file.take().map_or(Ok(()), HistoryFile::finish);
+    let report = Report::new(&plan, run.history, started, duration, left, interrupt.load(Ordering::Relaxed));
+    let failure = run.failure.or(written.err());
+    match failure {
+        // A violation matters more than why the run ended.
+        Some(failure) if report.exit() == Exit::No => say(&failure.message),
+        Some(failure) if left == 0 => return Err(failure),
+        Some(failure) => {
+            return Err(Failure::new(failure.exit, format!("{}\n{}", failure.message, report.cleanup())));
+        }
+        None => {}
+    }
+    if context.json { output::json(&report.json()) } else { output::line(&report.text()) }?;
+    Ok(report.exit())
+}
+
+struct Run<'a> {
+    plan: &'a Plan,
+    context: &'a Context,
+    start: Instant,
+    history: History,
+    file: Option<HistoryFile>,
+    /// Why the run cannot continue.
+    failure: Option<Failure>,
+}
+
+impl Run<'_> {
+    /// Runs the clients to their end, and returns the writes whose outcome is unknown.
+    fn load(&mut self, connections: Vec<Connection>, interrupt: &AtomicBool) -> Vec<Ticket> {
+        let (sender, records) = mpsc::sync_channel(QUEUED_MAX);
+        let (plan, start, stop) = (self.plan, self.start, &AtomicBool::new(false));
+        let (mut tickets, mut meter) = (Vec::new(), Meter::new());
+        thread::scope(|scope| {
+            for (number, connection) in (1..).zip(connections) {
+                let client = Client::new(number, plan, start, connection, sender.clone());
+                scope.spawn(move || client.run(stop));
+            }
+            drop(sender);
+            loop {
+                match records.recv_timeout(POLL_PERIOD) {
+                    Ok(Ok(record)) => {
+                        tickets.extend(record.outcome.as_ref().err().and_then(Error::ticket).cloned());
+                        self.write(&record);
+                        self.history.add(&record);
+                    }
+                    Ok(Err(error)) => self.fail(self.context.failure(&error, true)),
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+                if interrupt.load(Ordering::Relaxed) && !stop.swap(true, Ordering::Relaxed) {
+                    say("interrupted: removing the keys. A second Ctrl-C leaves them behind");
+                }
+                stop.fetch_or(self.failure.is_some(), Ordering::Relaxed);
+                meter.show(|| self.history.progress(start.elapsed(), plan.duration));
+            }
+        });
+        tickets
+    }
+
+    fn write(&mut self, record: &Record) {
+        if let Err(error @ Error::Refused(Refusal::Forbidden)) = &record.outcome {
+            self.fail(self.context.failure(error, true).prefixed("`verify` needs the rights r and w"));
+        }
+        if let Some(Err(failure)) = self.file.as_mut().map(|file| file.write(self.plan, record)) {
+            self.file = None;
+            self.fail(failure);
+        }
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.failure.get_or_insert(failure);
+    }
+
+    /// Reads the keys a last time and deletes them. Returns how many may remain.
+    fn clean_up(&mut self, connection: &mut Connection, tickets: Vec<Ticket>) -> usize {
+        let plan = self.plan;
+        let mut run_all = |operations: Vec<Operation>| {
+            let count = operations.len();
+            connection.pipeline(operations).unwrap_or_else(|error| vec![Err(error); count])
+        };
+        // Once it is resolved, a write of unknown outcome can no longer bring its key back.
+        let resolved = run_all(tickets.iter().cloned().map(Operation::Resolve).collect());
+        let unresolved = tickets.into_iter().zip(resolved).filter(|(_, outcome)| outcome.is_err());
+        let mut left: BTreeSet<_> = unresolved.map(|(ticket, _)| ticket.key).collect();
+        let written: Vec<usize> = (0..plan.keys.len()).filter(|key| self.history.may_exist(*key)).collect();
+        let names = || written.iter().map(|key| plan.keys[*key].name.clone());
+        let begun = self.start.elapsed();
+        let reads = run_all(names().map(Operation::get).collect());
+        let ended = self.start.elapsed();
+        for (key, outcome) in written.iter().copied().zip(reads) {
+            let outcome =
+                outcome.and_then(|answer| client::interpret(&answer, Action::Get)).map(|(answer, _)| answer);
+            let record = Record { client: 0, key, action: Action::Get, begun, ended, outcome };
+            self.write(&record);
+            self.history.add_untimed(&record);
+        }
+        let deletes = run_all(names().map(Operation::delete).collect());
+        left.extend(names().zip(deletes).filter(|(_, outcome)| outcome.is_err()).map(|(name, _)| name));
+        left.len()
+    }
+}

@@ -1,0 +1,180 @@
+//! One client of `verify`, with its own connection and its own idea of who leads.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::SyncSender;
+use std::time::{Duration, Instant};
+
+use haystack_client::{
+    Answer as Reply, Completion, Connection, Effect, Error, Expect, OpId, Operation, Version, Versioned,
+};
+use haystack_linear::{Action, Answer};
+use haystack_wire::rng::Rng;
+
+use super::POLL_PERIOD;
+use super::history::Record;
+use super::plan::{BURST, Plan, READER};
+use crate::clock::pause;
+
+/// Stands for a value that is no number, which no client of this run has written.
+const FOREIGN: u64 = 0;
+
+/// A value and its version.
+type Seen = Option<(u64, Version)>;
+
+struct Pending {
+    key: usize,
+    /// Its position in the burst.
+    step: u32,
+    action: Action,
+    begun: Duration,
+}
+
+pub(super) struct Client<'a> {
+    /// From 1.
+    number: u32,
+    plan: &'a Plan,
+    start: Instant,
+    connection: Connection,
+    /// An error ends the run.
+    records: SyncSender<Result<Record, Error>>,
+    rng: Rng,
+    writes: u64,
+    /// By key.
+    last_seen: Vec<Seen>,
+    /// The keys without a pending operation, by the start of their next burst.
+    idle: BinaryHeap<Reverse<(Duration, usize)>>,
+    pending: BTreeMap<OpId, Pending>,
+}
+
+impl<'a> Client<'a> {
+    pub(super) fn new(
+        number: u32,
+        plan: &'a Plan,
+        start: Instant,
+        connection: Connection,
+        records: SyncSender<Result<Record, Error>>,
+    ) -> Self {
+        Self {
+            number,
+            plan,
+            start,
+            connection,
+            records,
+            rng: Rng::from_u64(plan.seed ^ u64::from(number)),
+            writes: 0,
+            last_seen: vec![None; plan.keys.len()],
+            idle: (0..plan.keys.len())
+                .map(|key| Reverse((plan.next_burst(key, Duration::ZERO), key)))
+                .collect(),
+            pending: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn run(mut self, stop: &AtomicBool) {
+        if let Err(error) = self.drive(stop) {
+            // Pending writes may still be applied, so the history must have them.
+            for pending in std::mem::take(&mut self.pending).into_values() {
+                self.record(&pending, Err(Error::Protocol(error.to_string())));
+            }
+            let _ = self.records.send(Err(error));
+        }
+    }
+
+    fn drive(&mut self, stop: &AtomicBool) -> Result<(), Error> {
+        loop {
+            let (now, is_stopped) = (self.start.elapsed(), stop.load(Ordering::Relaxed));
+            let next = self
+                .idle
+                .peek()
+                .map(|next| next.0)
+                .filter(|(due, _)| *due < self.plan.duration && !is_stopped);
+            let wait = match next {
+                Some((due, key)) if due <= now => {
+                    self.idle.pop();
+                    self.begin(key, 0)?;
+                    continue;
+                }
+                Some((due, _)) => POLL_PERIOD.min(due - now),
+                None if self.pending.is_empty() => return Ok(()),
+                None => POLL_PERIOD,
+            };
+            if self.pending.is_empty() {
+                pause(wait);
+            } else if let Some(completion) = self.connection.completion(wait)? {
+                self.complete(completion)?;
+            }
+        }
+    }
+
+    /// A burst is any operation, a write, and a read. The reader asks random nodes, since the other clients leave a
+    /// deposed leader and would miss that it still answers reads.
+    fn begin(&mut self, key: usize, step: u32) -> Result<(), Error> {
+        let name = self.plan.keys[key].name.clone();
+        let is_read = self.number == READER || step == BURST - 1 || step == 0 && self.rng.below(2) == 0;
+        let (action, operation) = if is_read {
+            (Action::Get, Operation::get(name))
+        } else {
+            // No value is written twice.
+            self.writes += 1;
+            let (new, last) = (self.writes * 10 + u64::from(self.number), self.last_seen[key]);
+            let expect = match (self.rng.below(4), last) {
+                (0 | 1, _) => None,
+                (_, None) => Some(Expect::Absent),
+                (2, Some((_, version))) => Some(Expect::Version(version)),
+                (_, Some((value, _))) => Some(Expect::Value(value.to_string().into())),
+            };
+            match expect {
+                None => (Action::Put(new), Operation::put(name, new.to_string())),
+                Some(expect) => (
+                    Action::Cas { expect: last.map(|(value, _)| value), new },
+                    Operation::cas(name, expect, new.to_string()),
+                ),
+            }
+        };
+        let begun = self.start.elapsed();
+        let via = if self.number == READER { self.rng.below(1 << 16) as u16 } else { 0 };
+        self.pending
+            .insert(self.connection.submit_via(operation, via)?, Pending { key, step, action, begun });
+        Ok(())
+    }
+
+    fn complete(&mut self, Completion { op, outcome, .. }: Completion) -> Result<(), Error> {
+        let Some(pending) = self.pending.remove(&op) else { return Ok(()) };
+        let outcome = outcome.and_then(|reply| interpret(&reply, pending.action)).map(|(answer, seen)| {
+            self.last_seen[pending.key] = seen;
+            answer
+        });
+        let continues = outcome.is_ok() && pending.step + 1 < BURST;
+        self.record(&pending, outcome);
+        if continues {
+            return self.begin(pending.key, pending.step + 1);
+        }
+        self.idle.push(Reverse((self.plan.next_burst(pending.key, self.start.elapsed()), pending.key)));
+        Ok(())
+    }
+
+    fn record(&self, &Pending { key, action, begun, .. }: &Pending, outcome: Result<Answer, Error>) {
+        let record = Record { client: self.number, key, action, begun, ended: self.start.elapsed(), outcome };
+        // The receiver outlives the clients.
+        let _ = self.records.send(Ok(record));
+    }
+}
+
+/// A reply in the checker's terms, and what the key holds according to it.
+pub(super) fn interpret(reply: &Reply, action: Action) -> Result<(Answer, Seen), Error> {
+    let number = |found: &Versioned| str::from_utf8(&found.value).ok().and_then(|text| text.parse().ok());
+    let (answer, found): (fn(Option<u64>) -> Answer, _) = match (reply, action) {
+        (Reply::Applied { at, effect: Effect::Written }, Action::Put(new) | Action::Cas { new, .. }) => {
+            return Ok((Answer::Written, Some((new, *at))));
+        }
+        (Reply::Read { found, .. }, Action::Get) => (Answer::Found, found),
+        (Reply::Applied { effect: Effect::Mismatch { actual }, .. }, Action::Cas { .. }) => {
+            (Answer::Kept, actual)
+        }
+        _ => return Err(Error::Protocol(format!("{reply:?}"))),
+    };
+    let seen = found.as_ref().map(|found| (number(found).unwrap_or(FOREIGN), found.version));
+    Ok((answer(seen.map(|(value, _)| value)), seen))
+}

@@ -1,0 +1,81 @@
+//! The history of `verify` as JSON lines.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use haystack_linear::{Action, Answer};
+use serde_json::{Value, json};
+
+use super::history::{KINDS, Record, kind};
+use super::plan::Plan;
+use crate::failure::Failure;
+
+/// How every line starts, since fields are sorted by name.
+const LINE_START: &[u8] = b"{\"begin_ns\":";
+
+pub(super) struct HistoryFile {
+    path: PathBuf,
+    writer: BufWriter<File>,
+}
+
+impl HistoryFile {
+    /// Replaces an earlier history, but no other file.
+    pub(super) fn create(path: &Path) -> Result<Self, Failure> {
+        if path.as_os_str() == "-" {
+            return Err(Failure::usage("--history: standard output has the report; name a file"));
+        }
+        let failed = |error| cannot_write(path, &error);
+        let mut start = Vec::new();
+        if path.is_file() {
+            File::open(path)
+                .and_then(|file| file.take(LINE_START.len() as u64).read_to_end(&mut start))
+                .map_err(failed)?;
+        }
+        if !LINE_START.starts_with(&start) {
+            let path = path.display();
+            return Err(Failure::usage(format!(
+                "{path} exists and is not a history: remove it, or name another file"
+            )));
+        }
+        Ok(Self { path: path.to_owned(), writer: BufWriter::new(File::create(path).map_err(failed)?) })
+    }
+
+    pub(super) fn write(&mut self, plan: &Plan, record: &Record) -> Result<(), Failure> {
+        let key = &plan.keys[record.key];
+        let mut line = json!({
+            "begin_ns": record.begun.as_nanos() as u64,
+            "end_ns": record.ended.as_nanos() as u64,
+            "client": record.client,
+            "key": String::from_utf8_lossy(&key.name),
+            "partition": key.partition.0,
+            "op": KINDS[kind(record.action)],
+        });
+        let text = |value: Option<u64>| Value::from(value.map(|value| value.to_string()));
+        match record.action {
+            Action::Put(new) => line["value"] = text(Some(new)),
+            Action::Cas { expect, new } => (line["expect"], line["value"]) = (text(expect), text(Some(new))),
+            Action::Get | Action::Delete => {}
+        }
+        match &record.outcome {
+            Ok(Answer::Found(value) | Answer::Kept(value)) => line["found"] = text(*value),
+            Ok(_) => {}
+            Err(error) => line["error"] = error.to_string().into(),
+        }
+        line["outcome"] = Value::from(match &record.outcome {
+            Ok(Answer::Kept(_)) => "mismatch",
+            Ok(_) => "ok",
+            Err(_) if record.is_unknown() => "unknown",
+            Err(_) => "failed",
+        });
+        writeln!(self.writer, "{line}").map_err(|error| cannot_write(&self.path, &error))
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), Failure> {
+        self.writer.flush().map_err(|error| cannot_write(&self.path, &error))
+    }
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> Failure {
+    Failure::usage(format!("cannot write the history to {}: {error}", path.display()))
+}

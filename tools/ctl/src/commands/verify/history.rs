@@ -1,0 +1,218 @@
+//! What the clients of `verify` saw.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use haystack_client::Error;
+use haystack_linear::{self as linear, Action, Answer, Operation, Violation};
+
+use super::plan::{Plan, READER};
+use crate::output::count;
+
+/// A slower operation counts as unavailability: much longer than a round trip, and shorter than a failover.
+pub(super) const SLOW: Duration = Duration::from_millis(200);
+pub(super) const KINDS: [&str; 3] = ["get", "put", "cas"];
+
+/// An operation that has ended. Times count from the start of the run.
+#[derive(Clone, Debug)]
+pub(super) struct Record {
+    /// 0 for the final reads.
+    pub(super) client: u32,
+    /// An index into the keys of the plan.
+    pub(super) key: usize,
+    pub(super) action: Action,
+    pub(super) begun: Duration,
+    pub(super) ended: Duration,
+    pub(super) outcome: Result<Answer, Error>,
+}
+
+impl Record {
+    /// Whether it is a write that may or may not have been applied.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.action != Action::Get && self.outcome.as_ref().is_err_and(|error| !error.is_definite())
+    }
+}
+
+/// An index into [`KINDS`].
+pub(super) const fn kind(action: Action) -> usize {
+    match action {
+        Action::Get => 0,
+        Action::Put(_) | Action::Delete => 1,
+        Action::Cas { .. } => 2,
+    }
+}
+
+/// The operations of one kind.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    /// Of those that were answered.
+    pub(super) latencies_us: Vec<u32>,
+    pub(super) failed: u64,
+    pub(super) unknown: u64,
+}
+
+/// A time in which operations failed or were slow.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Window {
+    pub(super) begun: Duration,
+    pub(super) ended: Duration,
+    pub(super) keys: BTreeSet<usize>,
+}
+
+#[derive(Debug)]
+pub(super) struct History {
+    period: Duration,
+    /// By key. Operations that certainly had no effect and returned nothing are left out.
+    operations: Vec<Vec<Operation>>,
+    /// Begin, end and key of the operations that failed or were slow.
+    outages: Vec<(Duration, Duration, usize)>,
+    pub(super) tallies: [Tally; KINDS.len()],
+    pub(super) first_error: Option<Error>,
+}
+
+impl History {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            period: plan.period,
+            operations: vec![Vec::new(); plan.keys.len()],
+            outages: Vec::new(),
+            tallies: Default::default(),
+            first_error: None,
+        }
+    }
+
+    pub(super) fn add(&mut self, record: &Record) {
+        let (tally, took) = (&mut self.tallies[kind(record.action)], record.ended - record.begun);
+        match &record.outcome {
+            Ok(_) => tally.latencies_us.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX)),
+            Err(error) => {
+                *(if record.is_unknown() { &mut tally.unknown } else { &mut tally.failed }) += 1;
+                self.first_error.get_or_insert_with(|| error.clone());
+            }
+        }
+        // The reader deliberately asks nodes that may be cut off.
+        if record.client != READER && (took >= SLOW || record.outcome.is_err()) {
+            self.outages.push((record.begun, record.ended, record.key));
+        }
+        self.add_untimed(record);
+    }
+
+    /// Adds an operation for the check, but not for latencies and availability.
+    pub(super) fn add_untimed(&mut self, record: &Record) {
+        if record.outcome.is_ok() || record.is_unknown() {
+            let ended = record.outcome.as_ref().ok().map(|answer| (record.ended, *answer));
+            self.operations[record.key].push(Operation { begun: record.begun, action: record.action, ended });
+        }
+    }
+
+    pub(super) fn may_exist(&self, key: usize) -> bool {
+        self.operations[key].iter().any(|operation| operation.action != Action::Get)
+    }
+
+    pub(super) fn has_acknowledged_write(&self, key: usize) -> bool {
+        self.operations[key].iter().any(|operation| matches!(operation.ended, Some((_, Answer::Written))))
+    }
+
+    pub(super) fn answered(&self) -> u64 {
+        self.tallies.iter().map(|tally| tally.latencies_us.len() as u64).sum()
+    }
+
+    pub(super) fn progress(&self, elapsed: Duration, duration: Duration) -> String {
+        let (answered, troubled) = (count(self.answered(), "operation"), self.outages.len());
+        format!(
+            "{} of {} s: {answered} answered, {troubled} slow or failed",
+            elapsed.as_secs(),
+            duration.as_secs()
+        )
+    }
+
+    /// The windows in order. No success is possible between two bursts, so such a gap does not end one.
+    pub(super) fn windows(&mut self) -> Vec<Window> {
+        self.outages.sort_unstable();
+        let mut windows: Vec<Window> = Vec::new();
+        for &(begun, ended, key) in &self.outages {
+            match windows.last_mut() {
+                Some(last) if begun <= last.ended + self.period + SLOW / 4 => {
+                    last.ended = last.ended.max(ended);
+                    last.keys.insert(key);
+                }
+                _ => windows.push(Window { begun, ended, keys: BTreeSet::from([key]) }),
+            }
+        }
+        windows
+    }
+
+    /// The keys whose histories are not linearizable.
+    pub(super) fn into_violations(self) -> Vec<(usize, Box<Violation>)> {
+        let check = |(key, operations)| Some((key, linear::check(&without_unobserved(operations)).err()?));
+        self.operations.into_iter().enumerate().filter_map(check).collect()
+    }
+}
+
+/// Drops the writes of unknown outcome whose value nobody saw. Values are unique and nothing is deleted, so no order needs
+/// them, while each would double the checker's work.
+fn without_unobserved(mut operations: Vec<Operation>) -> Vec<Operation> {
+    let observed = |operation: &Operation| match (operation.action, operation.ended?.1) {
+        (_, Answer::Found(value) | Answer::Kept(value)) | (Action::Cas { expect: value, .. }, _) => value,
+        _ => None,
+    };
+    let observed: BTreeSet<u64> = operations.iter().filter_map(observed).collect();
+    operations.retain(|operation| match operation.action {
+        Action::Put(new) | Action::Cas { new, .. } => operation.ended.is_some() || observed.contains(&new),
+        _ => true,
+    });
+    operations
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_client::{Refusal, Wait};
+
+    use super::*;
+
+    const UNKNOWN: Result<Answer, Error> = Err(Error::Timeout(Wait::Connection));
+    const REFUSED: Result<Answer, Error> = Err(Error::Refused(Refusal::Full));
+
+    fn history(records: impl IntoIterator<Item = (u64, u64, Action, Result<Answer, Error>)>) -> History {
+        let ms = Duration::from_millis;
+        let (outages, tallies, first_error) = Default::default();
+        let mut history =
+            History { period: ms(100), operations: vec![Vec::new()], outages, tallies, first_error };
+        for (begun, ended, action, outcome) in records {
+            history.add(&Record { client: 1, key: 0, action, begun: ms(begun), ended: ms(ended), outcome });
+        }
+        history
+    }
+
+    /// Whether a read may find `found` after an acknowledged write of 1, and 100 writes with this outcome.
+    fn may_find(found: Option<u64>, outcome: &Result<Answer, Error>) -> bool {
+        let others = (2..102).map(|value| (value, value + 1, Action::Put(value), outcome.clone()));
+        let ends =
+            [(0, 1, Action::Put(1), Ok(Answer::Written)), (200, 201, Action::Get, Ok(Answer::Found(found)))];
+        history(others.chain(ends)).into_violations().is_empty()
+    }
+
+    #[test]
+    fn an_unknown_write_may_be_seen_and_a_refused_one_may_not() {
+        assert!(may_find(Some(1), &UNKNOWN) && may_find(Some(50), &UNKNOWN) && may_find(Some(1), &REFUSED));
+        assert!(!may_find(Some(50), &REFUSED));
+        assert!(!may_find(None, &UNKNOWN), "an acknowledged write is lost");
+        assert!(!may_find(Some(1), &Ok(Answer::Written)), "the read is stale");
+    }
+
+    #[test]
+    fn slow_and_failed_operations_merge_into_windows() {
+        let found = || Ok(Answer::Found(None));
+        let mut history = history([
+            (0, 100, Action::Get, found()),
+            (1100, 1600, Action::Get, found()),
+            (1000, 1400, Action::Get, found()),
+            (3000, 3001, Action::Put(1), REFUSED),
+            (3100, 3101, Action::Put(2), REFUSED),
+        ]);
+        let spans: Vec<_> =
+            history.windows().iter().map(|it| (it.begun.as_millis(), it.ended.as_millis())).collect();
+        assert_eq!(spans, [(1000, 1600), (3000, 3101)]);
+        assert!(!history.may_exist(0) && !history.has_acknowledged_write(0));
+    }
+}

@@ -1,0 +1,211 @@
+//! The data of the status page. It keeps each node's latest status, from which it derives rates and the state of links.
+
+mod links;
+mod remedies;
+#[cfg(test)]
+mod tests;
+mod traffic;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use haystack_client::{GroupId, GroupStatus, NodeId, Status};
+use haystack_wire::message::admin::{ClusterEvent, EventRecord};
+use haystack_wire::message::directory::NodeState;
+use serde_json::{Value, json};
+
+use crate::health::{Health, Report, group_name, judge};
+use crate::roster::{Row, rows};
+use crate::show::{self, Load};
+use crate::view::{View, counter};
+use crate::{events, level, plans, storage};
+use links::{Inbound, Matrix};
+use traffic::Traffic;
+
+/// Other nodes asked per refresh. Each asks all its peers in turn, so larger clusters are covered in rotation.
+const ASKED_MAX: usize = 8;
+const EVENTS_MAX: usize = 40;
+/// Events of one kind that concern single partitions share a row if they are this close.
+const BURST_MS: u64 = 2000;
+
+/// What a node last reported about itself.
+#[derive(Debug)]
+struct Sample {
+    version: String,
+    disk: Value,
+    inbound: Inbound,
+    traffic: Traffic,
+}
+
+/// The state between two refreshes of the page.
+#[derive(Debug, Default)]
+pub struct Overview {
+    samples: BTreeMap<NodeId, Sample>,
+    /// The address that was asked last.
+    cursor: Option<SocketAddr>,
+    /// The decided index of each group at the previous refresh.
+    decided: BTreeMap<GroupId, (Duration, u64)>,
+}
+
+impl Overview {
+    /// Chooses the nodes to ask next, given the status of the node that serves the page.
+    pub fn targets(&mut self, own: &Status) -> Vec<SocketAddr> {
+        self.samples.retain(|node, _| own.nodes.iter().any(|row| row.node == Some(*node)));
+        let others = own.nodes.iter().filter(|row| row.state != Some(NodeState::Gone));
+        let own_addr = own.nodes.iter().find(|row| row.node == Some(own.node)).map(|row| row.addr);
+        let mut addrs: Vec<SocketAddr> =
+            others.map(|row| row.addr).filter(|addr| Some(*addr) != own_addr).collect();
+        addrs.sort_by_key(|addr| (Some(*addr) <= self.cursor, *addr));
+        addrs.dedup();
+        addrs.truncate(ASKED_MAX);
+        self.cursor = addrs.last().copied();
+        addrs
+    }
+
+    /// Takes a status that has just arrived.
+    pub fn observe(&mut self, now: Duration, status: &Status) {
+        let previous = self.samples.remove(&status.node).map(|sample| sample.traffic);
+        let disk = counter(status, "storage.wal_bytes").map_or(
+            Value::Null,
+            |wal| json!({"wal_bytes": wal, "free_bytes": counter(status, "storage.free_bytes")}),
+        );
+        let (inbound, traffic) = (Inbound::of(status), Traffic::of(now, status, previous.as_ref()));
+        self.samples.insert(status.node, Sample { version: status.version.clone(), disk, inbound, traffic });
+    }
+
+    /// The document for the page. `own` serves it, and `view` includes that node's status.
+    pub fn render(&mut self, now: Duration, own: NodeId, view: &View, events: &[EventRecord]) -> Value {
+        for row in view.nodes.iter().filter(|row| !view.answered(row.node)) {
+            let addr = row.addr.to_string();
+            // Either nothing answers at its address, or another process does.
+            if view.silent.contains(&addr) || view.answers.iter().any(|(asked, _)| *asked == addr) {
+                row.node.and_then(|node| self.samples.remove(&node));
+            }
+        }
+        let rows = rows(view);
+        let matrix = Matrix::of(&rows, |node| self.samples.get(&node).map(|sample| &sample.inbound));
+        let (mut report, cuts) = (judge(view), matrix.problems());
+        let remedies = remedies::of(view, &rows, !cuts.is_empty());
+        if !cuts.is_empty() {
+            report = Report {
+                health: report.health.max(Health::Degraded),
+                problems: [cuts, report.problems].concat(),
+            };
+        }
+        let loads = show::loads(view);
+        let sample = |row: &Row<'_>| self.samples.get(&row.current.node?);
+        let node = |row: &Row<'_>| {
+            let mut fields = show::node_json(view, row, Load::of(row, &loads));
+            fields["version"] = sample(row).map(|sample| &*sample.version).into();
+            fields["disk"] = sample(row).map_or(Value::Null, |sample| sample.disk.clone());
+            fields["requests_per_s"] = sample(row).and_then(|sample| sample.traffic.requests()).into();
+            fields
+        };
+        let nodes: Vec<Value> = rows.iter().map(node).collect();
+        let traffic = traffic::json(rows.iter().filter_map(sample).map(|sample| &sample.traffic));
+        let places = rows.iter().enumerate().flat_map(|(place, row)| {
+            row.others.iter().chain([&row.current]).filter_map(move |process| Some((process.node?, place)))
+        });
+        let places: BTreeMap<NodeId, usize> = places.collect();
+        let previous = std::mem::take(&mut self.decided);
+        let groups = view.groups.iter().map(|group| {
+            let decided = view.facts(group).best.map(|report| (now, report.decided.0));
+            self.decided.extend(decided.map(|decided| (group.group, decided)));
+            let rate =
+                decided.zip(previous.get(&group.group)).and_then(|((now, decided), (then, before))| {
+                    traffic::rate(decided.checked_sub(*before)?, now.checked_sub(*then)?)
+                });
+            group_json(view, group, &places, rate.map(f64::round))
+        });
+        json!({
+            "groups": groups.collect::<Vec<_>>(),
+            "sampled_ms": now.as_millis() as u64,
+            "served_by": view.name_of(own),
+            "cluster": view.base.cluster.map(|cluster| cluster.short()),
+            "coordinator": view.coordinator().filter(|it| it.answers).map(|it| view.name_of(it.ballot.node)),
+            "health": report.health.word(),
+            "summary": show::summary(view, &report).split_once(": ").map(|(_, counts)| counts),
+            "problems": report.problems,
+            "remedies": remedies,
+            "warnings": show::warnings(view),
+            "notes": storage::line(view).into_iter().chain(level::line(view)).collect::<Vec<_>>(),
+            "nodes": nodes,
+            "links": matrix.json(),
+            "moves": moves_json(view),
+            "events": events_json(view, events),
+            "traffic": traffic,
+        })
+    }
+}
+
+/// Nodes are given by their places in `nodes`.
+fn group_json(
+    view: &View,
+    group: &GroupStatus,
+    places: &BTreeMap<NodeId, usize>,
+    rate: Option<f64>,
+) -> Value {
+    let facts = view.facts(group);
+    let health = match group.leader.is_some() && facts.has_majority() {
+        false => Health::Unavailable,
+        true if facts.is_worn() => Health::Degraded,
+        true => Health::Ok,
+    };
+    json!({
+        "id": group.group.0,
+        "health": health.word(),
+        "leader": group.leader.and_then(|ballot| places.get(&ballot.node)),
+        "replicas": group.replicas.iter().filter_map(|replica| places.get(&replica.node)).collect::<Vec<_>>(),
+        "live": facts.there(),
+        "wanted": facts.wanted,
+        "keys": facts.best.map(|report| report.keys),
+        "bytes": facts.best.map(|report| report.bytes),
+        "entries_per_s": rate,
+    })
+}
+
+/// Null if the coordinator did not answer.
+fn moves_json(view: &View) -> Value {
+    let Some(open) = &view.plans else { return Value::Null };
+    let moves = open.plans.iter().map(|status| {
+        let (from, to) = plans::change(view, status);
+        json!({
+            "group": status.plan.group.0,
+            "name": group_name(status.plan.group),
+            "purpose": plans::purpose(status.plan.purpose),
+            "from": from,
+            "to": to,
+            "copied": status.copied,
+            "bytes": plans::bytes(view, status),
+        })
+    });
+    json!({"open": moves.collect::<Vec<_>>(), "blocked": (!open.held_up.is_empty()).then_some(&open.held_up)})
+}
+
+/// The newest first. One failure changes hundreds of partitions, which must not push out its cause.
+fn events_json(view: &View, records: &[EventRecord]) -> Vec<Value> {
+    let joined = records.iter().filter_map(|record| match &record.event {
+        ClusterEvent::Alive { info } => Some((info.node, info.name.clone())),
+        _ => None,
+    });
+    let known = view.nodes.iter().filter_map(|row| Some((row.node?, row.name.clone())));
+    let names: BTreeMap<NodeId, String> = joined.chain(known).filter(|(_, name)| !name.is_empty()).collect();
+    // The newest record of each row, the age of its oldest, and how many it stands for.
+    let mut rows: Vec<(&EventRecord, u64, u64)> = Vec::new();
+    for record in records.iter().rev() {
+        let kind = record.event.name();
+        let is_bulk = ["leader", "view", "map", "planned", "done", "aborted"].contains(&kind);
+        match rows.iter_mut().rfind(|(newest, ..)| is_bulk && newest.event.name() == kind) {
+            Some((_, oldest, count)) if record.age_ms.saturating_sub(*oldest) <= BURST_MS => {
+                (*oldest, *count) = (record.age_ms, *count + 1);
+            }
+            _ => rows.push((record, record.age_ms, 1)),
+        }
+    }
+    let row = |(record, _, count): (&EventRecord, u64, u64)| {
+        let subject = events::subject(&record.event, &names);
+        json!({"age_ms": record.age_ms, "event": record.event.name(), "subject": subject, "count": count})
+    };
+    rows.into_iter().take(EVENTS_MAX).map(row).collect()
+}

@@ -1,0 +1,138 @@
+//! The state of each direction between two nodes, as its receiver reports it.
+
+use std::collections::BTreeMap;
+
+use haystack_client::{NodeId, NodeStatus, Status};
+use haystack_wire::message::admin::silence_counter;
+use serde_json::{Value, json};
+
+use crate::roster::Row;
+
+/// Most rows and columns. Nodes with a silent link come first.
+const NODES_MAX: usize = 32;
+/// Most cuts that are listed as problems.
+const PROBLEMS_MAX: usize = 6;
+/// A node that gets no answer still sends a handshake every second.
+const ARRIVING_MS: u64 = 1500;
+/// Longer, so that two directions that fail together never look like a one-way cut.
+const CUT_MS: u64 = 3000;
+
+#[derive(Clone, Copy, Debug)]
+enum Link {
+    Up {
+        rtt_us: u64,
+        loss_ppm: u32,
+    },
+    /// No round trips, and nothing has arrived for this many milliseconds.
+    Down(u64),
+}
+
+impl Link {
+    const fn delivers(self) -> bool {
+        matches!(self, Self::Up { .. } | Self::Down(..ARRIVING_MS))
+    }
+
+    const fn is_cut(self) -> bool {
+        matches!(self, Self::Down(CUT_MS..))
+    }
+}
+
+/// The links into one node, by sender.
+#[derive(Debug)]
+pub(super) struct Inbound(BTreeMap<NodeId, Link>);
+
+impl Inbound {
+    pub(super) fn of(status: &Status) -> Self {
+        let counters: BTreeMap<&str, u64> =
+            status.counters.iter().map(|(name, count)| (&**name, *count)).collect();
+        let link = |row: &NodeStatus| {
+            let node = row.node.filter(|node| *node != status.node)?;
+            let link = match counters.get(&*silence_counter(node)) {
+                Some(silence) => Link::Down(*silence),
+                // Nodes that share no group have no link.
+                None if row.rtt_us == 0 => return None,
+                None if row.up => Link::Up { rtt_us: row.rtt_us, loss_ppm: row.loss_ppm },
+                // An older release, which does not tell for how long.
+                None => Link::Down(ARRIVING_MS),
+            };
+            Some((node, link))
+        };
+        Self(status.nodes.iter().filter_map(link).collect())
+    }
+}
+
+struct Entry<'a> {
+    /// In the rows.
+    place: usize,
+    node: NodeId,
+    name: &'a str,
+    /// `None` if the node does not answer.
+    inbound: Option<&'a Inbound>,
+}
+
+impl Entry<'_> {
+    fn link_from(&self, sender: &Self) -> Option<Link> {
+        self.inbound?.0.get(&sender.node).copied()
+    }
+
+    /// Whether it gets nothing from `sender`, which does hear from it.
+    fn is_cut_one_way(&self, sender: &Self) -> bool {
+        self.link_from(sender).is_some_and(Link::is_cut) && sender.link_from(self).is_some_and(Link::delivers)
+    }
+}
+
+pub(super) struct Matrix<'a>(Vec<Entry<'a>>);
+
+impl<'a> Matrix<'a> {
+    pub(super) fn of(rows: &[Row<'a>], inbound: impl Fn(NodeId) -> Option<&'a Inbound>) -> Self {
+        let entry = |(place, row): (usize, &Row<'a>)| {
+            let node = row.current.node?;
+            Some(Entry { place, node, name: &row.current.name, inbound: inbound(node) })
+        };
+        let mut entries: Vec<Entry<'a>> = rows.iter().enumerate().filter_map(entry).collect();
+        // A dead node is silent for all its peers, which says nothing about them.
+        let is_troubled =
+            |(peer, link): (&NodeId, &Link)| matches!(link, Link::Down(_)) && inbound(*peer).is_some();
+        entries.sort_by_cached_key(|entry| match entry.inbound {
+            Some(links) if links.0.iter().any(is_troubled) => 0,
+            None => 1,
+            Some(_) => 2,
+        });
+        entries.truncate(NODES_MAX);
+        entries.sort_by_key(|entry| entry.place);
+        Self(entries)
+    }
+
+    /// The cuts between nodes that both run.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let pairs = self.0.iter().flat_map(|from| self.0.iter().map(move |to| (from, to)));
+        let problem = |(from, to): (&Entry<'_>, &Entry<'_>)| {
+            let is_cut = |link: Option<Link>| link.is_some_and(Link::is_cut);
+            if to.is_cut_one_way(from) {
+                return Some(format!("one-way cut: packets from {} do not reach {}", from.name, to.name));
+            }
+            (from.place < to.place && is_cut(to.link_from(from)) && is_cut(from.link_from(to))).then(|| {
+                format!("network cut: {} and {} both run, but cannot reach each other", from.name, to.name)
+            })
+        };
+        pairs.filter_map(problem).take(PROBLEMS_MAX).collect()
+    }
+
+    /// Rows are senders, and columns are receivers.
+    pub(super) fn json(&self) -> Value {
+        let cell = |from: &Entry<'_>, to: &Entry<'_>| match to.link_from(from) {
+            None if to.inbound.is_none() && from.place != to.place => json!({"state": "unknown"}),
+            None => Value::Null,
+            Some(Link::Up { rtt_us, loss_ppm }) => {
+                json!({"state": "up", "rtt_us": rtt_us, "loss_ppm": loss_ppm})
+            }
+            Some(_) if to.is_cut_one_way(from) => json!({"state": "one-way"}),
+            Some(link) => json!({"state": if link.delivers() { "arriving" } else { "silent" }}),
+        };
+        let row = |from| self.0.iter().map(|to| cell(from, to)).collect::<Vec<_>>();
+        json!({
+            "nodes": self.0.iter().map(|entry| entry.place).collect::<Vec<_>>(),
+            "rows": self.0.iter().map(row).collect::<Vec<_>>(),
+        })
+    }
+}

@@ -1,0 +1,54 @@
+//! What to do about the problems whose own text does not say.
+
+use haystack_wire::message::directory::{NodeState, Standing};
+
+use crate::facts::Facts;
+use crate::roster::Row;
+use crate::view::View;
+
+/// Most node names in a sentence.
+const NAMES_MAX: usize = 5;
+
+pub(super) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
+    let mut remedies = Vec::new();
+    if view.base.standing != Standing::Member && !view.base.waits_for.is_empty() {
+        remedies.push(view.base.waits_for.clone());
+    }
+    let nodes = || rows.iter().map(|row| row.current);
+    if has_cuts || nodes().any(|node| !node.up && view.answered(node.node)) {
+        remedies.push("Check the firewalls and routes between the nodes: their UDP ports must be open in both directions.".to_owned());
+    }
+    let down = nodes().filter(|node| !node.up && !view.answered(node.node));
+    let down = down.filter(|node| node.state.is_some_and(|state| state != NodeState::Gone));
+    let mut names: Vec<&str> = down.map(|node| &*node.name).collect();
+    if names.len() > NAMES_MAX {
+        names.splice(NAMES_MAX.., ["..."]);
+    }
+    let any = |is_such: fn(bool, Facts) -> bool| {
+        view.groups.iter().any(|group| is_such(group.leader.is_some(), view.facts(group)))
+    };
+    if !names.is_empty() {
+        remedies.push(format!(
+            "On {}, check the network and `systemctl status haystackd`, and start the daemon if it has stopped.",
+            names.join(", ")
+        ));
+        if !any(|_, facts| !facts.has_majority()) {
+            remedies.push(
+                "If a node is permanently lost, run `haystackctl remove NODE`. Its replicas are rebuilt on other nodes; add \
+                 one if too few are left."
+                    .to_owned(),
+            );
+        }
+    } else if !has_cuts && any(|_, facts| facts.is_worn()) {
+        remedies.push(
+            "Missing replicas are rebuilt automatically. If that makes no progress, `haystackctl plans` shows why.".to_owned(),
+        );
+    }
+    if any(|is_led, facts| !is_led && facts.has_majority()) {
+        remedies.push(
+            "An election normally takes under a second. If it takes longer, check the links below."
+                .to_owned(),
+        );
+    }
+    remedies
+}

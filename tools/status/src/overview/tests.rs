@@ -1,0 +1,105 @@
+use haystack_client::NodeStatus;
+use haystack_wire::message::admin::silence_counter;
+
+use super::*;
+use crate::fixtures::{node, status_of, view_of, without};
+
+/// One refresh at this second.
+fn render(overview: &mut Overview, second: u64, answers: &[Status], events: &[EventRecord]) -> Value {
+    let now = Duration::from_secs(second);
+    answers.iter().for_each(|status| overview.observe(now, status));
+    overview.render(now, answers[0].node, &view_of(answers.to_vec()), events)
+}
+
+fn silent(mut status: Status, peer: u8, millis: u64) -> Status {
+    status.counters.push((silence_counter(node(peer)), millis));
+    status
+}
+
+#[test]
+fn a_cut_is_one_way_only_if_the_other_direction_delivers() {
+    for (at_n1, at_n2, states, problem) in [
+        (200, 5000, ["one-way", "arriving"], Some("one-way cut: packets from n1 do not reach n2")),
+        (
+            5000,
+            5000,
+            ["silent", "silent"],
+            Some("network cut: n1 and n2 both run, but cannot reach each other"),
+        ),
+        (1400, 1600, ["silent", "arriving"], None),
+    ] {
+        let answers = [silent(status_of(1), 2, at_n1), silent(status_of(2), 1, at_n2), status_of(3)];
+        let page = render(&mut Overview::default(), 0, &answers, &[]);
+        let rows = &page["links"]["rows"];
+        assert_eq!([&rows[0][1]["state"], &rows[1][0]["state"]], states);
+        assert_eq!(rows[2][0], json!({"state": "up", "rtt_us": 250, "loss_ppm": 1000}));
+        assert_eq!(page["problems"][0].as_str(), problem);
+        assert_eq!(page["health"], if problem.is_some() { "degraded" } else { "ok" });
+    }
+}
+
+#[test]
+fn a_dead_node_is_no_cut_and_its_last_report_is_dropped() {
+    let mut overview = Overview::default();
+    render(&mut overview, 0, &[1, 2, 3].map(status_of), &[]);
+    let mut view = view_of([1, 2].map(|number| silent(without(status_of(number), 3), 3, 9000)));
+    view.silent.push("127.0.0.3:7400".to_owned());
+    view.answers.iter().for_each(|(_, status)| overview.observe(Duration::from_secs(2), status));
+    let page = overview.render(Duration::from_secs(2), node(1), &view, &[]);
+    let rows = &page["links"]["rows"];
+    assert_eq!([&rows[2][0]["state"], &rows[0][2]["state"]], ["silent", "unknown"]);
+    assert!(!page["problems"].to_string().contains("cut"), "{page}");
+    assert!(page["remedies"][0].as_str().unwrap().starts_with("On n3, check"), "{page}");
+}
+
+#[test]
+fn rates_and_quantiles_cover_the_interval_and_survive_a_restart() {
+    let with = |number, fast: u64, slow: u64| {
+        let mut status = status_of(number);
+        for (name, count) in [("read.100", 0), ("write.100", fast), ("write.500", slow), ("write.inf", 0)] {
+            status.counters.push((format!("latency.{name}"), count));
+        }
+        status
+    };
+    let mut overview = Overview::default();
+    assert_eq!(render(&mut overview, 0, &[with(1, 1000, 0), with(2, 0, 0)], &[])["traffic"], Value::Null);
+    let traffic = &render(&mut overview, 2, &[with(1, 1100, 0), with(2, 0, 100)], &[])["traffic"];
+    assert_eq!(traffic["writes"], json!({"per_s": 100.0, "p50_us": 100.0, "p99_us": 492.0}));
+    assert_eq!(traffic["reads"], json!({"per_s": 0.0, "p50_us": null, "p99_us": null}));
+    let traffic = &render(&mut overview, 4, &[with(1, 5, 0), with(2, 0, 120)], &[])["traffic"];
+    assert_eq!((&traffic["nodes"], &traffic["writes"]["per_s"]), (&json!(1), &json!(10.0)));
+}
+
+#[test]
+fn a_large_cluster_is_asked_in_rotation_and_its_matrix_keeps_the_cut() {
+    let mut own = status_of(1);
+    let row = |number: u8| NodeStatus {
+        node: Some(node(number)),
+        name: format!("n{number}"),
+        addr: ([127, 0, 0, number], 7400).into(),
+        ..own.nodes[0].clone()
+    };
+    own.nodes = (1..=100).map(row).collect();
+    let mut overview = Overview::default();
+    let asked: std::collections::BTreeSet<_> = (0..13).flat_map(|_| overview.targets(&own)).collect();
+    assert_eq!((asked.len(), overview.targets(&own).len()), (99, ASKED_MAX));
+    let mut answers: Vec<Status> =
+        (1..=100).map(|number| Status { node: node(number), ..own.clone() }).collect();
+    answers[98] = silent(answers[98].clone(), 100, 100);
+    answers[99] = silent(answers[99].clone(), 99, 9000);
+    let page = render(&mut overview, 0, &answers, &[]);
+    assert_eq!(page["links"]["nodes"].as_array().unwrap().len(), 32);
+    assert_eq!(page["problems"][0], "one-way cut: packets from n99 do not reach n100");
+}
+
+#[test]
+fn a_burst_of_elections_does_not_hide_its_cause() {
+    let elections = (1..=500).map(|group| ClusterEvent::Leader { group: GroupId(group), leader: None });
+    let events = [ClusterEvent::Suspect { node: node(3) }].into_iter().chain(elections);
+    let records: Vec<_> = (1..)
+        .zip(events)
+        .map(|(number, event)| EventRecord { number, age_ms: 1000 - number, event })
+        .collect();
+    let page = render(&mut Overview::default(), 0, &[status_of(1)], &records);
+    assert_eq!((&page["events"][0]["count"], &page["events"][1]["subject"]), (&json!(500), &json!("n3")));
+}
