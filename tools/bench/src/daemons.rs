@@ -39,8 +39,8 @@ pub(crate) struct Daemons {
     hosts: Hosts,
     addresses: Vec<SocketAddr>,
     keys: KeyRing,
-    /// The first of their consecutive Redis ports.
-    redis_port: Option<u16>,
+    /// The flag of a TCP service, and the first of its consecutive ports.
+    service: Option<(&'static str, u16)>,
     dir: TempDir,
 }
 
@@ -56,7 +56,13 @@ impl Daemons {
         first: impl Into<Option<u16>>,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        Self::create(Hosts::Loopback, parent, &format!("durable = {durable}"), first.into(), over)
+        Self::create(
+            Hosts::Loopback,
+            parent,
+            &format!("durable = {durable}"),
+            first.into().map(|port| ("--resp", port)),
+            over,
+        )
     }
 
     /// Bootstraps a cluster in memory mode, with these further lines in its configuration file.
@@ -64,16 +70,21 @@ impl Daemons {
         Self::create(hosts, &std::env::temp_dir(), settings, None, over)
     }
 
+    /// The same on loopback, with metrics ports from `first` on.
+    pub(crate) fn with_metrics_ports(settings: &str, first: u16, over: &AtomicBool) -> Result<Self, String> {
+        Self::create(Hosts::Loopback, &std::env::temp_dir(), settings, Some(("--metrics", first)), over)
+    }
+
     fn create(
         hosts: Hosts,
         parent: &Path,
         settings: &str,
-        redis_port: Option<u16>,
+        service: Option<(&'static str, u16)>,
         over: &AtomicBool,
     ) -> Result<Self, String> {
         let mut daemons = Self::configure(hosts, parent, settings)
             .map_err(|error| format!("{}: {error}", parent.display()))?;
-        daemons.redis_port = redis_port;
+        daemons.service = service;
         daemons.start(over)?;
         Ok(daemons)
     }
@@ -97,18 +108,18 @@ impl Daemons {
         );
         fs::write(dir.path().join("haystackd.toml"), config)?;
         let keys = KeyRing::from_file_text(&key).map_err(io::Error::other)?;
-        Ok(Self { processes: Vec::new(), hosts, addresses, keys, redis_port: None, dir })
+        Ok(Self { processes: Vec::new(), hosts, addresses, keys, service: None, dir })
     }
 
     /// Starts all daemons, and returns once every partition has served a linearizable read.
     pub(crate) fn start(&mut self, over: &AtomicBool) -> Result<(), String> {
         let program = haystackd()?;
         for ((name, address), state_dir) in NAMES.iter().zip(&self.addresses).zip(self.state_dirs()) {
-            let redis = self
-                .redis_port
-                .map(|first| format!("--resp=127.0.0.1:{}", first + self.processes.len() as u16));
+            let service = self
+                .service
+                .map(|(flag, first)| format!("{flag}=127.0.0.1:{}", first + self.processes.len() as u16));
             let started = self.hosts.start(self.processes.len() as u16, &program, |command| {
-                command.args(["run", "--name", name, "--listen", &address.to_string()]).args(redis);
+                command.args(["run", "--name", name, "--listen", &address.to_string()]).args(service);
                 command
                     .arg("--state-dir")
                     .arg(state_dir)

@@ -15,6 +15,7 @@ mod load;
 mod messages;
 mod operations;
 mod others;
+mod page;
 mod path;
 mod process;
 mod redis_port;
@@ -60,6 +61,8 @@ enum Command {
     Operations(OperationsOptions),
     /// Compare the Redis port with Redis, using redis-benchmark; both must be installed
     Redis(DurableOptions),
+    /// Measure what ten open status pages cost a loaded cluster
+    Page(PageOptions),
     /// Measure how long a durable cluster takes to restart, and its disk use while the data is overwritten
     Restart(RestartOptions),
     /// Measure the baseline: a raw UDP relay with the message pattern of a replicated write
@@ -189,6 +192,19 @@ struct OperationsOptions {
 }
 
 #[derive(StructOpt)]
+struct PageOptions {
+    /// First of three TCP ports on 127.0.0.1
+    #[structopt(long, default_value = "7480")]
+    port: u16,
+    /// Number of partitions
+    #[structopt(long, default_value = "64")]
+    partitions: u32,
+    /// Seconds with pages, and as many without
+    #[structopt(long, default_value = "60")]
+    duration: f64,
+}
+
+#[derive(StructOpt)]
 struct RestartOptions {
     /// Directory on the disk to measure; needs 10 GB for 10 million records
     #[structopt(long, default_value = "/var/tmp")]
@@ -297,6 +313,9 @@ fn main() -> ExitCode {
         }
         Command::Redis(options) => {
             redis_port::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
+        }
+        Command::Page(options) => {
+            page::run(options.port, options.partitions, Duration::from_secs_f64(options.duration))
         }
         Command::Restart(options) => restart::run(&options.dir, &options.records, options.overwrites),
         Command::Floor(options) => floor(&options),
