@@ -1,0 +1,134 @@
+# Prometheus alert rules. They assume one scrape job per cluster.
+groups:
+  - name: stormy-haystack
+    rules:
+      - alert: HaystackNodeDown
+        expr: up == 0 and on (job, instance) max_over_time(haystack_build_info[1d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystacknodedown
+      - alert: HaystackNotReady
+        expr: haystack_ready == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystacknotready
+      - alert: HaystackUnderReplicated
+        expr: |
+          count by (job) (
+            (haystack_group_live_replicas{group!="0"} and on (job, instance, group) haystack_group_role{role="leader"})
+            < on (job, instance) group_left haystack_cluster_replication_factor
+          )
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} lack replicas"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackunderreplicated
+      - alert: HaystackReplicaLagging
+        expr: max by (job, instance) (min_over_time(haystack_group_lag_entries[5m])) > 10000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} stays {{ $value }} entries behind"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreplicalagging
+      - alert: HaystackReplicaHalted
+        expr: haystack_node_replicas_halted > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} needs a newer release"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreplicahalted
+      - alert: HaystackReplicaDiverged
+        expr: increase(haystack_node_replicas_diverged_total[1h]) > 0 or increase(haystack_node_digest_disagreements_total[1h]) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Replicas differed on {{ $labels.instance }}"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreplicadiverged
+      - alert: HaystackTransactionsBlocked
+        expr: min_over_time(haystack_store_locked_keys[5m]) > 0 and rate(haystack_store_transactions_total[5m]) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Keys on {{ $labels.instance }} stay locked"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystacktransactionsblocked
+      - alert: HaystackMemoryHigh
+        expr: haystack_memory_used_bytes / haystack_memory_limit_bytes > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackmemoryhigh
+      - alert: HaystackMemoryFull
+        expr: haystack_memory_full == 1 or rate(haystack_node_writes_refused_full_total[5m]) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes for lack of memory"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackmemoryfull
+      - alert: HaystackDiskFilling
+        expr: haystack_storage_free_bytes < 2 * haystack_storage_needed_bytes
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will soon be too full"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackdiskfilling
+      - alert: HaystackDiskUnusable
+        expr: haystack_storage_disk_low + haystack_storage_disk_full + haystack_storage_disk_stalled > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is low, full or stalled"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackdiskunusable
+      - alert: HaystackSlowSyncs
+        expr: histogram_quantile(0.99, rate(haystack_storage_sync_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackslowsyncs
+      - alert: HaystackFilesQuarantined
+        expr: haystack_storage_quarantined > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has files in quarantine"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackfilesquarantined
+      - alert: HaystackPeerUnreachable
+        expr: max by (job, instance, peer) (haystack_peer_up) == 0 and on (job, instance) haystack_ready == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not reach {{ $labels.peer }}"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackpeerunreachable
+      - alert: HaystackPacketLoss
+        expr: haystack_peer_loss_ratio > 0.05 and haystack_peer_up == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} loses {{ $value | humanizePercentage }} of the packets from {{ $labels.peer }}"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackpacketloss
+      - alert: HaystackWrongKey
+        expr: sum by (job, instance) (rate(haystack_drops_total{reason=~"not_authentic|unknown_key"}[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops packets that fail authentication"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackwrongkey
+      - alert: HaystackReloadFailed
+        expr: haystack_config_reload_failed == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} could not reload its configuration"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreloadfailed
+      - alert: HaystackCertificateExpiring
+        expr: haystack_resp_certificate_expiry_seconds - time() < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The Redis certificate of {{ $labels.instance }} expires within 14 days"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackcertificateexpiring
