@@ -56,21 +56,26 @@ def certificate(directory, name="redis", algorithm="ed25519", days=30):
 
 
 class Cluster:
-    """A context manager for daemons with these settings, in which paths are relative to `directory`."""
+    """A context manager for daemons with these settings, in which paths are relative to `directory`.
 
-    def __init__(self, directory, nodes=3, **settings):
+    A setting may be a function of the node's number. The last `spares` nodes join instead of bootstrapping.
+    """
+
+    def __init__(self, directory, nodes=3, spares=0, **settings):
         self.directory, self.settings, self.processes = directory, settings, []
-        self.founders = [f"{HOST}:{port}" for port in free_ports(nodes, socket.SOCK_DGRAM)]
+        self.addresses = [f"{HOST}:{port}" for port in free_ports(nodes, socket.SOCK_DGRAM)]
+        self.founders = self.addresses[: nodes - spares]
+        key = ["--key-file", directory / settings["key_file"]] if "key_file" in settings else []
+        self.ctl = [HAYSTACKCTL, "--connect", ",".join(self.addresses), *key]
         ports = free_ports(3 * nodes, socket.SOCK_STREAM)
         self.ports, self.cluster_ports, self.metrics_ports = ports[::3], ports[1::3], ports[2::3]
         self.logs = [directory / f"n{node}.log" for node in range(nodes)]
 
     def __enter__(self):
         try:
-            for node in range(len(self.founders)):
+            for node in range(len(self.addresses)):
                 self.start(node)
-            key = ["--key-file", self.directory / self.settings["key_file"]] if "key_file" in self.settings else []
-            run(HAYSTACKCTL, "--connect", ",".join(self.founders), *key, "--timeout", PATIENCE, "wait", "--ready")
+            run(*self.ctl, "--timeout", PATIENCE, "wait", "--ready")
         except BaseException:
             self.__exit__()
             raise
@@ -84,28 +89,36 @@ class Cluster:
         assert all(process.returncode == -signal.SIGKILL for process in self.processes), "a daemon ended by itself"
 
     def start(self, node):
-        config = write_config(
-            self.directory / f"n{node}.toml",
-            name=f"n{node}",
-            state_dir=f"n{node}",
-            listen=self.founders[node],
-            founders=self.founders,
-            partitions=8,
-            resp=f"{HOST}:{self.ports[node]}",
-            resp_cluster=f"{HOST}:{self.cluster_ports[node]}",
-            metrics=f"{HOST}:{self.metrics_ports[node]}",
+        settings = {
+            "name": f"n{node}",
+            "state_dir": f"n{node}",
+            "listen": self.addresses[node],
+            "founders" if node < len(self.founders) else "seeds": self.founders,
+            "partitions": 8,
+            "resp": f"{HOST}:{self.ports[node]}",
+            "resp_cluster": f"{HOST}:{self.cluster_ports[node]}",
+            "metrics": f"{HOST}:{self.metrics_ports[node]}",
             # Debug builds on a busy host may need more than the default.
-            resp_timeout="4s",
-            **self.settings,
-        )
+            "resp_timeout": "4s",
+            **{key: value(node) if callable(value) else value for key, value in self.settings.items()},
+        }
+        config = write_config(self.directory / f"n{node}.toml", **settings)
         with self.logs[node].open("w") as log:
-            self.processes.append(subprocess.Popen([HAYSTACKD, "run", "--config", config], stderr=log))
+            self.processes[node : node + 1] = [subprocess.Popen([HAYSTACKD, "run", "--config", config], stderr=log)]
+
+    def kill(self, node):
+        self.processes[node].kill()
+        self.processes[node].wait()
+
+    def get(self, path):
+        """A response of the first daemon's HTTP port."""
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with direct.open(f"http://{HOST}:{self.metrics_ports[0]}{path}", timeout=PATIENCE) as page:
+            return page.read().decode()
 
     def metric(self, name):
         """A metric of the first daemon."""
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"http://{HOST}:{self.metrics_ports[0]}/metrics", timeout=PATIENCE) as page:
-            lines = page.read().decode().splitlines()
+        lines = self.get("/metrics").splitlines()
         return next(float(line.split()[1]) for line in lines if line.startswith(f"haystack_{name} "))
 
     def reload(self, outcome="config reloaded"):

@@ -1,0 +1,27 @@
+import os
+
+import pytest
+
+from daemons import HAYSTACKCTL, run
+
+
+@pytest.fixture
+def cut():
+    """A function that drops the packets from one daemon's address to another's, until the test ends."""
+    assert os.environ.get("HAYSTACK_OWN_NETWORK"), "this changes the firewall: use tests/operator/run"
+    run("nft", "add table inet test; add chain inet test input { type filter hook input priority 0; }")
+
+    def drop(sender, receiver):
+        source, destination = (address.split(":")[1] for address in (sender, receiver))
+        run("nft", f"add rule inet test input udp sport {source} udp dport {destination} drop")
+
+    yield drop
+    run("nft", "delete table inet test")
+
+
+@pytest.fixture
+def key_file(tmp_path):
+    path = tmp_path / "cluster.key"
+    path.touch(0o600)
+    path.write_text(run(HAYSTACKCTL, "key", "new"))
+    return path.name

@@ -1,0 +1,50 @@
+"""The alert rules and the shell completions."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from daemons import HAYSTACKCTL, HAYSTACKD, Cluster, certificate, run
+
+HERE = Path(__file__).parent
+RULES = (HERE / "../../systemd/alerts.yml").read_text()
+
+
+def test_every_alert_fires_and_has_a_section():
+    run("promtool", "test", "rules", HERE / "alerts.test.yml")
+    alerts = re.findall(r"- alert: (\w+)", RULES)
+    assert len(alerts) > 10
+    assert re.findall(r'alertname="(\w+)"', (HERE / "alerts.test.yml").read_text()) == alerts
+    assert re.findall(r"^## (\w+)", (HERE / "../../docs/operations/alerts.md").read_text(), re.MULTILINE) == alerts
+
+
+def test_the_alerts_use_only_metrics_that_a_daemon_exports(tmp_path):
+    with Cluster(tmp_path, durable=True, **certificate(tmp_path)) as cluster:
+        exported = set(re.findall(r"^haystack_\w+", cluster.get("/metrics"), re.MULTILINE))
+    assert set(re.findall(r"haystack_\w+", RULES)) - exported == set()
+
+
+@pytest.mark.parametrize(
+    ("program", "words", "expected"),
+    [
+        (HAYSTACKCTL, "ver", "verify"),
+        (HAYSTACKCTL, "verify --dur", "--duration"),
+        (HAYSTACKCTL, "rolling-check --w", "--wait"),
+        (HAYSTACKD, "dev --met", "--metrics-port"),
+        (HAYSTACKD, "s", "storage"),
+    ],
+)
+def test_bash_completes_commands_and_options(program, words, expected):
+    script = f"""
+        source <({program} completions bash)
+        COMP_WORDS=({program.name} {words}) COMP_CWORD={len(words.split())}
+        _{program.name} {program.name}
+        echo "${{COMPREPLY[@]}}"
+    """
+    assert run("bash", "-c", script) == expected
+
+
+def test_zsh_completions_hold_no_command_substitution():
+    script = run(HAYSTACKCTL, "completions", "zsh")
+    assert script.startswith("#compdef haystackctl") and "`" not in script
