@@ -49,7 +49,7 @@ groups:
           summary: "Replicas differed on {{ $labels.instance }}"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreplicadiverged
       - alert: HaystackTransactionsBlocked
-        expr: min_over_time(haystack_store_locked_keys[5m]) > 0 and rate(haystack_store_transactions_total[5m]) == 0
+        expr: haystack_store_overdue_transactions > 0
         for: 5m
         labels: {severity: warning}
         annotations:

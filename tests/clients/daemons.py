@@ -110,10 +110,10 @@ class Cluster:
         self.processes[node].kill()
         self.processes[node].wait()
 
-    def get(self, path):
-        """A response of the first daemon's HTTP port."""
+    def get(self, path, node=0):
+        """A response of a daemon's HTTP port."""
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"http://{HOST}:{self.metrics_ports[0]}{path}", timeout=PATIENCE) as page:
+        with direct.open(f"http://{HOST}:{self.metrics_ports[node]}{path}", timeout=PATIENCE) as page:
             return page.read().decode()
 
     def metric(self, name):

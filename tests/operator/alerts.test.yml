@@ -59,10 +59,8 @@ tests:
         exp_samples: [{labels: '{alertname="HaystackReplicaDiverged",job="faulty"}', value: 1}]
   - interval: 1m
     input_series:
-      - {series: 'haystack_store_locked_keys{job="healthy",instance="a"}', values: '2x60'}
-      - {series: 'haystack_store_locked_keys{job="faulty",instance="a"}', values: '2x60'}
-      - {series: 'haystack_store_transactions_total{job="healthy",instance="a"}', values: '0+100x60'}
-      - {series: 'haystack_store_transactions_total{job="faulty",instance="a"}', values: '7x60'}
+      - {series: 'haystack_store_overdue_transactions{job="healthy",instance="a"}', values: '0 3 0x58'}
+      - {series: 'haystack_store_overdue_transactions{job="faulty",instance="a"}', values: '2x60'}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from daemons import HAYSTACKCTL, HAYSTACKD, Cluster, certificate, run
+from daemons import HAYSTACKCTL, HAYSTACKD, Cluster, certificate, run, until
 
 HERE = Path(__file__).parent
 RULES = (HERE / "../../systemd/alerts.yml").read_text()
@@ -31,6 +31,8 @@ def test_the_alerts_use_only_metrics_that_a_daemon_exports(tmp_path):
         (HAYSTACKCTL, "ver", "verify"),
         (HAYSTACKCTL, "verify --dur", "--duration"),
         (HAYSTACKCTL, "rolling-check --w", "--wait"),
+        (HAYSTACKCTL, "completions z", "zsh"),
+        (HAYSTACKCTL, "verify --v", ""),
         (HAYSTACKD, "dev --met", "--metrics-port"),
         (HAYSTACKD, "s", "storage"),
     ],
@@ -45,6 +47,15 @@ def test_bash_completes_commands_and_options(program, words, expected):
     assert run("bash", "-c", script) == expected
 
 
-def test_zsh_completions_hold_no_command_substitution():
+def test_zsh_options_take_values_and_descriptions_run_no_commands():
     script = run(HAYSTACKCTL, "completions", "zsh")
     assert script.startswith("#compdef haystackctl") and "`" not in script
+    assert re.search(r"'--history=\[.*\]: :_files'", script)
+
+
+def test_a_peer_that_never_had_a_link_is_reported_as_down(tmp_path, cut):
+    cluster = Cluster(tmp_path, nodes=4, spares=1)
+    cut(cluster.addresses[0], cluster.addresses[3])
+    cut(cluster.addresses[3], cluster.addresses[0])
+    with cluster:
+        until(lambda: re.search(r'haystack_peer_up\{peer="n0".* 0', cluster.get("/metrics", node=3)))

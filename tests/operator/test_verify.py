@@ -10,7 +10,7 @@ from daemons import HAYSTACKCTL, PATIENCE, Cluster, run, until
 
 
 @contextmanager
-def verify(cluster, rate):
+def verify(cluster, rate, stop=signal.SIGINT):
     """Runs `verify` until the block ends. Yields a function that waits for progress, and the later report."""
     history, report, records = cluster.directory / "history.jsonl", {}, []
     history.touch()
@@ -42,7 +42,7 @@ def verify(cluster, rate):
         try:
             await_writes()
             yield await_writes, report
-            process.send_signal(signal.SIGINT)
+            process.send_signal(stop)
             report.update(json.loads(process.communicate(timeout=2 * PATIENCE)[0]), history=records)
             read()
         finally:
@@ -88,7 +88,7 @@ def test_it_fails_on_a_leader_that_serves_stale_reads(tmp_path, cut, monkeypatch
     # The leader steps down about 200 ms after it resumes, so a busy host may let no read through.
     for attempt in range(5):
         (directory := tmp_path / str(attempt)).mkdir()
-        with Cluster(directory) as cluster, verify(cluster, rate=2400) as (await_writes, report):
+        with Cluster(directory) as cluster, verify(cluster, rate=2400, stop=signal.SIGHUP) as (await_writes, report):
             depose(cluster, cut, await_writes)
         print(f"attempt {attempt}: {report['violations']}")
         if not report["linearizable"]:

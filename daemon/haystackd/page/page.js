@@ -6,12 +6,12 @@ const CHART_MS = 180_000;
 const LOSSY_PPM = 10_000;
 const MODES = ["leader", "health", "size", "load"];
 // Without red and amber, which mean trouble.
-const PALETTE = ["#3b76d1", "#1f9d8f", "#8b5cc7", "#6a9a2d", "#c45fa3", "#3d4f8f", "#2f9fc9", "#7d6a58", "#23704c", "#74808f"];
+const PALETTE = ["#3b76d1", "#1f9d8f", "#8b5cc7", "#6a9a2d", "#c45fa3", "#7d6a58", "#2c3a6b", "#74808f", "#23704c", "#2fb0d9"];
 const LINK_WORDS = {
   "one-way": ["one-way cut", "Nothing arrives in this direction, but the other one works"],
-  silent: ["silent", "Nothing arrives"],
-  arriving: ["no replies", "Packets arrive, but round trips fail"],
-  unknown: ["?", "The receiver does not report"],
+  silent: ["nothing arrives", "The receiver gets no packets"],
+  arriving: ["arrives, no reply", "Packets arrive, but round trips fail"],
+  unknown: ["no report", "The receiver does not answer, so it cannot tell what arrives"],
 };
 
 let cluster = null;
@@ -136,7 +136,7 @@ function nodeCard(node, place) {
   const free = disk?.free_bytes == null ? "" : `${bytes(disk.free_bytes)} free, `;
   const replicas = node.reported_replicas < node.replicas ? `${node.reported_replicas} of ${node.replicas}` : node.replicas;
   const facts = {
-    replicas: `${replicas}, leads ${node.leads}`,
+    partitions: `holds ${replicas}, leads ${node.leads}`,
     requests: node.requests_per_s === null ? "–" : perSecond(node.requests_per_s),
     memory: memory ? [bar(used, used > 0.8 ? "degraded" : "ok"), `${bytes(memory.used_bytes)} of ${bytes(memory.limit_bytes)}`] : "–",
     disk: disk ? `${free}log ${bytes(disk.wal_bytes)}` : node.durable === false ? "none (memory mode)" : "–",
@@ -163,6 +163,7 @@ function drawNodes() {
 function drawDetail() {
   const group = cluster.groups.find((group) => group.id === selected);
   byId("map").querySelector(".selected")?.classList.remove("selected");
+  if (cluster.groups.length === 0) return show("detail", "There are no partitions yet.");
   if (!group) return show("detail", "Point at a partition for details. D is the directory, which holds the cluster's map.");
   byId("map").querySelector(`[data-id="${group.id}"]`).classList.add("selected");
   const facts = [
@@ -199,7 +200,7 @@ function drawPartitions() {
     leader: () => leaders.slice(0, 24).map((place) => [swatch(colorOf(place)), nameOf(place)]),
     health: () => [[swatch("var(--ok)"), "ok"]],
   }[mode]?.() ?? [[swatch(shade(0)), "0"], [swatch(shade(1)), format(most)]];
-  const count = (health) => groups.filter((group) => group.health === health).length;
+  const count = (health) => groups.filter((group) => group.id > 0 && group.health === health).length;
   for (const [kind, number] of [["degraded", count("degraded")], ["unavailable", count("unavailable")], ["moving", moving.size]]) {
     if (number > 0) keys.push([html("span", { class: `swatch ${kind}` }), `${number} ${kind}`]);
   }
@@ -210,6 +211,7 @@ function drawPartitions() {
 
 function drawLinks() {
   const { nodes, rows } = cluster.links;
+  if (nodes.length < 2) return show("links", muted("No other node is known."));
   const cell = (link, from, to) => {
     const path = `${nameOf(from)} → ${nameOf(to)}`;
     if (!link) return html("td", { title: from === to ? "" : `${path}: no link is needed` });
@@ -259,8 +261,9 @@ function drawFreshness() {
   const age = Date.now() - receivedAt;
   const isStale = failure !== null || (cluster !== null && age > REFRESH_MS + TIMEOUT_MS / 2);
   const since = cluster ? `Stale data from ${clock(receivedAt)}, ${Math.round(age / 1000)} s ago` : "No data";
+  const others = cluster?.nodes.length > 1 ? " The other nodes have this page too." : "";
   byId("stale").hidden = !isStale;
-  show("stale", isStale && (failure ? `${since}: ${failure}. Retrying; the other nodes serve this page too.` : `${since}. Updating…`));
+  show("stale", isStale && (failure ? `${since}: ${failure}. Retrying.${others}` : `${since}. Updating…`));
   document.title = `${isStale ? "stale" : (cluster?.health ?? "loading")} · stormy-haystack`;
 }
 

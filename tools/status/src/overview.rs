@@ -6,7 +6,7 @@ mod remedies;
 mod tests;
 mod traffic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -58,9 +58,22 @@ impl Overview {
             others.map(|row| row.addr).filter(|addr| Some(*addr) != own_addr).collect();
         addrs.sort_by_key(|addr| (Some(*addr) <= self.cursor, *addr));
         addrs.dedup();
-        addrs.truncate(ASKED_MAX);
-        self.cursor = addrs.last().copied();
-        addrs
+        // Both ends of a failed link are asked together, which tells a cut from a crash.
+        let ends = self.samples.iter().flat_map(|(node, sample)| {
+            sample
+                .inbound
+                .silent()
+                .filter(|peer| self.samples.contains_key(peer))
+                .flat_map(|peer| [*node, peer])
+        });
+        let ends: BTreeSet<NodeId> = ends.take(ASKED_MAX / 2).collect();
+        let is_end = |addr: &SocketAddr| {
+            own.nodes.iter().any(|row| row.addr == *addr && row.node.is_some_and(|node| ends.contains(&node)))
+        };
+        let (urgent, mut rotating): (Vec<_>, Vec<_>) = addrs.into_iter().partition(is_end);
+        rotating.truncate(ASKED_MAX - urgent.len());
+        self.cursor = rotating.last().copied();
+        [urgent, rotating].concat()
     }
 
     /// Takes a status that has just arrived.
@@ -84,7 +97,7 @@ impl Overview {
             }
         }
         let rows = rows(view);
-        let matrix = Matrix::of(&rows, |node| self.samples.get(&node).map(|sample| &sample.inbound));
+        let matrix = Matrix::of(view, &rows, |node| self.samples.get(&node).map(|sample| &sample.inbound));
         let (mut report, cuts) = (judge(view), matrix.problems());
         let remedies = remedies::of(view, &rows, !cuts.is_empty());
         if !cuts.is_empty() {

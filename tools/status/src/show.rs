@@ -25,12 +25,13 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     let mut text = format!("{}\n\n{}\n\n", headline(view), nodes(view));
     let shown: Vec<&GroupStatus> =
         view.groups.iter().filter(|group| all_groups || !is_well(view, group)).collect();
-    if !all_groups && shown.len() > UNGROUPED_MAX {
+    let is_grouped = !all_groups && shown.len() > UNGROUPED_MAX;
+    if is_grouped {
         text.push_str(&format!("{}\n\n", groups_by_condition(view, &shown)));
     } else if !shown.is_empty() {
         text.push_str(&format!("{}\n\n", groups(view, &shown)));
     }
-    if !view.groups.is_empty() {
+    if !view.groups.is_empty() && !is_grouped {
         text.push_str(&format!("{}\n", groups_in_short(view)));
     }
     let facts = storage::line(view).into_iter().chain(level::line(view)).chain(redis::lines(view));

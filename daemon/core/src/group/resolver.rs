@@ -106,6 +106,15 @@ impl Group {
         }
     }
 
+    /// How many transactions hold locks here beyond their time, as far as this leader knows.
+    pub fn overdue_transactions(&self) -> usize {
+        if self.leads() && self.store().is_some_and(|store| store.locks() > 0) {
+            self.resolver.overdue.len()
+        } else {
+            0
+        }
+    }
+
     /// Another partition has answered an [`Out::Call`].
     pub fn handle_response(&mut self, now: Instant, response: Response) {
         match response {

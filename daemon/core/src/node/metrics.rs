@@ -9,6 +9,7 @@ use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::{LATENCY_COUNTERS, Status};
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::maintenance::DiskState;
+use haystack_wire::message::membership::Member;
 use haystack_wire::message::memory::MemoryUsage;
 
 use super::control::Control;
@@ -29,7 +30,7 @@ pub struct Metrics {
     pub waits_for: String,
     /// All counters, summed over the current replicas. Those of the part `memory` are gauges in bytes.
     pub counters: Vec<PartCounter>,
-    /// The linked peers.
+    /// The peers that are linked or being dialed.
     pub peers: Vec<PeerMetrics>,
     /// The local replicas.
     pub replicas: Vec<ReplicaMetrics>,
@@ -178,6 +179,12 @@ impl Source<'_> {
             gauge("store", "locked_keys", "Keys locked by transactions in progress.", stores(Store::locks)),
             gauge(
                 "store",
+                "overdue_transactions",
+                "Transactions that hold locks beyond their time, in the partitions that this node leads.",
+                self.worker.groups().map(Group::overdue_transactions).sum::<usize>() as u64,
+            ),
+            gauge(
+                "store",
                 "watched_patterns",
                 "Watched keys and prefixes, per partition.",
                 stores(Store::subscriptions),
@@ -305,7 +312,22 @@ impl Source<'_> {
                 bytes_out: path.bytes_out,
             })
         });
-        peers.collect()
+        // A peer behind a firewall may never have had a link.
+        let is_missing = |member: &&Member| {
+            self.transport.dialed().contains(&member.addr)
+                && self.transport.link_to(member.node).is_none()
+                && !cluster.membership().has_ended(member.node)
+        };
+        let unlinked = cluster.membership().members().filter(is_missing).map(|member| PeerMetrics {
+            node: member.node,
+            name: member.name.clone(),
+            up: false,
+            rtt: Duration::ZERO,
+            loss_ppm: 0,
+            bytes_in: 0,
+            bytes_out: 0,
+        });
+        peers.chain(unlinked).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! It works only when a page asks, and all pages share one result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
@@ -99,7 +99,7 @@ impl Surveyor {
                     }
                     let document =
                         session.take().map_or_else(|| Session::open(&access), Ok).and_then(|mut open| {
-                            let document = open.survey(access.addr, self.clock)?;
+                            let document = open.survey(&access, self.clock)?;
                             session = Some(open);
                             Ok(document)
                         });
@@ -121,29 +121,40 @@ impl Surveyor {
 
 struct Session {
     connection: Connection,
+    /// The addresses that the connection keeps dialing.
+    asked: BTreeSet<SocketAddr>,
     overview: Overview,
+}
+
+impl Access {
+    fn connect(&self) -> Result<Connection, Error> {
+        let options = Options::new([self.addr.to_string()]).cluster(&*self.cluster).keys(self.keys.clone());
+        Connection::open(options.timeouts(Timeouts { retry: 2 * TIMEOUT, ..Timeouts::default() }))
+    }
 }
 
 impl Session {
     fn open(access: &Access) -> Result<Self, Error> {
-        let options =
-            Options::new([access.addr.to_string()]).cluster(&*access.cluster).keys(access.keys.clone());
-        let options = options.timeouts(Timeouts { retry: 2 * TIMEOUT, ..Timeouts::default() });
-        Ok(Self { connection: Connection::open(options)?, overview: Overview::default() })
+        Ok(Self { connection: access.connect()?, asked: BTreeSet::new(), overview: Overview::default() })
     }
 
     /// Asks this daemon, and then at once some others. No majority is needed.
-    fn survey(&mut self, addr: SocketAddr, clock: Clock) -> Result<String, Error> {
-        let Self { connection, overview } = self;
+    fn survey(&mut self, access: &Access, clock: Clock) -> Result<String, Error> {
+        let (Self { connection, asked, overview }, addr) = (self, access.addr);
         let now = || clock.now().saturating_since(Instant::ZERO);
         let local = AdminTarget::Address(addr);
         connection.set_timeout(2 * TIMEOUT);
         let own = connection.status_of(local)?;
         let (node, cluster, began) = (own.node, own.cluster, now());
         overview.observe(began, &own);
+        // Only a new connection forgets the address of a node that has left.
+        if !asked.is_subset(&own.nodes.iter().map(|row| row.addr).collect()) {
+            (*connection, *asked) = (access.connect()?, BTreeSet::new());
+        }
         connection.set_timeout(TIMEOUT);
         let mut others = BTreeMap::new();
         for other in overview.targets(&own) {
+            asked.insert(other);
             others.insert(connection.submit_admin(AdminTarget::Address(other), AdminRequest::Status)?, other);
         }
         connection.submit_admin(local, AdminRequest::Events { from: 0 })?;

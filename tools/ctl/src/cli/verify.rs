@@ -15,7 +15,7 @@ EXIT STATUS:
     1  it is not: a read was stale, or an acknowledged write was lost or applied twice
     3  refused: the client key needs the rights r and w
     4  it is linearizable, but some keys could not be removed
-    5  inconclusive: a partition acknowledged no write";
+    5  inconclusive: no node answered, or a partition acknowledged no write or no final read";
 
 /// Arguments of `verify`.
 #[derive(Debug, StructOpt)]

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use haystack_client::{AdminTarget, Connection, Error, NodeId, Status};
 use haystack_status::events::{self as show, time};
 use haystack_wire::message::admin::EventRecord;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
 use crate::cli::Events;
 use crate::clock::{now, wall};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::output;
+use crate::{output, platform};
 use follow::{Follower, Source, Told};
 
 /// Time between two questions while events are followed (judgement: below what people notice).
@@ -61,6 +61,20 @@ pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
 /// As [`on_interrupt`].
 pub(crate) fn on_interrupt_or_termination() -> Result<Arc<AtomicBool>, Failure> {
     on_signals(&[SIGINT, SIGTERM])
+}
+
+/// The same for SIGHUP too, unless it is ignored.
+///
+/// # Errors
+/// As [`on_interrupt`].
+pub(crate) fn on_interrupt_termination_or_hangup() -> Result<Arc<AtomicBool>, Failure> {
+    let stop = on_interrupt_or_termination()?;
+    if !platform::ignores_hangup() {
+        // Unlike a second Ctrl-C, a second SIGHUP must not end the process: both the shell and the kernel may send one.
+        flag::register(SIGHUP, Arc::clone(&stop))
+            .map_err(|error| Failure::usage(format!("cannot install the SIGHUP handler: {error}")))?;
+    }
+    Ok(stop)
 }
 
 fn on_signals(signals: &[i32]) -> Result<Arc<AtomicBool>, Failure> {

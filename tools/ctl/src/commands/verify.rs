@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use haystack_client::{Connection, Error, Operation, Refusal, Ticket};
 use haystack_linear::Action;
 
-use super::events::on_interrupt_or_termination;
+use super::events::on_interrupt_termination_or_hangup;
 use super::meter::Meter;
 use crate::cli::Verify;
 use crate::clock::{now, wall};
@@ -44,17 +44,25 @@ pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure>
     let plan = Plan::new(asked, rate, &map)?;
     let connections = (0..CLIENTS).map(|_| context.open()).collect::<Result<Vec<_>, _>>()?;
     let file = asked.history.as_deref().map(HistoryFile::create).transpose()?;
-    let interrupt = on_interrupt_or_termination()?;
+    let interrupt = on_interrupt_termination_or_hangup()?;
     say(&format!(
         "testing {} for {:?}, under the prefix {}. Cause faults now; Ctrl-C ends the test early",
         count(plan.keys.len() as u64, "partition"),
         plan.duration,
         quoted(plan.prefix.as_bytes()),
     ));
+    if plan.duration > asked.duration {
+        say(&format!(
+            "--duration is extended, since one turn on every partition takes that long at --rate {rate}"
+        ));
+    }
     let (started, history) = (wall(), History::new(&plan));
     let mut run = Run { plan: &plan, context, start: now(), history, file, failure: None };
     let tickets = run.load(connections, &interrupt);
     let duration = run.start.elapsed();
+    if run.history.first_error.is_some() && run.failure.is_none() {
+        say(&format!("reading and removing the keys; an unavailable partition gets {:?}", context.timeout));
+    }
     let left = run.clean_up(&mut connection, tickets);
     let written = run.file.take().map_or(Ok(()), HistoryFile::finish);
     let report = Report::new(&plan, run.history, started, duration, left, interrupt.load(Ordering::Relaxed));
@@ -136,24 +144,32 @@ impl Run<'_> {
             let count = operations.len();
             connection.pipeline(operations).unwrap_or_else(|error| vec![Err(error); count])
         };
+        let written: Vec<usize> = (0..plan.keys.len()).filter(|key| self.history.may_exist(*key)).collect();
+        let name = |key: &usize| plan.keys[*key].name.clone();
         // Once it is resolved, a write of unknown outcome can no longer bring its key back.
-        let resolved = run_all(tickets.iter().cloned().map(Operation::Resolve).collect());
+        let resolves = tickets.iter().cloned().map(Operation::Resolve);
+        let begun = self.start.elapsed();
+        let mut reads = run_all(written.iter().map(name).map(Operation::get).chain(resolves).collect());
+        let (ended, resolved) = (self.start.elapsed(), reads.split_off(written.len()));
         let unresolved = tickets.into_iter().zip(resolved).filter(|(_, outcome)| outcome.is_err());
         let mut left: BTreeSet<_> = unresolved.map(|(ticket, _)| ticket.key).collect();
-        let written: Vec<usize> = (0..plan.keys.len()).filter(|key| self.history.may_exist(*key)).collect();
-        let names = || written.iter().map(|key| plan.keys[*key].name.clone());
-        let begun = self.start.elapsed();
-        let reads = run_all(names().map(Operation::get).collect());
-        let ended = self.start.elapsed();
-        for (key, outcome) in written.iter().copied().zip(reads) {
+        let mut reachable = Vec::new();
+        for (key, outcome) in written.into_iter().zip(reads) {
+            // A delete would only wait for the same timeout.
+            match outcome {
+                Ok(_) | Err(Error::Refused(Refusal::Forbidden)) => reachable.push(name(&key)),
+                Err(_) => left.extend([name(&key)]),
+            }
             let outcome =
                 outcome.and_then(|answer| client::interpret(&answer, Action::Get)).map(|(answer, _)| answer);
             let record = Record { client: 0, key, action: Action::Get, begun, ended, outcome };
             self.write(&record);
-            self.history.add_untimed(&record);
+            self.history.add_final_read(&record);
         }
-        let deletes = run_all(names().map(Operation::delete).collect());
-        left.extend(names().zip(deletes).filter(|(_, outcome)| outcome.is_err()).map(|(name, _)| name));
+        let deletes = run_all(reachable.iter().cloned().map(Operation::delete).collect());
+        left.extend(
+            reachable.into_iter().zip(deletes).filter(|(_, outcome)| outcome.is_err()).map(|(name, _)| name),
+        );
         left.len()
     }
 }

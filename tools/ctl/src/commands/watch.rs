@@ -2,20 +2,18 @@
 
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
 use serde_json::Value;
-use signal_hook::consts::SIGHUP;
 
-use super::events::on_interrupt_or_termination;
+use super::events::on_interrupt_termination_or_hangup;
 use crate::cli::Watch;
 use crate::context::{Context, say, say_contact};
 use crate::failure::{Exit, Failure};
 use crate::lines::{self, Record};
-use crate::{output, platform};
+use crate::output;
 
 /// Longest wait for a change before looking for Ctrl-C and a closed pipe.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -44,12 +42,7 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
         error => context.client_failure(&error, false),
     };
     let mut watch = context.client()?.watch_with(options).map_err(failed)?;
-    let stop = on_interrupt_or_termination()?;
-    if !platform::ignores_hangup() {
-        // Unlike a second Ctrl-C, a second SIGHUP must not end the process: both the shell and the kernel may send one.
-        signal_hook::flag::register(SIGHUP, Arc::clone(&stop))
-            .map_err(|error| Failure::usage(format!("cannot install the SIGHUP handler: {error}")))?;
-    }
+    let stop = on_interrupt_termination_or_hangup()?;
     let mut has_contact = true;
     // It covers exactly the events that were printed.
     let mut token = watch.resume_token();

@@ -7,6 +7,7 @@ use haystack_wire::message::admin::silence_counter;
 use serde_json::{Value, json};
 
 use crate::roster::Row;
+use crate::view::View;
 
 /// Most rows and columns. Nodes with a silent link come first.
 const NODES_MAX: usize = 32;
@@ -59,6 +60,11 @@ impl Inbound {
         };
         Self(status.nodes.iter().filter_map(link).collect())
     }
+
+    /// The peers whose links are down.
+    pub(super) fn silent(&self) -> impl Iterator<Item = NodeId> {
+        self.0.iter().filter(|(_, link)| matches!(link, Link::Down(_))).map(|(peer, _)| *peer)
+    }
 }
 
 struct Entry<'a> {
@@ -68,6 +74,8 @@ struct Entry<'a> {
     name: &'a str,
     /// `None` if the node does not answer.
     inbound: Option<&'a Inbound>,
+    /// Whether it answered in this refresh. An older report may be of a node that has died since.
+    is_fresh: bool,
 }
 
 impl Entry<'_> {
@@ -75,26 +83,34 @@ impl Entry<'_> {
         self.inbound?.0.get(&sender.node).copied()
     }
 
+    fn is_cut_from(&self, sender: &Self) -> bool {
+        self.is_fresh && sender.is_fresh && self.link_from(sender).is_some_and(Link::is_cut)
+    }
+
     /// Whether it gets nothing from `sender`, which does hear from it.
     fn is_cut_one_way(&self, sender: &Self) -> bool {
-        self.link_from(sender).is_some_and(Link::is_cut) && sender.link_from(self).is_some_and(Link::delivers)
+        self.is_cut_from(sender) && sender.link_from(self).is_some_and(Link::delivers)
     }
 }
 
 pub(super) struct Matrix<'a>(Vec<Entry<'a>>);
 
 impl<'a> Matrix<'a> {
-    pub(super) fn of(rows: &[Row<'a>], inbound: impl Fn(NodeId) -> Option<&'a Inbound>) -> Self {
+    pub(super) fn of(view: &View, rows: &[Row<'a>], inbound: impl Fn(NodeId) -> Option<&'a Inbound>) -> Self {
         let entry = |(place, row): (usize, &Row<'a>)| {
             let node = row.current.node?;
-            Some(Entry { place, node, name: &row.current.name, inbound: inbound(node) })
+            Some(Entry {
+                place,
+                node,
+                name: &row.current.name,
+                inbound: inbound(node),
+                is_fresh: view.answered(Some(node)),
+            })
         };
         let mut entries: Vec<Entry<'a>> = rows.iter().enumerate().filter_map(entry).collect();
         // A dead node is silent for all its peers, which says nothing about them.
-        let is_troubled =
-            |(peer, link): (&NodeId, &Link)| matches!(link, Link::Down(_)) && inbound(*peer).is_some();
         entries.sort_by_cached_key(|entry| match entry.inbound {
-            Some(links) if links.0.iter().any(is_troubled) => 0,
+            Some(links) if links.silent().any(|peer| inbound(peer).is_some()) => 0,
             None => 1,
             Some(_) => 2,
         });
@@ -107,11 +123,10 @@ impl<'a> Matrix<'a> {
     pub(super) fn problems(&self) -> Vec<String> {
         let pairs = self.0.iter().flat_map(|from| self.0.iter().map(move |to| (from, to)));
         let problem = |(from, to): (&Entry<'_>, &Entry<'_>)| {
-            let is_cut = |link: Option<Link>| link.is_some_and(Link::is_cut);
             if to.is_cut_one_way(from) {
                 return Some(format!("one-way cut: packets from {} do not reach {}", from.name, to.name));
             }
-            (from.place < to.place && is_cut(to.link_from(from)) && is_cut(from.link_from(to))).then(|| {
+            (from.place < to.place && to.is_cut_from(from) && from.is_cut_from(to)).then(|| {
                 format!("network cut: {} and {} both run, but cannot reach each other", from.name, to.name)
             })
         };

@@ -12,7 +12,13 @@ const NAMES_MAX: usize = 5;
 pub(super) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
     let mut remedies = Vec::new();
     if view.base.standing != Standing::Member && !view.base.waits_for.is_empty() {
-        remedies.push(view.base.waits_for.clone());
+        let action = match view.base.standing {
+            Standing::Founding => {
+                "Start the daemons that this node waits for, and check that it reaches them"
+            }
+            _ => "Check the members of the cluster",
+        };
+        remedies.push(format!("{action} ({}).", view.base.waits_for));
     }
     let nodes = || rows.iter().map(|row| row.current);
     if has_cuts || nodes().any(|node| !node.up && view.answered(node.node)) {

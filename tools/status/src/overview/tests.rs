@@ -81,7 +81,7 @@ fn a_large_cluster_is_asked_in_rotation_and_its_matrix_keeps_the_cut() {
     };
     own.nodes = (1..=100).map(row).collect();
     let mut overview = Overview::default();
-    let asked: std::collections::BTreeSet<_> = (0..13).flat_map(|_| overview.targets(&own)).collect();
+    let asked: BTreeSet<_> = (0..13).flat_map(|_| overview.targets(&own)).collect();
     assert_eq!((asked.len(), overview.targets(&own).len()), (99, ASKED_MAX));
     let mut answers: Vec<Status> =
         (1..=100).map(|number| Status { node: node(number), ..own.clone() }).collect();
@@ -90,6 +90,11 @@ fn a_large_cluster_is_asked_in_rotation_and_its_matrix_keeps_the_cut() {
     let page = render(&mut overview, 0, &answers, &[]);
     assert_eq!(page["links"]["nodes"].as_array().unwrap().len(), 32);
     assert_eq!(page["problems"][0], "one-way cut: packets from n99 do not reach n100");
+    let ends = [99, 100].map(|number| SocketAddr::from(([127, 0, 0, number], 7400)));
+    assert_eq!(overview.targets(&own)[..2], ends);
+    // Without a new report from n99, it may as well have crashed.
+    answers.remove(98);
+    assert!(!render(&mut overview, 2, &answers, &[]).to_string().contains("one-way"));
 }
 
 #[test]

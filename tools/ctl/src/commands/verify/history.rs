@@ -62,10 +62,13 @@ pub(super) struct Window {
 #[derive(Debug)]
 pub(super) struct History {
     period: Duration,
+    last_answer: Duration,
     /// By key. Operations that certainly had no effect and returned nothing are left out.
     operations: Vec<Vec<Operation>>,
     /// Begin, end and key of the operations that failed or were slow.
     outages: Vec<(Duration, Duration, usize)>,
+    /// Keys whose final read failed, so that a lost write could have gone unnoticed.
+    unread: BTreeSet<usize>,
     pub(super) tallies: [Tally; KINDS.len()],
     pub(super) first_error: Option<Error>,
 }
@@ -74,8 +77,10 @@ impl History {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
             period: plan.period,
+            last_answer: Duration::ZERO,
             operations: vec![Vec::new(); plan.keys.len()],
             outages: Vec::new(),
+            unread: BTreeSet::new(),
             tallies: Default::default(),
             first_error: None,
         }
@@ -84,7 +89,10 @@ impl History {
     pub(super) fn add(&mut self, record: &Record) {
         let (tally, took) = (&mut self.tallies[kind(record.action)], record.ended - record.begun);
         match &record.outcome {
-            Ok(_) => tally.latencies_us.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX)),
+            Ok(_) => {
+                tally.latencies_us.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+                self.last_answer = record.ended;
+            }
             Err(error) => {
                 *(if record.is_unknown() { &mut tally.unknown } else { &mut tally.failed }) += 1;
                 self.first_error.get_or_insert_with(|| error.clone());
@@ -94,11 +102,16 @@ impl History {
         if record.client != READER && (took >= SLOW || record.outcome.is_err()) {
             self.outages.push((record.begun, record.ended, record.key));
         }
-        self.add_untimed(record);
+        self.keep(record);
     }
 
-    /// Adds an operation for the check, but not for latencies and availability.
-    pub(super) fn add_untimed(&mut self, record: &Record) {
+    /// A final read counts for the check, but not for latencies and availability.
+    pub(super) fn add_final_read(&mut self, record: &Record) {
+        self.unread.extend(record.outcome.is_err().then_some(record.key));
+        self.keep(record);
+    }
+
+    fn keep(&mut self, record: &Record) {
         if record.outcome.is_ok() || record.is_unknown() {
             let ended = record.outcome.as_ref().ok().map(|answer| (record.ended, *answer));
             self.operations[record.key].push(Operation { begun: record.begun, action: record.action, ended });
@@ -109,8 +122,10 @@ impl History {
         self.operations[key].iter().any(|operation| operation.action != Action::Get)
     }
 
-    pub(super) fn has_acknowledged_write(&self, key: usize) -> bool {
-        self.operations[key].iter().any(|operation| matches!(operation.ended, Some((_, Answer::Written))))
+    /// Whether the key has an acknowledged write and was read at the end.
+    pub(super) fn is_tested(&self, key: usize) -> bool {
+        let is_acknowledged = |operation: &Operation| matches!(operation.ended, Some((_, Answer::Written)));
+        self.operations[key].iter().any(is_acknowledged) && !self.unread.contains(&key)
     }
 
     pub(super) fn answered(&self) -> u64 {
@@ -119,11 +134,15 @@ impl History {
 
     pub(super) fn progress(&self, elapsed: Duration, duration: Duration) -> String {
         let (answered, troubled) = (count(self.answered(), "operation"), self.outages.len());
-        format!(
-            "{} of {} s: {answered} answered, {troubled} slow or failed",
-            elapsed.as_secs(),
-            duration.as_secs()
-        )
+        let time = match elapsed <= duration {
+            true => format!("{} of {} s", elapsed.as_secs(), duration.as_secs()),
+            false => "waiting for pending operations".to_owned(),
+        };
+        let silence = match elapsed.saturating_sub(self.last_answer + self.period).as_secs() {
+            0 => String::new(),
+            seconds => format!(", no answer for {seconds} s"),
+        };
+        format!("{time}: {answered} answered, {troubled} slow or failed{silence}")
     }
 
     /// The windows in order. No success is possible between two bursts, so such a gap does not end one.
@@ -175,9 +194,16 @@ mod tests {
 
     fn history(records: impl IntoIterator<Item = (u64, u64, Action, Result<Answer, Error>)>) -> History {
         let ms = Duration::from_millis;
-        let (outages, tallies, first_error) = Default::default();
-        let mut history =
-            History { period: ms(100), operations: vec![Vec::new()], outages, tallies, first_error };
+        let (outages, unread, tallies, first_error) = Default::default();
+        let mut history = History {
+            period: ms(100),
+            last_answer: ms(0),
+            operations: vec![Vec::new()],
+            outages,
+            unread,
+            tallies,
+            first_error,
+        };
         for (begun, ended, action, outcome) in records {
             history.add(&Record { client: 1, key: 0, action, begun: ms(begun), ended: ms(ended), outcome });
         }
@@ -201,6 +227,22 @@ mod tests {
     }
 
     #[test]
+    fn a_key_that_cannot_be_read_at_the_end_is_untested() {
+        let mut history = history([(0, 1, Action::Put(1), Ok(Answer::Written))]);
+        assert!(history.is_tested(0));
+        let (begun, ended) = (Duration::from_secs(1), Duration::from_secs(2));
+        history.add_final_read(&Record {
+            client: 0,
+            key: 0,
+            action: Action::Get,
+            begun,
+            ended,
+            outcome: UNKNOWN,
+        });
+        assert!(!history.is_tested(0));
+    }
+
+    #[test]
     fn slow_and_failed_operations_merge_into_windows() {
         let found = || Ok(Answer::Found(None));
         let mut history = history([
@@ -213,6 +255,6 @@ mod tests {
         let spans: Vec<_> =
             history.windows().iter().map(|it| (it.begun.as_millis(), it.ended.as_millis())).collect();
         assert_eq!(spans, [(1000, 1600), (3000, 3101)]);
-        assert!(!history.may_exist(0) && !history.has_acknowledged_write(0));
+        assert!(!history.may_exist(0) && !history.is_tested(0));
     }
 }

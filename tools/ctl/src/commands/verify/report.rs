@@ -29,7 +29,7 @@ pub(super) struct Report<'a> {
     first_error: Option<Error>,
     windows: Vec<Window>,
     violations: Vec<(usize, Box<Violation>)>,
-    /// Keys without an acknowledged write.
+    /// Keys without an acknowledged write or a final read.
     untested: Vec<usize>,
     /// How many keys may remain in the cluster.
     left: usize,
@@ -56,7 +56,7 @@ impl<'a> Report<'a> {
             tallies,
             first_error: history.first_error.take(),
             windows: history.windows(),
-            untested: (0..plan.keys.len()).filter(|key| !history.has_acknowledged_write(*key)).collect(),
+            untested: (0..plan.keys.len()).filter(|key| !history.is_tested(*key)).collect(),
             violations: history.into_violations(),
             left,
         }
@@ -65,10 +65,10 @@ impl<'a> Report<'a> {
     pub(super) fn exit(&self) -> Exit {
         if !self.violations.is_empty() {
             Exit::No
-        } else if self.left > 0 {
-            Exit::Unknown
         } else if !self.untested.is_empty() {
             Exit::Unreachable
+        } else if self.left > 0 {
+            Exit::Unknown
         } else {
             Exit::Done
         }
@@ -107,7 +107,7 @@ impl<'a> Report<'a> {
             format!("NOT linearizable: {}; {run}", self.names(self.violations.iter().map(|(key, _)| key)))
         } else if !self.untested.is_empty() {
             format!(
-                "inconclusive: {} acknowledged no write; no violation in {run}",
+                "inconclusive: {} acknowledged no write or no final read; no violation in {run}",
                 self.names(&self.untested)
             )
         } else {
@@ -138,7 +138,7 @@ impl<'a> Report<'a> {
 
     fn window_table(&self) -> String {
         if self.windows.is_empty() {
-            return format!("no unavailable window, in which operations would fail or take over {SLOW:?}");
+            return format!("always available: no write failed or took over {SLOW:?}");
         }
         let mut longest: Vec<&Window> = self.windows.iter().collect();
         longest.sort_by_key(|window| Reverse(window.ended - window.begun));
@@ -147,6 +147,9 @@ impl<'a> Report<'a> {
         let seconds = |time: Duration| format!("{:.2} s", time.as_secs_f64());
         let rows = longest.iter().map(|window| {
             let (at, length) = (seconds(window.begun), seconds(window.ended - window.begun));
+            let is_open = self.windows.last() == Some(window)
+                && self.untested.iter().any(|key| window.keys.contains(key));
+            let length = if is_open { format!("over {length}") } else { length };
             vec![time(self.started + window.begun, 0), at, length, self.names(&window.keys)]
         });
         let columns =
@@ -185,6 +188,11 @@ impl<'a> Report<'a> {
             })
         };
         json!({
+            "result": match self.exit() {
+                Exit::No => "violation",
+                Exit::Unreachable => "inconclusive",
+                _ => "passed",
+            },
             "linearizable": self.violations.is_empty(),
             "violations": self.violations.iter().map(violation).collect::<Vec<_>>(),
             "untested": self.untested.iter().map(partition).collect::<Vec<_>>(),
