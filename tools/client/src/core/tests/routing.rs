@@ -85,7 +85,7 @@ fn a_leader_that_dies_is_left_within_a_second_and_the_write_applies_once() {
 }
 
 #[test]
-fn a_pause_of_the_leader_repeats_one_operation_of_a_burst() {
+fn a_pause_of_the_leader_repeats_only_the_probes_of_a_burst() {
     let mut sim = ClientSim::new(4, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Keep);
@@ -94,7 +94,8 @@ fn a_pause_of_the_leader_repeats_one_operation_of_a_burst() {
     sim.run(250);
     sim.release(0);
     let attempts: u32 = burst.iter().map(|op| sim.complete(*op).attempts).sum();
-    assert_eq!(attempts as usize, burst.len() + 2);
+    // One probe after the first retry time. After the second it is repeated, and another one starts.
+    assert_eq!(attempts as usize, burst.len() + 3);
 }
 
 #[test]
