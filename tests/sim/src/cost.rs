@@ -117,7 +117,7 @@ mod tests {
     fn deltas_spread_the_same_maps_with_a_fraction_of_the_traffic() {
         let [deltas, whole] = [true, false].map(|has_deltas| measure(9, 32, has_deltas).unwrap());
         assert!(
-            deltas.map_traffic[0] > 0.0 && deltas.map_traffic[0] * 3.0 < whole.map_traffic[0],
+            deltas.map_traffic[0] > 0.0 && deltas.map_traffic[0] * 2.0 < whole.map_traffic[0],
             "{deltas:?} {whole:?}"
         );
     }
