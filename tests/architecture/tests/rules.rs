@@ -92,6 +92,15 @@ fn code(path: &Path) -> Vec<(usize, String)> {
         .collect()
 }
 
+/// The lines of a file, and of the modules that it includes by path.
+fn code_with_includes(path: &Path) -> Vec<String> {
+    let with_include = |(_, line): (usize, String)| match line.trim().strip_prefix("#[path = \"") {
+        Some(rest) => code_with_includes(&path.with_file_name(rest.trim_end_matches("\"]"))),
+        None => vec![line],
+    };
+    code(path).into_iter().flat_map(with_include).collect()
+}
+
 fn report(breaches: &[String]) {
     assert!(breaches.is_empty(), "\n{}\n", breaches.join("\n"));
 }
@@ -112,6 +121,31 @@ fn crates_depend_only_downwards() {
                 if !allowed.contains(&name.as_str()) {
                     breaches.push(format!("{dir}/Cargo.toml: may not depend on {name}"));
                 }
+            }
+        }
+    }
+    report(&breaches);
+}
+
+#[test]
+fn every_dependency_is_used() {
+    let read = |path: PathBuf| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
+    let workspace = read(root().join("Cargo.toml"));
+    let mut breaches = Vec::new();
+    for dir in workspace["workspace"]["members"].as_array().unwrap().iter().map(|dir| dir.as_str().unwrap()) {
+        let manifest = read(root().join(dir).join("Cargo.toml"));
+        let lines: Vec<String> =
+            sources(&root().join(dir)).iter().flat_map(|path| code_with_includes(path)).collect();
+        let targets = manifest.get("target").and_then(toml::Value::as_table).into_iter().flatten();
+        let conditional = targets.map(|(_, target)| target.get("dependencies"));
+        let sections = ["dependencies", "dev-dependencies"].map(|section| manifest.get(section));
+        for name in
+            sections.into_iter().chain(conditional).flatten().flat_map(|it| it.as_table().unwrap().keys())
+        {
+            let uses =
+                [format!("{}::", name.replace('-', "_")), format!("use {} as ", name.replace('-', "_"))];
+            if !lines.iter().any(|line| uses.iter().any(|usage| line.contains(usage))) {
+                breaches.push(format!("{dir}/Cargo.toml: {name} is not used; remove it"));
             }
         }
     }
