@@ -13,8 +13,10 @@ use mio::event::Source;
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
-/// Largest datagram of the batched replica leg: as long as links send them to this host.
-const BATCH_BYTES: usize = 16_000;
+/// The largest batch for a follower on loopback, where links send as much.
+const LOOPBACK_BATCH_BYTES: usize = 16_000;
+/// The largest batch for any other follower: an MTU of 1,500 bytes, less the IPv4 and UDP headers.
+const ETHERNET_BATCH_BYTES: usize = 1_472;
 /// Bytes of a request's mark, which the answer carries back.
 pub(crate) const MARK: usize = 8;
 /// Bytes of a follower's acknowledgement and of the answer: what a real one needs at least.
@@ -167,7 +169,9 @@ impl Mail {
         batch: bool,
     ) {
         let Some(mark) = request.first_chunk::<MARK>() else { return };
-        if !batch || self.bytes.len() - self.open + request.len() > BATCH_BYTES {
+        let is_local = followers.iter().all(|follower| follower.ip().is_loopback());
+        let limit = if is_local { LOOPBACK_BATCH_BYTES } else { ETHERNET_BATCH_BYTES };
+        if !batch || self.bytes.len() - self.open + request.len() > limit {
             self.seal(pending, followers);
         }
         if self.gathered.is_empty() {
@@ -187,5 +191,19 @@ impl Mail {
         self.bytes[self.open..][..MARK].copy_from_slice(&number.to_be_bytes());
         let letter = self.open..self.bytes.len();
         self.letters.extend(followers.iter().map(|follower| (*follower, letter.clone())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_for_another_host_fit_its_mtu() {
+        let follower = SocketAddr::from(([10, 77, 0, 2], 1));
+        let (mut pending, mut mail) = (Pending::default(), Mail::default());
+        (0..64).for_each(|_| mail.relay(&mut pending, (&[0; 160], follower), &[follower], true));
+        mail.seal(&mut pending, &[follower]);
+        assert_eq!(mail.letters.iter().map(|(_, letter)| letter.len()).max(), Some(MARK + 9 * 160));
     }
 }
