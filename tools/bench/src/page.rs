@@ -14,8 +14,9 @@ use crate::report::machine;
 use crate::turns::{self, Run, WARM_UP};
 
 const PAGES: u32 = 10;
-/// As in the page's script.
-const REFRESH: Duration = Duration::from_secs(2);
+const DAEMONS: u32 = 3;
+/// A daemon collects the data at most this often, and its pages share the result. A page asks every 2 s.
+const REFRESH: Duration = Duration::from_millis(1700);
 const KEYS: u64 = 1_000_000;
 
 fn fetch(port: u16) -> Result<(), String> {
@@ -35,17 +36,18 @@ pub(crate) fn run(port: u16, partitions: u32, duration: Duration) -> Result<(), 
     let daemons = Daemons::with_metrics_ports(&format!("partitions = {partitions}"), port, over)?;
     daemons.fill(KEYS, Choice::Sequential, over)?;
     let puts = load::in_turns(Load { duration, ..daemons.puts("PUT", (64, 1), KEYS) }, over)?;
-    // The pages' time passes only in their own turns. The daemons' cached results also age in the others, which
-    // overstates the cost.
+    // The pages' time passes only in their own turns, but a daemon's shared result also ages in the others. The pages of a
+    // daemon therefore ask together.
     let (elapsed, sent) = (Cell::new(Duration::ZERO), Cell::new(0));
     let watched: Run<'_> = Box::new(|turn| {
         elapsed.set(elapsed.get() + turn);
-        let due = (elapsed.get() * PAGES).div_duration_f64(REFRESH) as u32;
-        let mut requests = sent.replace(due)..due;
+        let due = (elapsed.get() * DAEMONS).div_duration_f64(REFRESH) as u32;
+        let mut requests =
+            (sent.replace(due)..due).flat_map(|round| (round % DAEMONS..PAGES).step_by(DAEMONS as usize));
         thread::scope(|scope| {
             let pages = scope.spawn(move || {
                 pause(WARM_UP);
-                requests.try_for_each(|request| fetch(port + (request % 3) as u16))
+                requests.try_for_each(|page| fetch(port + (page % DAEMONS) as u16))
             });
             let measured = puts(turn);
             pages.join().map_err(|_| "a page panicked".to_owned())?.and(measured)
