@@ -115,6 +115,7 @@ pub(crate) fn leader(listen: SocketAddr, followers: &[SocketAddr], batch: bool) 
     let mut events = Events::with_capacity(4);
     let (mut intake, mut outflow) = (Intake::default(), Outflow::default());
     let (mut pending, mut mail) = (Pending::default(), Mail::default());
+    let limit = if batch { batch_limit(followers) } else { 0 };
     loop {
         poll.poll(&mut events, None)?;
         intake.set_readable();
@@ -125,7 +126,7 @@ pub(crate) fn leader(listen: SocketAddr, followers: &[SocketAddr], batch: bool) 
                     let batch = datagram.first_chunk().map(|number| u64::from_be_bytes(*number));
                     mail.answers.extend(batch.into_iter().flat_map(|number| pending.take(number)));
                 } else {
-                    mail.relay(&mut pending, (datagram, from), followers, batch);
+                    mail.relay(&mut pending, (datagram, from), followers, limit);
                 }
             }
         }
@@ -147,6 +148,11 @@ pub(crate) fn leader(listen: SocketAddr, followers: &[SocketAddr], batch: bool) 
     }
 }
 
+fn batch_limit(followers: &[SocketAddr]) -> usize {
+    let is_local = followers.iter().all(|follower| follower.ip().is_loopback());
+    if is_local { LOOPBACK_BATCH_BYTES } else { ETHERNET_BATCH_BYTES }
+}
+
 /// What the leader sends at the end of a turn.
 #[derive(Default)]
 struct Mail {
@@ -166,12 +172,10 @@ impl Mail {
         pending: &mut Pending,
         (request, from): (&[u8], SocketAddr),
         followers: &[SocketAddr],
-        batch: bool,
+        limit: usize,
     ) {
         let Some(mark) = request.first_chunk::<MARK>() else { return };
-        let is_local = followers.iter().all(|follower| follower.ip().is_loopback());
-        let limit = if is_local { LOOPBACK_BATCH_BYTES } else { ETHERNET_BATCH_BYTES };
-        if !batch || self.bytes.len() - self.open + request.len() > limit {
+        if self.bytes.len() - self.open + request.len() > limit {
             self.seal(pending, followers);
         }
         if self.gathered.is_empty() {
@@ -202,7 +206,8 @@ mod tests {
     fn batches_for_another_host_fit_its_mtu() {
         let follower = SocketAddr::from(([10, 77, 0, 2], 1));
         let (mut pending, mut mail) = (Pending::default(), Mail::default());
-        (0..64).for_each(|_| mail.relay(&mut pending, (&[0; 160], follower), &[follower], true));
+        let limit = batch_limit(&[follower]);
+        (0..64).for_each(|_| mail.relay(&mut pending, (&[0; 160], follower), &[follower], limit));
         mail.seal(&mut pending, &[follower]);
         assert_eq!(mail.letters.iter().map(|(_, letter)| letter.len()).max(), Some(MARK + 9 * 160));
     }
