@@ -1,8 +1,10 @@
 //! The TCP ports of a local cluster.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use haystack_wire::address::DEFAULT_PORT;
+use socket2::{Domain, Socket, Type};
 
 use crate::cli::Dev;
 use crate::config::{METRICS_PORT, resp};
@@ -14,6 +16,7 @@ pub(super) struct Ports {
     pub(super) standalone: Vec<SocketAddr>,
     pub(super) cluster: Vec<SocketAddr>,
     pub(super) metrics: Vec<SocketAddr>,
+    _held: Vec<Socket>,
 }
 
 /// Binds consecutive ports, or free ones if `first` is 0.
@@ -31,6 +34,14 @@ fn reserve(flag: &'static str, first: u16, count: u16) -> Result<Vec<TcpListener
         })
     };
     (0..count).map(bind).collect()
+}
+
+/// Keeps the kernel from assigning a port to another program before a daemon listens on it, or while that restarts. The
+/// daemon can bind it too, since both set `SO_REUSEADDR` and this socket does not listen (socket(7)).
+fn hold(addr: &SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&(*addr).into()).map(|()| socket)
 }
 
 const METRICS_FLAG: &str = "--metrics-port";
@@ -53,14 +64,13 @@ impl Ports {
         let standalone = redis(options.resp_port, resp::DEFAULT_PORT)?;
         let metrics = choose(METRICS_FLAG, options.metrics_port, METRICS_PORT)?;
         let cluster = redis(None, resp::DEFAULT_CLUSTER_PORT)?;
-        let addrs = |listeners: &[TcpListener]| {
-            listeners
-                .iter()
-                .map(TcpListener::local_addr)
-                .collect::<Result<_, _>>()
-                .map_err(Failure::system("reserve a port"))
+        let failure = || Failure::system("reserve a port");
+        let addrs = |listeners: Vec<TcpListener>| {
+            listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>().map_err(failure())
         };
-        Ok(Self { standalone: addrs(&standalone)?, cluster: addrs(&cluster)?, metrics: addrs(&metrics)? })
+        let (standalone, cluster, metrics) = (addrs(standalone)?, addrs(cluster)?, addrs(metrics)?);
+        let held = standalone.iter().chain(&cluster).chain(&metrics).map(hold);
+        Ok(Self { _held: held.collect::<io::Result<_>>().map_err(failure())?, standalone, cluster, metrics })
     }
 
     /// The lines that tell how to use them.
@@ -81,5 +91,22 @@ impl Ports {
             others => format!(" (also on {})", ports(others)),
         };
         format!("{}Status page: http://{}/{others}\n", redis.unwrap_or_default(), self.metrics[0])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use structopt::StructOpt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_port_stays_taken_while_its_daemon_is_not_running() {
+        let ports = Ports::of(&Dev::from_iter(["dev"]), &[(Ipv4Addr::LOCALHOST, 1).into()]).unwrap();
+        for addr in [ports.standalone[0], ports.cluster[0], ports.metrics[0]] {
+            drop(TcpListener::bind(addr).expect("a daemon can listen"));
+            let other = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+            assert_eq!(other.bind(&addr.into()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        }
     }
 }
