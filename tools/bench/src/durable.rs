@@ -12,7 +12,7 @@ use crate::daemons::{Daemons, VALUE};
 use crate::keys::Choice;
 use crate::load;
 use crate::others::{Operation, Other, Running, Shape};
-use crate::report::{Measured, machine};
+use crate::report::{CpuTime, Measured, machine};
 use crate::turns::{self, Run, WARM_UP};
 use checkpoints::Split;
 use syncs::Files;
@@ -52,9 +52,12 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
     };
     let files = &Files::create(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let sync = |writers| -> Run<'_> { Box::new(move |duration| files.measure(writers, duration)) };
+    let start = CpuTime::read();
     let (single, syncs) = systems.measure(1, vec![sync(1), sync(3)])?;
     let [sync_alone, sync] = turns::exactly(syncs)?;
+    let middle = CpuTime::read();
     let (many, _) = systems.measure(CLIENTS, Vec::new())?;
+    let stolen = (middle.percent_stolen_since(start), CpuTime::read().percent_stolen_since(middle));
     let [etcd, redis] = systems
         .others
         .each_ref()
@@ -67,6 +70,7 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
 
     println!("{}; {}", machine(), file_system(dir));
     println!("haystack {}, {etcd}, {redis}", durable.observer()?()?[0].version);
+    println!("steal time: {:.0} % with 1 client, {:.0} % with {CLIENTS}", stolen.0, stolen.1);
     println!("write and sync of 4 KiB, p50: {} alone, {} with three writers\n", p50(&sync_alone), p50(&sync));
     println!(
         "| workload | durable | memory | etcd | Redis, `appendfsync always`, `WAIT 1` |\n|---|---|---|---|---|"
