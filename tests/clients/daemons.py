@@ -1,5 +1,6 @@
-"""Real daemons on free loopback ports."""
+"""Real daemons on reserved loopback ports."""
 
+import contextlib
 import json
 import os
 import signal
@@ -12,6 +13,7 @@ from pathlib import Path
 HAYSTACKD, HAYSTACKCTL = (Path(os.environ["HAYSTACK_TARGET"], "debug", name) for name in ("haystackd", "haystackctl"))
 HOST = "127.0.0.1"
 PATIENCE = 60
+BLOCK = 16
 
 
 def run(*command, status=0, **options):
@@ -28,14 +30,18 @@ def until(condition):
         time.sleep(0.01)
 
 
-def free_ports(count, kind):
-    sockets = [socket.socket(type=kind) for _ in range(count)]
-    for each in sockets:
-        each.bind((HOST, 0))
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
+def reserve_ports():
+    """Consecutive ports that are locked until this process exits, as in tests/e2e/src/ports.rs."""
+    tables = (table.read_text().splitlines()[1:] for table in Path("/proc/net").glob("[tu][cd]p*"))
+    used = {int(line.split()[1].rpartition(":")[2], 16) for table in tables for line in table}
+    lock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    for first in range(20_000, 32_768, BLOCK):
+        if used.isdisjoint(range(first, first + BLOCK)):
+            with contextlib.suppress(OSError):
+                lock.bind(f"\0haystack-test-ports-{first}")
+                lock.detach()
+                return list(range(first, first + BLOCK))
+    raise AssertionError("all test ports are in use")
 
 
 def await_primaries(ports):
@@ -63,12 +69,11 @@ class Cluster:
 
     def __init__(self, directory, nodes=3, spares=0, **settings):
         self.directory, self.settings, self.processes = directory, settings, []
-        self.addresses = [f"{HOST}:{port}" for port in free_ports(nodes, socket.SOCK_DGRAM)]
+        self.addresses = [f"{HOST}:{port}" for port in reserve_ports()[:nodes]]
         self.founders = self.addresses[: nodes - spares]
         key = ["--key-file", directory / settings["key_file"]] if "key_file" in settings else []
         self.ctl = [HAYSTACKCTL, "--connect", ",".join(self.addresses), *key]
-        ports = free_ports(3 * nodes, socket.SOCK_STREAM)
-        self.ports, self.cluster_ports, self.metrics_ports = ports[::3], ports[1::3], ports[2::3]
+        self.ports, self.cluster_ports, self.metrics_ports = (reserve_ports()[:nodes] for _ in range(3))
         self.logs = [directory / f"n{node}.log" for node in range(nodes)]
 
     def __enter__(self):

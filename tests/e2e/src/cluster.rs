@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::UdpSocket;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
@@ -14,9 +13,9 @@ use haystack_wire::keys::{Rights, new_cluster_key};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{binary, ctl_command, json, signal, text};
+use crate::{binary, ctl_command, json, ports, signal, text};
 
-/// Daemons on ports that were free, each with a state directory of its own. They end with this value; after a failed
+/// Daemons on reserved ports, each with a state directory of its own. They end with this value; after a failed
 /// test their logs stay, and it is said where.
 #[derive(Debug)]
 pub struct Cluster {
@@ -43,9 +42,9 @@ pub struct Place {
 }
 
 impl Place {
-    /// Here, on a port that is free.
-    fn here(socket: &UdpSocket) -> Self {
-        let addr = socket.local_addr().unwrap().to_string();
+    /// Here, on a reserved port.
+    fn here() -> Self {
+        let addr = ports::address();
         Self { listen: addr.clone(), addr, within: Vec::new() }
     }
 }
@@ -84,9 +83,7 @@ impl Cluster {
     }
 
     fn free_places(count: usize) -> Vec<Place> {
-        // All ports are held until all are known, or the system might give one of them twice.
-        let sockets: Vec<UdpSocket> = (0..count).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-        sockets.iter().map(Place::here).collect()
+        (0..count).map(|_| Place::here()).collect()
     }
 
     /// The same on hosts of their own, and so with a key.
@@ -136,7 +133,7 @@ impl Cluster {
     /// If it cannot be started.
     pub fn join_with(&mut self, name: &str, flags: &[&str]) {
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let place = Place::here(&UdpSocket::bind("127.0.0.1:0").unwrap());
+        let place = Place::here();
         self.daemons.insert(name.to_owned(), Daemon { place, flags, process: None });
         self.start(name);
     }

@@ -7,6 +7,7 @@ mod cluster;
 pub mod load;
 pub mod metrics;
 pub mod operations;
+pub mod ports;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -40,7 +41,7 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// A local cluster, `haystackd dev`, on ports that were free. Ends with its value.
+/// A local cluster, `haystackd dev`, on reserved ports. Ends with its value.
 #[derive(Debug)]
 pub struct Dev {
     child: Child,
@@ -57,8 +58,16 @@ impl Dev {
     /// # Panics
     /// If it ends before.
     pub fn start(flags: &[&str]) -> Self {
+        Self::start_at(ports::reserve(), flags)
+    }
+
+    /// The same with this `--port`.
+    ///
+    /// # Panics
+    /// If it ends before it is ready.
+    pub fn start_at(port: u16, flags: &[&str]) -> Self {
         let mut child = Command::new(binary("haystackd"))
-            .args(["dev", "--port", "0"])
+            .args(["dev", "--port", &port.to_string()])
             .args(flags)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

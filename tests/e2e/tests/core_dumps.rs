@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use haystack_e2e::{binary, signal};
+use haystack_e2e::{binary, ports, signal};
 
 /// Runs a program with an address as its last argument, and aborts it once it has sent a datagram there.
 fn assert_no_core_dump(program: &str, args: &[&str]) {
@@ -31,7 +31,7 @@ fn assert_no_core_dump(program: &str, args: &[&str]) {
 
 #[test]
 fn the_daemon_dumps_no_core() {
-    let listen = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let listen = ports::address();
     assert_no_core_dump("haystackd", &["run", "--state-dir", "state", "--listen", &listen, "--seeds"]);
 }
 

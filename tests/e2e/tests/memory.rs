@@ -1,12 +1,11 @@
 //! Real daemons at their memory limit.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use std::net::TcpListener;
 use std::time::Duration;
 
 use haystack_client::{Connection, Error, Refusal};
 use haystack_e2e::metrics::{get, value};
-use haystack_e2e::{Cluster, feed, text};
+use haystack_e2e::{Cluster, feed, ports, text};
 
 const LIMIT: u64 = 16 << 20;
 
@@ -74,7 +73,7 @@ fn a_load_that_fits_succeeds_and_a_larger_one_names_the_limit() {
 
 #[test]
 fn metrics_show_a_full_node() {
-    let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let addr = ports::address();
     let cluster = Cluster::found(1, &["--memory-limit", "16MiB", "--replicas", "1", "--metrics", &addr]);
     let metric = |name| value(&get(&addr, "/metrics").1, name, "") as u64;
     fill_and_recover(&cluster, || {

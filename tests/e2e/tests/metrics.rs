@@ -2,17 +2,16 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::io::Write;
-use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::thread::available_parallelism;
 
 use haystack_e2e::metrics::{get, value};
-use haystack_e2e::{Cluster, feed, text, word_lines};
+use haystack_e2e::{Cluster, feed, ports, text, word_lines};
 
 #[test]
 fn metrics_follow_conventions_and_tell_what_happens_under_load() {
     let mut cluster = Cluster::found(3, &["--partitions", "4"]);
-    let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let addr = ports::address();
     cluster.join_with("n4", &["--metrics", &addr, "--busy-poll", "1000"]);
     // The directory must know it before anything can move there.
     cluster.ask_until(&["status"], |status| {

@@ -1,13 +1,13 @@
 //! Rolling restarts under write load, gated as operators and orchestrators gate them.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use haystack_client::{Connection, Operation};
 use haystack_e2e::load::Load;
 use haystack_e2e::metrics::get;
-use haystack_e2e::{Cluster, is_whole, linear};
+use haystack_e2e::{Cluster, is_whole, linear, ports};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -38,8 +38,7 @@ fn survives(records: usize, restarts: impl FnOnce(&mut Cluster)) {
 #[test]
 fn ten_restarts_gated_only_by_readyz_lose_nothing() {
     survives(100_000, |cluster| {
-        let listeners = NAMES.map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-        let probes = listeners.map(|listener| listener.local_addr().unwrap().to_string());
+        let probes = NAMES.map(|_| ports::address());
         NAMES.iter().zip(&probes).for_each(|(name, probe)| cluster.add_flags(name, &["--metrics", probe]));
         for (round, (name, probe)) in NAMES.iter().zip(&probes).cycle().take(10).enumerate() {
             // A clean stop would wait for the repair, and so hide a probe that succeeds too early.

@@ -2,15 +2,21 @@
 
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use crate::support::{Daemon, haystackd, kill, outcome};
+use haystack_e2e::ports;
 use rustix::process::Signal;
 
-/// A cluster on free ports, with a directory of its own for temporary files.
+fn dev_command(flags: &[&str]) -> Command {
+    haystackd(&[&["dev", "--port", &ports::reserve().to_string()], flags].concat())
+}
+
+/// A cluster on reserved ports, with a directory of its own for temporary files.
 fn cluster(nodes: u16) -> (Daemon, tempfile::TempDir) {
     let temp = tempfile::tempdir().unwrap();
     let nodes = nodes.to_string();
-    let mut command = haystackd(&["dev", "--port", "0", "--nodes", &nodes, "--partitions", "2"]);
+    let mut command = dev_command(&["--nodes", &nodes, "--partitions", "2"]);
     (Daemon::start(command.env("TMPDIR", temp.path())), temp)
 }
 
@@ -47,8 +53,7 @@ fn a_sealed_cluster_gets_ready_and_says_which_key_to_use() {
     let file = dir.path().join("key").display().to_string();
     std::fs::write(&file, haystack_wire::keys::new_cluster_key([3; 32])).unwrap();
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
-    let dev =
-        Daemon::start(&mut haystackd(&["dev", "--port", "0", "--partitions", "2", "--key-file", &file]));
+    let dev = Daemon::start(&mut dev_command(&["--partitions", "2", "--key-file", &file]));
     dev.until("ready after");
     assert!(dev.until("status").join("\n").contains(&format!("--key-file {file} status")));
 }
@@ -108,7 +113,7 @@ fn stops_are_named_until_the_last() {
 #[test]
 fn two_deaths_of_five_lose_what_had_both_and_that_is_told() {
     let temp = tempfile::tempdir().unwrap();
-    let mut command = haystackd(&["dev", "--port", "0", "--nodes", "5", "--partitions", "10"]);
+    let mut command = dev_command(&["--nodes", "5", "--partitions", "10"]);
     let dev = Daemon::start(command.env("TMPDIR", temp.path()));
     let pids = pids(&dev.until("ready after"));
     kill(pids[1], Signal::KILL);

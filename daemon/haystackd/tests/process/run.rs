@@ -4,12 +4,8 @@ use std::net::UdpSocket;
 use std::os::unix::net::UnixDatagram;
 
 use crate::support::{Daemon, LIMIT, haystackd, outcome};
+use haystack_e2e::ports;
 use rustix::process::Signal;
-
-/// A port that was free a moment ago.
-pub(crate) fn free_port() -> u16 {
-    UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
 
 /// Arguments of a cluster of one.
 pub(crate) fn alone(port: u16, state: &std::path::Path) -> Vec<String> {
@@ -66,10 +62,10 @@ fn a_port_in_use_is_named() {
 #[test]
 fn a_second_daemon_in_one_state_directory_is_refused_and_told_by_whom() {
     let dir = tempfile::tempdir().unwrap();
-    let first = Daemon::start(&mut haystackd(&args(&alone(free_port(), dir.path()))));
+    let first = Daemon::start(&mut haystackd(&args(&alone(ports::reserve(), dir.path()))));
     first.logs_until("ready: every partition");
     let life = std::fs::read(dir.path().join("life")).unwrap();
-    let (code, _, err) = outcome(&args(&alone(free_port(), dir.path())));
+    let (code, _, err) = outcome(&args(&alone(ports::reserve(), dir.path())));
     assert_eq!(code, 73, "{err}");
     assert!(err.contains(&format!("(process {})", first.pid())), "{err}");
     assert_eq!(std::fs::read(dir.path().join("life")).unwrap(), life);
@@ -91,7 +87,8 @@ fn systemd_hears_ready_and_stopping_and_a_clean_stop_exits_with_0() {
         panic!("not heard: {mark}");
     };
     let state = dir.path().join("state");
-    let daemon = Daemon::start(haystackd(&args(&alone(free_port(), &state))).env("NOTIFY_SOCKET", &path));
+    let daemon =
+        Daemon::start(haystackd(&args(&alone(ports::reserve(), &state))).env("NOTIFY_SOCKET", &path));
     heard("READY=1");
     heard("STATUS=ready");
     daemon.signal(Signal::TERM);
@@ -104,10 +101,7 @@ fn systemd_hears_ready_and_stopping_and_a_clean_stop_exits_with_0() {
 #[test]
 fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
     let dir = tempfile::tempdir().unwrap();
-    // Held together, so that they differ.
-    let held: Vec<UdpSocket> = (0..3).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-    let addrs: Vec<String> = held.iter().map(|socket| socket.local_addr().unwrap().to_string()).collect();
-    drop(held);
+    let addrs = [(); 3].map(|()| ports::address());
     let founders = addrs.join(",");
     let start = |n: usize| {
         let (name, state) = (format!("n{n}"), dir.path().join(n.to_string()).display().to_string());
@@ -138,9 +132,7 @@ fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
 #[test]
 fn a_daemon_that_is_to_leave_holds_nothing_when_it_stops() {
     let dir = tempfile::tempdir().unwrap();
-    let held: Vec<UdpSocket> = (0..4).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-    let addrs: Vec<String> = held.iter().map(|socket| socket.local_addr().unwrap().to_string()).collect();
-    drop(held);
+    let addrs = [(); 4].map(|()| ports::address());
     let founders = addrs.join(",");
     let start = |n: usize| {
         let (name, state) = (format!("n{n}"), dir.path().join(n.to_string()).display().to_string());
@@ -171,7 +163,7 @@ fn a_daemon_that_is_to_leave_holds_nothing_when_it_stops() {
 #[test]
 fn logs_can_be_json_lines() {
     let dir = tempfile::tempdir().unwrap();
-    let mut list = alone(free_port(), dir.path());
+    let mut list = alone(ports::reserve(), dir.path());
     list.extend(["--log-format", "json"].map(str::to_owned));
     let daemon = Daemon::start(&mut haystackd(&args(&list)));
     let lines = daemon.logs_until("listening");
@@ -186,7 +178,7 @@ fn logs_can_be_json_lines() {
 #[test]
 fn sighup_has_the_configuration_read_again() {
     let dir = tempfile::tempdir().unwrap();
-    let port = free_port();
+    let port = ports::reserve();
     let file = dir.path().join("h.toml");
     let write = |more: &str| {
         let text = format!(
@@ -218,7 +210,7 @@ fn the_watchdog_is_fed_although_nothing_happens() {
     let path = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
     systemd.set_read_timeout(Some(LIMIT)).unwrap();
-    let mut command = haystackd(&args(&alone(free_port(), dir.path())));
+    let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let _daemon = Daemon::start(command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "200000"));
     let mut fed = 0;
     let mut buf = [0; 4096];

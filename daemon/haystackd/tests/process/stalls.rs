@@ -1,16 +1,17 @@
 //! The daemon keeps serving, and can be stopped, while a log reader, systemd, the disk or an HTTP client stalls.
 
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::Path;
 use std::process::Command;
 
+use haystack_e2e::ports;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 
-use crate::run::{alone, args, free_port};
+use crate::run::{alone, args};
 use crate::support::{Daemon, LIMIT, haystackd};
 
 /// A stream whose writes block for as long as the other end is kept.
@@ -42,7 +43,7 @@ fn wait_for_start(systemd: &UnixDatagram) {
 }
 
 fn metrics_addr(command: &mut Command) -> String {
-    let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let addr = ports::address();
     command.args(["--metrics", &addr]);
     addr
 }
@@ -65,7 +66,7 @@ fn assert_stops(daemon: Daemon) {
 #[test]
 fn blocked_stderr_does_not_prevent_a_stop() {
     let (dir, (stderr, _unread)) = (tempfile::tempdir().unwrap(), full_stream());
-    let mut command = haystackd(&args(&alone(free_port(), dir.path())));
+    let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let systemd = notify_socket(&mut command, dir.path());
     let daemon = Daemon::start(command.stderr(stderr));
     wait_for_start(&systemd);
@@ -81,7 +82,7 @@ fn blocked_stderr_does_not_prevent_an_error_exit() {
 #[test]
 fn a_busy_systemd_does_not_delay_the_start_and_learns_of_it_later() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = haystackd(&args(&alone(free_port(), dir.path())));
+    let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let systemd = notify_socket(&mut command, dir.path());
     // A new sender each time, so that the receiver's queue is what fills.
     let sender = || UnixDatagram::unbound().inspect(|socket| socket.set_nonblocking(true).unwrap()).unwrap();
@@ -95,7 +96,7 @@ fn a_busy_systemd_does_not_delay_the_start_and_learns_of_it_later() {
 fn a_stalled_disk_at_start_up_is_logged_and_does_not_prevent_a_stop() {
     let dir = tempfile::tempdir().unwrap();
     stall_disk(dir.path());
-    let daemon = Daemon::start(&mut haystackd(&args(&alone(free_port(), dir.path()))));
+    let daemon = Daemon::start(&mut haystackd(&args(&alone(ports::reserve(), dir.path()))));
     daemon.logs_until("waiting for the state directory");
     assert_stops(daemon);
 }
@@ -104,7 +105,7 @@ fn a_stalled_disk_at_start_up_is_logged_and_does_not_prevent_a_stop() {
 fn a_slow_replay_extends_the_start_timeout_and_can_be_stopped() {
     let dir = tempfile::tempdir().unwrap();
     let state = dir.path().join("state");
-    let mut flags = alone(free_port(), &state);
+    let mut flags = alone(ports::reserve(), &state);
     flags.push("--durable=true".to_owned());
     let first = Daemon::start(&mut haystackd(&args(&flags)));
     first.logs_until("ready: ");
@@ -127,7 +128,7 @@ fn a_slow_replay_extends_the_start_timeout_and_can_be_stopped() {
 #[test]
 fn a_stalled_disk_does_not_stall_the_event_loop() {
     let dir = tempfile::tempdir().unwrap();
-    let addrs = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let addrs = [(); 2].map(|()| ports::address());
     let founder = |name: &str, addr: &str| {
         let mut command =
             haystackd(&["run", "--name", name, "--listen", addr, "--founders", &addrs.join(",")]);
@@ -149,7 +150,7 @@ fn a_stalled_disk_does_not_stall_the_event_loop() {
 #[test]
 fn idle_and_slow_connections_do_not_block_probes() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = haystackd(&args(&alone(free_port(), dir.path())));
+    let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let metrics = metrics_addr(&mut command);
     let daemon = Daemon::start(&mut command);
     daemon.logs_until("member of the cluster");

@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Command;
 
 use haystack_e2e::metrics::{get, value};
-use haystack_e2e::{Cluster, feed, poll, signal, text};
+use haystack_e2e::{Cluster, feed, poll, ports, signal, text};
 
 use crate::{FIRST_SEGMENT, FLAGS, assert_holds, assert_refuses, load, until_repaired};
 
@@ -56,7 +55,7 @@ fn process_status(pid: u32, field: &str) -> String {
 }
 
 fn enable_metrics(cluster: &mut Cluster) -> String {
-    let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let addr = ports::address();
     cluster.add_flags("n1", &["--metrics", &addr]);
     addr
 }

@@ -96,7 +96,7 @@ fn dev_keeps_its_data_and_its_layout_between_runs() {
         let (code, message) = refusal(flags);
         assert!(code == 2 && message.contains(&format!("was created with {}", flags[0])), "{message}");
     }
-    let mut dev = Dev::start(&["--data-dir", dir]);
+    let mut dev = Dev::start_at(0, &["--data-dir", dir]);
     assert_eq!(dev.connect(), addresses);
     dev.kill("n1");
     dev.wait_for("all its replicas again");

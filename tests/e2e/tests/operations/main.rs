@@ -7,11 +7,10 @@ mod faults;
 mod handle;
 mod rights;
 
-use std::net::TcpListener;
 use std::time::Duration;
 
 use haystack_client::{BlockingClient, BlockingWatch, EventKind};
-use haystack_e2e::{Cluster, binary, metrics, poll, text};
+use haystack_e2e::{Cluster, binary, metrics, poll, ports, text};
 
 /// The timeout of whatever must succeed.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,7 +24,7 @@ struct Node {
 
 impl Node {
     fn start() -> Self {
-        let metrics = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let metrics = ports::address();
         let flags = ["--partitions", "4", "--replicas", "1", "--metrics", &metrics];
         Self { cluster: Cluster::bootstrap_keyed(binary("haystackd"), 1, &flags), metrics }
     }

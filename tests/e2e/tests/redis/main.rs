@@ -9,9 +9,8 @@ mod library;
 mod raw;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU16, Ordering};
 
-use haystack_e2e::{Cluster, poll};
+use haystack_e2e::{Cluster, poll, ports};
 use raw::Raw;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -20,10 +19,8 @@ const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 /// For tests that are not about time: a busy machine must not fail a command.
 const PATIENT: &[&str] = &["--resp-timeout", "5s"];
 
-/// A loopback address of this process, with a port below the ephemeral ones. Nothing takes it while a daemon restarts.
 fn own_address() -> SocketAddr {
-    static PORT: AtomicU16 = AtomicU16::new(21_000);
-    (Ipv4Addr::from(0x7f40_0000 | std::process::id()), PORT.fetch_add(1, Ordering::Relaxed)).into()
+    (Ipv4Addr::LOCALHOST, ports::reserve()).into()
 }
 
 /// Daemons that each hold all four partitions, and the Redis ports of the first three.

@@ -1,0 +1,67 @@
+//! Loopback ports for daemons that a test is about to start, or to restart.
+//!
+//! A port that is bound as 0 and closed again may go to a parallel test before the daemon binds it. These ports lie below
+//! Linux's default range for that (`ip_local_port_range`), and every test process locks its own until it exits.
+//! `tests/clients/daemons.py` takes the same locks.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+const PORTS: Range<u16> = 20_000..32_768;
+/// Ports per lock: enough for the largest `haystackd dev`.
+pub const BLOCK: u16 = 16;
+
+/// Reserves [`BLOCK`] consecutive ports, for both TCP and UDP, and returns the first.
+///
+/// # Panics
+/// If none are left.
+pub fn reserve() -> u16 {
+    let used = in_use();
+    let mut free =
+        PORTS.step_by(BLOCK.into()).filter(|first| used.range(*first..first + BLOCK).next().is_none());
+    free.find(|first| lock(*first)).expect("all test ports are in use")
+}
+
+/// A loopback address with a reserved port.
+pub fn address() -> String {
+    format!("127.0.0.1:{}", reserve())
+}
+
+/// An abstract socket name has the scope of a port, the network namespace, and ends with its process (unix(7)).
+fn lock(first: u16) -> bool {
+    let name = SocketAddr::from_abstract_name(format!("haystack-test-ports-{first}")).unwrap();
+    UnixDatagram::bind_addr(&name).map(std::mem::forget).is_ok()
+}
+
+/// The local ports of all sockets. Probing with `bind` could leave a copy of the socket in a child that is being spawned.
+fn in_use() -> BTreeSet<u16> {
+    let read = |table| fs::read_to_string(format!("/proc/net/{table}")).unwrap_or_default();
+    let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.rsplit_once(':')?.1, 16).ok();
+    ["tcp", "tcp6", "udp", "udp6"].map(read).iter().flat_map(|table| table.lines()).filter_map(port).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, UdpSocket};
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn parallel_tests_get_different_ports() {
+        let threads = [(); 8].map(|()| thread::spawn(|| [(); 8].map(|()| reserve())));
+        let firsts: BTreeSet<u16> = threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
+        assert_eq!(firsts.len(), 64);
+    }
+
+    #[test]
+    fn the_sockets_of_other_programs_are_noticed() {
+        let first = reserve();
+        let _tcp = TcpListener::bind(("127.0.0.1", first)).unwrap();
+        let _udp = UdpSocket::bind(("127.0.0.1", first + 1)).unwrap();
+        assert_eq!(in_use().range(first..first + BLOCK).collect::<Vec<_>>(), [&first, &(first + 1)]);
+    }
+}
