@@ -1,6 +1,6 @@
 """Real daemons on reserved loopback ports."""
 
-import contextlib
+import errno
 import json
 import os
 import signal
@@ -37,8 +37,12 @@ def reserve_ports():
     lock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     for first in range(20_000, 32_768, BLOCK):
         if used.isdisjoint(range(first, first + BLOCK)):
-            with contextlib.suppress(OSError):
+            try:
                 lock.bind(f"\0haystack-test-ports-{first}")
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+            else:
                 lock.detach()
                 return list(range(first, first + BLOCK))
     raise AssertionError("all test ports are in use")

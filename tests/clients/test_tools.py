@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from daemons import HAYSTACKD, run
+from daemons import HAYSTACKD, reserve_ports, run
 
 HERE = Path(__file__).parent
 
@@ -61,7 +61,7 @@ def test_readme():
         "js": (["node", "--input-type=module", "-e"], "2"),
     }
     assert examples.keys() == runners.keys()
-    command = [HAYSTACKD, "dev", "--port", "0", "--resp-port", "0"]
+    command = [HAYSTACKD, "dev", "--port", str(reserve_ports()[0]), "--resp-port", "0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
         try:
             port = next(line.split()[2] for line in dev.stdout if "redis-cli -p" in line)

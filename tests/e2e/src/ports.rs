@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -33,7 +34,10 @@ pub fn address() -> String {
 /// An abstract socket name has the scope of a port, the network namespace, and ends with its process (unix(7)).
 fn lock(first: u16) -> bool {
     let name = SocketAddr::from_abstract_name(format!("haystack-test-ports-{first}")).unwrap();
-    UnixDatagram::bind_addr(&name).map(std::mem::forget).is_ok()
+    match UnixDatagram::bind_addr(&name).map(std::mem::forget) {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => false,
+        result => result.map(|()| true).expect("cannot lock test ports"),
+    }
 }
 
 /// The local ports of all sockets. Probing with `bind` could leave a copy of the socket in a child that is being spawned.
@@ -62,6 +66,8 @@ mod tests {
         let first = reserve();
         let _tcp = TcpListener::bind(("127.0.0.1", first)).unwrap();
         let _udp = UdpSocket::bind(("127.0.0.1", first + 1)).unwrap();
-        assert_eq!(in_use().range(first..first + BLOCK).collect::<Vec<_>>(), [&first, &(first + 1)]);
+        // A table can skip a row while other sockets close.
+        let is_listed = || in_use().range(first..first + BLOCK).copied().eq([first, first + 1]);
+        crate::poll("both sockets to be listed", || is_listed().then_some(()));
     }
 }

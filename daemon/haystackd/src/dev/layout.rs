@@ -165,6 +165,8 @@ impl Home {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use structopt::StructOpt as _;
 
     use super::*;
@@ -173,5 +175,12 @@ mod tests {
     fn dev_has_a_default_for_everything() {
         let layout = Layout::new(&Dev::from_iter(["dev"])).unwrap();
         assert_eq!((layout.ports, layout.partitions, layout.replicas), (vec![7400, 7401, 7402], 8, 3));
+    }
+
+    #[test]
+    fn port_zero_gives_each_node_its_own_port() {
+        let options = Dev::from_iter(["dev", "--port", "0"]);
+        let Layout { ports, .. } = Layout::of(&options, &Home::open(&options).unwrap()).unwrap();
+        assert_eq!(BTreeSet::from_iter(ports.into_iter().filter(|port| *port != 0)).len(), 3);
     }
 }

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_stays_taken_while_its_daemon_is_not_running() {
+    fn a_port_stays_bound_while_its_daemon_is_not_running() {
         let ports = Ports::of(&Dev::from_iter(["dev"]), &[(Ipv4Addr::LOCALHOST, 1).into()]).unwrap();
         for addr in [ports.standalone[0], ports.cluster[0], ports.metrics[0]] {
             drop(TcpListener::bind(addr).expect("a daemon can listen"));
