@@ -95,11 +95,12 @@ impl Cluster {
         }
         let before = if self.parts().is_empty() { "founding_after_healing" } else { "founding_before" };
         self.coverage.add("founding", before, 1);
+        // An operator may still wipe a directory that a restart finds damaged.
+        let one = !self.nemesis.wiped && self.reach(FOUNDED_LATE, Cluster::is_one_cluster)?;
         if self.nemesis.wiped {
             self.coverage.add("founding", "state_directory_lost", 1);
             return self.run(healed_at + FOUNDED_LATE);
         }
-        let one = self.reach(FOUNDED_LATE, Cluster::is_one_cluster)?;
         ensure!(
             one,
             Founding,

@@ -47,6 +47,22 @@ fn a_single_node_survives_a_power_cut_at_every_step() {
     assert!(checkpoints > 0);
 }
 
+/// No member is left to admit the wiped founder, and it must not bootstrap a second cluster.
+#[test]
+fn a_founder_that_its_operator_wipes_may_stay_outside_a_lost_cluster() {
+    let mut sim = start(1, scenario(3, 1));
+    sim.cut_power(&[0, 1, 2]);
+    for at in sim.founders() {
+        sim.write_off(at);
+        for path in sim.data_files(at).into_iter().chain((at == 0).then(|| IDENTITY.to_owned())) {
+            sim.disks[at].files.rot(&path, Rot::Flip, 30).unwrap();
+        }
+    }
+    sim.founding_ends().unwrap();
+    assert_eq!(sim.coverage.get("storage", "wiped_by_operator"), 1);
+    assert_eq!(sim.hosts[0].daemon().unwrap().node.cluster(), None);
+}
+
 #[test]
 fn any_damage_to_any_file_of_one_node_heals() {
     for (seed, rot) in (0..).zip(Rot::ALL) {

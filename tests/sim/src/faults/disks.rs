@@ -78,6 +78,7 @@ impl Cluster {
     pub(crate) fn wipe(&mut self, at: usize) {
         self.dead.extend(self.disks[at].ledger.take().map(|ledger| ledger.node));
         self.disks[at].files = Disk::new(self.nemesis.dice.fork());
+        self.nemesis.wiped = true;
     }
 
     /// May interrupt the start that follows, or one of the first jobs.

@@ -79,7 +79,6 @@ impl Cluster {
         self.kill(at);
         if fault == Fault::CrashAndWipe {
             self.wipe(at);
-            self.nemesis.wiped = true;
         }
         // An administrator may give up on a durable node, which then returns after its removal.
         if let Some(node) = expendable
