@@ -1,13 +1,14 @@
 use haystack_client::core::AdminTarget;
 use haystack_core::storage::IDENTITY;
 use haystack_kit::Rot;
+use haystack_wire::ids::HistoryId;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::plan::Order;
 
 use super::lab::{self, SEGMENT, scenario};
 use super::*;
 use crate::history::Status;
-use crate::scenario::{SECONDS, Scenario};
+use crate::scenario::{Contacts, SECONDS, Scenario};
 
 fn start(seed: u64, scenario: Scenario) -> Cluster {
     lab::start(seed, scenario, Mutations::none()).unwrap()
@@ -104,6 +105,33 @@ fn a_node_that_was_removed_while_down_joins_again() {
     sim.start_at(0, sim.queue.now());
     sim.await_state("it has a new id", |sim| sim.id_at(0).is_some_and(|new| new != node)).unwrap();
     sim.finish().unwrap();
+}
+
+/// The recovered map does not tell the node that it was removed, and gossip has forgotten it.
+#[test]
+fn a_node_that_was_removed_before_a_forced_recovery_joins_again() {
+    let mut scenario = scenario(4, 1);
+    (scenario.shape.degree, scenario.load.contacts) = (3, Contacts::All);
+    let mut sim = start(1, scenario);
+    let survivor = sim.daemons().find(|at| sim.replica(*at, GroupId::DIRECTORY).is_some()).unwrap();
+    let removed = sim.daemons().find(|at| *at != survivor).unwrap();
+    let node = sim.id_at(removed).unwrap();
+    sim.kill(removed);
+    sim.expendable.insert(node);
+    sim.pass(30 * SECONDS).unwrap();
+    sim.order(&Order::Remove { node, accept_data_loss: false }).unwrap();
+    sim.pass(10 * SECONDS).unwrap();
+    sim.daemons().filter(|at| ![survivor, removed].contains(at)).for_each(|at| sim.kill(at));
+    sim.pass(10 * SECONDS).unwrap();
+    sim.unjudged = true;
+    let target = AdminTarget::Node(sim.id_at(survivor).unwrap());
+    let request = AdminRequest::Recover { group: GroupId::DIRECTORY, history: HistoryId(0) };
+    assert!(sim.administer(|core, now, due| core.submit_admin(now, target, request.clone(), due)).unwrap());
+    sim.pass(5 * SECONDS).unwrap();
+    sim.restart(survivor);
+    sim.pass(5 * SECONDS).unwrap();
+    sim.start_at(removed, sim.queue.now());
+    sim.await_state("it has a new id", |sim| sim.id_at(removed).is_some_and(|new| new != node)).unwrap();
 }
 
 #[test]

@@ -339,7 +339,10 @@ impl Swim {
             return;
         }
         let until = now + self.timing.tombstone;
-        let tombstone = Tombstone { boot: whom.boot, incarnation: whom.incarnation, until, proven };
+        // A late farewell must not undo a removal, or the node's next boot would be accepted.
+        let is_proven = proven || before.is_some_and(|before| before.proven);
+        let tombstone =
+            Tombstone { boot: whom.boot, incarnation: whom.incarnation, until, proven: is_proven };
         let met = known.is_some();
         let live = known.as_ref().is_some_and(|(_, live, _)| *live);
         self.calm(node);

@@ -77,11 +77,18 @@ impl CoordinatorRole {
         let members = member_statuses(cx, cluster, directory);
         let commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
         let leaders = self.coordinator.poll_leaders(cx.now, directory, &members);
+        // Gossip forgets removals, and a recovered map does not show them. Such a node would wait for admission for ever.
+        let is_unlisted = |node| directory.map().is_some_and(|map| map.record(node).is_none());
+        let removed: Vec<NodeId> =
+            members.keys().copied().filter(|node| is_unlisted(*node) && directory.is_gone(*node)).collect();
         for (to, message) in self.coordinator.messages(directory) {
             cx.worker.send_view(to, message);
         }
         for command in &commands {
             cx.worker.propose_directory(command);
+        }
+        for node in removed {
+            cluster.declare_gone(cx, node);
         }
         request_leaders(cx, cluster, leaders);
         cluster.update_beacon(cx);

@@ -162,6 +162,17 @@ fn who_is_gone_stays_gone_and_learns_it() {
 }
 
 #[test]
+fn a_late_farewell_does_not_undo_a_removal() {
+    let mut sim = SwimSim::formed(9, 3);
+    let whom = Accused { node: NodeId([7; 16]), boot: Boot(5), incarnation: 0 };
+    sim.act(0, |swim, now| swim.gone(now, whom.node));
+    let gossip = sim.nodes[1].swim.compose(GossipBody::Delta, vec![Update::Left { whom }]);
+    sim.inject(addr(1), addr(0), gossip);
+    sim.run(SECOND);
+    assert!(sim.nodes[0].swim.is_proven_gone(whom.node));
+}
+
+#[test]
 fn the_farewell_of_one_that_was_never_met_is_told_once() {
     let mut sim = SwimSim::formed(9, 3);
     let whom = Accused { node: NodeId([7; 16]), boot: Boot(0), incarnation: 0 };
