@@ -8,7 +8,7 @@ use haystack_wire::message::plan::Order;
 use super::lab::{self, SEGMENT, scenario};
 use super::*;
 use crate::history::Status;
-use crate::scenario::{Contacts, SECONDS, Scenario};
+use crate::scenario::{SECONDS, Scenario};
 
 fn start(seed: u64, scenario: Scenario) -> Cluster {
     lab::start(seed, scenario, Mutations::none()).unwrap()
@@ -111,7 +111,7 @@ fn a_node_that_was_removed_while_down_joins_again() {
 #[test]
 fn a_node_that_was_removed_before_a_forced_recovery_joins_again() {
     let mut scenario = scenario(4, 1);
-    (scenario.shape.degree, scenario.load.contacts) = (3, Contacts::All);
+    scenario.shape.degree = 3;
     let mut sim = start(1, scenario);
     let survivor = sim.daemons().find(|at| sim.replica(*at, GroupId::DIRECTORY).is_some()).unwrap();
     let removed = sim.daemons().find(|at| *at != survivor).unwrap();
@@ -280,4 +280,18 @@ fn beside_the_first_release_a_damaged_checkpoint_replaces_the_node() {
     }
     sim.finish().unwrap();
     assert_ne!(sim.id_at(0), old);
+}
+
+#[test]
+fn any_dead_node_can_be_removed() {
+    for at in 0..4 {
+        let mut scenario = scenario(4, 1);
+        scenario.shape.degree = 3;
+        let mut sim = start(1, scenario);
+        let node = sim.id_at(at).unwrap();
+        sim.kill(at);
+        sim.expendable.insert(node);
+        sim.pass(30 * SECONDS).unwrap();
+        sim.order(&Order::Remove { node, accept_data_loss: false }).unwrap();
+    }
 }

@@ -429,17 +429,17 @@ impl Client {
     /// An attempt has no answer in time.
     pub(super) fn on_silence(&mut self, now: Instant, key: Key, since: Instant) {
         let most = self.config.timeouts.retry_most.max(self.answer_time.bound());
-        let Some(op) = self.ops.get_mut(key) else { return };
         // An idle link is no sign of failure while it carries a long poll.
-        let link = op.link.filter(|_| op.work.wait().is_none());
+        let link = self.ops.get(key).filter(|op| op.work.wait().is_none()).and_then(|op| op.link);
+        if let Some(link) = link {
+            self.suspect(link, since);
+        }
+        let Some(op) = self.ops.get_mut(key) else { return };
         if !op.work.may_repeat() {
             op.wake = op.deadline;
             return self.wheel.arm(key.place, op.deadline);
         }
         let retry = link.map_or(self.config.timeouts.retry, |link| self.usual_retry(link));
-        if let Some(link) = link {
-            self.suspect(link, since);
-        }
         if self.awaits_probe(now, key, retry) {
             return;
         }

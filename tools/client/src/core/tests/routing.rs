@@ -390,6 +390,24 @@ fn a_maintenance_request_is_answered_like_an_admin_request_and_sent_once() {
 }
 
 #[test]
+fn after_an_order_times_out_the_next_goes_to_another_daemon() {
+    let timeouts = (0..3).map(|dead| {
+        let mut sim = ClientSim::new(12, 3, 1);
+        sim.run(1000);
+        sim.daemons[dead].alive = false;
+        let mut order = || {
+            let (request, deadline) = (AdminRequest::AbandonOldData, sim.now + ms(4000));
+            let op = sim.client.submit_admin(sim.now, AdminTarget::Any, request, deadline).unwrap();
+            sim.finish(op)
+        };
+        let first = order();
+        order().unwrap();
+        first.is_err()
+    });
+    assert_eq!(timeouts.filter(|timed_out| *timed_out).count(), 1);
+}
+
+#[test]
 fn a_status_is_asked_of_whoever_answers() {
     let mut sim = ClientSim::new(13, 3, 1);
     sim.cluster().map = None;
