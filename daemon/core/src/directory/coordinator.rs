@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::ids::{GroupId, HistoryId, NodeId};
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeState, PartitionMap};
 use haystack_wire::message::plan::{PlanId, Plans};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
@@ -255,6 +255,19 @@ impl Coordinator {
         self.proposed.insert(subject, (command.clone(), now));
         true
     }
+}
+
+/// The members that were removed and are no longer in the map. Gossip forgets removals, and a recovered map does not show
+/// them, so these nodes would wait for admission for ever unless they are told.
+///
+/// A directory older than the `latest` history names none: the recovered one may have admitted them again.
+pub fn removed_members(
+    directory: &DirectoryMachine,
+    members: &BTreeMap<NodeId, MemberStatus>,
+    latest: HistoryId,
+) -> Vec<NodeId> {
+    let Some(map) = directory.map().filter(|map| map.history >= latest) else { return Vec::new() };
+    members.keys().copied().filter(|node| map.record(*node).is_none() && directory.is_gone(*node)).collect()
 }
 
 /// Whether another node runs under this one's name and address, as after the loss of its disk.

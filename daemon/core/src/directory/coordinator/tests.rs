@@ -124,6 +124,21 @@ fn a_proven_end_needs_no_hold_down() {
 }
 
 #[test]
+fn a_removal_is_announced_again_unless_the_directory_was_overruled() {
+    let mut office = Office::new();
+    office.see(4, Health::Alive);
+    office.pass(TICK);
+    office.see(4, Health::Ended);
+    office.pass(TICK);
+    office.see(4, Health::Alive);
+    office.see(5, Health::Alive);
+    let history = office.directory.map().unwrap().history;
+    let removed = |latest| removed_members(&office.directory, &office.members, latest);
+    assert_eq!(removed(history), [NodeId([4; 16])]);
+    assert_eq!(removed(HistoryId(history.0 + 1)), []);
+}
+
+#[test]
 fn a_newcomer_is_admitted_and_then_up_unless_its_name_is_taken() {
     let mut office = Office::new();
     office.see(4, Health::Alive);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, LinkEnd, NodeId};
+use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LinkEnd, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
@@ -300,6 +300,11 @@ impl Cluster {
 
     pub(in crate::node) fn coordinator(&self) -> Option<Ballot> {
         (self.beacon.coordinator != Ballot::default()).then_some(self.beacon.coordinator)
+    }
+
+    /// The newest history of the directory that gossip has reported.
+    pub(super) const fn latest_history(&self) -> HistoryId {
+        self.beacon.history
     }
 
     /// A node's state in the map.

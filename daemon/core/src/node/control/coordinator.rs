@@ -15,7 +15,7 @@ use haystack_wire::message::view::{GroupReport, ViewMessage};
 use super::Context;
 use super::cluster::{Cluster, node_info};
 use crate::config::Config;
-use crate::directory::coordinator::Coordinator;
+use crate::directory::coordinator::{Coordinator, removed_members};
 use crate::directory::health::{Health, MemberStatus};
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
 use crate::directory::mode::next_mode;
@@ -77,10 +77,7 @@ impl CoordinatorRole {
         let members = member_statuses(cx, cluster, directory);
         let commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
         let leaders = self.coordinator.poll_leaders(cx.now, directory, &members);
-        // Gossip forgets removals, and a recovered map does not show them. Such a node would wait for admission for ever.
-        let is_unlisted = |node| directory.map().is_some_and(|map| map.record(node).is_none());
-        let removed: Vec<NodeId> =
-            members.keys().copied().filter(|node| is_unlisted(*node) && directory.is_gone(*node)).collect();
+        let removed = removed_members(directory, &members, cluster.latest_history());
         for (to, message) in self.coordinator.messages(directory) {
             cx.worker.send_view(to, message);
         }
@@ -88,6 +85,7 @@ impl CoordinatorRole {
             cx.worker.propose_directory(command);
         }
         for node in removed {
+            cx.transport.drop_peer(node);
             cluster.declare_gone(cx, node);
         }
         request_leaders(cx, cluster, leaders);
