@@ -64,7 +64,7 @@ impl Cluster {
     /// # Panics
     /// If they do not.
     pub fn found(count: usize, flags: &[&str]) -> Self {
-        Self::found_with(binary("haystackd"), Self::free_places(count), flags, None)
+        Self::found_with(binary("haystackd"), Self::reserve_places(count), flags, None)
     }
 
     /// Like [`Cluster::found`], with durable daemons. [`Cluster::start`] resumes one from its state directory.
@@ -74,7 +74,7 @@ impl Cluster {
 
     /// Like [`Cluster::found`], with a cluster key and the given daemon program.
     pub fn bootstrap_keyed(haystackd: PathBuf, count: usize, flags: &[&str]) -> Self {
-        Self::found_with(haystackd, Self::free_places(count), flags, Some(new_cluster_key([7; 32])))
+        Self::found_with(haystackd, Self::reserve_places(count), flags, Some(new_cluster_key([7; 32])))
     }
 
     /// Replaces the daemon program, as a package upgrade does. Running daemons are not affected.
@@ -82,7 +82,7 @@ impl Cluster {
         self.haystackd = haystackd;
     }
 
-    fn free_places(count: usize) -> Vec<Place> {
+    fn reserve_places(count: usize) -> Vec<Place> {
         (0..count).map(|_| Place::here()).collect()
     }
 
@@ -96,7 +96,7 @@ impl Cluster {
 
     /// Founders that do not run until [`Cluster::start_all`], so that each can get flags of its own.
     pub fn unstarted(count: usize, flags: &[&str]) -> Self {
-        Self::new(binary("haystackd"), Self::free_places(count), flags, None)
+        Self::new(binary("haystackd"), Self::reserve_places(count), flags, None)
     }
 
     fn found_with(haystackd: PathBuf, places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {

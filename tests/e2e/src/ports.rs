@@ -13,9 +13,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 const PORTS: Range<u16> = 20_000..32_768;
 /// Ports per lock: enough for the largest `haystackd dev`.
-pub const BLOCK: u16 = 16;
+const BLOCK: u16 = 16;
 
-/// Reserves [`BLOCK`] consecutive ports, for both TCP and UDP, and returns the first.
+/// Reserves 16 consecutive ports, for both TCP and UDP, and returns the first.
 ///
 /// # Panics
 /// If none are left.

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use haystack_wire::rng::Rng;
 
 use crate::raw::{Frame, Raw, encode, escaped};
-use crate::{PATIENT, Store, own_address};
+use crate::{PATIENT, Store, reserve_address};
 
 type Words = Vec<Vec<u8>>;
 
@@ -69,7 +69,7 @@ struct Pair {
 
 impl Pair {
     fn start() -> Self {
-        let (program, addr) = (std::env::var("HAYSTACK_REDIS_SERVER"), own_address());
+        let (program, addr) = (std::env::var("HAYSTACK_REDIS_SERVER"), reserve_address());
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", program.as_deref().unwrap_or("redis-server")])
             .args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()])

@@ -19,7 +19,7 @@ const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 /// For tests that are not about time: a busy machine must not fail a command.
 const PATIENT: &[&str] = &["--resp-timeout", "5s"];
 
-fn own_address() -> SocketAddr {
+fn reserve_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, ports::reserve()).into()
 }
 
@@ -40,7 +40,7 @@ impl Store {
             &[&["--partitions", "4", "--replicas", &count.to_string()], flags].concat(),
         );
         let ports = NAMES.map(|name| {
-            let port = own_address();
+            let port = reserve_address();
             cluster.add_flags(name, &["--resp", &port.to_string()]);
             port
         });
