@@ -96,6 +96,8 @@ pub struct Disk {
     pub fuse: Option<u64>,
     /// The next sync of a file fails as on Linux: its pages count as clean, and stay readable whether or not they were written.
     pub fails_sync: bool,
+    /// A file, and an offset in it that cannot be read.
+    pub unreadable: Option<(String, u64)>,
 }
 
 impl Disk {
@@ -111,6 +113,7 @@ impl Disk {
             capacity: 1 << 40,
             fuse: None,
             fails_sync: false,
+            unreadable: None,
         }
     }
 
@@ -175,6 +178,10 @@ impl Disk {
     /// Fills `buffer` from the cache.
     pub fn read(&self, path: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let range = offset as usize..offset as usize + buffer.len();
+        if self.unreadable.as_ref().is_some_and(|(file, at)| file == path && range.contains(&(*at as usize)))
+        {
+            return Err(ErrorKind::InvalidData.into());
+        }
         buffer.copy_from_slice(self.contents(path)?.get(range).ok_or(ErrorKind::UnexpectedEof)?);
         Ok(())
     }

@@ -5,7 +5,7 @@ use haystack_wire::storage::{Extent, Manifest, Record};
 
 use super::disk::{Disk, Error};
 use super::layout;
-use super::sector::{self, Batch, Header, SECTOR};
+use super::sector::{self, Batch, Header, PAGE, SECTOR};
 use crate::mutation::{Mutations, mutated};
 
 /// The end of the log.
@@ -31,20 +31,21 @@ pub(super) struct Log<'a> {
 pub(super) type Visitor<'a> = dyn FnMut(&mut dyn Disk, u64, Record) -> Result<(), Error> + 'a;
 
 impl Log<'_> {
-    /// Visits the records of all whole transactions, in order.
+    /// Visits the records of all whole transactions, in order, up to any damage.
     pub(super) fn scan(self, disk: &mut dyn Disk, visit: &mut Visitor<'_>) -> Result<Tail, Error> {
         let extents = &self.manifest.extents;
         let mut bytes = Vec::new();
         let mut transaction: Option<(u64, Vec<u8>)> = None;
         let mut tail = Tail::default();
+        // A segment that cannot be read whole is damaged, even if no batch is affected.
+        let mut damage = None;
         for (at, extent) in extents.iter().enumerate() {
             let path = layout::segment(self.dir, extent.file);
             if at == 0 || extents[at - 1].file != extent.file {
-                if disk.size(&path).map_err(Error::reading(&path))? < self.manifest.segment_bytes {
-                    return Err(Error::damaged(&path, "it is truncated"));
+                match read_segment(disk, &path, self.manifest.segment_bytes, &mut bytes) {
+                    Err(error @ Error::Damaged { .. }) => damage = damage.or(Some(error)),
+                    other => other?,
                 }
-                bytes.resize(self.manifest.segment_bytes as usize, 0);
-                disk.read(&path, 0, &mut bytes).map_err(Error::reading(&path))?;
             }
             let segment = Segment { bytes: &bytes, extent };
             let end = extents.get(at + 1).map(|next| next.first_batch);
@@ -56,10 +57,9 @@ impl Log<'_> {
                     if !was_synced && (segment.is_unwritten(&tail) || mutated!(self, DamageCutAsTorn)) {
                         break;
                     }
-                    return Err(Error::damaged(
-                        &path,
-                        format_args!("batch {} at byte {} fails its checksum", tail.next_batch, tail.offset),
-                    ));
+                    let cause =
+                        format!("batch {} at byte {} fails its checksum", tail.next_batch, tail.offset);
+                    return Err(damage.unwrap_or_else(|| Error::damaged(&path, cause)));
                 };
                 if batch.header.begins {
                     transaction = Some((tail.next_batch, Vec::new()));
@@ -81,8 +81,21 @@ impl Log<'_> {
                 };
             }
         }
-        Ok(tail)
+        damage.map_or(Ok(tail), Err)
     }
+}
+
+/// Reads a segment of `size` bytes. After an error, `bytes` holds the part before the first page that cannot be read.
+fn read_segment(disk: &mut dyn Disk, path: &str, size: u64, bytes: &mut Vec<u8>) -> Result<(), Error> {
+    let found = disk.size(path).inspect_err(|_| bytes.clear()).map_err(Error::reading(path))?;
+    bytes.resize(found.min(size) as usize, 0);
+    if let Err(error) = disk.read(path, 0, bytes) {
+        let pages = bytes.chunks_exact_mut(PAGE as usize).zip((0..).step_by(PAGE as usize));
+        let readable = pages.map_while(|(page, offset)| disk.read(path, offset, page).ok()).count();
+        bytes.truncate(readable * PAGE as usize);
+        return Err(Error::reading(path)(error));
+    }
+    if found < size { Err(Error::damaged(path, "it is truncated")) } else { Ok(()) }
 }
 
 fn decode(reader: &mut Reader<'_>, path: &str) -> Result<Record, Error> {
@@ -133,7 +146,8 @@ impl Segment<'_> {
     }
 
     fn sectors(&self, from: u64) -> impl Iterator<Item = Option<(Header, &[u8])>> {
-        let sectors = self.bytes[from as usize..].chunks_exact(SECTOR).zip((from..).step_by(SECTOR));
+        let rest = self.bytes.get(from as usize..).unwrap_or_default();
+        let sectors = rest.chunks_exact(SECTOR).zip((from..).step_by(SECTOR));
         sectors.map(|(bytes, offset)| sector::decode(bytes, self.extent.file, offset))
     }
 }

@@ -1,12 +1,14 @@
 use haystack_client::core::AdminTarget;
-use haystack_core::storage::IDENTITY;
-use haystack_kit::Rot;
+use haystack_core::config::StorageLimits;
+use haystack_core::storage::{self, DATA, IDENTITY};
+use haystack_kit::{Disk, Rot};
 use haystack_wire::ids::HistoryId;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::plan::Order;
 
 use super::lab::{self, SEGMENT, scenario};
 use super::*;
+use crate::disk::Files;
 use crate::history::Status;
 use crate::scenario::{SECONDS, Scenario};
 
@@ -91,6 +93,30 @@ fn any_damage_to_any_file_of_one_node_heals() {
             })
             .unwrap();
         }
+    }
+}
+
+#[test]
+fn a_segment_is_read_up_to_any_kind_of_damage() {
+    let mut scenario = scenario(3, 1);
+    scenario.storage.as_mut().unwrap().limits =
+        StorageLimits { segment: 4 << 20, ..StorageLimits::default() };
+    let sim = start(1, scenario);
+    let path = &sim.data_files(0).into_iter().find(|path| path.contains("wal")).unwrap();
+    let entries_after = |damage: &dyn Fn(&mut Disk)| {
+        let mut disk = sim.disks[0].files.synced();
+        damage(&mut disk);
+        let contents = storage::inspect(&mut Files(&mut disk), DATA, &sim.daemon_config(0)).unwrap();
+        let entries: u64 = contents.replicas.iter().map(|image| image.log.vote().len.0).sum();
+        (entries, contents.damage.is_some())
+    };
+    let (all, _) = entries_after(&|_| ());
+    let batch = 25 * 4096;
+    let (before, _) = entries_after(&|disk| disk.rot(path, Rot::Flip, batch).unwrap());
+    assert!(0 < before && before < all, "{before} of {all}");
+    for (offset, expected) in [(batch + 1, before), ((4 << 20) - 1, all)] {
+        assert_eq!(entries_after(&|disk| disk.rot(path, Rot::Truncate, offset).unwrap()), (expected, true));
+        assert_eq!(entries_after(&|disk| disk.unreadable = Some((path.clone(), offset))), (expected, true));
     }
 }
 
