@@ -214,7 +214,10 @@ fn of_groups(view: &View) -> Vec<(Health, String)> {
     let is_worn = |group: &GroupStatus| is_served(group) && view.facts(group).is_worn();
     let is_last = |group: &GroupStatus| view.facts(group).is_last_majority();
     tell(Health::Unavailable, "no majority of replicas; unavailable, see `haystackctl recover`", &|group| {
-        !has_majority(group) && !storage::awaits_start(view, group)
+        !has_majority(group) && !storage::awaits_start(view, group) && !storage::awaits_restore(view, group)
+    });
+    tell(Health::Unavailable, "being prepared for the restore", &|group| {
+        !has_majority(group) && storage::awaits_restore(view, group)
     });
     tell(
         Health::Unavailable,

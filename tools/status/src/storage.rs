@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use haystack_client::{GroupStatus, NodeId, NodeStatus};
+use haystack_client::{GroupId, GroupStatus, NodeId, NodeStatus};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{Condition, DiskState};
 use serde_json::{Value, json};
@@ -138,6 +138,14 @@ pub(crate) fn awaits_start(view: &View, group: &GroupStatus) -> bool {
         group.replicas.iter().filter(|replica| replica.report.is_none() && can_return(view, replica.node));
     let stopped = stopped.count();
     stopped > 0 && facts.reporting + stopped >= facts.majority
+}
+
+/// Whether a restore explains why a partition lacks replicas: it starts each anew on one node, and then copies it.
+pub(crate) fn awaits_restore(view: &View, group: &GroupStatus) -> bool {
+    let is_up = |node| view.row(node).is_some_and(|row| row.up);
+    is_restoring(view) == Some(true)
+        && group.group != GroupId::DIRECTORY
+        && group.replicas.iter().all(|replica| is_up(replica.node))
 }
 
 /// Whether all replicas of a group are on disk.

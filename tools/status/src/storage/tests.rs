@@ -1,9 +1,10 @@
+use haystack_client::Status;
 use haystack_wire::message::plan::Plans;
 
 use super::super::health::{Health, before_restart, judge, missing};
 use super::super::show;
 use super::*;
-use crate::fixtures::{durable, node, status_of, view_of, without};
+use crate::fixtures::{change, durable, node, status_of, view_of, without};
 use crate::tests::text_of;
 
 /// A cluster at `level` whose nodes are in these conditions.
@@ -100,4 +101,17 @@ fn an_unfinished_restore_is_unavailable_and_not_ready() {
     assert_eq!(judge(&view).health, Health::Unavailable);
     assert_eq!(missing(&view), [RESTORING]);
     assert!(!view.is_ready());
+}
+
+#[test]
+fn a_restore_is_not_mistaken_for_a_lost_majority() {
+    let problems = |mut status: Status| {
+        status.counters.push(("cluster.restoring".to_owned(), 1));
+        change(&mut status.groups[1], |report| report.live = 1);
+        judge(&view_of([status])).problems
+    };
+    assert_eq!(problems(status_of(1)), ["partition 1: being prepared for the restore", RESTORING]);
+    let mut status = status_of(1);
+    status.nodes[1..].iter_mut().for_each(|row| row.up = false);
+    assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
 }
