@@ -155,6 +155,9 @@ pub(crate) struct Dev {
     /// taken or --port is set; none with --key-file]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
     pub(crate) resp_port: Option<u16>,
+    /// The same for Redis Cluster clients [default: 7379, or free ports if that is taken or --port is set]
+    #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
+    pub(crate) resp_cluster_port: Option<u16>,
     /// First of the consecutive TCP ports for the status page and metrics; 0 picks free ports [default: 9742, or free
     /// ports if that is taken or --port is set]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]

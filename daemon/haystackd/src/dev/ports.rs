@@ -57,13 +57,13 @@ impl Ports {
                 reserve(flag, if is_default { usual } else { 0 }, count).or_else(|_| reserve(flag, 0, count))
             }
         };
-        let has_redis = options.key_file.is_none() || options.resp_port.is_some();
-        let redis =
-            |asked, usual| if has_redis { choose("--resp-port", asked, usual) } else { Ok(Vec::new()) };
+        let has_redis =
+            options.key_file.is_none() || options.resp_port.or(options.resp_cluster_port).is_some();
+        let redis = |flag, asked, usual| if has_redis { choose(flag, asked, usual) } else { Ok(Vec::new()) };
         // All are held until all are known, so that they differ.
-        let standalone = redis(options.resp_port, resp::DEFAULT_PORT)?;
+        let standalone = redis("--resp-port", options.resp_port, resp::DEFAULT_PORT)?;
         let metrics = choose(METRICS_FLAG, options.metrics_port, METRICS_PORT)?;
-        let cluster = redis(None, resp::DEFAULT_CLUSTER_PORT)?;
+        let cluster = redis("--resp-cluster-port", options.resp_cluster_port, resp::DEFAULT_CLUSTER_PORT)?;
         let failure = || Failure::system("reserve a port");
         let addrs = |listeners: Vec<TcpListener>| {
             listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>().map_err(failure())
@@ -99,6 +99,17 @@ mod tests {
     use structopt::StructOpt as _;
 
     use super::*;
+
+    #[test]
+    fn a_port_that_was_asked_for_must_be_free() {
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = taken.local_addr().unwrap().port().to_string();
+        for flag in ["--resp-port", "--resp-cluster-port", METRICS_FLAG] {
+            let refused =
+                Ports::of(&Dev::from_iter(["dev", flag, &port]), &[(Ipv4Addr::LOCALHOST, 1).into()]);
+            assert!(refused.unwrap_err().to_string().contains(&port), "{flag}");
+        }
+    }
 
     #[test]
     fn a_port_stays_bound_while_its_daemon_is_not_running() {
