@@ -119,10 +119,14 @@ pub(crate) fn lock(state_dir: &Path) -> Result<File, Failure> {
     Ok(dir)
 }
 
+/// The life file of a state directory, if it can be read.
+pub(crate) fn peek(state_dir: &Path) -> Option<Life> {
+    Life::decode(&read(&state_dir.join(IDENTITY)).ok()??).ok()
+}
+
 /// Whether the daemon that had this state directory last belongs to a cluster. No, if that cannot be read.
 pub(crate) fn belongs(state_dir: &Path) -> bool {
-    let life = read(&state_dir.join(IDENTITY)).ok().flatten().and_then(|bytes| Life::decode(&bytes).ok());
-    life.is_some_and(|life| life.grant.cluster().is_some())
+    peek(state_dir).is_some_and(|life| life.grant.cluster().is_some())
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {

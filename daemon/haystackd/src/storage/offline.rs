@@ -8,8 +8,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use haystack_core::directory::life::Life;
-use haystack_core::storage::{self, Claim, DATA, IDENTITY};
+use haystack_core::storage::{self, Claim, DATA};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
@@ -54,8 +53,7 @@ fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
     }
     let _lock = lock(dir)?;
     become_owner(&dir.join(DATA)).map_err(Failure::system("switch to the owner of the state directory"))?;
-    let life = std::fs::read(dir.join(IDENTITY)).ok().and_then(|bytes| Life::decode(&bytes).ok());
-    if claim == Claim::Copy && life.is_some_and(|life| life.is_alone()) {
+    if claim == Claim::Copy && life::peek(dir).is_some_and(|life| life.is_alone()) {
         return Err(Failure::Usage(format!(
             "{}: this is the only node of its cluster, so under a new id it would have no data. Use --moved",
             dir.display()

@@ -14,7 +14,7 @@ use super::disk::FileDisk;
 use crate::advice;
 use crate::clock::{self, Clock};
 use crate::error::Failure;
-use crate::life::interruptible_with;
+use crate::life::{self, interruptible_with};
 use crate::random;
 use crate::report::Reporter;
 
@@ -36,6 +36,11 @@ pub(crate) fn open(
     reporter: Reporter,
     log: &Logger,
 ) -> Result<Option<Opened>, Failure> {
+    let check_name = |stored: Option<&str>| {
+        if let Some(stored) = stored.filter(|stored| *stored != config.name) {
+            advice::log_other_name(log, dir, stored);
+        }
+    };
     let (mut disk, config, rng) = (FileDisk::new(dir), config.clone(), Rng::from_seed(random::bytes()?));
     let (bytes_read, clock, path) = (disk.bytes_read(), Clock::start(), dir.to_owned());
     let open = move || {
@@ -60,7 +65,12 @@ pub(crate) fn open(
             }
         }
     };
-    let Some(opened) = interruptible_with(signals, on_wait, open)? else { return Ok(None) };
+    let result = interruptible_with(signals, on_wait, open);
+    if let Err(Failure::Storage { error: storage::Error::Relocated { .. }, .. }) = result {
+        check_name(life::peek(dir).map(|life| life.name).as_deref());
+    }
+    let Some(opened) = result? else { return Ok(None) };
+    check_name(opened.stored.metadata().name_of(opened.node));
     if is_volatile(dir) {
         warn!(log, "the state directory is on a memory file system, so its data will not survive a reboot; move it to a disk";
             "dir" => %dir.display());

@@ -119,6 +119,27 @@ fn a_copied_directory_needs_a_claim() {
 }
 
 #[test]
+fn the_directory_of_another_node_is_reported_with_its_name() {
+    let mut cluster = Cluster::durable(3, FLAGS);
+    let (from, to) = (cluster.state_dir("n2"), cluster.state_dir("n1"));
+    // The name is taken from the partition map, which is stored a moment after the bootstrap.
+    poll("a stored map", || {
+        cluster.start_all();
+        cluster.stop("n2");
+        text(&storage(&["inspect"], std::slice::from_ref(&from), 0).stdout).contains("(n2)").then_some(())
+    });
+    cluster.kill_all();
+    fs::remove_dir_all(&to).unwrap();
+    copy(&from, &to);
+    let warnings = |cluster: &Cluster| cluster.log("n1").matches("stored_name: n2").count();
+    assert_refuses(&mut cluster, "n1", 65, &["claim --copy"]);
+    assert_eq!(warnings(&cluster), 1);
+    storage(&["claim", "--moved"], &[to], 0);
+    cluster.start("n1");
+    poll("a second warning", || (warnings(&cluster) == 2).then_some(()));
+}
+
+#[test]
 fn a_rolled_back_directory_loses_its_vote_and_heals() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let (mut records, dir) = (load(&cluster, "before", 100), cluster.state_dir("n1"));
@@ -161,6 +182,12 @@ fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
     assert!(text(&storage(&["inspect"], &paths, 65).stdout).contains("wal-0000000001 is damaged"));
     assert!(text(&storage(&["salvage"], &paths, 65).stderr).contains("16384 have no replica"));
     flip_bit(&segment, 100);
+
+    let intact = fs::read(&segment).unwrap();
+    truncate(&segment);
+    assert_refuses(&mut cluster, "n1", 65, &[segment.to_str().unwrap(), "truncated"]);
+    assert_eq!(text(&storage(&["salvage"], &paths, 65).stdout).lines().count(), records.len());
+    fs::write(&segment, intact).unwrap();
 
     // Without its capabilities, root is subject to file modes too.
     assert!(Command::new("chmod").arg("0").arg(&segment).status().unwrap().success());

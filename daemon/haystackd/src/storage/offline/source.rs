@@ -20,6 +20,7 @@ use crate::storage::disk::FileDisk;
 pub(super) struct Source {
     pub(super) path: PathBuf,
     node: Option<NodeId>,
+    name: Option<String>,
     pub(super) cluster: Option<ClusterId>,
     pub(super) replicas: Vec<Replica>,
     pub(super) damage: Vec<Error>,
@@ -111,6 +112,7 @@ impl Source {
     }
 
     fn add_contents(&mut self, Contents { manifest, metadata, replicas, lost, damage }: Contents) {
+        self.name = metadata.name_of(manifest.node).map(str::to_owned);
         (self.node, self.cluster) = (Some(manifest.node), metadata.map.map(|map| map.cluster));
         for mut image in replicas {
             image.apply_all();
@@ -168,6 +170,9 @@ impl fmt::Display for Source {
         write!(f, "{}: {}", self.path.display(), if self.damage.is_empty() { "intact" } else { "DAMAGED" })?;
         if let Some(node) = self.node {
             write!(f, ", node {}", node.short())?;
+        }
+        if let Some(name) = &self.name {
+            write!(f, " ({})", name.escape_debug())?;
         }
         if let Some(cluster) = self.cluster {
             write!(f, ", cluster {}", cluster.short())?;
