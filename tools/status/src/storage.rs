@@ -142,10 +142,12 @@ pub(crate) fn awaits_start(view: &View, group: &GroupStatus) -> bool {
 
 /// Whether a restore explains why a partition lacks replicas: it starts each anew on one node, and then copies it.
 pub(crate) fn awaits_restore(view: &View, group: &GroupStatus) -> bool {
-    let is_up = |node| view.row(node).is_some_and(|row| row.up);
+    let is_sound = |node| {
+        view.row(node).is_some_and(|row| row.up) && view.condition(Some(node)).as_ref().is_none_or(can_vote)
+    };
     is_restoring(view) == Some(true)
         && group.group != GroupId::DIRECTORY
-        && group.replicas.iter().all(|replica| is_up(replica.node))
+        && group.replicas.iter().all(|replica| is_sound(replica.node))
 }
 
 /// Whether all replicas of a group are on disk.

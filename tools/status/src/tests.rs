@@ -10,7 +10,7 @@ use super::fixtures::*;
 use super::health::{Report, judge, missing};
 use super::*;
 
-fn change(group: &mut GroupStatus, change: impl Fn(&mut ReplicaReport)) {
+pub(crate) fn change(group: &mut GroupStatus, change: impl Fn(&mut ReplicaReport)) {
     group.replicas.iter_mut().filter_map(|replica| replica.report.as_mut()).for_each(change);
 }
 

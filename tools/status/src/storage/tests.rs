@@ -4,8 +4,8 @@ use haystack_wire::message::plan::Plans;
 use super::super::health::{Health, before_restart, judge, missing};
 use super::super::show;
 use super::*;
-use crate::fixtures::{change, durable, node, status_of, view_of, without};
-use crate::tests::text_of;
+use crate::fixtures::{durable, node, status_of, view_of, without};
+use crate::tests::{change, text_of};
 
 /// A cluster at `level` whose nodes are in these conditions.
 fn with(level: u64, conditions: &[Condition]) -> View {
@@ -113,5 +113,8 @@ fn a_restore_is_not_mistaken_for_a_lost_majority() {
     assert_eq!(problems(status_of(1)), ["partition 1: being prepared for the restore", RESTORING]);
     let mut status = status_of(1);
     status.nodes[1..].iter_mut().for_each(|row| row.up = false);
+    assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
+    let mut status = status_of(1);
+    status.counters.extend(Condition { vacant: 1, ..Condition::healthy(1) }.to_counters(node(2)));
     assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
 }
