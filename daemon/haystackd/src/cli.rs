@@ -152,7 +152,8 @@ pub(crate) struct Dev {
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
     pub(crate) port: Option<u16>,
     /// First of the consecutive TCP ports for Redis clients; 0 picks free ports [default: 6379, or free ports if that is
-    /// taken or --port is set; none with --key-file]
+    /// taken or --port is set]. With --key-file, Redis clients are served only if this or --resp-cluster-port is
+    /// given, and need no key
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
     pub(crate) resp_port: Option<u16>,
     /// The same for Redis Cluster clients [default: 7379, or free ports if that is taken or --port is set]

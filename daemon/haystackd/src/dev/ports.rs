@@ -44,6 +44,8 @@ fn hold(addr: &SocketAddr) -> io::Result<Socket> {
     socket.bind(&(*addr).into()).map(|()| socket)
 }
 
+const RESP_FLAG: &str = "--resp-port";
+const CLUSTER_FLAG: &str = "--resp-cluster-port";
 const METRICS_FLAG: &str = "--metrics-port";
 
 impl Ports {
@@ -51,19 +53,22 @@ impl Ports {
     /// cluster key, so a cluster with a key has one only on request.
     pub(super) fn of(options: &Dev, udp: &[SocketAddr]) -> Result<Self, Failure> {
         let (count, is_default) = (udp.len() as u16, udp[0].port() == DEFAULT_PORT);
-        let choose = |flag, asked: Option<u16>, usual: u16| match asked {
-            Some(port) => reserve(flag, port, count),
+        // All are held until all are known, so that they differ. Requested ports come first, as a default may be among them.
+        let request = |flag, port: Option<u16>| port.map(|port| reserve(flag, port, count)).transpose();
+        let standalone = request(RESP_FLAG, options.resp_port)?;
+        let cluster = request(CLUSTER_FLAG, options.resp_cluster_port)?;
+        let metrics = request(METRICS_FLAG, options.metrics_port)?;
+        let has_redis = options.key_file.is_none() || standalone.is_some() || cluster.is_some();
+        let or_default = |requested, flag, usual| match requested {
+            Some(listeners) => Ok(listeners),
+            None if flag != METRICS_FLAG && !has_redis => Ok(Vec::new()),
             None => {
                 reserve(flag, if is_default { usual } else { 0 }, count).or_else(|_| reserve(flag, 0, count))
             }
         };
-        let has_redis =
-            options.key_file.is_none() || options.resp_port.or(options.resp_cluster_port).is_some();
-        let redis = |flag, asked, usual| if has_redis { choose(flag, asked, usual) } else { Ok(Vec::new()) };
-        // All are held until all are known, so that they differ.
-        let standalone = redis("--resp-port", options.resp_port, resp::DEFAULT_PORT)?;
-        let metrics = choose(METRICS_FLAG, options.metrics_port, METRICS_PORT)?;
-        let cluster = redis("--resp-cluster-port", options.resp_cluster_port, resp::DEFAULT_CLUSTER_PORT)?;
+        let standalone = or_default(standalone, RESP_FLAG, resp::DEFAULT_PORT)?;
+        let cluster = or_default(cluster, CLUSTER_FLAG, resp::DEFAULT_CLUSTER_PORT)?;
+        let metrics = or_default(metrics, METRICS_FLAG, METRICS_PORT)?;
         let failure = || Failure::system("reserve a port");
         let addrs = |listeners: Vec<TcpListener>| {
             listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>().map_err(failure())
@@ -104,7 +109,7 @@ mod tests {
     fn a_port_that_was_asked_for_must_be_free() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port().to_string();
-        for flag in ["--resp-port", "--resp-cluster-port", METRICS_FLAG] {
+        for flag in [RESP_FLAG, CLUSTER_FLAG, METRICS_FLAG] {
             let refused =
                 Ports::of(&Dev::from_iter(["dev", flag, &port]), &[(Ipv4Addr::LOCALHOST, 1).into()]);
             assert!(refused.unwrap_err().to_string().contains(&port), "{flag}");
