@@ -35,7 +35,7 @@ pub struct Contents {
     pub replicas: Vec<Image>,
     /// The last views of replicas that cannot be rebuilt, and the reasons.
     pub lost: Vec<(ViewStart, Error)>,
-    /// Damage to the log. Everything else then reflects the log before it, and must not be served.
+    /// Damage to the log. Everything else then reflects the batches that could be read, and must not be served.
     pub damage: Option<Error>,
 }
 

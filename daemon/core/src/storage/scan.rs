@@ -31,7 +31,7 @@ pub(super) struct Log<'a> {
 pub(super) type Visitor<'a> = dyn FnMut(&mut dyn Disk, u64, Record) -> Result<(), Error> + 'a;
 
 impl Log<'_> {
-    /// Visits the records of all whole transactions, in order, up to any damage.
+    /// Visits the records of all whole transactions, in order, up to the first batch that cannot be read.
     pub(super) fn scan(self, disk: &mut dyn Disk, visit: &mut Visitor<'_>) -> Result<Tail, Error> {
         let extents = &self.manifest.extents;
         let mut bytes = Vec::new();
@@ -43,7 +43,7 @@ impl Log<'_> {
             let path = layout::segment(self.dir, extent.file);
             if at == 0 || extents[at - 1].file != extent.file {
                 match read_segment(disk, &path, self.manifest.segment_bytes, &mut bytes) {
-                    Err(error @ Error::Damaged { .. }) => damage = damage.or(Some(error)),
+                    Err(error @ Error::Damaged { .. }) => damage = Some(error),
                     other => other?,
                 }
             }
@@ -57,9 +57,11 @@ impl Log<'_> {
                     if !was_synced && (segment.is_unwritten(&tail) || mutated!(self, DamageCutAsTorn)) {
                         break;
                     }
+                    let is_here =
+                        |error: &Error| matches!(error, Error::Damaged { path: file, .. } if *file == path);
                     let cause =
                         format!("batch {} at byte {} fails its checksum", tail.next_batch, tail.offset);
-                    return Err(damage.unwrap_or_else(|| Error::damaged(&path, cause)));
+                    return Err(damage.filter(is_here).unwrap_or_else(|| Error::damaged(&path, cause)));
                 };
                 if batch.header.begins {
                     transaction = Some((tail.next_batch, Vec::new()));
