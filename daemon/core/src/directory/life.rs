@@ -91,7 +91,7 @@ impl Grant {
 /// The contents of `state_dir/life`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Life {
-    /// The daemon's name when the file was made.
+    /// The daemon's name when the file was made, or at a durable node's last start.
     pub name: String,
     /// The processes that lived here, oldest first; the last one is the current.
     pub nodes: Vec<NodeId>,

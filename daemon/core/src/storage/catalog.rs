@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::ids::GroupId;
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::storage::{Origin, PeerFacts, Record, Retired};
@@ -23,11 +23,6 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// A node's name in the stored map.
-    pub fn name_of(&self, node: NodeId) -> Option<&str> {
-        Some(&self.map.as_ref()?.record(node)?.info.name)
-    }
-
     /// The records that recreate it.
     pub(super) fn records(&self) -> Vec<Record> {
         let map = self.map.iter().map(|map| Record::Map(Box::new(map.clone())));

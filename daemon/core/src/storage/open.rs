@@ -311,7 +311,8 @@ impl Opener<'_> {
     ///
     /// After a failed sync or a killed process, the last batch, the manifest and the identity file may exist only in the page
     /// cache. The node is about to rely on them, so all three are written again.
-    fn resume(mut self, life: Life, data: Replayed) -> Result<Opened, Error> {
+    fn resume(mut self, mut life: Life, data: Replayed) -> Result<Opened, Error> {
+        life.name.clone_from(&self.config.name);
         let Replayed {
             contents: Contents { mut manifest, replicas, lost, .. },
             mut catalog,

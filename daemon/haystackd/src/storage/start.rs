@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use haystack_core::config::Config;
+use haystack_core::directory::life::Life;
 use haystack_core::storage::{self, Opened};
 use haystack_wire::rng::Rng;
 use signal_hook_mio::v1_0::Signals;
@@ -36,16 +37,21 @@ pub(crate) fn open(
     reporter: Reporter,
     log: &Logger,
 ) -> Result<Option<Opened>, Failure> {
-    let check_name = |stored: Option<&str>| {
-        if let Some(stored) = stored.filter(|stored| *stored != config.name) {
-            advice::log_other_name(log, dir, stored);
-        }
-    };
     let (mut disk, config, rng) = (FileDisk::new(dir), config.clone(), Rng::from_seed(random::bytes()?));
     let (bytes_read, clock, path) = (disk.bytes_read(), Clock::start(), dir.to_owned());
+    let open_log = log.clone();
     let open = move || {
         quiesce();
-        storage::open(&mut disk, &config, clock::unix_millis(), rng).map_err(Failure::storage(&path))
+        let foreign = life::peek(&path).filter(|life| life.name != config.name);
+        let result = storage::open(&mut disk, &config, clock::unix_millis(), rng);
+        let may_keep_id = |life: &Life| match &result {
+            Ok(opened) => Some(opened.node) == life.durable_node(),
+            Err(error) => matches!(error, storage::Error::Relocated { .. }),
+        };
+        if let Some(life) = foreign.filter(may_keep_id) {
+            advice::log_other_name(&open_log, &path, &life.name);
+        }
+        result.map_err(Failure::storage(&path))
     };
     let began = clock.now();
     let (mut reported, mut logged, mut next_log) = (0, 0, began);
@@ -65,12 +71,7 @@ pub(crate) fn open(
             }
         }
     };
-    let result = interruptible_with(signals, on_wait, open);
-    if let Err(Failure::Storage { error: storage::Error::Relocated { .. }, .. }) = result {
-        check_name(life::peek(dir).map(|life| life.name).as_deref());
-    }
-    let Some(opened) = result? else { return Ok(None) };
-    check_name(opened.stored.metadata().name_of(opened.node));
+    let Some(opened) = interruptible_with(signals, on_wait, open)? else { return Ok(None) };
     if is_volatile(dir) {
         warn!(log, "the state directory is on a memory file system, so its data will not survive a reboot; move it to a disk";
             "dir" => %dir.display());

@@ -122,7 +122,7 @@ fn a_copied_directory_needs_a_claim() {
 fn the_directory_of_another_node_is_reported_with_its_name() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let (from, to) = (cluster.state_dir("n2"), cluster.state_dir("n1"));
-    // The name is taken from the partition map, which is stored a moment after the bootstrap.
+    // `inspect` takes the name from the partition map, which is stored a moment after the bootstrap.
     poll("a stored map", || {
         cluster.start_all();
         cluster.stop("n2");
@@ -137,6 +137,13 @@ fn the_directory_of_another_node_is_reported_with_its_name() {
     storage(&["claim", "--moved"], &[to], 0);
     cluster.start("n1");
     poll("a second warning", || (warnings(&cluster) == 2).then_some(()));
+    // From now on the directory is n1's.
+    cluster.kill("n1");
+    let starts = |cluster: &Cluster| cluster.log("n1").matches("state directory opened").count();
+    let before = starts(&cluster);
+    cluster.start("n1");
+    poll("the next start", || (starts(&cluster) > before).then_some(()));
+    assert_eq!(warnings(&cluster), 2);
 }
 
 #[test]

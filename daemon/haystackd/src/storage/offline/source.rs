@@ -112,7 +112,8 @@ impl Source {
     }
 
     fn add_contents(&mut self, Contents { manifest, metadata, replicas, lost, damage }: Contents) {
-        self.name = metadata.name_of(manifest.node).map(str::to_owned);
+        let record = metadata.map.as_ref().and_then(|map| map.record(manifest.node));
+        self.name = record.map(|record| record.info.name.clone()).filter(|name| !name.is_empty());
         (self.node, self.cluster) = (Some(manifest.node), metadata.map.map(|map| map.cluster));
         for mut image in replicas {
             image.apply_all();
