@@ -59,7 +59,7 @@ pub(crate) const fn exit_code(error: &Error) -> u8 {
     }
 }
 
-/// For a state directory that was written under another name than the configured one.
+/// Warns that the name in the identity file differs from the configured one.
 pub(crate) fn log_other_name(log: &Logger, dir: &Path, stored: &str) {
     warn!(log, "the state directory is from a node with another name. Unless that node was renamed or has moved here, run \
                 `haystackd storage claim --copy` on the directory while this daemon is stopped";

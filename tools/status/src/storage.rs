@@ -140,14 +140,15 @@ pub(crate) fn awaits_start(view: &View, group: &GroupStatus) -> bool {
     stopped > 0 && facts.reporting + stopped >= facts.majority
 }
 
-/// Whether a restore explains why a partition lacks replicas: it starts each anew on one node, and then copies it.
+/// Whether a restore explains why a partition lacks replicas. A restore recreates each partition on one node, and then
+/// replicates it.
 pub(crate) fn awaits_restore(view: &View, group: &GroupStatus) -> bool {
-    let is_sound = |node| {
+    let is_healthy = |node| {
         view.row(node).is_some_and(|row| row.up) && view.condition(Some(node)).as_ref().is_none_or(can_vote)
     };
     is_restoring(view) == Some(true)
         && group.group != GroupId::DIRECTORY
-        && group.replicas.iter().all(|replica| is_sound(replica.node))
+        && group.replicas.iter().all(|replica| is_healthy(replica.node))
 }
 
 /// Whether all replicas of a group are on disk.

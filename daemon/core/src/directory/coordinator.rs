@@ -260,7 +260,7 @@ impl Coordinator {
 /// The members that were removed and are no longer in the map. Gossip forgets removals, and a recovered map does not show
 /// them, so these nodes would wait for admission for ever unless they are told.
 ///
-/// A directory older than the `latest` history names none: the recovered one may have admitted them again.
+/// Empty if the directory's history is older than `latest`, since the recovered directory may have admitted them again.
 pub fn removed_members(
     directory: &DirectoryMachine,
     members: &BTreeMap<NodeId, MemberStatus>,

@@ -110,7 +110,7 @@ pub(super) fn salvage(paths: &[PathBuf]) -> Result<(), Failure> {
     if missing + outdated > 0 {
         return Err(Failure::Damaged(format!(
             "salvaged {count} records, which is incomplete: of {SLOTS} slots, {missing} have no replica here and {outdated} may \
-             lack later writes, as a damaged log is read only up to the damage. Add the state directories of other nodes, \
+             lack later writes, as a damaged log is read up to its first unreadable batch. Add the state directories of other nodes, \
              or use a backup"
         )));
     }
