@@ -6,8 +6,9 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use haystack_core::store::Listing;
-use haystack_wire::message::data::{Item, Listed, TTL_MAX_MS};
+use haystack_core::store::{Listing, Store};
+use haystack_wire::codec::encode_whole;
+use haystack_wire::message::data::{Call, Item, Listed, TTL_MAX_MS, TransactionId, stamp};
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::source::{self, Replica};
@@ -55,10 +56,30 @@ impl Selection {
     }
 
     fn best(&self, slot: usize) -> Option<(usize, &Replica)> {
-        let Candidates { voter, decided } = self.slots[slot];
+        let Candidates { voter, decided } = *self.slots.get(slot)?;
         let both =
             [voter, decided].into_iter().flatten().filter_map(|at| Some((at, self.replicas[at].as_ref()?)));
         both.max_by_key(|(_, replica)| (replica.position, replica.is_latest))
+    }
+
+    /// Applies the updates of committed transactions to the keys that these still lock.
+    fn finish_transactions(&mut self) {
+        for index in 0..self.replicas.len() {
+            let Some(Replica { store, .. }) = &self.replicas[index] else { continue };
+            let unfinished = store.overdue_transactions(u64::MAX).into_keys();
+            let calls: Vec<Call> = unfinished.filter_map(|id| self.finish_call(store, id)).collect();
+            let Some(Replica { store, .. }) = &mut self.replicas[index] else { continue };
+            for call in calls {
+                store.apply(store.applied(), &stamp(store.clock(), &encode_whole(&call)));
+            }
+        }
+    }
+
+    /// The call that updates a participant, if the transaction's home has committed it.
+    fn finish_call(&self, participant: &Store, id: TransactionId) -> Option<Call> {
+        let (_, home) = self.best(id.home.0.into())?;
+        let (_, updates) = home.store.undelivered(id.session).find(|(decided, _)| *decided == id)?;
+        participant.finish_call(id, updates, Vec::new())
     }
 
     /// Returns the number of records.
@@ -102,6 +123,7 @@ pub(super) fn salvage(paths: &[PathBuf]) -> Result<(), Failure> {
         selection.prune();
         Ok(())
     })?;
+    selection.finish_transactions();
     let written = selection.write(&mut BufWriter::new(io::stdout().lock()));
     let count = written.map_err(Failure::system("write to standard output"))?;
     let best = || (0..SLOTS.into()).map(|slot| selection.best(slot));
@@ -141,8 +163,11 @@ fn write_record(out: &mut impl Write, key: &[u8], item: &Item) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
-    use haystack_core::store::{Limits, Store};
-    use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, Slot};
+    use bytes::Bytes;
+    use haystack_core::store::Limits;
+    use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
+    use haystack_wire::message::client::Command;
+    use haystack_wire::message::data::{Action, Locked, Op, Remote, Transaction, Wanted};
 
     use super::*;
 
@@ -168,5 +193,40 @@ mod tests {
         }
         let best = [0, 1, 2, 3].map(|slot| selection.best(slot).map(|(index, _)| index));
         assert_eq!(best, [Some(3), Some(1), Some(0), None]);
+    }
+
+    #[test]
+    fn an_unfinished_transaction_is_salvaged_whole_or_not_at_all() {
+        for is_committed in [false, true] {
+            let mut keys = ["a", "b"].map(Bytes::from);
+            keys.sort_by_key(|key| slot_of(key));
+            let [mut participant, mut home] = [0, 1].map(|at| {
+                let slot = slot_of(&keys[at]);
+                Store::new(GroupId(at as u32 + 1), slot, slot, Limits::default())
+            });
+            home.apply(LogIndex(0), &encode_whole(&Command::OpenSession));
+            let session = SessionId { group: GroupId(2), index: LogIndex(0) };
+            let prepare = Call::Prepare {
+                id: TransactionId { session, seq: 1, home: slot_of(&keys[1]) },
+                patience_ms: 1000,
+                growth: 100,
+                keys: vec![Wanted { key: keys[0].clone(), needs_value: true }],
+            };
+            participant.apply(LogIndex(0), &stamp(1, &encode_whole(&prepare)));
+            if is_committed {
+                let locked = Locked { lock: Version { group: GroupId(1), index: LogIndex(0) }, item: None };
+                let remote = vec![Remote { key: keys[0].clone(), locked }];
+                let then = keys.map(|key| Op { key, action: Action::Increment(1) }).to_vec();
+                let transaction = Transaction { then, ..Transaction::default() };
+                let execute = Call::Execute { session, seq: 1, ack_below: 1, transaction, remote };
+                home.apply(LogIndex(1), &stamp(1, &encode_whole(&execute)));
+            }
+            let mut selection = Selection::new();
+            for store in [participant, home] {
+                selection.add(Replica { store, ..replica(0, Some(1), 2) });
+            }
+            selection.finish_transactions();
+            assert_eq!(selection.write(&mut io::sink()).unwrap(), if is_committed { 2 } else { 0 });
+        }
     }
 }
