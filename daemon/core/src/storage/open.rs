@@ -5,7 +5,7 @@ use std::io;
 
 use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::maintenance::{LEVEL_MAX, LEVEL_MIN, SyncMark};
+use haystack_wire::message::maintenance::{LEVEL_MIN, SyncMark};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::rng::Rng;
 use haystack_wire::storage::{Extent, Manifest, Revocation};
@@ -243,9 +243,6 @@ impl Opener<'_> {
             return Err(Error::Relocated { path: DATA.to_owned() });
         }
         let mut data = replay(self.disk, DATA, manifest, self.config)?;
-        if data.contents.metadata.peers.mode.level > LEVEL_MAX {
-            return Err(Error::Newer { path: DATA.to_owned() });
-        }
         data.contents.damage.take().map_or(Ok(data), Err)
     }
 

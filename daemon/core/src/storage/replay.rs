@@ -76,6 +76,9 @@ pub(super) fn replay(
         catalog.apply(batch, record);
         Ok(())
     }))?;
+    if catalog.metadata.peers.mode.level > config.feature_level {
+        return Err(Error::Newer { path: dir.to_owned() });
+    }
     if !catalog.prune() {
         tolerate(Err(Error::damaged(dir, "the log lacks the start of a replica")))?;
     }

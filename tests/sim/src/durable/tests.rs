@@ -321,3 +321,12 @@ fn any_dead_node_can_be_removed() {
         sim.order(&Order::Remove { node, accept_data_loss: false }).unwrap();
     }
 }
+
+#[test]
+fn an_older_release_refuses_to_inspect_a_higher_feature_level() {
+    let sim = start(1, scenario(3, 1));
+    let mut config = sim.daemon_config(0);
+    config.feature_level -= 1;
+    let result = storage::inspect(&mut Files(&mut sim.disks[0].files.synced()), DATA, &config);
+    assert_eq!(result.err(), Some(storage::Error::Newer { path: DATA.to_owned() }));
+}
