@@ -34,9 +34,9 @@ pub(crate) fn explain(dir: &Path, error: &Error) -> String {
             "Check the disk and the kernel log (`dmesg`), repair or replace the disk, and start again".to_owned()
         }
         Error::Damaged { .. } => format!(
-            "This node knows no peer that could repair it. Restore a backup into a new cluster, or extract what is \
-             readable with `haystackd storage salvage {shown}`. If other nodes do hold the data, move {shown} away \
-             and start again"
+            "This node knows no peer that could repair it. Put the intact file back, restore a backup into a new \
+             cluster, or extract what is readable with `haystackd storage salvage {shown}`. If other nodes do hold the \
+             data, move {shown} away and start again"
         ),
         Error::Newer { .. } => "Install that release again; this one has left the data as it is".to_owned(),
         Error::Relocated { .. } => format!(

@@ -128,7 +128,12 @@ impl Life {
 
     /// Whether the cluster has never had another node.
     pub fn is_alone(&self) -> bool {
-        matches!(&self.grant, Grant::Founded { list } if list.founders.len() == 1) && self.members.is_empty()
+        match &self.grant {
+            Grant::Founded { list } => list.founders.len() == 1 && self.members.is_empty(),
+            // A node that joins remembers a member, so this is a single node's rebuilt file.
+            Grant::Joined { .. } => self.members.is_empty(),
+            Grant::None | Grant::Granted { .. } => false,
+        }
     }
 
     /// Whether `node` lives or lived here.

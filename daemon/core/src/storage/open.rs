@@ -18,7 +18,7 @@ use super::replay::{Contents, Replayed, replay};
 use super::wal::{self, Wal};
 use super::{manifest, sector};
 use crate::config::Config;
-use crate::directory::life::{Grant, Life, LifeError};
+use crate::directory::life::{Grant, Life, LifeError, MEMBERS_LIMIT};
 use crate::group::Image;
 use crate::mutation::mutated;
 
@@ -171,10 +171,9 @@ impl Opener<'_> {
                 "it belongs to another node than the identity file",
             )),
         });
-        let is_alone = life.is_alone();
         let data = match data {
             Ok(data) => data,
-            Err(error @ Error::Damaged { .. }) if !is_alone => {
+            Err(error @ Error::Damaged { .. }) if !life.is_alone() => {
                 self.notices.push(Notice::Damaged(error));
                 return self.renew(life, false);
             }
@@ -192,7 +191,9 @@ impl Opener<'_> {
         if is_empty && !needs_id(&life, &data.contents) {
             return self.renew(life, true);
         }
-        if let Some((_, error)) = data.contents.lost.first().filter(|_| is_alone) {
+        // Starting would drop the replica's log, although the checkpoint may yet be put back.
+        let is_only_copy = |view: &ViewStart| view.replicas == [data.contents.manifest.node];
+        if let Some((_, error)) = data.contents.lost.iter().find(|(view, _)| is_only_copy(view)) {
             return Err(error.clone());
         }
         // A leader of the first release starts no view for a vacant seat, but it does replace a whole node.
@@ -228,8 +229,12 @@ impl Opener<'_> {
             .read_data()
             .map_err(|error| if matches!(error, Error::Damaged { .. }) { damage.clone() } else { error })?;
         let Some(map) = &data.contents.metadata.map else { return Err(damage) };
+        let node = data.contents.manifest.node;
+        let others =
+            map.nodes.iter().map(|record| &record.info).filter(|info| info.node != node && info.is_located());
         let life = Life {
-            nodes: vec![data.contents.manifest.node],
+            nodes: vec![node],
+            members: others.map(|info| info.addr).take(MEMBERS_LIMIT).collect(),
             grant: Grant::Joined { cluster: map.cluster },
             ..Life::fresh(&self.config.name)
         };

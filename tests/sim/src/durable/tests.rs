@@ -330,3 +330,37 @@ fn an_older_release_refuses_to_inspect_a_higher_feature_level() {
     let result = storage::inspect(&mut Files(&mut sim.disks[0].files.synced()), DATA, &config);
     assert_eq!(result.err(), Some(storage::Error::Newer { path: DATA.to_owned() }));
 }
+
+/// Requires that a start on a copy of this disk, with some files lost, is refused and changes nothing.
+fn assert_refuses_without(sim: &Cluster, at: usize, kind: &str) {
+    let mut disk = sim.disks[at].files.synced();
+    for path in sim.data_files(at).iter().filter(|path| path.contains(kind)) {
+        disk.rot(path, Rot::Lose, 0).unwrap();
+    }
+    let before = disk.list(DATA).unwrap();
+    let error = storage::open(&mut Files(&mut disk), &sim.daemon_config(at), 0, Rng::from_u64(1)).err();
+    assert!(matches!(error, Some(storage::Error::Damaged { .. })), "{error:?}");
+    assert_eq!(disk.list(DATA).unwrap(), before);
+}
+
+#[test]
+fn the_only_replica_keeps_its_log_when_its_checkpoint_is_missing() {
+    let mut scenario = scenario(3, 1);
+    scenario.shape.degree = 1;
+    let mut sim = start(1, scenario);
+    let at = sim.leading_host();
+    sim.await_state("it has checkpoints", |sim| gauge(sim, at, "checkpoints") > 3).unwrap();
+    sim.cut_power(&[at]);
+    assert_refuses_without(&sim, at, "checkpoint");
+}
+
+#[test]
+fn a_single_node_still_refuses_damage_after_its_identity_file_was_rebuilt() {
+    let mut sim = start(1, scenario(1, 1));
+    sim.cut_power(&[0]);
+    sim.write_off(0);
+    sim.disks[0].files.rot(IDENTITY, Rot::Lose, 0).unwrap();
+    sim.await_write().unwrap();
+    sim.cut_power(&[0]);
+    assert_refuses_without(&sim, 0, "wal");
+}
