@@ -131,9 +131,9 @@ pub(crate) enum Failure {
         /// What failed, with a path relative to `dir`.
         error: StorageError,
     },
-    /// A write to the log does not finish.
+    /// A write to the data directory does not finish.
     #[error(
-        "a write to the log in {} has not finished within {} s. Exiting so that the cluster can replace this node; \
+        "a write in {} has not finished within {} s. Exiting so that the cluster can replace this node; \
          check the disk and the kernel log (`dmesg`), and start again", .dir.join(DATA).display(), .waited.as_secs()
     )]
     Stalled {

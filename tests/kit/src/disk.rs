@@ -98,6 +98,8 @@ pub struct Disk {
     pub fails_sync: bool,
     /// A file, and an offset in it that cannot be read.
     pub unreadable: Option<(String, u64)>,
+    /// Writes fail for paths that start with this.
+    pub unwritable: Option<&'static str>,
 }
 
 impl Disk {
@@ -114,6 +116,7 @@ impl Disk {
             fuse: None,
             fails_sync: false,
             unreadable: None,
+            unwritable: None,
         }
     }
 
@@ -139,6 +142,9 @@ impl Disk {
     /// Writes to the cache. On a full disk, the part that fits is written.
     pub fn write(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.burn()?;
+        if self.unwritable.is_some_and(|prefix| path.starts_with(prefix)) {
+            return Err(ErrorKind::Other.into());
+        }
         let (start, size) = (offset as usize, self.size(path)? as usize);
         let wanted = start + bytes.len();
         let end = if wanted > size { wanted.min(size + self.free_bytes() as usize) } else { wanted };

@@ -179,7 +179,9 @@ fn troubles(Condition { disk, halted, vacant, .. }: Condition) -> impl Iterator<
              `state_dir`, or delete keys",
         ),
         DiskState::Full => Some("the disk is full, so it accepts no writes: free space in its `state_dir`"),
-        DiskState::Stalled => Some("a disk sync is taking seconds: check the disk and what else uses it"),
+        DiskState::Stalled => Some(
+            "a disk sync is taking seconds, or checkpoints keep failing: see its log, and check the disk",
+        ),
     };
     let replicas = |number: u32| (number > 0).then(|| count(number.into(), "replica"));
     let halted = replicas(halted).map(|replicas| {

@@ -82,7 +82,7 @@ pub enum DiskState {
     Low,
     /// The node accepts no writes at all.
     Full,
-    /// A sync is taking seconds.
+    /// Writes wait for disk work that takes seconds or keeps failing.
     Stalled,
 }
 

@@ -251,7 +251,7 @@ impl Source<'_> {
             gauge(
                 "storage",
                 "disk_stalled",
-                "1 while a sync has taken more than 2 s.",
+                "1 while writes have waited 2 s for the disk, or wait for checkpoints that fail.",
                 is(DiskState::Stalled),
             ),
         ]);

@@ -33,14 +33,14 @@ use crate::config::{Config, StorageLimits};
 use crate::group::{Group, Image};
 use crate::mutation::{Mutations, mutated};
 use crate::stats::{Durations, counters};
-use crate::store::Remains;
+use crate::store::{Remains, Store};
 use checkpointer::Checkpointer;
 use recorder::{Effects, LoggedVote, Recorder};
 use space::Space;
 
-/// A write to the log that takes this long makes the node hand over its leaderships.
+/// Disk work that holds up writes for this long makes the node hand over its leaderships.
 const STALL: Duration = Duration::from_secs(2);
-/// One that takes this long ends the process, so that repair can start.
+/// After this long the process ends, so that repair can start.
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// A longer gap between ticks means that the process was paused, which is not the disk's fault.
 const TICK_MAX: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ type Groups = GroupMap<Group>;
 pub enum Exit {
     /// A write to the log failed. It is never retried: after a failed sync, the next may succeed without writing.
     Failed(Error),
-    /// A write to the log did not finish within this time.
+    /// Disk work that writes depend on did not finish within this time.
     Stalled(Duration),
     /// The node has given up its id. Open the state directory again to rejoin.
     Revoked(Revocation),
@@ -121,6 +121,8 @@ pub(crate) struct Journal {
     write_began: Instant,
     /// For how long the process has waited for the log's current write.
     waited: Duration,
+    /// For how long writes have waited for the background lane's current job.
+    background_waited: Duration,
     /// A moving average, which decays while the node is idle.
     sync_time: Duration,
     /// The manifest did not fit on the disk, and is written again on the next tick.
@@ -163,6 +165,7 @@ impl Journal {
             synced: SyncMark { boot, batches: wal.next_batch() },
             write_began: now,
             waited: Duration::ZERO,
+            background_waited: Duration::ZERO,
             sync_time: Duration::ZERO,
             manifest_failed: false,
             background: None,
@@ -273,16 +276,19 @@ impl Journal {
     /// Periodic work. `is_repaired` says whether the cluster has all its replicas.
     pub(crate) fn handle_tick(&mut self, now: Instant, groups: &Groups, is_repaired: impl FnOnce() -> bool) {
         let before = self.state();
-        let elapsed = now.saturating_since(std::mem::replace(&mut self.last_tick, now).max(self.write_began));
+        let last_tick = std::mem::replace(&mut self.last_tick, now);
         self.sync_time -= self.sync_time / 16;
         if self.manifest_failed && self.space.may_retry() {
             self.manifest_failed = false;
             self.wal.retry_manifest();
         }
         if self.wal.writing().is_some() && !self.manifest_failed {
-            self.waited += elapsed.min(TICK_MAX);
+            self.waited += now.saturating_since(last_tick.max(self.write_began)).min(TICK_MAX);
         }
-        if self.waited >= STALL_MAX && (!self.is_closed || self.exit.is_some()) {
+        if self.background.is_some() && self.depends_on_background(groups) {
+            self.background_waited += now.saturating_since(last_tick).min(TICK_MAX);
+        }
+        if self.longest_wait() >= STALL_MAX && (!self.is_closed || self.exit.is_some()) {
             self.close(Exit::Stalled(STALL_MAX));
         }
         if now >= self.next_survey {
@@ -368,7 +374,13 @@ impl Journal {
     }
 
     pub(crate) fn state(&self) -> DiskState {
-        if self.waited >= STALL { DiskState::Stalled } else { self.space.state() }
+        match self.space.state() {
+            _ if self.longest_wait() >= STALL => DiskState::Stalled,
+            DiskState::Healthy if self.checkpointer.is_failing() && self.space.is_log_full() => {
+                DiskState::Stalled
+            }
+            state => state,
+        }
     }
 
     /// How long a sync takes. A stall does not count: other replicas should take over.
@@ -408,6 +420,17 @@ impl Journal {
 
     const fn queued_bytes(&self) -> u64 {
         self.recorder.bytes() + self.wal.unwritten_bytes()
+    }
+
+    fn longest_wait(&self) -> Duration {
+        self.waited.max(self.background_waited)
+    }
+
+    /// Whether writes wait for a new segment or for a checkpoint.
+    fn depends_on_background(&self, groups: &Groups) -> bool {
+        self.wal.needs_segment()
+            || self.space.is_log_full()
+            || groups.values().filter_map(Group::store).any(Store::is_checkpoint_overrun)
     }
 
     fn close(&mut self, exit: Exit) {
@@ -502,6 +525,7 @@ impl Journal {
     }
 
     fn on_background_done(&mut self, now: Instant, result: Result<(), Error>, groups: &mut Groups) {
+        self.background_waited = Duration::ZERO;
         match (self.background.take(), &result) {
             (Some(Background::Prefill(file)), Ok(())) => self.wal.add_spare(file),
             (Some(Background::Prefill(file)), Err(_)) => self.garbage.push_back(layout::segment(DATA, file)),
@@ -550,7 +574,8 @@ impl Journal {
                 warn!(self.log, "the state directory's disk is full; refusing all writes. Free up space"; "free_bytes" => free, "needed_bytes" => needed)
             }
             DiskState::Stalled => {
-                warn!(self.log, "a sync of the write-ahead log has stalled; handing over leadership. Check the state directory's disk"; "exit_after_seconds" => STALL_MAX.as_secs())
+                warn!(self.log, "writing to the state directory has stalled; handing over leadership. Check its disk";
+                    "checkpoints_failing" => self.checkpointer.is_failing())
             }
         }
     }

@@ -72,7 +72,7 @@ impl Wal {
         if self.writing.is_some() {
             return None;
         }
-        if !self.unwritten.is_empty() && self.room() == 0 {
+        if self.needs_segment() {
             self.rotate();
         }
         if std::mem::take(&mut self.manifest_changed) {
@@ -144,6 +144,11 @@ impl Wal {
 
     pub(super) const fn is_manifest_synced(&self) -> bool {
         !self.manifest_changed && !matches!(self.writing, Some(Writing::Manifest))
+    }
+
+    /// Whether the rest of the transaction goes into the next segment.
+    pub(super) const fn needs_segment(&self) -> bool {
+        !self.unwritten.is_empty() && self.room() == 0
     }
 
     pub(super) const fn is_idle(&self) -> bool {

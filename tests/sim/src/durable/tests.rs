@@ -184,6 +184,34 @@ fn a_stalled_leader_hands_over_and_exits() {
     sim.finish().unwrap();
 }
 
+#[test]
+fn a_leader_whose_background_lane_hangs_hands_over_and_exits() {
+    let mut sim = start(1, scenario(3, 1));
+    let at = sim.leading_host();
+    sim.hosts[at].stalls_background = true;
+    sim.await_state("it reports a stall", |sim| gauge(sim, at, "disk_stalled") == 1).unwrap();
+    sim.pass(2 * SECONDS).unwrap();
+    assert_ne!(sim.leading_host(), at);
+    assert!(sim.await_write().unwrap() < SECONDS);
+    sim.await_state("it exits", |sim| sim.coverage.get("storage", "exit_stalled") == 1).unwrap();
+    sim.hosts[at].stalls_background = false;
+    sim.finish().unwrap();
+}
+
+#[test]
+fn a_leader_whose_checkpoints_fail_hands_over_and_recovers() {
+    let mut sim = start(1, scenario(3, 1));
+    let at = sim.leading_host();
+    sim.disks[at].files.unwritable = Some("data/checkpoint");
+    sim.pass(10 * SECONDS).unwrap();
+    assert!(sim.await_write().unwrap() < SECONDS);
+    assert_eq!(gauge(&sim, at, "disk_stalled") + gauge(&sim, at, "disk_full"), 1);
+    assert_ne!(sim.leading_host(), at);
+    sim.disks[at].files.unwritable = None;
+    sim.finish().unwrap();
+    assert_eq!(gauge(&sim, at, "disk_stalled"), 0);
+}
+
 /// Keys are added until the disks are full.
 fn growing() -> Scenario {
     let mut scenario = scenario(3, 2);

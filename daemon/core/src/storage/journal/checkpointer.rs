@@ -67,6 +67,8 @@ pub(super) struct Checkpointer {
     horizon: u64,
     /// Below this, even an unchanged replica is written again.
     refresh_horizon: u64,
+    /// Whether a checkpoint has failed, and none has been completed since.
+    is_failing: bool,
     piece: usize,
     mutations: Mutations,
 }
@@ -88,6 +90,7 @@ impl Checkpointer {
             remains: Vec::new(),
             horizon: 0,
             refresh_horizon: 0,
+            is_failing: false,
             piece: config.storage.piece,
             mutations: config.mutations,
         }
@@ -156,6 +159,7 @@ impl Checkpointer {
         let pause = if self.is_urgent(groups, recorder, space) { Duration::ZERO } else { PAUSE };
         self.running.iter_mut().for_each(|running| running.resume_at = now + pause);
         let Some(running) = self.running.take_if(|running| running.next.is_none()) else { return false };
+        self.is_failing = false;
         match running.source {
             Source::Replica { group, base, bytes, .. } => {
                 let group = groups.get_mut(&group).expect("removing a replica cancels its checkpoint");
@@ -172,8 +176,9 @@ impl Checkpointer {
         true
     }
 
-    /// Gives up the checkpoint in progress, and returns its file.
+    /// Gives up the checkpoint in progress after a failed write, and returns its file.
     pub(super) fn abort(&mut self, groups: &mut Groups, recorder: &mut Recorder) -> Option<String> {
+        self.is_failing = true;
         match self.running.as_ref()?.source {
             Source::Replica { group, .. } => self.cancel(groups.get_mut(&group)?, recorder),
             Source::Export => self.running.take().map(|running| running.path),
@@ -204,6 +209,10 @@ impl Checkpointer {
 
     pub(super) const fn is_running(&self) -> bool {
         self.running.is_some()
+    }
+
+    pub(super) const fn is_failing(&self) -> bool {
+        self.is_failing
     }
 
     pub(super) fn has_exports(&self) -> bool {
