@@ -63,7 +63,15 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
             .map_err(|failure| if target.release() { not_begun(failure) } else { unfinished(failure) }),
     }?;
     target.write(&source, &summary).map_err(unfinished)?;
-    target.end(summary.totals.records, sizes.expiring).map_err(unfinished)?;
+    target.await_records(summary.totals.records, sizes.expiring).map_err(unfinished)?;
+    target.end().map_err(|failure| {
+        let message = format!(
+            "all records of {name} are written, but it is unknown whether the cluster serves again: {}\nRun the same \
+             command again only if `haystackctl status` reports an unfinished restore",
+            failure.message
+        );
+        Failure::new(Exit::Unknown, message)
+    })?;
 
     let elapsed = now() - start;
     say(&format!("restored {} from {name} in {:.2} s", describe(summary.totals), elapsed.as_secs_f64()));

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, Status};
+use haystack_client::{
+    AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, SlotRange, Status,
+};
 use haystack_wire::ids::HistoryId;
 use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
@@ -32,16 +34,24 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a step still waits for, if anything.
 type Pending = Option<String>;
+type Histories = Vec<(SlotRange, HistoryId)>;
 
 pub(super) struct Target<'a> {
     context: &'a Context,
     connection: Connection,
     interrupted: Arc<AtomicBool>,
+    /// The histories that the records are written to.
+    histories: Histories,
 }
 
 impl<'a> Target<'a> {
     pub(super) fn connect(context: &'a Context) -> Result<Self, Failure> {
-        Ok(Self { context, connection: context.open_for_restore()?, interrupted: on_interrupt()? })
+        Ok(Self {
+            context,
+            connection: context.open_for_restore()?,
+            interrupted: on_interrupt()?,
+            histories: Vec::new(),
+        })
     }
 
     /// Checks the cluster without changing it. Returns whether a restore is unfinished.
@@ -106,6 +116,7 @@ impl<'a> Target<'a> {
             }))
         })?;
         self.wait(self.stall_timeout(), |target, view| {
+            target.histories = histories(view);
             let old = || view.partitions().filter(|group| group.history <= agreed);
             old().try_for_each(|group| target.renew_history(group))?;
             Ok(names(old())
@@ -141,11 +152,15 @@ impl<'a> Target<'a> {
         feed::write_all(&mut self.connection, source, summary, &self.interrupted, self.context)
     }
 
-    /// Waits until all replicas have all `records`, and serves other clients again. The `expiring` ones may be gone already.
-    pub(super) fn end(&mut self, records: u64, expiring: u64) -> Result<(), Failure> {
+    /// Waits until all replicas have all `records`. The `expiring` ones may be gone already.
+    pub(super) fn await_records(&mut self, records: u64, expiring: u64) -> Result<(), Failure> {
         // While keys expire, replicas never report equal counts. Each must reach the position that followed the last write.
         let mut written = BTreeMap::new();
-        self.wait(self.stall_timeout(), |_, view| {
+        self.wait(self.stall_timeout(), |target, view| {
+            // Expiry could hide the loss from the count.
+            if was_recovered(&target.histories, &histories(view)) {
+                return Err(refused("a partition was recovered in the meantime, and may have lost records"));
+            }
             let lagging = names(view.partitions().filter(|group| {
                 let Some(led) = view.facts(group).best.filter(|_| group.leader.is_some()) else {
                     return true;
@@ -159,7 +174,11 @@ impl<'a> Target<'a> {
             let miscounted = (!(records - expiring..=records).contains(&view.keys()))
                 .then(|| format!("the cluster has {}, and the backup {records}", count(view.keys(), "key")));
             Ok(unreplicated(view).or(lagging.map(|names| format!("{names}: a replica lags"))).or(miscounted))
-        })?;
+        })
+    }
+
+    /// Serves other clients again.
+    pub(super) fn end(&mut self) -> Result<(), Failure> {
         // Unlike `BeginRestore`, this is safe to repeat.
         self.wait(self.stall_timeout(), |target, view| {
             match ask::maintain(&mut target.connection, view.adviser(), Maintenance::EndRestore) {
@@ -245,6 +264,19 @@ fn floor(status: &Status) -> Option<HistoryId> {
     counter(status, "restore.history").map(HistoryId)
 }
 
+fn histories(view: &View) -> Histories {
+    view.partitions().filter_map(|group| Some((group.slots?, group.history))).collect()
+}
+
+/// Whether any slot has moved to a later history.
+fn was_recovered(before: &Histories, after: &Histories) -> bool {
+    after.iter().any(|(slots, history)| {
+        before
+            .iter()
+            .any(|(old, earlier)| earlier < history && old.first <= slots.last && slots.first <= old.last)
+    })
+}
+
 /// The partitions that lack a leader, or a replica that the cluster has a node for.
 fn unreplicated(view: &View) -> Pending {
     let nodes = view.members().filter(|row| row.up && row.state != Some(NodeState::Draining)).count();
@@ -270,4 +302,20 @@ fn not_empty(evidence: &str) -> Failure {
 
 fn refused(reason: &str) -> Failure {
     Failure::new(Exit::Refused, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::ids::Slot;
+
+    use super::*;
+
+    #[test]
+    fn a_recovery_is_noticed_and_a_split_is_not() {
+        let part =
+            |first, last, history| (SlotRange { first: Slot(first), last: Slot(last) }, HistoryId(history));
+        let before = vec![part(0, 9, 1), part(10, 19, 2)];
+        assert!(!was_recovered(&before, &vec![part(0, 4, 1), part(5, 9, 1), part(10, 19, 2)]));
+        assert!(was_recovered(&before, &vec![part(0, 4, 1), part(5, 9, 2), part(10, 19, 2)]));
+    }
 }
