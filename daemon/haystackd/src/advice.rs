@@ -92,7 +92,7 @@ pub(crate) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
                 "group" => view.group.0, "error" => %locate(dir, error));
         }
         Notice::Quarantined(path) => {
-            warn!(log, "moved files into quarantine until the cluster is repaired; `haystackd storage salvage` reads them";
+            warn!(log, "moved files into quarantine, where `haystackd storage salvage` reads them. Delete any that remain after the repair";
                 "path" => %dir.join(path).display());
         }
     }
