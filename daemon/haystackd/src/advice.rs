@@ -80,7 +80,7 @@ pub(crate) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
             let cause = match reason {
                 Revocation::Removed => "the cluster has removed this node",
                 Revocation::RolledBack => {
-                    "the state directory was rolled back: peers have seen later writes from it"
+                    "the state directory was rolled back or cloned: peers have seen later writes from it"
                 }
                 Revocation::Copied => "the state directory was claimed as a copy",
             };

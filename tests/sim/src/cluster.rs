@@ -106,6 +106,8 @@ pub(crate) struct Cluster {
     pub(crate) expendable: BTreeSet<NodeId>,
     /// Durable nodes whose disks were rolled back.
     pub(crate) rolled_back: BTreeSet<NodeId>,
+    /// A durable node, and the host that runs an outdated image of its disk beside it.
+    pub(crate) clone: Option<(NodeId, usize)>,
     /// A group of which a view has begun in this turn.
     pub(crate) begun: Option<GroupId>,
     /// Hosts that are left without a process on purpose.
@@ -176,6 +178,7 @@ impl Cluster {
             released: BTreeSet::new(),
             expendable: BTreeSet::new(),
             rolled_back: BTreeSet::new(),
+            clone: None,
             begun: None,
             retired: BTreeSet::new(),
             clusters: Clusters::default(),

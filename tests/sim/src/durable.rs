@@ -80,11 +80,16 @@ impl Cluster {
             retired.get(&group).and_then(|retired| retired.voted).is_some_and(|voted| voted.view >= view)
                 || lost.iter().any(|lost| lost.group == group && lost.view >= view)
         };
-        let is_rolled_back = self.rolled_back.contains(&node.id());
+        let is_rolled_back = self.is_outdated(at, node.id());
         if let Some(ledger) = self.disks[at].ledger.as_mut().filter(|_| !is_rolled_back) {
             ledger.handle_start(&who, &node, boot, gave_up)?;
         }
         Ok(Some(node))
+    }
+
+    /// Whether a host runs this node from an earlier image of its disk.
+    fn is_outdated(&self, at: usize, node: NodeId) -> bool {
+        self.rolled_back.contains(&node) || self.clone == Some((node, at))
     }
 
     /// Power cuts alone cost no node its id or a replica.
@@ -104,6 +109,7 @@ impl Cluster {
         }
         if ledger.as_ref().is_none_or(|ledger| ledger.node != node)
             && let Some(old) = ledger.replace(Ledger::new(node))
+            && self.clone != Some((old.node, at))
         {
             let has_voted = self
                 .record
@@ -204,12 +210,14 @@ impl Cluster {
     }
 
     pub(crate) fn on_exit(&mut self, who: &str, node: NodeId, exit: &Exit) -> Check {
+        let has_image =
+            self.rolled_back.contains(&node) || self.clone.is_some_and(|(cloned, _)| cloned == node);
         let (name, is_expected) = match exit {
             Exit::Failed(_) => ("exit_failed", true),
             Exit::Stalled(_) => ("exit_stalled", true),
             Exit::Revoked(Revocation::Removed) => ("exit_removed", self.is_lost(node) || self.unjudged),
-            Exit::Revoked(_) => ("exit_rolled_back", self.rolled_back.contains(&node)),
-            Exit::Superseded => ("exit_superseded", self.rolled_back.contains(&node)),
+            Exit::Revoked(_) => ("exit_rolled_back", has_image),
+            Exit::Superseded => ("exit_superseded", has_image),
         };
         ensure!(is_expected, Durable, "{who} exits without a reason: {exit:?}");
         self.coverage.add("storage", name, 1);
@@ -224,8 +232,7 @@ impl Cluster {
                 let Some(claim) = Claim::of(*view, message) else { return Ok(()) };
                 let who = self.hosts[at].name.clone();
                 ensure!(
-                    !self.rolled_back.contains(&node.id())
-                        || matches!(message, BroadcastMessage::Prepare { .. }),
+                    !self.is_outdated(at, node.id()) || matches!(message, BroadcastMessage::Prepare { .. }),
                     Durable,
                     "{who} votes although its disk was rolled back"
                 );

@@ -192,6 +192,17 @@ impl Swim {
         self.on_body(now, from, from_addr, gossip.body, question);
     }
 
+    /// Answers a member's ping with the `linked` boot of its node, if gossip knows only an earlier one. A clone can end before
+    /// gossip hears of it, and the original gets no link until it starts a higher boot.
+    pub fn notify_displaced(&mut self, from_addr: SocketAddr, gossip: &Gossip, linked: Boot) {
+        let is_displaced =
+            self.get(gossip.from).is_some_and(|known| known.addr == from_addr && known.boot < linked);
+        if is_displaced && matches!(gossip.body, GossipBody::Ping { .. }) && !self.silent {
+            let whom = Accused { node: gossip.from, boot: linked, incarnation: 0 };
+            self.tell(gossip.from, GossipBody::Delta, vec![Update::Dead { whom }], false);
+        }
+    }
+
     fn on_body(
         &mut self,
         now: Instant,

@@ -118,7 +118,10 @@ impl Control {
                 self.cluster.handle_link_down(cx, link, node, addr);
                 self.shutdown.forget_peer(node);
             }
-            PeerEvent::Gossip { from, gossip } => self.cluster.handle_gossip(cx.now, from, *gossip),
+            PeerEvent::Gossip { from, gossip } => {
+                self.cluster.notify_displaced(cx, from, &gossip);
+                self.cluster.handle_gossip(cx.now, from, *gossip);
+            }
         }
         self.settle(cx);
     }

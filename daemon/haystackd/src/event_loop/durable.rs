@@ -103,7 +103,8 @@ impl EventLoop {
             Exit::Superseded => {
                 warn!(
                     self.parts.log,
-                    "the cluster knows a later start of this node; reopening the state directory"
+                    "the cluster knows a later start of this node, so its disk was cloned or rolled back; reopening the state \
+                     directory. If two daemons have this id, one of them now gets a new one"
                 );
             }
         }

@@ -11,6 +11,7 @@ use super::*;
 use crate::disk::Files;
 use crate::history::Status;
 use crate::scenario::{SECONDS, Scenario};
+use crate::shape::{Joiner, Luggage};
 
 fn start(seed: u64, scenario: Scenario) -> Cluster {
     lab::start(seed, scenario, Mutations::none()).unwrap()
@@ -391,4 +392,39 @@ fn a_single_node_still_refuses_damage_after_its_identity_file_was_rebuilt() {
     sim.await_write().unwrap();
     sim.cut_power(&[0]);
     assert_refuses_without(&sim, 0, "wal");
+}
+
+/// A disk image keeps its inodes, so the clone starts under the original's id, and peers drop the original's links.
+#[test]
+fn a_node_returns_with_its_id_after_a_clone_of_it_has_started() {
+    for seed in 0..8 {
+        let mut scenario = scenario(3, 1);
+        scenario.storage.iter_mut().for_each(|storage| storage.has_clock = seed & 1 == 1);
+        scenario.shape.joiners = vec![Joiner { starts: 0, luggage: Luggage::Own, seeds: vec![1] }];
+        let mut sim = start(seed, scenario);
+        let node = sim.id_at(0).unwrap();
+        (sim.disks[3].files, sim.clone) = (sim.disks[0].files.synced(), Some((node, 3)));
+        if seed & 4 == 0 {
+            // A real clock gives boot numbers of this size.
+            let config = sim.daemon_config(3);
+            storage::open(&mut Files(&mut sim.disks[3].files), &config, 1 << 41, Rng::from_u64(seed))
+                .unwrap();
+        }
+        sim.pass(2 * SECONDS).unwrap();
+        sim.start_at(3, sim.queue.now());
+        // If its first gossip is lost, peers know its boot only from their links.
+        (0..3).filter(|_| seed & 2 == 0).for_each(|at| sim.net.cut_both(3, at));
+        sim.pass(20 * MILLIS).unwrap();
+        sim.heal(|_| true);
+        sim.pass(8 * SECONDS).unwrap();
+        assert!(sim.id_at(3).is_some_and(|new| new != node), "seed {seed}");
+        assert_eq!(sim.id_at(0), Some(node), "seed {seed}");
+        for peer in [1, 2] {
+            sim.kill(peer);
+            assert!(sim.await_write().unwrap() < 3 * SECONDS, "seed {seed}");
+            sim.start_at(peer, sim.queue.now());
+            sim.pass(3 * SECONDS).unwrap();
+        }
+        sim.finish().unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+    }
 }

@@ -220,6 +220,15 @@ impl Cluster {
         }
     }
 
+    /// Informs the sender of `gossip` if a clone at another address has taken its link.
+    pub(super) fn notify_displaced(&mut self, cx: &Context<'_>, from: SocketAddr, gossip: &Gossip) {
+        if let Some(path) = cx.transport.path_to(gossip.from).filter(|path| path.addr != from)
+            && let Some(swim) = self.membership.swim()
+        {
+            swim.notify_displaced(from, gossip, path.end.boot);
+        }
+    }
+
     /// Announces that this process is ending.
     pub(super) fn leave(&mut self, cx: &mut Context<'_>) {
         if let Some(swim) = self.membership.swim() {
