@@ -534,7 +534,7 @@ impl Journal {
                     u64::from(self.checkpointer.handle_written(now, groups, &mut self.recorder, &self.space))
             }
             (Some(Background::Checkpoint), Err(_)) => {
-                self.garbage.extend(self.checkpointer.abort(groups, &mut self.recorder))
+                self.garbage.extend(self.checkpointer.abort(now, groups, &mut self.recorder))
             }
             (Some(Background::Other) | None, _) => {
                 // A file that cannot be deleted must not hold up other work.

@@ -208,6 +208,10 @@ fn a_leader_whose_checkpoints_fail_hands_over_and_recovers() {
     assert!(sim.await_write().unwrap() < SECONDS);
     assert_eq!(gauge(&sim, at, "disk_stalled") + gauge(&sim, at, "disk_full"), 1);
     assert_ne!(sim.leading_host(), at);
+    sim.pass(60 * SECONDS).unwrap();
+    let failures = gauge(&sim, at, "write_failures");
+    sim.pass(30 * SECONDS).unwrap();
+    assert!((1..10).contains(&(gauge(&sim, at, "write_failures") - failures)), "retries back off");
     sim.disks[at].files.unwritable = None;
     sim.finish().unwrap();
     assert_eq!(gauge(&sim, at, "disk_stalled"), 0);

@@ -26,6 +26,9 @@ use crate::store::{Remains, Store};
 const PAUSE: Duration = Duration::from_millis(1);
 /// How many times larger pieces are, without pauses, while something waits for the checkpoint.
 const URGENT_FACTOR: usize = 8;
+/// Each attempt adds a base to the log, so retries wait for this fraction of the time that checkpoints have been failing.
+const BACKOFF_DIVISOR: u32 = 16;
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// The state of an overruled replica, on its way into quarantine.
 #[derive(Debug)]
@@ -67,8 +70,9 @@ pub(super) struct Checkpointer {
     horizon: u64,
     /// Below this, even an unchanged replica is written again.
     refresh_horizon: u64,
-    /// Whether a checkpoint has failed, and none has been completed since.
-    is_failing: bool,
+    /// The first failure since a checkpoint was last completed.
+    failing_since: Option<Instant>,
+    retry_at: Instant,
     piece: usize,
     mutations: Mutations,
 }
@@ -90,7 +94,8 @@ impl Checkpointer {
             remains: Vec::new(),
             horizon: 0,
             refresh_horizon: 0,
-            is_failing: false,
+            failing_since: None,
+            retry_at: Instant::default(),
             piece: config.storage.piece,
             mutations: config.mutations,
         }
@@ -119,7 +124,7 @@ impl Checkpointer {
         recorder: &mut Recorder,
         space: &Space,
     ) -> Option<(Work, u64)> {
-        if self.running.is_none() {
+        if self.running.is_none() && now >= self.retry_at {
             self.running = self.start(now, groups, recorder, space);
         }
         let limit = self.piece * if self.is_urgent(groups, recorder, space) { URGENT_FACTOR } else { 1 };
@@ -159,7 +164,7 @@ impl Checkpointer {
         let pause = if self.is_urgent(groups, recorder, space) { Duration::ZERO } else { PAUSE };
         self.running.iter_mut().for_each(|running| running.resume_at = now + pause);
         let Some(running) = self.running.take_if(|running| running.next.is_none()) else { return false };
-        self.is_failing = false;
+        self.failing_since = None;
         match running.source {
             Source::Replica { group, base, bytes, .. } => {
                 let group = groups.get_mut(&group).expect("removing a replica cancels its checkpoint");
@@ -177,8 +182,14 @@ impl Checkpointer {
     }
 
     /// Gives up the checkpoint in progress after a failed write, and returns its file.
-    pub(super) fn abort(&mut self, groups: &mut Groups, recorder: &mut Recorder) -> Option<String> {
-        self.is_failing = true;
+    pub(super) fn abort(
+        &mut self,
+        now: Instant,
+        groups: &mut Groups,
+        recorder: &mut Recorder,
+    ) -> Option<String> {
+        let failing_for = now.saturating_since(*self.failing_since.get_or_insert(now));
+        self.retry_at = now + (failing_for / BACKOFF_DIVISOR).min(BACKOFF_MAX);
         match self.running.as_ref()?.source {
             Source::Replica { group, .. } => self.cancel(groups.get_mut(&group)?, recorder),
             Source::Export => self.running.take().map(|running| running.path),
@@ -212,7 +223,7 @@ impl Checkpointer {
     }
 
     pub(super) const fn is_failing(&self) -> bool {
-        self.is_failing
+        self.failing_since.is_some()
     }
 
     pub(super) fn has_exports(&self) -> bool {
