@@ -24,5 +24,5 @@ pub use job::{Completion, Job, Lane};
 pub(crate) use journal::Journal;
 pub use journal::{Exit, StorageMetrics};
 pub use layout::{DATA, IDENTITY};
-pub use open::{Claim, Notice, Opened, Stored, claim, has_data, open};
+pub use open::{Claim, Notice, Opened, Stored, claim, discard, has_data, open};
 pub use replay::{Contents, inspect};

@@ -35,7 +35,8 @@ pub(crate) fn explain(dir: &Path, error: &Error) -> String {
         }
         Error::Damaged { .. } => format!(
             "This node knows no peer that could repair it. Put the intact file back, restore a backup into a new \
-             cluster, or extract what is readable with `haystackd storage salvage {shown}`. If other nodes do hold the \
+             cluster, or extract what is readable with `haystackd storage salvage {shown}`. If only checkpoints are \
+             damaged, `haystackd storage discard {shown}` lets the other replicas start. If other nodes do hold the \
              data, move {shown} away and start again"
         ),
         Error::Newer { .. } => "Install that release again; this one has left the data as it is".to_owned(),

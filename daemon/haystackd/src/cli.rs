@@ -38,7 +38,7 @@ pub(crate) enum Cli {
         #[structopt(value_name = "FILE", parse(from_os_str))]
         file: PathBuf,
     },
-    /// Inspect, salvage or claim the files of a stopped durable node
+    /// Inspect, salvage, discard or claim the files of a stopped durable node
     Storage(Storage),
     /// Add, remove or list the users of the Redis port
     User(User),
@@ -102,6 +102,15 @@ pub(crate) enum Storage {
         /// cluster
         #[structopt(value_name = "PATH", required = true, parse(from_os_str))]
         paths: Vec<PathBuf>,
+    },
+    /// Allow a node to start once without the replicas whose checkpoints are damaged, although they have no other copy
+    Discard {
+        /// Confirm that the records of these replicas are given up. Without it, only lists them
+        #[structopt(long)]
+        accept_data_loss: bool,
+        /// State directory
+        #[structopt(value_name = "DIR", parse(from_os_str))]
+        dir: PathBuf,
     },
     /// Allow a node to start on a state directory that was copied or moved to another file system
     #[structopt(group = ArgGroup::with_name("claim").required(true))]

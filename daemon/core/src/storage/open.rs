@@ -13,7 +13,7 @@ use haystack_wire::storage::{Extent, Manifest, Revocation};
 use super::catalog::{Catalog, Metadata};
 use super::disk::{Disk, Error, replace, sync_dir};
 use super::job::{Job, Work};
-use super::layout::{self, DATA, DATA_NEXT, IDENTITY};
+use super::layout::{self, DATA, DATA_NEXT, DISCARD, IDENTITY};
 use super::replay::{Contents, Replayed, replay};
 use super::wal::{self, Wal};
 use super::{manifest, sector};
@@ -106,6 +106,15 @@ pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<bool, Error> {
     Ok(contents.revoked.is_none())
 }
 
+/// Lets the next start give up damaged replicas, even those that have no other copy.
+///
+/// # Errors
+/// If the directory cannot be written.
+pub fn discard(disk: &mut dyn Disk) -> Result<(), Error> {
+    disk.create(DISCARD).map_err(Error::io("create", DISCARD))?;
+    sync_dir(disk, "")
+}
+
 /// Whether the state directory holds a durable node's files.
 ///
 /// # Errors
@@ -139,6 +148,11 @@ struct Opener<'a> {
 
 impl Opener<'_> {
     fn open(mut self) -> Result<Opened, Error> {
+        // The operator's consent covers one start, and not later damage.
+        let may_discard = self.exists(DISCARD)?;
+        if may_discard {
+            self.disk.remove(DISCARD).map_err(Error::io("remove", DISCARD))?;
+        }
         // A killed process may have left renames in the cache, and their names are about to be used again.
         sync_dir(self.disk, "")?;
         let life = self.read_identity();
@@ -193,7 +207,9 @@ impl Opener<'_> {
         }
         // Starting would drop the replica's log, although the checkpoint may yet be put back.
         let is_only_copy = |view: &ViewStart| view.replicas == [data.contents.manifest.node];
-        if let Some((_, error)) = data.contents.lost.iter().find(|(view, _)| is_only_copy(view)) {
+        if let Some((_, error)) =
+            data.contents.lost.iter().find(|(view, _)| !may_discard && is_only_copy(view))
+        {
             return Err(error.clone());
         }
         // A leader of the first release starts no view for a vacant seat, but it does replace a whole node.

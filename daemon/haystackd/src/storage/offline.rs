@@ -13,6 +13,7 @@ use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::disk::FileDisk;
+use crate::advice::locate;
 use crate::cli::Storage;
 use crate::error::Failure;
 use crate::{life, report};
@@ -22,6 +23,7 @@ pub(crate) fn run(command: Storage) -> Result<(), Failure> {
     match command {
         Storage::Inspect { paths } => inspect(&paths),
         Storage::Salvage { paths } => salvage::salvage(&paths),
+        Storage::Discard { accept_data_loss, dir } => discard(&dir, accept_data_loss),
         Storage::Claim { moved, copy, dir } => {
             claim(&dir, if moved && !copy { Claim::Moved } else { Claim::Copy })
         }
@@ -46,13 +48,49 @@ fn inspect(paths: &[PathBuf]) -> Result<(), Failure> {
     )))
 }
 
-fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
+/// Locks a durable node's state directory, and switches to its owner.
+fn open_for_writing(dir: &Path) -> Result<(FileDisk, File), Failure> {
     let mut disk = FileDisk::new(dir);
     if !storage::has_data(&mut disk).map_err(Failure::storage(dir))? {
         return Err(Failure::Usage(format!("{}: not the state directory of a durable node", dir.display())));
     }
-    let _lock = lock(dir)?;
+    let lock = lock(dir)?;
     become_owner(&dir.join(DATA)).map_err(Failure::system("switch to the owner of the state directory"))?;
+    Ok((disk, lock))
+}
+
+fn discard(dir: &Path, accept_data_loss: bool) -> Result<(), Failure> {
+    let (mut disk, _lock) = open_for_writing(dir)?;
+    let contents = storage::inspect(&mut disk, DATA, &source::config());
+    let lost = contents.and_then(|contents| contents.damage.map_or(Ok(contents.lost), Err));
+    let lost = lost.map_err(|error| match error {
+        storage::Error::Damaged { .. } => Failure::Damaged(format!(
+            "{}. That affects all replicas, so none can be discarded alone; see `haystackd storage salvage`",
+            locate(dir, &error)
+        )),
+        error => Failure::storage(dir)(error),
+    })?;
+    if lost.is_empty() {
+        report::print(format_args!("no replica in {} is damaged; nothing to discard", dir.display()));
+        return Ok(());
+    }
+    for (view, error) in &lost {
+        report::print(format_args!("group {}: {}", view.group, locate(dir, error)));
+    }
+    if !accept_data_loss {
+        return Err(Failure::Usage(
+            "nothing was changed. Pass --accept-data-loss to give up these replicas".to_owned(),
+        ));
+    }
+    storage::discard(&mut disk).map_err(Failure::storage(dir))?;
+    report::print(
+        "the next start gives up these replicas. Then run `haystackctl recover` to recreate their groups",
+    );
+    Ok(())
+}
+
+fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
+    let (mut disk, _lock) = open_for_writing(dir)?;
     if claim == Claim::Copy && life::peek(dir).is_some_and(|life| life.is_alone()) {
         return Err(Failure::Usage(format!(
             "{}: this is the only node of its cluster, so under a new id it would have no data. Use --moved",
@@ -62,7 +100,7 @@ fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
     let keeps_id = storage::claim(&mut disk, claim).map_err(|error| match error {
         storage::Error::Damaged { .. } => Failure::Damaged(format!(
             "{}. Copy the directory again, or start the daemon to have its peers repair it",
-            crate::advice::locate(dir, &error)
+            locate(dir, &error)
         )),
         error => Failure::storage(dir)(error),
     })?;

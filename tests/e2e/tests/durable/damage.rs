@@ -4,7 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
+use haystack_client::Connection;
 use haystack_e2e::{Cluster, binary, feed, poll, text};
 
 use crate::{
@@ -253,4 +255,38 @@ fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
         salvage.args(["storage", "salvage"]).args(files(&cluster.state_dir("n2"), "quarantine-"));
         (text(&salvage.output().unwrap().stdout).lines().count() == discarded.len()).then_some(())
     });
+}
+
+#[test]
+fn a_damaged_only_replica_is_given_up_on_request() {
+    let mut cluster = Cluster::durable(1, &["--partitions", "2"]);
+    let (records, dir) = (load(&cluster, "a", 100), cluster.state_dir("n1"));
+    // A log above 256 MiB is checkpointed.
+    let mut connection = Connection::connect(cluster.client().timeout(Duration::from_secs(60))).unwrap();
+    while files(&dir.join("data"), "checkpoint-").len() < 3 {
+        connection.put("filler", vec![b'x'; 1 << 20]).unwrap();
+    }
+    connection.delete("filler").unwrap();
+    cluster.stop("n1");
+    let checkpoint = files(&dir.join("data"), "checkpoint-").swap_remove(1);
+    let paths = [dir];
+    assert!(
+        text(&storage(&["discard", "--accept-data-loss"], &paths, 0).stdout).contains("nothing to discard")
+    );
+    truncate(&checkpoint);
+    assert!(text(&storage(&["discard"], &paths, 2).stdout).contains(checkpoint.to_str().unwrap()));
+    assert_refuses(&mut cluster, "n1", 65, &[checkpoint.to_str().unwrap(), "haystackd storage discard"]);
+
+    let intact = text(&storage(&["salvage"], &paths, 65).stdout);
+    let is_intact = |line: &&String| intact.contains(&format!("\"{}\"", line.split_once('\t').unwrap().0));
+    let kept: Records = records.iter().filter(is_intact).cloned().collect();
+    assert!(!kept.is_empty() && kept.len() < records.len());
+    storage(&["discard", "--accept-data-loss"], &paths, 0);
+    cluster.start("n1");
+    cluster.ask_until(&["status"], |status| {
+        cluster.ctl(&["recover", "--apply", "--accept-data-loss", "--accept-empty"]);
+        status["ready"] == true
+    });
+    assert_holds(&cluster, &kept);
+    assert!(!paths[0].join("discard").exists());
 }

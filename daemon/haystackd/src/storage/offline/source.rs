@@ -78,6 +78,11 @@ pub(super) fn read_all(
     Ok(())
 }
 
+/// A configuration that can replay any node's files.
+pub(super) fn config() -> Config {
+    Config { value_limit: VALUE_LIMIT, ..Config::new("", (Ipv4Addr::LOCALHOST, 0).into(), Vec::new()) }
+}
+
 fn is_quarantined(name: &str) -> bool {
     name.starts_with("quarantine-")
 }
@@ -90,10 +95,7 @@ impl Source {
     fn read(dir: &Path, name: &str) -> Result<Self, Error> {
         let mut source = Self { path: dir.join(name), ..Self::default() };
         let disk = &mut FileDisk::new(dir);
-        let config = Config {
-            value_limit: VALUE_LIMIT,
-            ..Config::new("", (Ipv4Addr::LOCALHOST, 0).into(), Vec::new())
-        };
+        let config = config();
         if source.path.is_file() {
             source.add_checkpoint(disk, name, &config)?;
         } else {
