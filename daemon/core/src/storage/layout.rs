@@ -25,6 +25,10 @@ pub(super) fn segment(dir: &str, file: u64) -> String {
     format!("{dir}/wal-{file:010}")
 }
 
+pub(super) fn segment_number(name: &str) -> Option<u64> {
+    name.strip_prefix("wal-")?.parse().ok()
+}
+
 pub(super) fn checkpoint(dir: &str, file: u64) -> String {
     format!("{dir}/checkpoint-{file:010}")
 }

@@ -1,5 +1,7 @@
 //! The manifest file.
 
+mod infer;
+
 use haystack_wire::message::maintenance::SyncMark;
 use haystack_wire::storage::{BOOTS_MAX, Extent, Manifest};
 
@@ -7,6 +9,7 @@ use super::disk::{Disk, Error, replace};
 use super::envelope::{self, Magic};
 use super::layout;
 use super::sector::PAGE;
+pub(super) use infer::infer;
 
 const MAGIC: &Magic = b"haystack-mani-1\n";
 /// Recovery reads a segment at a time.

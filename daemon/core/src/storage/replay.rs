@@ -27,7 +27,7 @@ const BACKLOG_BYTES: u64 = 128 << 20;
 /// What a data directory holds.
 #[derive(Debug)]
 pub struct Contents {
-    /// Its manifest.
+    /// Its manifest. In place of a damaged one, what the segments reveal: that names no durable node.
     pub manifest: Manifest,
     /// The node's metadata.
     pub metadata: Metadata,
@@ -35,7 +35,7 @@ pub struct Contents {
     pub replicas: Vec<Image>,
     /// The last views of replicas that cannot be rebuilt, and the reasons.
     pub lost: Vec<(ViewStart, Error)>,
-    /// Damage to the log. Everything else then reflects the batches that could be read, and must not be served.
+    /// Damage to the log or the manifest. Everything else then reflects the readable batches, and must not be served.
     pub damage: Option<Error>,
 }
 
@@ -50,10 +50,16 @@ pub(super) struct Replayed {
 /// Reads what is readable of the data directory `dir`, and changes nothing.
 ///
 /// # Errors
-/// If its manifest is damaged, a file is of a newer release, or the disk refuses access.
+/// If neither its manifest nor its log is readable, a file is of a newer release, or the disk refuses access.
 pub fn inspect(disk: &mut dyn Disk, dir: &str, config: &Config) -> Result<Contents, Error> {
-    let manifest = manifest::read(disk, dir)?;
-    Ok(replay(disk, dir, manifest, config)?.contents)
+    let (manifest, damage) = match manifest::read(disk, dir) {
+        Err(error @ Error::Damaged { .. }) => {
+            (manifest::infer(disk, dir).ok_or_else(|| error.clone())?, Some(error))
+        }
+        manifest => (manifest?, None),
+    };
+    let contents = replay(disk, dir, manifest, config)?.contents;
+    Ok(Contents { damage: damage.or(contents.damage), ..contents })
 }
 
 pub(super) fn replay(

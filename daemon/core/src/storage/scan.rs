@@ -19,6 +19,14 @@ pub(super) struct Tail {
     pub(super) offset: u64,
 }
 
+impl Tail {
+    fn advance(&mut self, batch: Batch) {
+        self.next_batch += 1;
+        self.offset += sector::padded(batch.header.len);
+        self.last = Some(batch);
+    }
+}
+
 /// The log of a data directory.
 #[derive(Clone, Copy)]
 pub(super) struct Log<'a> {
@@ -76,11 +84,7 @@ impl Log<'_> {
                         visit(disk, first, decode(&mut reader, &path)?)?;
                     }
                 }
-                tail = Tail {
-                    next_batch: tail.next_batch + 1,
-                    offset: tail.offset + sector::padded(batch.header.len),
-                    last: Some(batch),
-                };
+                tail.advance(batch);
             }
         }
         damage.map_or(Ok(tail), Err)
@@ -88,7 +92,12 @@ impl Log<'_> {
 }
 
 /// Reads a segment of `size` bytes. After an error, `bytes` holds the part before the first page that cannot be read.
-fn read_segment(disk: &mut dyn Disk, path: &str, size: u64, bytes: &mut Vec<u8>) -> Result<(), Error> {
+pub(super) fn read_segment(
+    disk: &mut dyn Disk,
+    path: &str,
+    size: u64,
+    bytes: &mut Vec<u8>,
+) -> Result<(), Error> {
     let found = disk.size(path).inspect_err(|_| bytes.clear()).map_err(Error::reading(path))?;
     bytes.resize(found.min(size) as usize, 0);
     if let Err(error) = disk.read(path, 0, bytes) {
@@ -98,6 +107,25 @@ fn read_segment(disk: &mut dyn Disk, path: &str, size: u64, bytes: &mut Vec<u8>)
         return Err(Error::reading(path)(error));
     }
     if found < size { Err(Error::damaged(path, "it is truncated")) } else { Ok(()) }
+}
+
+/// The sequences of whole batches in a segment, each with the number after that of its last batch.
+pub(super) fn find_extents(bytes: &[u8], file: u64) -> Vec<(Extent, u64)> {
+    let (mut found, mut offset) = (Vec::new(), 0);
+    while let Some(first) = bytes.get(offset as usize..offset as usize + SECTOR) {
+        let (header, _) = sector::decode(first, file, offset).unwrap_or_default();
+        let extent = Extent { file, offset, salt: header.salt, first_batch: header.number };
+        let segment = Segment { bytes, extent: &extent };
+        let mut tail = Tail { last: None, next_batch: header.number, offset };
+        while header.salt != 0
+            && let Some(batch) = segment.batch(&tail)
+        {
+            tail.advance(batch);
+        }
+        found.extend(tail.last.map(|_| (extent, tail.next_batch)));
+        offset = tail.offset.max(offset + PAGE);
+    }
+    found
 }
 
 fn decode(reader: &mut Reader<'_>, path: &str) -> Result<Record, Error> {
@@ -120,6 +148,7 @@ impl Segment<'_> {
         let (header, _) = (*sectors.peek()?)?;
         if (header.salt, header.number) != (self.extent.salt, tail.next_batch)
             || header.len > self.bytes.len()
+            || header.number == u64::MAX
         {
             return None;
         }

@@ -111,6 +111,7 @@ fn a_copied_directory_needs_a_claim() {
         storage(&["claim"], &paths, 2);
         // The last statement counts.
         storage(&["claim", "--copy"], &paths, 0);
+        assert!(text(&storage(&["salvage"], &paths, 65).stderr).contains("out of date"));
         storage(&["claim", claim], &paths, 0);
         cluster.start("n1");
         until_repaired(&cluster, "n1");
@@ -182,6 +183,9 @@ fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
     fs::write(&manifest, &newer).unwrap();
     assert_refuses(&mut cluster, "n1", 65, &[manifest.to_str().unwrap(), "newer release"]);
     assert_eq!(fs::read(&manifest).unwrap(), newer);
+    remove(&manifest);
+    let salvaged = storage(&["salvage"], std::slice::from_ref(&dir), 65).stdout;
+    assert_eq!(text(&salvaged).lines().count(), records.len());
     fs::write(&manifest, intact).unwrap();
 
     let segment = dir.join(FIRST_SEGMENT);

@@ -432,3 +432,24 @@ fn a_node_returns_with_its_id_after_a_clone_of_it_has_started() {
         sim.finish().unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
 }
+
+/// The segments are recycled, and hold torn and repeated batches.
+#[test]
+fn the_whole_log_is_read_without_its_manifest() {
+    let mut sim = start(1, scenario(1, 2));
+    for round in 0..40 {
+        sim.pass(round * 97 * MILLIS).unwrap();
+        sim.cut_power(&[0]);
+        let mut disk = sim.disks[0].files.synced();
+        let read = |disk: &mut Disk| {
+            let contents = storage::inspect(&mut Files(disk), DATA, &sim.daemon_config(0)).unwrap();
+            let states: Vec<_> =
+                contents.replicas.iter().map(|image| (image.log.vote(), image.machine.digest())).collect();
+            (states, contents.damage.is_some())
+        };
+        let (states, _) = read(&mut disk);
+        assert_eq!(states.len(), 3);
+        disk.remove("data/manifest").unwrap();
+        assert_eq!(read(&mut disk), (states, true), "round {round}");
+    }
+}

@@ -132,8 +132,8 @@ pub(super) fn salvage(paths: &[PathBuf]) -> Result<(), Failure> {
     if missing + outdated > 0 {
         return Err(Failure::Damaged(format!(
             "salvaged {count} records, which is incomplete: of {SLOTS} slots, {missing} have no replica here and {outdated} may \
-             lack later writes, as a damaged log is read up to its first unreadable batch. Add the state directories of other nodes, \
-             or use a backup"
+             lack later writes, because their source is damaged or out of date. Add the state directories of other nodes, or use a \
+             backup"
         )));
     }
     note(format_args!("salvaged {count} records from all {SLOTS} slots"));

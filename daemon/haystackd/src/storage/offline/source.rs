@@ -36,7 +36,7 @@ pub(super) struct Replica {
     /// A voter's history, the start of its view and its accepted round, which say whose undecided entries prevail. `None` for
     /// a state that has only decided entries.
     pub(super) round: Option<(HistoryId, LogIndex, Ballot)>,
-    /// Whether its node is known to have stored nothing later.
+    /// Whether its node is known to have stored nothing later, and has not given up its id as out of date.
     pub(super) is_latest: bool,
 }
 
@@ -116,18 +116,20 @@ impl Source {
     fn add_contents(&mut self, Contents { manifest, metadata, replicas, lost, damage }: Contents) {
         let record = metadata.map.as_ref().and_then(|map| map.record(manifest.node));
         self.name = record.map(|record| record.info.name.clone()).filter(|name| !name.is_empty());
-        (self.node, self.cluster) = (Some(manifest.node), metadata.map.map(|map| map.cluster));
+        (self.node, self.cluster) =
+            (Some(manifest.node).filter(NodeId::is_durable), metadata.map.map(|map| map.cluster));
         for mut image in replicas {
             image.apply_all();
             let Image { view, log, machine: Machine::Data(store), .. } = image else { continue };
             let vote = log.vote();
-            let is_voter = view.replicas.contains(&manifest.node) && vote.len >= view.start;
+            let is_voter =
+                self.node.is_none_or(|node| view.replicas.contains(&node)) && vote.len >= view.start;
             self.replicas.push(Replica {
                 label: format!("partition {}", view.group),
                 store,
                 position: vote.len,
                 round: is_voter.then_some((view.history, view.start, vote.accepted_round)),
-                is_latest: is_voter && damage.is_none(),
+                is_latest: is_voter && damage.is_none() && manifest.revoked.is_none(),
             });
         }
         damage

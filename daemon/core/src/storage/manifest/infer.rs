@@ -1,0 +1,42 @@
+//! Infers a lost manifest from the segments, whose sectors name their extent and their batch.
+//!
+//! The result is only fit for salvage: nothing proves that the newest segment is among the files.
+
+use haystack_wire::ids::NodeId;
+use haystack_wire::storage::{Extent, Manifest};
+
+use super::SEGMENT_MAX;
+use crate::storage::disk::Disk;
+use crate::storage::layout;
+use crate::storage::scan::{find_extents, read_segment};
+
+/// Lists the unbroken sequence of batches that ends with the newest one. The node's id is unknown, and left zero.
+pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Option<Manifest> {
+    let (mut found, mut bytes, mut segment_bytes) = (Vec::new(), Vec::new(), 0);
+    for file in disk.list(dir).ok()?.iter().filter_map(|name| layout::segment_number(name)) {
+        // The replay reports a segment that it needs and cannot read.
+        let _ = read_segment(disk, &layout::segment(dir, file), SEGMENT_MAX, &mut bytes);
+        segment_bytes = segment_bytes.max(bytes.len() as u64);
+        found.extend(find_extents(&bytes, file));
+    }
+    // Recycled segments hold older batches too. Each start repeats the last batch, so extents may overlap.
+    found.sort_by_key(|(extent, end)| (*end, extent.first_batch));
+    let mut extents: Vec<Extent> = Vec::new();
+    for (extent, end) in found.into_iter().rev() {
+        if extents.last().is_none_or(|next| extent.first_batch < next.first_batch && next.first_batch <= end)
+        {
+            extents.push(extent);
+        }
+    }
+    extents.reverse();
+    let (node, boots) = (NodeId([0; 16]), Vec::new());
+    (!extents.is_empty()).then_some(Manifest {
+        node,
+        inode: 0,
+        lineage: 0,
+        revoked: None,
+        boots,
+        segment_bytes,
+        extents,
+    })
+}
