@@ -67,6 +67,17 @@ pub(crate) fn log_other_name(log: &Logger, dir: &Path, stored: &str) {
         "dir" => %dir.display(), "stored_name" => stored);
 }
 
+/// Why a node has given up its id.
+pub(crate) const fn cause(reason: Revocation) -> &'static str {
+    match reason {
+        Revocation::Removed => "the cluster has removed this node",
+        Revocation::RolledBack => {
+            "the state directory was rolled back or cloned: peers have seen later writes from it"
+        }
+        Revocation::Copied => "the state directory was claimed as a copy",
+    }
+}
+
 pub(crate) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
     match notice {
         Notice::IdentityRebuilt(error) => {
@@ -78,15 +89,8 @@ pub(crate) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
                 "error" => %locate(dir, error));
         }
         Notice::Revoked(reason) => {
-            let cause = match reason {
-                Revocation::Removed => "the cluster has removed this node",
-                Revocation::RolledBack => {
-                    "the state directory was rolled back or cloned: peers have seen later writes from it"
-                }
-                Revocation::Copied => "the state directory was claimed as a copy",
-            };
             warn!(log, "stored data is out of date; rejoining under a new id to copy it from the other nodes";
-                "dir" => %dir.display(), "cause" => cause);
+                "dir" => %dir.display(), "cause" => cause(*reason));
         }
         Notice::ReplicaLost(view, error) => {
             warn!(log, "a stored replica is damaged; it will be copied from the other nodes. Check the disk";

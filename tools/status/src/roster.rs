@@ -30,6 +30,17 @@ impl Row<'_> {
             ));
         }
         if !self.others.is_empty() && self.current.standing != Some(Standing::Member) {
+            let holds_name = |old: &&&NodeStatus| {
+                old.addr != self.current.addr
+                    && old.state == Some(NodeState::Up)
+                    && old.node.is_some_and(|id| id.is_durable())
+            };
+            if let Some(NodeStatus { addr, .. }) = self.others.iter().find(holds_name) {
+                return Some(format!(
+                    "is standby because the unreachable node at {addr} has its name: start that node, or run `haystackctl \
+                     remove {addr}`"
+                ));
+            }
             return Some("was restarted and is standby until a coordinator admits it".to_owned());
         }
         let mut replicas = view.groups.iter().flat_map(|group| &group.replicas);

@@ -106,8 +106,8 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     let has_quarantine =
         |row: &&NodeStatus| view.condition(row.node).is_some_and(|condition| condition.quarantined > 0);
     let quarantines = view.nodes.iter().filter(has_quarantine).map(|row| format!(
-"{} has moved damaged or outdated files to `quarantine-*` in its `state_dir`: see its log, and check its \
-             disk. Salvage or delete what remains after the repair", who(row)));
+"{} has moved damaged or outdated files to `quarantine-*` in its `state_dir`: see its log for the \
+             cause. Salvage or delete what remains after the repair", who(row)));
     let memory = view.members().filter(may_vote).filter(in_memory).map(|row| {
         format!(
             "{} runs in memory mode, so the cluster stops being durable if it gets a replica: restart it with \

@@ -118,6 +118,19 @@ fn a_restarted_founder_is_not_ready_before_its_replicas_are_back() {
 }
 
 #[test]
+fn a_standby_names_the_stopped_clone_that_has_its_name() {
+    let mut status = status_of(1);
+    let (node, addr) = (Some(haystack_client::NodeId::new([9; 16], true)), "127.0.0.9:7400".parse().unwrap());
+    status.nodes.push(NodeStatus { node, addr, up: false, reported: false, ..status.nodes[2].clone() });
+    status.nodes[2].standing = Some(Standing::Standby);
+    let problems = judged([status]).problems;
+    assert!(
+        problems.iter().any(|problem| problem.contains("`haystackctl remove 127.0.0.9:7400`")),
+        "{problems:?}"
+    );
+}
+
+#[test]
 fn a_standby_is_degraded_and_not_ready() {
     let mut status = status_of(1);
     status.nodes[2].standing = Some(Standing::Standby);

@@ -158,6 +158,11 @@ impl Home {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !self.path().join("n1").exists() => {
                 Ok(None)
             }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let problem = "it is missing. It needs the cluster's layout, by default the lines `ports = [7400, 7401, 7402]`, \
+                               `partitions = 8` and `replicas = 3`";
+                Err(Failure::DataDir { path, source: io::Error::other(problem) })
+            }
             Err(source) => Err(Failure::DataDir { path, source }),
         }
     }

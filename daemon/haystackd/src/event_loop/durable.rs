@@ -11,7 +11,7 @@ use super::log_writes::{LogWrites, Placement};
 use super::{EventLoop, Parts, Phase, start_lanes, start_writer};
 use crate::error::Failure;
 use crate::storage::Lanes;
-use crate::{random, storage};
+use crate::{advice, random, storage};
 
 /// How long a stop waits for the log. Acknowledged writes are synced already; the rest only shortens the next catch-up.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ impl EventLoop {
             Exit::Stalled(waited) => return Err(Failure::Stalled { dir, waited }),
             _ if self.phase != Phase::Running => return Ok(None),
             Exit::Revoked(reason) => {
-                warn!(self.parts.log, "this node has given up its id; reopening the state directory"; "reason" => ?reason);
+                warn!(self.parts.log, "this node has given up its id; reopening the state directory"; "reason" => advice::cause(reason));
             }
             Exit::Superseded => {
                 warn!(

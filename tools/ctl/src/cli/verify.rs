@@ -8,7 +8,8 @@ use structopt::StructOpt;
 use super::{Options, timeout};
 
 const HELP: &str = "Four clients read, write and compare-and-swap one new key per partition. Meanwhile, cause any faults you \
-like. No other key is touched, and the new keys are removed at the end, also after Ctrl-C.
+like. No other key is touched, and the new keys are removed at the end, also after Ctrl-C. To check a backup file, use \
+`backup --verify FILE` instead.
 
 EXIT STATUS:
     0  the history is linearizable

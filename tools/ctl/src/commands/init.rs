@@ -190,7 +190,12 @@ fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 
 fn advice(names: &[&str], asked: &Init) -> String {
     let dir = asked.dir.display();
-    let start = "systemctl enable --now haystackd";
+    let mut start = "systemctl enable --now haystackd".to_owned();
+    if asked.dir != Path::new("/etc/haystack") {
+        start += &format!(
+            "\nThe service reads /etc/haystack. To use the files in place: haystackd run --config {dir}/haystackd.toml"
+        );
+    }
     let written = format!("wrote {} in {dir}", names.join(", "));
     if asked.join || asked.hosts.len() == 1 {
         return format!("{written}\nStart the daemon: {start}");

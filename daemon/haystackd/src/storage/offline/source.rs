@@ -67,7 +67,12 @@ pub(super) fn read_all(
             _ => (&*path, names.into_iter().filter(|name| name == DATA || is_quarantined(name)).collect()),
         };
         if names.is_empty() {
-            return Err(unusable(&"it holds no stored data"));
+            let is_dev = path.join("n1").join(DATA).is_dir();
+            return Err(unusable(&if is_dev {
+                "its nodes have their data in n1, n2 and so on"
+            } else {
+                "it holds no stored data"
+            }));
         }
         // A running daemon does not write to its quarantine.
         let _lock = names.iter().any(|name| name == DATA).then(|| super::lock(dir)).transpose()?;

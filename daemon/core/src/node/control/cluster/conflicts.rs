@@ -60,7 +60,7 @@ fn describe(conflict: &Conflict, own: Option<ClusterId>, names: &Names) -> Strin
             cluster.short()
         ),
         Conflict::Name { name, first, second } => format!(
-            "two daemons are called `{name}`: {} and {}. Rename one of them",
+            "two daemons are called `{name}`: {} and {}. Rename or stop one of them",
             names.describe(*first),
             names.describe(*second)
         ),
