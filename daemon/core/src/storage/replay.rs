@@ -54,7 +54,7 @@ pub(super) struct Replayed {
 pub fn inspect(disk: &mut dyn Disk, dir: &str, config: &Config) -> Result<Contents, Error> {
     let (manifest, damage) = match manifest::read(disk, dir) {
         Err(error @ Error::Damaged { .. }) => {
-            (manifest::infer(disk, dir).ok_or_else(|| error.clone())?, Some(error))
+            (manifest::infer(disk, dir)?.ok_or_else(|| error.clone())?, Some(error))
         }
         manifest => (manifest?, None),
     };

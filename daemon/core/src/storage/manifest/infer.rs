@@ -6,16 +6,20 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::storage::{Extent, Manifest};
 
 use super::SEGMENT_MAX;
-use crate::storage::disk::Disk;
+use crate::storage::disk::{Disk, Error};
 use crate::storage::layout;
 use crate::storage::scan::{find_extents, read_segment};
 
 /// Lists the unbroken sequence of batches that ends with the newest one. The node's id is unknown, and left zero.
-pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Option<Manifest> {
+pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Result<Option<Manifest>, Error> {
     let (mut found, mut bytes, mut segment_bytes) = (Vec::new(), Vec::new(), 0);
-    for file in disk.list(dir).ok()?.iter().filter_map(|name| layout::segment_number(name)) {
-        // The replay reports a segment that it needs and cannot read.
-        let _ = read_segment(disk, &layout::segment(dir, file), SEGMENT_MAX, &mut bytes);
+    let names = disk.list(dir).map_err(Error::reading(dir))?;
+    for file in names.iter().filter_map(|name| layout::segment_number(name)) {
+        // The size of segments is unknown, so each is read as far as it goes.
+        match read_segment(disk, &layout::segment(dir, file), SEGMENT_MAX, &mut bytes) {
+            Ok(()) | Err(Error::Damaged { .. }) => {}
+            Err(error) => return Err(error),
+        }
         segment_bytes = segment_bytes.max(bytes.len() as u64);
         found.extend(find_extents(&bytes, file));
     }
@@ -30,7 +34,7 @@ pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Option<Manife
     }
     extents.reverse();
     let (node, boots) = (NodeId([0; 16]), Vec::new());
-    (!extents.is_empty()).then_some(Manifest {
+    Ok((!extents.is_empty()).then_some(Manifest {
         node,
         inode: 0,
         lineage: 0,
@@ -38,5 +42,5 @@ pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Option<Manife
         boots,
         segment_bytes,
         extents,
-    })
+    }))
 }
