@@ -70,7 +70,7 @@ pub(super) struct Checkpointer {
     horizon: u64,
     /// Below this, even an unchanged replica is written again.
     refresh_horizon: u64,
-    /// The first failure since a checkpoint was last completed.
+    /// The first failure since a checkpoint was last completed, or none was due.
     failing_since: Option<Instant>,
     retry_at: Instant,
     piece: usize,
@@ -276,7 +276,10 @@ impl Checkpointer {
                 format!("{QUARANTINE}overruled-partition-{}-{:08x}", view.group, snapshot.digest as u32);
             return Some(running(Source::Export, path, view.clone(), snapshot));
         }
-        let id = recorder.next_baseless().or_else(|| self.next_changed(groups, recorder))?;
+        let Some(id) = recorder.next_baseless().or_else(|| self.next_changed(groups, recorder)) else {
+            self.failing_since = None;
+            return None;
+        };
         let group = groups.get_mut(&id).filter(|group| space.fits_checkpoint(group.stored_bytes()))?;
         let (base, mut snapshot) = (recorder.next_number(), group.position());
         group.machine_mut().begin_checkpoint(snapshot.index);
