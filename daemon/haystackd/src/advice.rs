@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use haystack_core::storage::{Error, Notice};
+use haystack_wire::ids::NodeId;
 use haystack_wire::storage::Revocation;
 use slog::{Logger, warn};
 
@@ -78,7 +79,7 @@ pub(crate) const fn cause(reason: Revocation) -> &'static str {
     }
 }
 
-pub(crate) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
+pub(crate) fn log_notice(log: &Logger, dir: &Path, node: NodeId, notice: &Notice) {
     match notice {
         Notice::IdentityRebuilt(error) => {
             warn!(log, "rebuilt the identity file from the log; no data is affected, but check the disk";
@@ -91,6 +92,10 @@ pub(crate) fn log_notice(log: &Logger, dir: &Path, notice: &Notice) {
         Notice::Revoked(reason) => {
             warn!(log, "stored data is out of date; rejoining under a new id to copy it from the other nodes";
                 "dir" => %dir.display(), "cause" => cause(*reason));
+        }
+        Notice::ReplicaLost(view, error) if view.replicas == [node] => {
+            warn!(log, "discarded the only replica of a group, as requested; run `haystackctl recover`";
+                "group" => view.group.0, "error" => %locate(dir, error));
         }
         Notice::ReplicaLost(view, error) => {
             warn!(log, "a stored replica is damaged; it will be copied from the other nodes. Check the disk";

@@ -12,8 +12,8 @@ pub const IDENTITY: &str = "life";
 pub const DATA: &str = "data";
 /// A data directory that is being created.
 pub(super) const DATA_NEXT: &str = "data.next";
-/// An empty file that lets the next start give up damaged replicas that have no other copy.
-pub(super) const DISCARD: &str = "discard";
+/// With a group's number, names an empty file that lets the next start give up the only replica of that group.
+pub(super) const DISCARD: &str = "discard-";
 /// What the names of quarantined files and directories begin with.
 pub(super) const QUARANTINE: &str = "quarantine-";
 

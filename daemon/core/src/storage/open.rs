@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use haystack_wire::ids::{Boot, NodeId};
+use haystack_wire::ids::{Boot, GroupId, NodeId};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{LEVEL_MIN, SyncMark};
 use haystack_wire::message::view::ViewStart;
@@ -106,12 +106,13 @@ pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<bool, Error> {
     Ok(contents.revoked.is_none())
 }
 
-/// Lets the next start give up damaged replicas, even those that have no other copy.
+/// Lets the next start give up this group's damaged replica, although it has no other copy.
 ///
 /// # Errors
 /// If the directory cannot be written.
-pub fn discard(disk: &mut dyn Disk) -> Result<(), Error> {
-    disk.create(DISCARD).map_err(Error::io("create", DISCARD))?;
+pub fn discard(disk: &mut dyn Disk, group: GroupId) -> Result<(), Error> {
+    let path = format!("{DISCARD}{}", group.0);
+    disk.create(&path).map_err(Error::io("create", &path))?;
     sync_dir(disk, "")
 }
 
@@ -148,11 +149,7 @@ struct Opener<'a> {
 
 impl Opener<'_> {
     fn open(mut self) -> Result<Opened, Error> {
-        // The operator's consent covers one start, and not later damage.
-        let may_discard = self.exists(DISCARD)?;
-        if may_discard {
-            self.disk.remove(DISCARD).map_err(Error::io("remove", DISCARD))?;
-        }
+        let discarded = self.take_discarded()?;
         // A killed process may have left renames in the cache, and their names are about to be used again.
         sync_dir(self.disk, "")?;
         let life = self.read_identity();
@@ -206,9 +203,8 @@ impl Opener<'_> {
             return self.renew(life, true);
         }
         // Starting would drop the replica's log, although the checkpoint may yet be put back.
-        let is_only_copy = |view: &ViewStart| view.replicas == [data.contents.manifest.node];
         if let Some((_, error)) =
-            data.contents.lost.iter().find(|(view, _)| !may_discard && is_only_copy(view))
+            data.contents.irreplaceable().find(|(view, _)| !discarded.contains(&view.group))
         {
             return Err(error.clone());
         }
@@ -222,6 +218,18 @@ impl Opener<'_> {
             return self.renew(life, false);
         }
         self.resume(life, data)
+    }
+
+    /// The groups that an operator has given up. That covers one start, and not later damage.
+    fn take_discarded(&mut self) -> Result<Vec<GroupId>, Error> {
+        let mut groups = Vec::new();
+        for name in self.disk.list("").map_err(Error::io("list", ""))? {
+            if let Some(Ok(group)) = name.strip_prefix(DISCARD).map(str::parse) {
+                self.disk.remove(&name).map_err(Error::io("remove", &name))?;
+                groups.push(GroupId(group));
+            }
+        }
+        Ok(groups)
     }
 
     fn read_identity(&mut self) -> Result<Life, Error> {

@@ -39,6 +39,13 @@ pub struct Contents {
     pub damage: Option<Error>,
 }
 
+impl Contents {
+    /// The lost replicas that were the only voters of their groups.
+    pub fn irreplaceable(&self) -> impl Iterator<Item = &(ViewStart, Error)> {
+        self.lost.iter().filter(|(view, _)| view.replicas == [self.manifest.node])
+    }
+}
+
 pub(super) struct Replayed {
     pub(super) contents: Contents,
     pub(super) catalog: Catalog,

@@ -62,16 +62,20 @@ fn open_for_writing(dir: &Path) -> Result<(FileDisk, File), Failure> {
 fn discard(dir: &Path, accept_data_loss: bool) -> Result<(), Failure> {
     let (mut disk, _lock) = open_for_writing(dir)?;
     let contents = storage::inspect(&mut disk, DATA, &source::config());
-    let lost = contents.and_then(|contents| contents.damage.map_or(Ok(contents.lost), Err));
-    let lost = lost.map_err(|error| match error {
+    let contents = contents.and_then(|mut contents| contents.damage.take().map_or(Ok(contents), Err));
+    let contents = contents.map_err(|error| match error {
         storage::Error::Damaged { .. } => Failure::Damaged(format!(
             "{}. That affects all replicas, so none can be discarded alone; see `haystackd storage salvage`",
             locate(dir, &error)
         )),
         error => Failure::storage(dir)(error),
     })?;
+    let lost: Vec<_> = contents.irreplaceable().collect();
     if lost.is_empty() {
-        report::print(format_args!("no replica in {} is damaged; nothing to discard", dir.display()));
+        report::print(format_args!(
+            "nothing to discard in {}: each replica is intact, or has peers that repair it",
+            dir.display()
+        ));
         return Ok(());
     }
     for (view, error) in &lost {
@@ -82,7 +86,9 @@ fn discard(dir: &Path, accept_data_loss: bool) -> Result<(), Failure> {
             "nothing was changed. Pass --accept-data-loss to give up these replicas".to_owned(),
         ));
     }
-    storage::discard(&mut disk).map_err(Failure::storage(dir))?;
+    lost.iter()
+        .try_for_each(|(view, _)| storage::discard(&mut disk, view.group))
+        .map_err(Failure::storage(dir))?;
     report::print(
         "the next start gives up these replicas. Then run `haystackctl recover` to recreate their groups",
     );

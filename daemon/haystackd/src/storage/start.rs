@@ -76,7 +76,7 @@ pub(crate) fn open(
         warn!(log, "the state directory is on a memory file system, so its data will not survive a reboot; move it to a disk";
             "dir" => %dir.display());
     }
-    opened.notices.iter().for_each(|notice| advice::log_notice(log, dir, notice));
+    opened.notices.iter().for_each(|notice| advice::log_notice(log, dir, opened.node, notice));
     info!(log, "state directory opened"; "id" => opened.node.short(), "replicas" => opened.stored.replicas.len(),
         "read_bytes" => bytes_read.load(Ordering::Relaxed),
         "took_ms" => clock.now().saturating_since(began).as_millis() as u64);

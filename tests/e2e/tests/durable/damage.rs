@@ -267,7 +267,7 @@ fn a_damaged_only_replica_is_given_up_on_request() {
     let (records, dir) = (load(&cluster, "a", 100), cluster.state_dir("n1"));
     // A log above 256 MiB is checkpointed.
     let mut connection = Connection::connect(cluster.client().timeout(Duration::from_secs(60))).unwrap();
-    while files(&dir.join("data"), "checkpoint-").len() < 3 {
+    for _ in (0..600).take_while(|_| files(&dir.join("data"), "checkpoint-").len() < 3) {
         connection.put("filler", vec![b'x'; 1 << 20]).unwrap();
     }
     connection.delete("filler").unwrap();
@@ -285,6 +285,11 @@ fn a_damaged_only_replica_is_given_up_on_request() {
     let is_intact = |line: &&String| intact.contains(&format!("\"{}\"", line.split_once('\t').unwrap().0));
     let kept: Records = records.iter().filter(is_intact).cloned().collect();
     assert!(!kept.is_empty() && kept.len() < records.len());
+    // The consent does not extend to later damage, here of the directory's replica.
+    storage(&["discard", "--accept-data-loss"], &paths, 0);
+    let other = files(&paths[0].join("data"), "checkpoint-").swap_remove(0);
+    truncate(&other);
+    assert_refuses(&mut cluster, "n1", 65, &[other.to_str().unwrap()]);
     storage(&["discard", "--accept-data-loss"], &paths, 0);
     cluster.start("n1");
     cluster.ask_until(&["status"], |status| {
@@ -292,5 +297,5 @@ fn a_damaged_only_replica_is_given_up_on_request() {
         status["ready"] == true
     });
     assert_holds(&cluster, &kept);
-    assert!(!paths[0].join("discard").exists());
+    assert!(files(&paths[0], "discard-").is_empty());
 }
