@@ -102,7 +102,8 @@ pub(crate) fn log_notice(log: &Logger, dir: &Path, node: NodeId, notice: &Notice
                 "group" => view.group.0, "error" => %locate(dir, error));
         }
         Notice::Quarantined(path) => {
-            warn!(log, "moved files into quarantine, where `haystackd storage salvage` reads them. Delete any that remain after the repair";
+            warn!(log, "moved files into quarantine. Any that remain after the repair may hold the only copy of some writes; \
+                        run `haystackd storage salvage` before deleting them";
                 "path" => %dir.join(path).display());
         }
     }

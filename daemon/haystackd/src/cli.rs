@@ -103,9 +103,9 @@ pub(crate) enum Storage {
         #[structopt(value_name = "PATH", required = true, parse(from_os_str))]
         paths: Vec<PathBuf>,
     },
-    /// Allow a node to start once without the replicas whose checkpoints are damaged, although they have no other copy
+    /// Discard damaged replicas that have no other copy, so that the node can start
     Discard {
-        /// Confirm that the records of these replicas are given up. Without it, only lists them
+        /// Confirm the loss of their records. Without this flag, the replicas are only listed
         #[structopt(long)]
         accept_data_loss: bool,
         /// State directory

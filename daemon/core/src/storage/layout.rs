@@ -12,7 +12,7 @@ pub const IDENTITY: &str = "life";
 pub const DATA: &str = "data";
 /// A data directory that is being created.
 pub(super) const DATA_NEXT: &str = "data.next";
-/// With a group's number, names an empty file that lets the next start give up the only replica of that group.
+/// The prefix of the marker files of `storage discard`. A group's number follows.
 pub(super) const DISCARD: &str = "discard-";
 /// What the names of quarantined files and directories begin with.
 pub(super) const QUARANTINE: &str = "quarantine-";

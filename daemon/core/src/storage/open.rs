@@ -106,7 +106,7 @@ pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<bool, Error> {
     Ok(contents.revoked.is_none())
 }
 
-/// Lets the next start give up this group's damaged replica, although it has no other copy.
+/// Lets the next start discard this group's damaged replica, although it has no other copy.
 ///
 /// # Errors
 /// If the directory cannot be written.
@@ -220,7 +220,7 @@ impl Opener<'_> {
         self.resume(life, data)
     }
 
-    /// The groups that an operator has given up. That covers one start, and not later damage.
+    /// Deletes the markers that [`discard`] has written, and returns their groups.
     fn take_discarded(&mut self) -> Result<Vec<GroupId>, Error> {
         let mut groups = Vec::new();
         for name in self.disk.list("").map_err(Error::io("list", ""))? {

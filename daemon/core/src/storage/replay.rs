@@ -27,7 +27,7 @@ const BACKLOG_BYTES: u64 = 128 << 20;
 /// What a data directory holds.
 #[derive(Debug)]
 pub struct Contents {
-    /// Its manifest. In place of a damaged one, what the segments reveal: that names no durable node.
+    /// Its manifest. If the file is damaged, this is inferred from the segments, and its node id is zero.
     pub manifest: Manifest,
     /// The node's metadata.
     pub metadata: Metadata,

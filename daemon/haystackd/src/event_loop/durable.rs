@@ -104,7 +104,7 @@ impl EventLoop {
                 warn!(
                     self.parts.log,
                     "the cluster knows a later start of this node, so its disk was cloned or rolled back; reopening the state \
-                     directory. If two daemons have this id, one of them now gets a new one"
+                     directory. If two daemons have this id, one will rejoin under a new id"
                 );
             }
         }

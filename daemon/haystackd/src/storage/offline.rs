@@ -83,14 +83,14 @@ fn discard(dir: &Path, accept_data_loss: bool) -> Result<(), Failure> {
     }
     if !accept_data_loss {
         return Err(Failure::Usage(
-            "nothing was changed. Pass --accept-data-loss to give up these replicas".to_owned(),
+            "nothing was changed. Pass --accept-data-loss to discard these replicas".to_owned(),
         ));
     }
     lost.iter()
         .try_for_each(|(view, _)| storage::discard(&mut disk, view.group))
         .map_err(Failure::storage(dir))?;
     report::print(
-        "the next start gives up these replicas. Then run `haystackctl recover` to recreate their groups",
+        "the next start discards these replicas. Then run `haystackctl recover` to recreate their groups",
     );
     Ok(())
 }

@@ -70,7 +70,7 @@ pub(super) struct Checkpointer {
     horizon: u64,
     /// Below this, even an unchanged replica is written again.
     refresh_horizon: u64,
-    /// The first failure since a checkpoint was last completed, or none was due.
+    /// When checkpoints began to fail. Cleared when one completes, or when none is due.
     failing_since: Option<Instant>,
     retry_at: Instant,
     piece: usize,
