@@ -32,7 +32,7 @@ impl Row<'_> {
         if !self.others.is_empty() && self.current.standing != Some(Standing::Member) {
             let holds_name = |old: &&&NodeStatus| {
                 old.addr != self.current.addr
-                    && old.state == Some(NodeState::Up)
+                    && matches!(old.state, Some(NodeState::Up | NodeState::Suspect))
                     && old.node.is_some_and(|id| id.is_durable())
             };
             if let Some(NodeStatus { addr, .. }) = self.others.iter().find(holds_name) {

@@ -121,7 +121,15 @@ fn a_restarted_founder_is_not_ready_before_its_replicas_are_back() {
 fn a_standby_names_the_stopped_clone_that_has_its_name() {
     let mut status = status_of(1);
     let (node, addr) = (Some(haystack_client::NodeId::new([9; 16], true)), "127.0.0.9:7400".parse().unwrap());
-    status.nodes.push(NodeStatus { node, addr, up: false, reported: false, ..status.nodes[2].clone() });
+    let state = Some(NodeState::Suspect);
+    status.nodes.push(NodeStatus {
+        node,
+        addr,
+        state,
+        up: false,
+        reported: false,
+        ..status.nodes[2].clone()
+    });
     status.nodes[2].standing = Some(Standing::Standby);
     let problems = judged([status]).problems;
     assert!(
