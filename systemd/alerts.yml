@@ -1,4 +1,7 @@
 # Prometheus alert rules. They assume one scrape job per cluster.
+#
+# If a target has a label with the name of one of ours, such as `role` or `group`, Prometheus renames ours to
+# `exported_NAME`. A rule that uses such a label therefore prefers `exported_NAME` where that exists.
 groups:
   - name: stormy-haystack
     rules:
@@ -19,8 +22,12 @@ groups:
       - alert: HaystackUnderReplicated
         expr: |
           count by (job) (
-            (haystack_group_live_replicas{group!="0"} and on (job, instance, group) haystack_group_role{role="leader"})
-            < on (job, instance) group_left haystack_cluster_replication_factor
+            (
+              (haystack_group_live_replicas{group!="0",exported_group=""} or haystack_group_live_replicas{exported_group!~"0|"})
+              and on (job, instance, group, exported_group)
+              (haystack_group_role{role="leader",exported_role=""} or haystack_group_role{exported_role="leader"})
+            )
+            < on (job, instance) group_left max by (job, instance) (haystack_cluster_replication_factor)
           )
         for: 2m
         labels: {severity: critical}
@@ -98,21 +105,27 @@ groups:
           summary: "{{ $labels.instance }} has files in quarantine"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackfilesquarantined
       - alert: HaystackPeerUnreachable
-        expr: max by (job, instance, peer) (haystack_peer_up) == 0 and on (job, instance) haystack_ready == 1
+        expr: |
+          max by (job, instance, peer) (label_replace(haystack_peer_up, "peer", "$1", "exported_peer", "(.+)")) == 0
+          and on (job, instance) haystack_ready == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not reach {{ $labels.peer }}"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackpeerunreachable
       - alert: HaystackPacketLoss
-        expr: haystack_peer_loss_ratio > 0.05 and haystack_peer_up == 1
+        expr: label_replace(haystack_peer_loss_ratio > 0.05 and haystack_peer_up == 1, "peer", "$1", "exported_peer", "(.+)")
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} loses {{ $value | humanizePercentage }} of the packets from {{ $labels.peer }}"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackpacketloss
       - alert: HaystackWrongKey
-        expr: sum by (job, instance) (rate(haystack_drops_total{reason=~"not_authentic|unknown_key"}[5m])) > 0
+        expr: |
+          sum by (job, instance) (
+            rate(haystack_drops_total{reason=~"not_authentic|unknown_key",exported_reason=""}[5m])
+            or rate(haystack_drops_total{exported_reason=~"not_authentic|unknown_key"}[5m])
+          ) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -25,6 +25,10 @@ tests:
       - {series: 'haystack_group_live_replicas{job="faulty",instance="a",group="1"}', values: '2x60'}
       - {series: 'haystack_group_role{job="healthy",instance="a",group="1",role="leader"}', values: '1x60'}
       - {series: 'haystack_group_role{job="faulty",instance="a",group="1",role="leader"}', values: '1x60'}
+      - {series: 'haystack_group_live_replicas{job="healthy",instance="a",group="0"}', values: '2x60'}
+      - {series: 'haystack_group_role{job="healthy",instance="a",group="0",role="leader"}', values: '1x60'}
+      - {series: 'haystack_group_live_replicas{job="healthy",instance="a",group="2"}', values: '2x60'}
+      - {series: 'haystack_group_role{job="healthy",instance="a",group="2",role="follower"}', values: '1x60'}
       - {series: 'haystack_cluster_replication_factor{job="healthy",instance="a"}', values: '3x60'}
       - {series: 'haystack_cluster_replication_factor{job="faulty",instance="a"}', values: '3x60'}
     promql_expr_test:
@@ -129,6 +133,7 @@ tests:
         exp_samples: [{labels: '{alertname="HaystackFilesQuarantined",job="faulty"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'haystack_peer_up{job="faulty",instance="a",peer="n2",process="new"}', values: '1x60'}
       - {series: 'haystack_peer_up{job="healthy",instance="a",peer="n3",process="old"}', values: '0x60'}
       - {series: 'haystack_peer_up{job="faulty",instance="a",peer="n3",process="old"}', values: '0x60'}
       - {series: 'haystack_peer_up{job="healthy",instance="a",peer="n3",process="new"}', values: '1x60'}
@@ -151,6 +156,7 @@ tests:
         exp_samples: [{labels: '{alertname="HaystackPacketLoss",job="faulty"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'haystack_drops_total{job="healthy",instance="a",reason="duplicate"}', values: '0+10x60'}
       - {series: 'haystack_drops_total{job="healthy",instance="a",reason="unknown_key"}', values: '3x60'}
       - {series: 'haystack_drops_total{job="faulty",instance="a",reason="unknown_key"}', values: '0+10x60'}
     promql_expr_test:

@@ -19,6 +19,25 @@ def test_every_alert_fires_and_has_a_section():
     assert re.findall(r"^## (\w+)", (HERE / "../../docs/operations/alerts.md").read_text(), re.MULTILINE) == alerts
 
 
+@pytest.mark.parametrize(
+    "target",
+    [
+        {"role": "database"},
+        {"group": "production"},
+        {"role": "leader", "group": "0", "reason": "unknown_key", "peer": "x", "process": "x", "kind": "x"},
+    ],
+)
+def test_the_alerts_are_the_same_if_target_labels_collide_with_ours(tmp_path, target):
+    def scrape(series):
+        labels = re.sub(rf"\b({'|'.join(target)})=", r"exported_\1=", series[0])
+        return labels + "".join(f',{name}="{value}"' for name, value in target.items())
+
+    cases = re.sub(r"series: '\w+\{[^}]*", scrape, (HERE / "alerts.test.yml").read_text())
+    (tmp_path / "alerts.yml").write_text(RULES)
+    (tmp_path / "cases.yml").write_text(cases.replace("../../systemd/", ""))
+    run("promtool", "test", "rules", tmp_path / "cases.yml")
+
+
 def test_the_alerts_use_only_metrics_that_a_daemon_exports(tmp_path):
     with Cluster(tmp_path, durable=True, **certificate(tmp_path)) as cluster:
         exported = set(re.findall(r"^haystack_\w+", cluster.get("/metrics"), re.MULTILINE))
