@@ -13,7 +13,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::address::DEFAULT_PORT;
 use mio::{Events, Interest, Poll, Token};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use signal_hook::consts::SIGQUIT;
 use signal_hook_mio::v1_0::Signals;
 
 use crate::cli::Dev;
@@ -41,8 +41,9 @@ const END_LIMIT: Duration = Duration::from_secs(3);
 /// Runs a local cluster until a signal stops it or all of it has died.
 pub(crate) fn dev(options: &Dev) -> Result<(), Failure> {
     // Caught from here on, so that a signal at any moment leaves nothing behind.
-    let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGQUIT])
-        .map_err(Failure::system("install signal handlers"))?;
+    let caught = [haystack_signals::stop_signals(), vec![SIGQUIT]].concat();
+    let signals = Signals::new(&caught).map_err(Failure::system("install signal handlers"))?;
+    haystack_signals::take_over(&caught);
     let home = Home::open(options)?;
     let layout = Layout::of(options, &home)?;
     let mut cluster = Cluster::new(options.clone(), layout, home, signals)?;

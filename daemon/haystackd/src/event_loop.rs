@@ -155,6 +155,8 @@ pub(crate) struct EventLoop {
     resolver: Option<Resolver>,
     parent: Option<mio::unix::pipe::Receiver>,
     phase: Phase,
+    /// When the latest stop signal that took effect was handled.
+    stop_signal_at: Option<Instant>,
     end: End,
     inflow: Inflow,
     /// Whether sending stopped on its bound.
@@ -224,6 +226,7 @@ impl EventLoop {
             events: Events::with_capacity(SOURCES),
             parent,
             phase: Phase::Running,
+            stop_signal_at: None,
             end: End::Stopped,
             inflow: Inflow::new(),
             unsent: false,

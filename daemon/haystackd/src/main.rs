@@ -35,6 +35,7 @@ use cli::{Asked, Cli};
 use error::Failure;
 use mimalloc::MiMalloc;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use signal_hook::consts::{SIGUSR1, SIGUSR2};
 
 /// A million small records take a tenth less memory than with the C library's, which leaves pieces between them that are of
 /// no use (docs/performance.md).
@@ -69,6 +70,11 @@ fn disable_core_dumps() {
 
 fn start(asked: Asked) -> Result<(), Failure> {
     let Asked::Command(command) = asked else { return Ok(()) };
+    haystack_signals::emulate_defaults().map_err(Failure::system("install signal handlers"))?;
+    if matches!(command, Cli::Run(_) | Cli::Dev(_)) {
+        // Log rotation scripts send these on all hosts at once, and their default action would erase a memory cluster.
+        haystack_signals::discard(&[SIGUSR1, SIGUSR2]).map_err(Failure::system("install signal handlers"))?;
+    }
     match command {
         Cli::Run(options) => run::run(*options),
         Cli::Dev(options) => dev::dev(&options),

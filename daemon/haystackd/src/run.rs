@@ -32,6 +32,7 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     let source = Source { file: options.config, flags: options.settings };
     // Signals that arrive during startup are queued for the event loop.
     let signals = Signals::new(CAUGHT).map_err(Failure::system("install signal handlers"))?;
+    haystack_signals::take_over(&CAUGHT);
     let mut resolved = load_interruptibly(&source)?;
     if options.child_of_dev {
         // No other cluster can be at the addresses of `dev`.

@@ -9,7 +9,7 @@ use std::process::ExitStatus;
 use haystack_resp::limits::SCRIPT_TIME_MAX;
 use haystack_resp::script::{Call, Outcome};
 use nix::libc;
-use nix::sys::signal::{SigEvent, SigevNotify, Signal};
+use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::time::ClockId;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
@@ -22,6 +22,9 @@ const LENGTH_BYTES: usize = 4;
 const OUTCOME_BYTES_MAX: usize = 128 << 20;
 /// Its default action ends the process without a core dump (signal(7)).
 const TIME_SIGNAL: Signal = Signal::SIGVTALRM;
+/// Signals that are meant for the daemon. A worker ends with its standard input.
+const DAEMON_SIGNALS: [Signal; 6] =
+    [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
 /// The system calls for the two pipes, the allocator and the timer. A worker has no other open file.
 const ALLOWED_CALLS: [libc::c_long; 14] = [
     libc::SYS_brk,
@@ -88,6 +91,9 @@ fn confine() -> Result<(), Box<dyn std::error::Error>> {
 /// # Errors
 /// If a pipe or the timer fails.
 pub fn serve(seed: i32) -> io::Result<()> {
+    // A service manager may signal all processes of the daemon, which finishes its running scripts before it stops.
+    // Replacing the inherited mask also unblocks the timer's signal.
+    SigSet::from_iter(DAEMON_SIGNALS).thread_set_mask()?;
     let mut input = BufReader::new(io::stdin());
     let mut output = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let notify = SigevNotify::SigevSignal { signal: TIME_SIGNAL, si_value: 0 };

@@ -19,6 +19,7 @@ mod platform;
 #[allow(unreachable_pub, reason = "a library for the fuzz targets")]
 #[path = "../../../tests/fuzz/src/seeds.rs"]
 mod seeds;
+mod signals;
 
 use std::process::ExitCode;
 
@@ -30,6 +31,9 @@ use haystack_status::units;
 fn main() -> ExitCode {
     if let Some(exit) = commands::run_if_helper() {
         return exit;
+    }
+    if let Err(error) = haystack_signals::emulate_defaults() {
+        say(&format!("cannot install signal handlers: {error}"));
     }
     disable_core_dumps();
     let (ended, json) = match cli::parse(std::env::args_os()) {

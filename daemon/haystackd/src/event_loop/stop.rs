@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use haystack_core::node::{Command, REPAIR_WAIT_MAX};
+use haystack_signals::DUPLICATE_WINDOW;
 use haystack_wire::Instant;
 use signal_hook::consts::SIGHUP;
 use slog::{info, warn};
@@ -16,6 +17,13 @@ impl EventLoop {
     pub(super) fn on_signals(&mut self, now: Instant) {
         let signals: Vec<i32> = self.parts.signals.pending().collect();
         for signal in signals {
+            if signal != SIGHUP {
+                // A duplicate must not cut the leader transfer or the wait for a repair short.
+                if self.stop_signal_at.is_some_and(|at| now < at + DUPLICATE_WINDOW) {
+                    continue;
+                }
+                self.stop_signal_at = Some(now);
+            }
             match signal {
                 SIGHUP => self.begin_reload(),
                 _ if self.phase == Phase::Running => match self.parts.leave_within {

@@ -14,7 +14,8 @@ pub(crate) struct Load {
     #[structopt(value_name = "FILE", parse(from_os_str))]
     pub(crate) file: PathBuf,
     /// Input format: auto (detect from content and extension), tsv (`key<TAB>value` or bare keys), dump, csv,
-    /// jsonl, json (an array), consul (`consul kv export`) or etcd (`etcdctl get -w json`)
+    /// jsonl, json (an array), consul (`consul kv export`), consul-namespaces (the same, with keys stored as
+    /// PARTITION/NAMESPACE/KEY) or etcd (`etcdctl get -w json`)
     #[structopt(long, value_name = "FORMAT", default_value = "auto")]
     pub(crate) format: Format,
     /// CSV field separator: one character, or `tab` [default: detect `,`, `;` or `|`]
@@ -40,6 +41,7 @@ pub(crate) enum Format {
     JsonLines,
     Json,
     Consul,
+    ConsulNamespaces,
     Etcd,
 }
 
@@ -54,10 +56,11 @@ impl FromStr for Format {
             "jsonl" | "ndjson" => Ok(Self::JsonLines),
             "json" => Ok(Self::Json),
             "consul" => Ok(Self::Consul),
+            "consul-namespaces" => Ok(Self::ConsulNamespaces),
             "etcd" => Ok(Self::Etcd),
-            _ => {
-                Err(format!("unknown format `{text}`: use auto, tsv, dump, csv, jsonl, json, consul or etcd"))
-            }
+            _ => Err(format!(
+                "unknown format `{text}`: use auto, tsv, dump, csv, jsonl, json, consul, consul-namespaces or etcd"
+            )),
         }
     }
 }

@@ -13,7 +13,6 @@ use haystack_client::{ClusterId, Connection, PartitionMap, SlotRange};
 use haystack_status::events::time;
 use serde_json::{Value, json};
 
-use super::events::on_interrupt;
 use super::meter::Meter;
 use super::walk::{Order, Walk, slots_of};
 use crate::archive::{Header, Reader, Summary, Totals, Writer};
@@ -21,6 +20,7 @@ use crate::cli::Backup;
 use crate::clock::{now, wall};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
+use crate::signals::{stop_after_cleanup, stop_after_report};
 use crate::{output, units};
 use destination::Destination;
 use source::Source;
@@ -51,7 +51,8 @@ pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure>
 
 /// Returns the backup and the name of its destination.
 fn take(Backup { file, force, .. }: &Backup, context: &Context) -> Result<(Summary, String), Failure> {
-    let interrupted = on_interrupt()?;
+    // A pipe may block for good, and leaves no temporary file.
+    let interrupted = if file.as_os_str() == "-" { stop_after_report() } else { stop_after_cleanup() }?;
     let mut destination = Destination::create(file, context.json)?;
     let name = destination.name().to_owned();
     let summary = context.open().and_then(|mut connection| {

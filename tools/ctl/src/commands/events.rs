@@ -2,21 +2,19 @@
 
 mod follow;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use haystack_client::{AdminTarget, Connection, Error, NodeId, Status};
 use haystack_status::events::{self as show, time};
 use haystack_wire::message::admin::EventRecord;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::flag;
 
 use crate::cli::Events;
 use crate::clock::{now, wall};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::{output, platform};
+use crate::output;
+use crate::signals::on_interrupt;
 use follow::{Follower, Source, Told};
 
 /// Time between two questions while events are followed (judgement: below what people notice).
@@ -45,47 +43,6 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
         }
         source.connection.set_timeout(context.timeout.min(PATIENCE));
     }
-}
-
-/// Set by the first Ctrl-C, to end between two lines or looks. A second one ends the tool at once.
-///
-/// # Errors
-/// If signals cannot be caught.
-pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
-    on_signals(&[SIGINT])
-}
-
-/// The same for Ctrl-C and SIGTERM.
-///
-/// # Errors
-/// As [`on_interrupt`].
-pub(crate) fn on_interrupt_or_termination() -> Result<Arc<AtomicBool>, Failure> {
-    on_signals(&[SIGINT, SIGTERM])
-}
-
-/// The same for SIGHUP too, unless it is ignored.
-///
-/// # Errors
-/// As [`on_interrupt`].
-pub(crate) fn on_interrupt_termination_or_hangup() -> Result<Arc<AtomicBool>, Failure> {
-    let stop = on_interrupt_or_termination()?;
-    if !platform::ignores_hangup() {
-        // Unlike a second Ctrl-C, a second SIGHUP must not end the process: both the shell and the kernel may send one.
-        flag::register(SIGHUP, Arc::clone(&stop))
-            .map_err(|error| Failure::usage(format!("cannot install the SIGHUP handler: {error}")))?;
-    }
-    Ok(stop)
-}
-
-fn on_signals(signals: &[i32]) -> Result<Arc<AtomicBool>, Failure> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for &signal in signals {
-        // Shells report this status for a program that the signal ended.
-        flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&stop))
-            .and_then(|_| flag::register(signal, Arc::clone(&stop)))
-            .map_err(|error| Failure::usage(format!("cannot install the Ctrl-C handler: {error}")))?;
-    }
-    Ok(stop)
 }
 
 fn tell(told: &Told, follower: &Follower, as_json: bool) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! `load`: puts every record of a file.
 
 mod binary;
+mod consul;
 mod detect;
 mod engine;
 mod flight;
@@ -20,7 +21,7 @@ use haystack_client::{ClientError, Connection, Error, Refusal};
 use crate::cli::Load;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::output;
+use crate::{output, signals};
 use detect::Parser;
 pub(super) use engine::{Engine, Watcher};
 pub(super) use input::{Batch, Content, Line};
@@ -60,9 +61,12 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         ));
     }
     let size = size.filter(|_| !source.is_decoded);
+    let interrupt = signals::stop_after_report()?;
     let mut progress = Progress::new(size);
     let mut pipe = ConnectionPipe::new(&mut connection);
-    let mut report = Engine::new(&mut pipe, input::start(source.reader, source.parser), &mut progress).run();
+    let mut report = Engine::new(&mut pipe, input::start(source.reader, source.parser), &mut progress)
+        .until(&interrupt)
+        .run();
     if let (Parser::Lines { syntax, .. }, Some(_)) = (source.parser, size) {
         report.resume_format = Some(syntax.name());
     }
@@ -78,6 +82,7 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     if context.json {
         output::json(&report.to_json(stop.as_ref(), exit))?;
     }
+    signals::die_if_stopped();
     Ok(exit)
 }
 

@@ -1,21 +1,22 @@
 //! `lock`: runs a command while holding a named lock.
 
 mod descendants;
+mod relay;
 mod supervisor;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::mpsc::sync_channel;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
 use haystack_client::{BlockingClient, BlockingLockGuard, ClientError, LockOptions};
+use haystack_signals::{TERMINATING, die_of, is_ignored, take_over};
 use rustix::process::Signal;
-use signal_hook::consts::SIGINT;
-use signal_hook::iterator::SignalsInfo;
+use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
-use signal_hook::low_level::emulate_default_handler;
+use signal_hook::iterator::{Signals, SignalsInfo};
 
 use crate::cli::Lock;
 use crate::clock::uptime;
@@ -23,7 +24,10 @@ use crate::context::{Context, DEFAULT_TIMEOUT, say, say_contact};
 use crate::failure::{Exit, Failure};
 use crate::{output, platform};
 pub(crate) use supervisor::run_if_helper;
-use supervisor::{Order, Outcome, Schedule, Supervisor, forwarded_signals};
+use supervisor::{Order, Outcome, Schedule, Supervisor};
+
+/// How long the release may take before a signal can end the wait for it.
+const RELEASE_POLL: Duration = Duration::from_secs(1);
 
 /// Acquires the lock, runs the command, releases the lock, and exits this process with the command's status.
 ///
@@ -80,8 +84,7 @@ pub(crate) fn lock(asked: &Lock, context: &Context) -> Result<Exit, Failure> {
     };
     release(guard, &name, asked.ttl);
     if was_interrupted && status == 128 + SIGINT {
-        // A shell aborts its script on Ctrl-C only if its child died of the signal.
-        let _ = emulate_default_handler(SIGINT);
+        die_of(SIGINT);
     }
     std::process::exit(status)
 }
@@ -110,11 +113,19 @@ fn acquire(
     }
 }
 
-/// Waits for the release only until the lock expires anyway, since `--timeout` may be far longer.
+/// Waits for the release only until the lock expires anyway, since `--timeout` may be far longer, or until a signal.
 fn release(guard: BlockingLockGuard, name: &str, ttl: Duration) {
     let (sender, released) = sync_channel(1);
     thread::spawn(move || sender.send(guard.release()));
-    match released.recv_timeout(ttl) {
+    let (start, mut signals) = (uptime(), Signals::new([SIGINT, SIGTERM]).ok());
+    let result = loop {
+        let result = released.recv_timeout(RELEASE_POLL);
+        let is_stopped = signals.as_mut().is_some_and(|signals| signals.pending().count() > 0);
+        if !matches!(result, Err(RecvTimeoutError::Timeout)) || is_stopped || uptime() >= start + ttl {
+            break result;
+        }
+    };
+    match result {
         Ok(Ok(())) => {}
         Ok(Err(ClientError::LockLost)) => {
             say(&format!("warning: the lock {name} was lost as the command ended"))
@@ -140,9 +151,13 @@ fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, 
         let now = uptime();
         Schedule::new(now + guard.remaining(), asked.ttl)
     };
-    let mut signals = SignalsInfo::<WithRawSiginfo>::new(forwarded_signals())?;
+    let (ignored, caught): (Vec<i32>, _) = TERMINATING.iter().partition(|signal| is_ignored(**signal));
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(caught)?;
+    take_over(&TERMINATING);
     platform::adopt_orphans()?;
     let mut supervisor = Supervisor::start(&asked.command, guard.fencing_token())?;
+    // Only now, so that the command inherits them as ignored. It may still install handlers for them.
+    ignored.into_iter().try_for_each(|signal| signals.add_signal(signal))?;
     let mut was_interrupted = false;
     loop {
         if guard.remaining() == Duration::ZERO {
@@ -151,14 +166,10 @@ fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, 
             supervisor.send(Order::Renewed(schedule()));
         }
         for info in signals.pending() {
-            // The terminal has signaled the command too.
-            if Signal::from_named_raw(info.si_signo)
-                .is_some_and(|signal| platform::is_from_terminal(signal, info.si_code))
-            {
-                was_interrupted = true;
-            } else {
-                supervisor.send(Order::Signal(info.si_signo));
-            }
+            let is_from_terminal = Signal::from_named_raw(info.si_signo)
+                .is_some_and(|signal| platform::is_from_terminal(signal, info.si_code));
+            was_interrupted |= is_from_terminal;
+            supervisor.send(Order::Signal { signal: info.si_signo, is_from_terminal });
         }
         if supervisor.has_exited() {
             break;

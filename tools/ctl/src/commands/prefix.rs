@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering;
 use haystack_client::{Entry, ListOptions};
 use serde_json::Value;
 
-use super::events::on_interrupt_or_termination;
 use super::meter::Meter;
 use crate::cli::List;
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
 use crate::lines;
 use crate::output::{self, count};
+use crate::signals::stop_after_cleanup;
 
 /// Prints the keys with a prefix, in key order.
 ///
@@ -86,7 +86,7 @@ pub(crate) fn delete(prefix: &[u8], is_confirmed: bool, context: &Context) -> Re
     }
     let client = context.client()?;
     client.map().map_err(|error| context.client_failure(&error, false))?;
-    let stop = on_interrupt_or_termination()?;
+    let stop = stop_after_cleanup()?;
     let (mut deleted, mut is_interrupted, mut meter) = (0, false, Meter::new());
     let result = client.delete_prefix_with(prefix, |so_far| {
         (deleted, is_interrupted) = (so_far, stop.load(Ordering::Relaxed));

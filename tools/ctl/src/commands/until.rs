@@ -13,12 +13,12 @@ use haystack_wire::message::plan::{Order, Plans};
 use serde_json::{Value, json};
 
 use super::ask::{self, Denial, Taken};
-use super::events::on_interrupt;
 use super::status::{View, look};
 use crate::clock::{Limit, now, pause};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output::count;
+use crate::signals::on_interrupt;
 use crate::units;
 pub(crate) use goal::{Goal, Left};
 use progress::Progress;

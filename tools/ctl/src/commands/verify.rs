@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 use haystack_client::{Connection, Error, Operation, Refusal, Ticket};
 use haystack_linear::Action;
 
-use super::events::on_interrupt_termination_or_hangup;
 use super::meter::Meter;
 use crate::cli::Verify;
 use crate::clock::{now, wall};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, count, quoted};
+use crate::signals::stop_after_cleanup;
 use client::Client;
 use file::HistoryFile;
 use history::{History, Record};
@@ -44,7 +44,7 @@ pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure>
     let plan = Plan::new(asked, rate, &map)?;
     let connections = (0..CLIENTS).map(|_| context.open()).collect::<Result<Vec<_>, _>>()?;
     let file = asked.history.as_deref().map(HistoryFile::create).transpose()?;
-    let interrupt = on_interrupt_termination_or_hangup()?;
+    let interrupt = stop_after_cleanup()?;
     say(&format!(
         "testing {} for {:?}, under the prefix {}. Cause faults now; Ctrl-C ends the test early",
         count(plan.keys.len() as u64, "partition"),

@@ -8,12 +8,12 @@ use std::time::Duration;
 use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
 use serde_json::Value;
 
-use super::events::on_interrupt_termination_or_hangup;
 use crate::cli::Watch;
 use crate::context::{Context, say, say_contact};
 use crate::failure::{Exit, Failure};
 use crate::lines::{self, Record};
 use crate::output;
+use crate::signals::stop_after_report;
 
 /// Longest wait for a change before looking for Ctrl-C and a closed pipe.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -42,7 +42,7 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
         error => context.client_failure(&error, false),
     };
     let mut watch = context.client()?.watch_with(options).map_err(failed)?;
-    let stop = on_interrupt_termination_or_hangup()?;
+    let stop = stop_after_report()?;
     let mut has_contact = true;
     // It covers exactly the events that were printed.
     let mut token = watch.resume_token();

@@ -37,13 +37,6 @@ pub(crate) const fn is_from_terminal(signal: Signal, code: i32) -> bool {
     matches!(signal, Signal::INT | Signal::QUIT) && code == SI_KERNEL
 }
 
-/// Whether SIGHUP is ignored, as under `nohup`.
-pub(crate) fn ignores_hangup() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 != 0)
-}
-
 /// All processes, including those that their parent has not reaped yet.
 pub(crate) fn processes() -> io::Result<Vec<Process>> {
     let read = |entry: fs::DirEntry| {

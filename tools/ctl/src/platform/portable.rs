@@ -35,12 +35,6 @@ pub(crate) fn is_from_terminal(signal: Signal, _code: i32) -> bool {
     matches!(signal, Signal::INT | Signal::QUIT) && File::open("/dev/tty").is_ok()
 }
 
-/// A shell inherits the disposition, and survives its own SIGHUP only if that is ignored.
-pub(crate) fn ignores_hangup() -> bool {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", "kill -s HUP $$"]).stdin(Stdio::null()).status().is_ok_and(|status| status.success())
-}
-
 /// Leaves out zombies: they may belong to an init process that never reaps them.
 pub(crate) fn processes() -> io::Result<Vec<Process>> {
     let ps = Command::new("ps")

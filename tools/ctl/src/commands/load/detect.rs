@@ -89,6 +89,16 @@ impl<'a> Sample<'a> {
         self.bytes.iter().filter(|byte| !byte.is_ascii_whitespace()).take(tokens.len()).eq(tokens.as_bytes())
     }
 
+    /// Whether sorted paths alternate with other lines, as keys and values do in the default output of `etcdctl get`.
+    pub(super) fn resembles_etcd_listing(&self) -> bool {
+        let lines: Vec<_> = self.text.split_inclusive(|byte| *byte == b'\n').collect();
+        let (pairs, _) = lines.as_chunks();
+        pairs.len() > 1
+            && pairs.is_sorted_by_key(|[key, _]| key)
+            && pairs.iter().all(|[key, _]| key.contains(&b'/') && !is_pair(key) && !looks_like_json(key))
+            && pairs.iter().filter(|[_, value]| value.contains(&b'/')).count() * 2 <= pairs.len()
+    }
+
     fn is_etcd(&self) -> bool {
         [r#"{"header":{"#, r#"{"kvs":["#, r#"{"count":"#].iter().any(|start| self.opens_with(start))
     }
@@ -126,6 +136,7 @@ pub(super) fn parser(sample: &Sample<'_>, args: &Load) -> Result<Parser, String>
         Format::Json if !sample.is_etcd() => Parser::Json(Schema::Records),
         Format::Json | Format::Etcd => Parser::Json(Schema::Etcd),
         Format::Consul => Parser::Json(Schema::Consul),
+        Format::ConsulNamespaces => Parser::Json(Schema::ConsulNamespaces),
     })
 }
 
@@ -148,6 +159,9 @@ fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
              such as --format tsv, to skip it".to_owned());
     }
     let Some(first) = sample.lines.first() else { return Ok(Format::Tsv) };
+    if first.starts_with(b"\"ClusterID\" : ") && !is_pair(first) {
+        return Err("it is the output of `etcdctl get -w fields`; export it with `-w json`".to_owned());
+    }
     // A dump has at most one tab in a line.
     let mut columns = first.split(|byte| *byte == b'\t').map(<[u8]>::trim_ascii);
     if columns.clone().count() > 2 && columns.any(|name| name.eq_ignore_ascii_case(b"ttl_ms")) {

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant};
 
@@ -56,6 +57,9 @@ pub(crate) struct Engine<'a, P: Pipe, W> {
     /// Lines read and not begun.
     lines: VecDeque<Line>,
     is_read: bool,
+    interrupt: Option<&'a AtomicBool>,
+    /// The number of the latest line that was begun.
+    begun: u64,
     flights: HashMap<P::Id, Flight>,
     /// Keys under way. Operations under way together have no order, and of two lines with one key the later one wins.
     keys: HashSet<Bytes>,
@@ -74,12 +78,19 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
             input,
             lines: VecDeque::new(),
             is_read: false,
+            interrupt: None,
+            begun: 0,
             flights: HashMap::new(),
             keys: HashSet::new(),
             bytes: 0,
             last: None,
             report: Report::default(),
         }
+    }
+
+    /// Begins no more lines once `interrupt` is set.
+    pub(crate) fn until(self, interrupt: &'a AtomicBool) -> Self {
+        Self { interrupt: Some(interrupt), ..self }
     }
 
     /// Loads. Every line that was begun is followed to its end, also if the load stops early.
@@ -109,6 +120,13 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
     /// Begins lines while the limits allow and there are any.
     fn fill(&mut self) -> Result<(), Error> {
         while self.report.stop.is_none() && self.flights.len() < FLIGHTS && self.bytes < FLIGHT_BYTES {
+            // Checked for each line: the signal may have killed the input's writer in the middle of one.
+            if self.interrupt.is_some_and(|interrupt| interrupt.load(Ordering::SeqCst)) {
+                (self.is_read, self.report.is_interrupted) = (true, true);
+                // The latest line may hold further records, so resuming repeats it.
+                self.note_first_missing(self.begun.max(1));
+                return Ok(());
+            }
             let Some(line) = self.lines.front() else {
                 match self.input.try_recv() {
                     Ok(batch) => self.take(batch),
@@ -151,6 +169,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
 
     fn begin(&mut self, line: Line) -> Result<(), Error> {
         let Line { number, span, content } = line;
+        self.begun = number;
         match content {
             Content::Blank => {
                 self.report.blank += 1;

@@ -59,6 +59,40 @@ fn clean(records: &[&str]) -> (Vec<String>, String) {
 }
 
 #[test]
+fn consul_namespaces_are_accepted_and_never_merged() {
+    let record = |scope: &str| format!(r#"{{"key":"k","flags":0,"value":"MQ=="{scope}}}"#);
+    let (plain, default) = (record(""), record(r#","namespace":"default","partition":"default""#));
+    let (team, europe) =
+        (record(r#","namespace":"team""#), record(r#","namespace":"team","partition":"eu""#));
+    assert_eq!(load("-", format!("[{plain},{default}]")), clean(&["k=1", "k=1"]));
+    assert_eq!(load("-", format!("[{europe}]")), clean(&["k=1"]));
+    for mixed in [format!("[{plain},{team}]"), format!("[{team}]\n[{europe}]")] {
+        let (records, errors) = load("-", mixed);
+        assert!(records.is_empty() && errors.contains("--format consul-namespaces"), "{errors}");
+    }
+    // The second namespace begins after the sample.
+    let (records, errors) = load("-", format!("[{}{europe}]", format!("{team},").repeat(6000)));
+    assert!(records.len() == 6000 && errors.contains("--format consul-namespaces"), "{errors}");
+    assert_eq!(
+        load("- --format consul-namespaces", format!("[{plain},{team},{europe}]")),
+        clean(&["default/default/k=1", "default/team/k=1", "eu/team/k=1"])
+    );
+    let (records, errors) = load("-", r#"[{"key":"k","value":"1","namespace":"team"}]"#);
+    assert!(records.is_empty() && errors.contains("only Consul exports"), "{errors}");
+}
+
+#[test]
+fn other_outputs_of_etcd_are_read_or_recognized() {
+    let gateway =
+        r#"{"header":{"revision":"5"},"kvs":[{"key":"aw==","version":"1","value":"MQ=="}],"count":"1"}"#;
+    assert_eq!(load("-", gateway), clean(&["k=1"]));
+    assert!(load("-", "\"ClusterID\" : 1\n\"MemberID\" : 2\n").1.contains("-w json"));
+    let resembles = |text: &str| super::detect::Sample::new(text.as_bytes(), true).resembles_etcd_listing();
+    assert!(resembles("/app/a\none\n/app/b\n\n"));
+    assert!(!resembles("/a\n/b\n/c\n/d\n") && !resembles("a\nb\nc\nd\n"));
+}
+
+#[test]
 fn json_and_csv_records_may_have_a_time_to_live() {
     let record = r#"{"key":"a","value":"1","ttl_ms":500}"#;
     for (line, text) in [

@@ -1,6 +1,6 @@
 //! JSON documents, streamed one record at a time: arrays of records, `consul kv export` and `etcdctl get -w json`.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::fmt;
 use std::io::{self, BufReader, Read};
 
@@ -10,6 +10,7 @@ use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, V
 use serde::{Deserialize, Deserializer};
 use serde_json::{Number, Value};
 
+use super::consul::Scope;
 use super::input::Sink;
 use crate::context::say;
 use crate::lines::{BadLine, LINE_LIMIT, Record, decode_base64, field};
@@ -21,6 +22,8 @@ pub(super) enum Schema {
     Records,
     /// Text keys and base64 values.
     Consul,
+    /// As `Consul`, with each key below its partition and namespace.
+    ConsulNamespaces,
     /// A range response, with base64 keys and values under `kvs`.
     Etcd,
 }
@@ -37,6 +40,8 @@ struct Entry {
     _version: Option<IgnoredAny>,
     #[serde(rename = "flags", default, deserialize_with = "is_present")]
     has_flags: bool,
+    partition: Option<String>,
+    namespace: Option<String>,
 }
 
 fn is_present<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
@@ -44,9 +49,22 @@ fn is_present<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
 }
 
 impl Entry {
+    fn scope(&self) -> Scope {
+        Scope { partition: self.partition.clone(), namespace: self.namespace.clone() }
+    }
+
     fn record(self, schema: Schema) -> Result<Record, BadLine> {
-        let key = field(self.key.map(Into::into), self.key_b64.map(Into::into), "key", "key_b64")?;
-        let value = if (schema == Schema::Consul || self.has_flags) && self.value_b64.is_none() {
+        let (scope, is_consul) = (self.scope(), schema != Schema::Records || self.has_flags);
+        if !is_consul && (self.partition.is_some() || self.namespace.is_some()) {
+            let problem = "only Consul exports have `namespace` and `partition`; use --format consul if the values are \
+                           base64, or remove these fields";
+            return Err(BadLine::Other(problem.to_owned()));
+        }
+        let mut key = field(self.key.map(Into::into), self.key_b64.map(Into::into), "key", "key_b64")?;
+        if schema == Schema::ConsulNamespaces {
+            key = scope.qualify(&key).map_err(BadLine::Other)?;
+        }
+        let value = if is_consul && self.value_b64.is_none() {
             self.value.map_or(Ok(Bytes::new()), |value| decode_base64(&value, "value"))
         } else {
             field(self.value.map(Into::into), self.value_b64.map(Into::into), "value", "value_b64")
@@ -85,10 +103,13 @@ pub(super) fn read(input: impl Read, schema: Schema, sink: &Sink) -> io::Result<
         serde_json::Deserializer::from_reader(Tracked { input: BufReader::new(input), position: &position });
     loop {
         document.deserialize(&mut parser).map_err(|error| {
+            if let Some(problem) = position.scope_conflict.take() {
+                return io::Error::other(problem);
+            }
             let expected = match schema {
                 _ if error.is_io() => return error.into(),
                 Schema::Records => r#"a JSON array of {"key": "...", "value": "..."}"#,
-                Schema::Consul => "the JSON output of `consul kv export`",
+                Schema::Consul | Schema::ConsulNamespaces => "the JSON output of `consul kv export`",
                 Schema::Etcd => "the JSON output of `etcdctl get -w json`",
             };
             io::Error::other(format!(
@@ -110,6 +131,10 @@ struct Position {
     records: Cell<u64>,
     /// The offset at which the previous record ended.
     record_start: Cell<u64>,
+    /// The Consul scope of the first record.
+    scope: OnceCell<Scope>,
+    /// Why a well-formed record ended the load.
+    scope_conflict: Cell<Option<String>>,
 }
 
 /// Updates the position and limits the size of a record, which bounds the parser's memory.
@@ -120,7 +145,7 @@ struct Tracked<'a, R> {
 
 impl<R: Read> Read for Tracked<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Position { offset, newlines, records, record_start } = self.position;
+        let Position { offset, newlines, records, record_start, .. } = self.position;
         if offset.get() - record_start.get() > LINE_LIMIT as u64 {
             return Err(io::Error::other(format!(
                 "JSON record {} exceeds {LINE_LIMIT} bytes",
@@ -142,8 +167,29 @@ struct Document<'a> {
 }
 
 impl Document<'_> {
+    fn push_entry<E: serde::de::Error>(self, entry: Entry) -> Result<(), E> {
+        let (scope, record) = (entry.scope(), entry.record(self.schema));
+        if self.schema != Schema::ConsulNamespaces && record.is_ok() {
+            let first = self.position.scope.get_or_init(|| {
+                // The export of another namespace may be loaded next.
+                if !scope.is_default() {
+                    say(&format!(
+                        "warning: the keys of {scope} are loaded under their plain names; --format consul-namespaces \
+                         keeps namespaces apart"
+                    ));
+                }
+                scope.clone()
+            });
+            if let Err(problem) = first.require_same(&scope) {
+                self.position.scope_conflict.set(Some(problem.clone()));
+                return Err(E::custom(problem));
+            }
+        }
+        self.push(record)
+    }
+
     fn push<E: serde::de::Error>(self, record: Result<Record, BadLine>) -> Result<(), E> {
-        let Position { offset, newlines, records, record_start } = self.position;
+        let Position { offset, newlines, records, record_start, .. } = self.position;
         records.update(|count| count + 1);
         record_start.set(offset.get());
         let record = record.map_err(|bad| BadLine::Other(format!("JSON record {}: {bad}", records.get())));
@@ -167,29 +213,35 @@ impl<'de> Visitor<'de> for Document<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
-        let mut has_warned = false;
-        loop {
-            let record = match self.schema {
-                Schema::Etcd => array.next_element()?.map(|entry: EtcdEntry| {
-                    if entry.has_lease() && !std::mem::replace(&mut has_warned, true) {
-                        say(&format!(
-                            "warning: JSON record {} has an etcd lease, but the export lacks its time to live. Such \
-                             keys are loaded without expiry; set one with `haystackctl expire`",
-                            self.position.records.get() + 1
-                        ));
-                    }
-                    entry.record()
-                }),
-                schema => array.next_element::<Entry>()?.map(|entry| entry.record(schema)),
-            };
-            let Some(record) = record else { return Ok(()) };
-            self.push(record)?;
+        if self.schema != Schema::Etcd {
+            while let Some(entry) = array.next_element()? {
+                self.push_entry(entry)?;
+            }
+            return Ok(());
         }
+        let (mut has_warned, mut has_values, before) = (false, false, self.position.records.get());
+        while let Some(entry) = array.next_element::<EtcdEntry>()? {
+            if entry.has_lease() && !std::mem::replace(&mut has_warned, true) {
+                say(&format!(
+                    "warning: JSON record {} has an etcd lease, but the export lacks its time to live. Such keys are \
+                     loaded without expiry; set one with `haystackctl expire`",
+                    self.position.records.get() + 1
+                ));
+            }
+            has_values |= !entry.value.is_empty();
+            self.push(entry.record())?;
+        }
+        if !has_values && self.position.records.get() > before {
+            say(
+                "warning: all values of the etcd export are empty; if it was made with --keys-only, export it again",
+            );
+        }
+        Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
         if self.schema != Schema::Etcd {
-            return self.push(Entry::deserialize(MapAccessDeserializer::new(object))?.record(self.schema));
+            return self.push_entry(Entry::deserialize(MapAccessDeserializer::new(object))?);
         }
         let before = self.position.records.get();
         let (mut more, mut count) = (false, 0);
@@ -198,7 +250,13 @@ impl<'de> Visitor<'de> for Document<'_> {
                 "header" => _ = object.next_value::<IgnoredAny>()?,
                 "kvs" => object.next_value_seed(self)?,
                 "more" => more = object.next_value()?,
-                "count" => count = object.next_value()?,
+                // etcd's HTTP gateway writes 64-bit numbers as strings.
+                "count" => {
+                    count = match object.next_value()? {
+                        Value::String(text) => text.parse().map_err(A::Error::custom)?,
+                        number => u64::deserialize(number).map_err(A::Error::custom)?,
+                    }
+                }
                 _ => return Err(A::Error::unknown_field(&name, &["header", "kvs", "more", "count"])),
             }
         }

@@ -42,6 +42,8 @@ pub(crate) struct Report {
     pub(crate) first_missing: Option<u64>,
     /// Why the load ended before the input.
     pub(crate) stop: Option<Stop>,
+    /// Whether a signal ended the load.
+    pub(crate) is_interrupted: bool,
     /// Why the input could not be read to its end.
     pub(crate) unreadable: Option<String>,
     /// The `--format` for resuming with `tail`, if the input is a plain file of lines.
@@ -87,6 +89,7 @@ impl Report {
         }
         match stop {
             Some(stop) => stop.exit,
+            None if self.is_interrupted => Exit::No,
             None if self.refused > 0 => Exit::Refused,
             None if self.malformed > 0 || self.unreadable.is_some() => Exit::Usage,
             None => Exit::Done,
@@ -121,7 +124,10 @@ impl Report {
         if let (Some(stop), Some(at)) = (stop, &self.stop) {
             text.push_str(&format!("\nSTOPPED at line {}: {}", at.number, stop.message));
         }
-        if stop.is_some() && self.malformed + self.refused > 0 {
+        if self.is_interrupted {
+            text.push_str("\nINTERRUPTED by a signal");
+        }
+        if (stop.is_some() || self.is_interrupted) && self.malformed + self.refused > 0 {
             text.push_str(
                 "\nThe exit status reflects only the stop. Resuming does not load the bad lines: correct them",
             );
@@ -155,6 +161,9 @@ impl Report {
         let stopped = stop.zip(self.stop.as_ref()).map(
             |(stop, at)| json!({ "line": at.number, "kind": stop.exit.word(), "message": stop.message }),
         );
+        let interrupted = self.is_interrupted.then(
+            || json!({ "line": self.first_missing, "kind": Exit::No.word(), "message": "interrupted" }),
+        );
         json!({
             "result": exit.word(),
             "lines": self.lines,
@@ -171,7 +180,7 @@ impl Report {
             "missing_lines": self.missing,
             "unknown_lines": self.unknown.iter().map(unknown_json).collect::<Vec<_>>(),
             "first_missing": self.first_missing,
-            "stopped": stopped,
+            "stopped": stopped.or(interrupted),
             "unreadable": self.unreadable,
         })
     }

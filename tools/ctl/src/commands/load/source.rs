@@ -5,8 +5,11 @@ use std::io::{self, Cursor, Read};
 use flate2::read::MultiGzDecoder;
 use haystack_input::text::{ByteOrder, Utf16Reader};
 
+use super::consul;
 use super::detect::{self, Parser, Sample};
+use super::json::Schema;
 use crate::cli::{Format, Load};
+use crate::context::say;
 use crate::lines::BYTE_ORDER_MARK;
 
 /// Largest sample, in bytes: enough to see the tab after the longest key.
@@ -69,6 +72,18 @@ pub(super) fn open(mut reader: Reader, is_pipe: bool, args: &Load) -> Result<Sou
         is_complete = count == 0;
         reads += 1;
     };
+    match parser {
+        Parser::Json(Schema::Records | Schema::Consul) => consul::check_sample(&start)?,
+        Parser::Lines { .. }
+            if args.format == Format::Auto && Sample::new(&start, is_complete).resembles_etcd_listing() =>
+        {
+            say(
+                "warning: the input looks like the default output of `etcdctl get`, but its values are loaded as keys \
+                 too; export it with `-w json`",
+            );
+        }
+        _ => {}
+    }
     // The line reader strips the mark itself.
     if start.starts_with(BYTE_ORDER_MARK) && !matches!(parser, Parser::Lines { .. }) {
         start.drain(..BYTE_ORDER_MARK.len());

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
 use std::net::Shutdown;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitCode};
@@ -17,17 +17,19 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
 
+use haystack_signals::{TERMINATING, is_ignored};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
 };
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, kill_process, setsid, wait};
+use rustix::process::{Pid, WaitOptions, WaitStatus, getpid, getppid, setsid, wait};
 use serde::{Deserialize, Serialize};
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use signal_hook::consts::{SIGCHLD, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 use super::descendants;
+use super::relay::Relay;
 use crate::clock::uptime;
 use crate::context::say;
 use crate::platform;
@@ -46,8 +48,8 @@ const QUEUE: usize = 16;
 pub(super) enum Order {
     /// Replaces the schedule. The first one starts the command.
     Renewed(Schedule),
-    /// Forwards a signal to the command.
-    Signal(i32),
+    /// Forwards a signal to the command, unless that has received it too.
+    Signal { signal: i32, is_from_terminal: bool },
 }
 
 /// When to stop the command unless the lock is renewed.
@@ -99,12 +101,7 @@ impl Supervisor {
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_read_timeout(Some(WAIT_MAX / 4))?;
         socket.set_write_timeout(Some(WAIT_MAX))?;
-        let stdin = io::stdin();
-        let (descriptors, mut space) =
-            ([stdin.as_fd()], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
-        let mut rights = SendAncillaryBuffer::new(&mut space);
-        rights.push(SendAncillaryMessage::ScmRights(&descriptors));
-        sendmsg(&socket, &[IoSlice::new(&[0])], &mut rights, SendFlags::empty())?;
+        send_stdin(&socket, io::stdin().as_fd())?;
         let process = helper(SUPERVISE)?
             .args(command)
             .env("HAYSTACK_FENCING_TOKEN", fencing_token.to_string())
@@ -134,12 +131,6 @@ impl Supervisor {
         let _ = self.process.wait();
         serde_json::from_slice(&self.received).ok()
     }
-}
-
-/// The signals that `haystackctl` passes on. A handler for SIGHUP would undo `nohup` for the command.
-pub(super) fn forwarded_signals() -> Vec<i32> {
-    let hangup = (!platform::ignores_hangup()).then_some(SIGHUP);
-    [SIGINT, SIGTERM, SIGQUIT, SIGUSR1, SIGUSR2].into_iter().chain(hangup).collect()
 }
 
 /// Runs this process as a helper of `lock`, if its arguments say so.
@@ -179,21 +170,42 @@ enum Event {
 
 /// Fails only before the command starts.
 fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io::Result<Outcome> {
-    let stdin = receive_stdin(socket)?;
+    let stdin = receive_stdin(socket.as_fd())?;
+    let ending: Vec<i32> = TERMINATING
+        .into_iter()
+        .filter(|signal| !matches!(*signal, SIGUSR1 | SIGUSR2) && !is_ignored(*signal))
+        .collect();
+    platform::adopt_orphans()?;
+    // The process starts before any handler is installed, so it inherits ignored signals, and before the relay, so it
+    // receives every signal that the relay's witness does. It runs the command once it has its standard input.
+    let (gate, theirs) = UnixStream::pair()?;
+    let command = helper(EXECUTE)?
+        .arg(std::process::id().to_string())
+        .args(command)
+        .stdin(OwnedFd::from(theirs))
+        .spawn()?;
+    let command = Pid::from_child(&command);
     let events = listen(socket.try_clone()?)?;
+    let too_late = || io::Error::other("the lock is about to expire; raise --ttl");
     let mut schedule = loop {
         match events.recv() {
-            Ok(Event::Order(Order::Renewed(schedule))) if uptime() < schedule.term_at => break schedule,
+            Ok(Event::Order(Order::Renewed(schedule))) => break schedule,
             Ok(Event::Signaled) => {}
-            _ => return Err(io::Error::other("the lock is about to expire; raise --ttl")),
+            _ => return Err(too_late()),
         }
     };
-    platform::adopt_orphans()?;
-    let command = helper(EXECUTE)?.arg(std::process::id().to_string()).args(command).stdin(stdin).spawn()?;
-    let command = Pid::from_child(&command);
+    let mut relay = Relay::start(command.as_raw_pid(), schedule.term_at);
     // Outside the job's process group, neither Ctrl-Z nor a kill of the job affects the supervisor. It leaves the session
     // too: otherwise the command's exit could orphan the job's group, which hangs up a group with a stopped member (_exit(2)).
     let _ = setsid();
+    if uptime() >= schedule.term_at {
+        return Err(too_late());
+    }
+    match send_stdin(&gate, stdin.as_fd()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => return Err(error),
+        // If a signal has ended the process, the loop reports that.
+        _ => drop(stdin),
+    }
     let mut was_asked_to_end = false;
     // The descendants at the last signal, for systems where orphans are not adopted. Process IDs are reused, so the list expires.
     let (mut known, mut known_until) = (BTreeSet::new(), Duration::ZERO);
@@ -202,6 +214,7 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
             known.clear();
         }
         if let Some(status) = reap(command) {
+            drop(relay);
             let signal = status.terminating_signal();
             // An interrupted script leaves its children behind, which must not go on without the lock.
             if (was_asked_to_end || signal.is_some()) && !schedule.stop(known) {
@@ -209,26 +222,37 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
             }
             return Ok(Outcome::Exited(status.exit_status().unwrap_or(128 + signal.unwrap_or(0))));
         }
+        relay.forward(schedule.term_at);
         let left = schedule.term_at.saturating_sub(uptime());
         match events.recv_timeout(left.min(WAIT_MAX)) {
             Ok(Event::Order(Order::Renewed(renewed))) => schedule = renewed,
-            Ok(Event::Order(Order::Signal(signal))) => {
-                was_asked_to_end |= !matches!(signal, SIGUSR1 | SIGUSR2);
+            Ok(Event::Order(Order::Signal { signal, is_from_terminal })) => {
+                // To an interactive command, Ctrl-C is ordinary input.
+                was_asked_to_end |= !is_from_terminal && ending.contains(&signal);
                 descendants::refresh(getpid(), &mut known);
                 known_until = uptime() + schedule.grace;
-                let _ = Signal::from_named_raw(signal).map(|signal| kill_process(command, signal));
+                relay.push(signal, is_from_terminal);
             }
             Ok(Event::Closed) => break,
             Err(_) if left.is_zero() => break,
             Ok(Event::Signaled) | Err(_) => {}
         }
     }
+    drop(relay);
     known.insert(command.as_raw_pid());
     Ok(if schedule.stop(known) { Outcome::Stopped } else { Outcome::Survived })
 }
 
+fn send_stdin(socket: &UnixStream, stdin: BorrowedFd<'_>) -> io::Result<()> {
+    let (descriptors, mut space) = ([stdin], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+    let mut rights = SendAncillaryBuffer::new(&mut space);
+    rights.push(SendAncillaryMessage::ScmRights(&descriptors));
+    sendmsg(socket, &[IoSlice::new(&[0])], &mut rights, SendFlags::empty())?;
+    Ok(())
+}
+
 /// Receives the standard input of `haystackctl`.
-fn receive_stdin(socket: &UnixStream) -> io::Result<OwnedFd> {
+fn receive_stdin(socket: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut rights = RecvAncillaryBuffer::new(&mut space);
     recvmsg(socket, &mut [IoSliceMut::new(&mut [0])], &mut rights, RecvFlags::empty())?;
@@ -245,7 +269,7 @@ fn receive_stdin(socket: &UnixStream) -> io::Result<OwnedFd> {
 fn listen(socket: UnixStream) -> io::Result<Receiver<Event>> {
     let (orders, events) = sync_channel(QUEUE);
     let exits = orders.clone();
-    let mut signals = Signals::new(forwarded_signals().into_iter().chain([SIGCHLD]))?;
+    let mut signals = Signals::new(TERMINATING.into_iter().chain([SIGCHLD]))?;
     thread::Builder::new().spawn(move || signals.forever().try_for_each(|_| exits.send(Event::Signaled)))?;
     thread::Builder::new().spawn(move || {
         let received =
@@ -266,8 +290,10 @@ fn reap(command: Pid) -> Option<WaitStatus> {
 fn execute(mut args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let supervisor = Pid::from_raw(args.next()?.to_str()?.parse::<u32>().ok()?.try_into().ok()?);
     let program = args.next()?;
+    // If the supervisor gives up, it reports the reason itself.
+    let Ok(stdin) = receive_stdin(io::stdin().as_fd()) else { return Some(ExitCode::from(126)) };
     let error = match platform::die_with_parent() {
-        Ok(()) if getppid() == supervisor => Command::new(&program).args(args).exec(),
+        Ok(()) if getppid() == supervisor => Command::new(&program).args(args).stdin(stdin).exec(),
         Ok(()) => io::Error::other("its supervisor has exited"),
         Err(error) => error,
     };

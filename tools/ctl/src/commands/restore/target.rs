@@ -15,7 +15,6 @@ use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_RESTORE};
 
 use super::super::ask::{self, Denial};
 use super::super::backup::source::Source;
-use super::super::events::on_interrupt;
 use super::super::meter::Meter;
 use super::super::status::{Levels, View, counter, look, names, who};
 use super::super::upgrade::too_old;
@@ -26,6 +25,7 @@ use crate::clock::{Limit, pause};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::count;
+use crate::signals::stop_after_cleanup;
 
 /// Time between two looks at the cluster.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -49,7 +49,7 @@ impl<'a> Target<'a> {
         Ok(Self {
             context,
             connection: context.open_for_restore()?,
-            interrupted: on_interrupt()?,
+            interrupted: stop_after_cleanup()?,
             histories: Vec::new(),
         })
     }

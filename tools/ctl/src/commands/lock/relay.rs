@@ -1,0 +1,144 @@
+//! Forwards the signals of `haystackctl` to the command, unless the command has received them too.
+//!
+//! The two share a process group, and a signal does not say whether it was sent to a process, its group or its whole
+//! service. An idle third member of the group, the witness, tells: it receives only signals of the last two kinds. The
+//! witness is a shell, so that `pidof haystackctl` and the like do not select it. Without a witness, every signal is
+//! forwarded that did not come from the terminal.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use haystack_signals::{DUPLICATE_WINDOW, TERMINATING};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, getpgid, getpgrp};
+
+use crate::clock::uptime;
+
+/// Longest wait for the witness, which may have been suspended.
+const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a signal to the witness can be matched with one to `haystackctl`.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(2);
+/// Reports that wait to be read.
+const REPORTS_MAX: usize = 64;
+
+/// A signal that `haystackctl` has received.
+struct Pending {
+    signal: i32,
+    /// Arrivals within [`DUPLICATE_WINDOW`].
+    count: usize,
+    is_from_terminal: bool,
+    /// The [`uptime`] at which to decide. A sender that signals one process after another has reached the witness by then.
+    due: Duration,
+}
+
+pub(super) struct Relay {
+    command: Pid,
+    group: Pid,
+    witness: Option<Witness>,
+    /// At most one for each signal, oldest first.
+    pending: Vec<Pending>,
+}
+
+impl Relay {
+    /// The caller must still be in the command's process group. Returns by the [`uptime`] `deadline`.
+    pub(super) fn start(command: i32, deadline: Duration) -> Self {
+        let witness = Witness::start(deadline).ok();
+        Self { command: Pid::from_raw(command), group: getpgrp(), witness, pending: Vec::new() }
+    }
+
+    pub(super) fn push(&mut self, signal: i32, is_from_terminal: bool) {
+        match self.pending.iter_mut().find(|pending| pending.signal == signal) {
+            Some(pending) => pending.count += 1,
+            None => self.pending.push(Pending {
+                signal,
+                count: 1,
+                is_from_terminal,
+                due: uptime() + DUPLICATE_WINDOW,
+            }),
+        }
+    }
+
+    /// Forwards the signals that are due. The command must not have been reaped. Returns by the [`uptime`] `deadline`.
+    pub(super) fn forward(&mut self, deadline: Duration) {
+        for pending in self.pending.extract_if(.., |pending| pending.due <= uptime()) {
+            let was_witnessed = self.witness.as_mut().is_some_and(|witness| witness.take(&pending, deadline));
+            // Programs such as `timeout` move to a group of their own.
+            let was_received =
+                (was_witnessed || pending.is_from_terminal) && getpgid(Some(self.command)) == Ok(self.group);
+            if !was_received {
+                let _ = Signal::try_from(pending.signal).and_then(|signal| kill(self.command, signal));
+            }
+        }
+    }
+}
+
+/// A shell that prints the number of each signal that it receives, and answers each line of input with 0.
+struct Witness {
+    process: Child,
+    socket: UnixStream,
+    /// The numbers, with the [`uptime`] at which they were printed.
+    reports: Receiver<(i32, Duration)>,
+    unmatched: Vec<(i32, Duration)>,
+    unanswered: usize,
+}
+
+impl Witness {
+    fn start(deadline: Duration) -> io::Result<Self> {
+        let (socket, theirs) = UnixStream::pair()?;
+        socket.set_write_timeout(Some(Duration::from_millis(1)))?;
+        let (lines, (sender, reports)) =
+            (BufReader::new(socket.try_clone()?).lines(), sync_channel(REPORTS_MAX));
+        thread::Builder::new().spawn(move || {
+            lines
+                .map_while(|line| line.ok()?.parse().ok())
+                .try_for_each(|number| sender.send((number, uptime())))
+        })?;
+        let traps = TERMINATING.map(|signal| format!("trap 'hit=1; echo {signal}' {signal}; ")).concat();
+        // `read` fails both after a trap and at the end of the input.
+        let script = traps + r#"while hit=; read -r line && echo 0 || [ -n "$hit" ]; do :; done"#;
+        let process = Command::new("/bin/sh")
+            .args(["-c", &script])
+            .env_clear()
+            .stdin(OwnedFd::from(theirs.try_clone()?))
+            .stdout(OwnedFd::from(theirs))
+            .stderr(Stdio::null())
+            .spawn()?;
+        let mut witness = Self { process, socket, reports, unmatched: Vec::new(), unanswered: 0 };
+        witness.synchronize(deadline);
+        Ok(witness)
+    }
+
+    /// Collects the reports of all signals so far: the shell runs its pending traps before it answers.
+    fn synchronize(&mut self, deadline: Duration) {
+        let deadline = deadline.min(uptime() + ANSWER_WAIT_MAX);
+        self.unanswered += usize::from(self.socket.write_all(b"\n").is_ok());
+        while self.unanswered > 0 && uptime() < deadline {
+            match self.reports.recv_timeout(deadline.saturating_sub(uptime())) {
+                Ok((0, _)) => self.unanswered -= 1,
+                Ok(report) => self.unmatched.push(report),
+                Err(_) => break,
+            }
+        }
+    }
+
+    /// Uses up one report for each arrival of the signal, and returns whether there was any.
+    fn take(&mut self, pending: &Pending, deadline: Duration) -> bool {
+        self.synchronize(deadline);
+        self.unmatched.retain(|(_, at)| *at + REPORT_AGE_MAX > pending.due);
+        self.unmatched.extract_if(.., |(signal, _)| *signal == pending.signal).take(pending.count).count() > 0
+    }
+}
+
+impl Drop for Witness {
+    fn drop(&mut self) {
+        // The supervisor reaps any child, after which the process ID may belong to another process.
+        if let Ok(None) = self.process.try_wait() {
+            let _ = self.process.kill().and_then(|()| self.process.wait());
+        }
+    }
+}

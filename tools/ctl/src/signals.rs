@@ -1,0 +1,83 @@
+//! Orderly stops. A command that does not ask for one here is ended by the signal.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use std::{io, thread};
+
+use haystack_signals::{DUPLICATE_WINDOW, die_of, stop_signals, take_over};
+use signal_hook::consts::{SIGHUP, SIGINT};
+use signal_hook::flag;
+use signal_hook::iterator::Signals;
+
+use crate::clock::pause;
+use crate::failure::Failure;
+
+/// How long a full pipe or a silent cluster may delay a final report. Docker sends SIGKILL after 10 s.
+const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The latest stop signal, or 0.
+static RECEIVED: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
+
+/// Returns a flag that a stop signal sets, for a command that must clean up. A second signal ends the process.
+///
+/// # Errors
+/// If the handlers cannot be installed.
+pub(crate) fn stop_after_cleanup() -> Result<Arc<AtomicBool>, Failure> {
+    catch(stop_signals(), None).map_err(failure)
+}
+
+/// The same for a command that only reports how far it got. The signal ends the process after [`REPORT_WAIT_MAX`].
+///
+/// # Errors
+/// If the handlers cannot be installed.
+pub(crate) fn stop_after_report() -> Result<Arc<AtomicBool>, Failure> {
+    catch(stop_signals(), Some(REPORT_WAIT_MAX)).map_err(failure)
+}
+
+/// As [`stop_after_report`], but only for Ctrl-C.
+///
+/// # Errors
+/// If the handlers cannot be installed.
+pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
+    catch(vec![SIGINT], Some(REPORT_WAIT_MAX)).map_err(failure)
+}
+
+/// Ends the process by the stop signal that it has caught, if any.
+pub(crate) fn die_if_stopped() {
+    if let signal @ 1.. = RECEIVED.load(Ordering::SeqCst) {
+        die_of(signal as i32);
+    }
+}
+
+fn failure(error: io::Error) -> Failure {
+    Failure::usage(format!("cannot install signal handlers: {error}"))
+}
+
+fn catch(signals: Vec<i32>, limit: Option<Duration>) -> io::Result<Arc<AtomicBool>> {
+    let (stop, is_stopping) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let mut arrivals = Signals::new(&signals)?;
+    for &signal in &signals {
+        // A second SIGHUP is no sign of impatience: both the shell and the kernel may send one.
+        if signal != SIGHUP {
+            flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&is_stopping))?;
+        }
+        flag::register_usize(signal, Arc::clone(&RECEIVED), signal as usize)?;
+        // Set in the handler, so that the command sees it before the end of a pipe whose writer the same signal killed.
+        flag::register(signal, Arc::clone(&stop))?;
+    }
+    take_over(&signals);
+    let result = Arc::clone(&stop);
+    thread::Builder::new().name("signals".to_owned()).spawn(move || {
+        let Some(signal) = arrivals.forever().next() else { return };
+        // The signal may have arrived before the flag was registered.
+        stop.store(true, Ordering::SeqCst);
+        pause(DUPLICATE_WINDOW);
+        is_stopping.store(true, Ordering::SeqCst);
+        if let Some(limit) = limit {
+            pause(limit);
+            die_of(signal);
+        }
+    })?;
+    Ok(result)
+}

@@ -1,0 +1,96 @@
+//! Signal rules that `haystackd` and `haystackctl` share.
+//!
+//! The kernel discards a signal for PID 1 of a PID namespace unless the process has a handler (pid_namespaces(7)). Both
+//! programs therefore start with [`emulate_defaults`], and a command that handles a signal itself calls [`take_over`].
+
+use std::process::{self, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use std::{fs, io};
+
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use signal_hook::{flag, low_level};
+
+/// The signals that terminals, operators and service managers send, and that end a process by default.
+pub const TERMINATING: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+
+/// Signals that arrive within this time are one request: `timeout`, for example, signals its child and then its group.
+pub const DUPLICATE_WINDOW: Duration = Duration::from_millis(50);
+
+/// Whether each signal still has its default action.
+static DEFAULTS: LazyLock<[(i32, Arc<AtomicBool>); TERMINATING.len()]> =
+    LazyLock::new(|| TERMINATING.map(|signal| (signal, Arc::new(AtomicBool::new(true)))));
+
+/// Makes the [`TERMINATING`] signals end this process even if it is PID 1.
+///
+/// # Errors
+/// If a handler cannot be installed.
+pub fn emulate_defaults() -> io::Result<()> {
+    if process::id() == 1 {
+        for (signal, is_default) in DEFAULTS.iter().filter(|(signal, _)| !is_ignored(*signal)) {
+            flag::register_conditional_shutdown(*signal, 128 + signal, Arc::clone(is_default))?;
+        }
+    }
+    Ok(())
+}
+
+/// Ends the emulation for these signals. Install their handlers first, or a signal in between is lost.
+pub fn take_over(signals: &[i32]) {
+    for (_, is_default) in DEFAULTS.iter().filter(|(signal, _)| signals.contains(signal)) {
+        is_default.store(false, Ordering::SeqCst);
+    }
+}
+
+/// Discards these signals in this process, but not in the programs that it starts.
+///
+/// # Errors
+/// If a handler cannot be installed.
+pub fn discard(signals: &[i32]) -> io::Result<()> {
+    for &signal in signals {
+        flag::register(signal, Arc::new(AtomicBool::new(false)))?;
+    }
+    take_over(signals);
+    Ok(())
+}
+
+/// The signals that request an orderly stop: SIGINT, SIGTERM and, except under `nohup`, SIGHUP.
+///
+/// SIGINT counts even if it is ignored, so that a script can interrupt a command that it started with `&`.
+pub fn stop_signals() -> Vec<i32> {
+    [SIGINT, SIGTERM].into_iter().chain((!is_ignored(SIGHUP)).then_some(SIGHUP)).collect()
+}
+
+/// Ends this process by `signal`: a shell aborts its script on Ctrl-C only if its child died of the signal. PID 1 cannot
+/// do that, and exits with the status that a shell would report.
+pub fn die_of(signal: i32) -> ! {
+    if process::id() != 1 {
+        let _ = low_level::emulate_default_handler(signal);
+    }
+    low_level::exit(128 + signal)
+}
+
+/// Whether one of the [`TERMINATING`] signals is ignored. Installing a handler ends that.
+pub fn is_ignored(signal: i32) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok())
+        .map_or_else(|| shell_survives(signal), |mask| mask & (1 << (signal - 1)) != 0)
+}
+
+/// For systems without procfs. A shell inherits the disposition, and passes it on to `kill`, which signals itself.
+fn shell_survives(signal: i32) -> bool {
+    let script = format!("ulimit -c 0; exec kill -{signal} $$");
+    let status = Command::new("sh").args(["-c", &script]).stdin(Stdio::null()).stderr(Stdio::null()).status();
+    status.is_ok_and(|status| status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shell_probe_agrees_with_procfs() {
+        assert_eq!(TERMINATING.map(shell_survives), TERMINATING.map(is_ignored));
+    }
+}
