@@ -1,7 +1,7 @@
 //! The settings of the Redis port.
 
 use std::fmt;
-use std::io;
+use std::io::{self, Read as _};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -104,6 +104,20 @@ fn read(path: &Path, forbidden: u32) -> Result<String, String> {
     haystack_input::text::read_file(path).map_err(explain)
 }
 
+/// As [`read`], but says how to convert a binary certificate, key or key store.
+fn read_pem(path: &Path, forbidden: u32) -> Result<String, String> {
+    const KEY_STORE_BYTES_MAX: u64 = 1 << 20;
+    read(path, forbidden).map_err(|problem| {
+        let mut bytes = Vec::new();
+        // Opening a FIFO would block.
+        if path.is_file() {
+            let _ = std::fs::File::open(path)
+                .and_then(|file| file.take(KEY_STORE_BYTES_MAX).read_to_end(&mut bytes));
+        }
+        tls::explain_binary(&bytes).map_or(problem, |advice| format!("{}: {advice}", path.display()))
+    })
+}
+
 /// Reads a users file. It holds only hashes, so anyone may read it.
 pub(crate) fn read_users(path: &Path) -> Result<(String, Users), String> {
     if !path.try_exists().unwrap_or(true) {
@@ -177,8 +191,9 @@ impl Check<'_> {
             );
             return None;
         }
-        let texts =
-            self.file("resp_tls_cert", read(cert, 0)).zip(self.file("resp_tls_key", read(key, 0o007)))?;
+        let texts = self
+            .file("resp_tls_cert", read_pem(cert, 0))
+            .zip(self.file("resp_tls_key", read_pem(key, 0o007)))?;
         let invalid = |invalid| match invalid {
             Invalid::Certificate(problem) => {
                 self.wrong("resp_tls_cert", format!("{}: {problem}", cert.display()))

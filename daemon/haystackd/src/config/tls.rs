@@ -1,13 +1,23 @@
 //! The certificate of the Redis port.
 
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+mod certificate;
+mod containers;
 
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use pkcs8::PrivateKeyInfoRef;
+use pkcs8::der::asn1::AnyRef;
+use pkcs8::der::{Decode as _, Encode as _, Tag, Tagged as _};
+use rustls::ServerConfig;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, Error, InconsistentKeys, RootCertStore, ServerConfig};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
+use sec1::EcPrivateKey;
+
+use certificate::Certificate;
+pub(super) use containers::explain_binary;
 
 /// A certificate with its key.
 #[derive(Clone, Debug)]
@@ -22,45 +32,94 @@ pub(super) enum Invalid {
     Key(String),
 }
 
-/// rustls reveals the end of a certificate's validity only in the error of a verification after it.
-fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
-    let (parsed, never) =
-        (ParsedCertificate::try_from(certificate).ok()?, UnixTime::since_unix_epoch(Duration::MAX));
-    match verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], never, &[]) {
-        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(not_after.as_secs()))
-        }
-        _ => None,
-    }
-}
-
 /// The server's settings, from the PEM text of its certificate chain and of its private key.
-pub(super) fn server_config(chain: &str, key: &str) -> Result<Tls, Invalid> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
+pub(super) fn server_config(chain_text: &str, key_text: &str) -> Result<Tls, Invalid> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain_text.as_bytes()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or_else(|| {
-        Invalid::Certificate("expected PEM certificates, the server's own first".to_owned())
+    let chain =
+        chain.ok_or_else(|| Invalid::Certificate(containers::explain_chain(chain_text).to_owned()))?;
+    let own = Certificate::parse(&chain[0]).ok_or_else(|| {
+        Invalid::Certificate("the first certificate is not valid X.509; copy or export it again".to_owned())
     })?;
-    let expiry = chain.first().and_then(expiry);
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-        .map_err(|_| Invalid::Key("expected a PEM private key without a passphrase".to_owned()))?;
+    let key = PrivateKeyDer::from_pem_slice(key_text.as_bytes()).map_err(|_| {
+        unsupported(&own).unwrap_or_else(|| Invalid::Key(containers::explain_key(key_text).to_owned()))
+    })?;
     #[expect(
         deprecated,
         reason = "ring lacks post-quantum key exchange, but the links use it already (docs/security.md)"
     )]
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions();
-    let config = builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
-    config.map(|config| Tls { config: Arc::new(config), expiry }).map_err(|error| match error {
-        Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-            Invalid::Key("it is not the key of the first certificate in `resp_tls_cert`".to_owned())
-        }
-        Error::InvalidCertificate(problem) => {
-            Invalid::Certificate(format!(
-                "invalid certificate ({problem}): it must be X.509 version 3, which openssl writes if it is given an \
-                 extension such as subjectAltName"
-            ))
-        }
-        error => Invalid::Key(format!("{error}: use RSA, ECDSA (P-256 or P-384) or Ed25519")),
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let key =
+        signing_key(&key, &own, &provider).ok_or_else(|| explain_mismatch(&key, &own, &chain, &provider))?;
+    let expiry = own.expiry;
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
+    Ok(Tls { config: Arc::new(config), expiry })
+}
+
+/// Loads the key if it is supported and belongs to the certificate.
+fn signing_key(
+    key: &PrivateKeyDer<'_>,
+    certificate: &Certificate<'_>,
+    provider: &CryptoProvider,
+) -> Option<Arc<dyn SigningKey>> {
+    let load = |key| provider.key_provider.load_private_key(key).ok();
+    load(key.clone_key())
+        .or_else(|| load(complete_ec_key(ec_scalar(key)?, certificate.public_key())?))
+        .filter(|key| certificate.belongs_to(&**key))
+}
+
+/// The secret number of an elliptic curve key (RFC 5915).
+fn ec_scalar<'a>(key: &'a PrivateKeyDer<'_>) -> Option<&'a [u8]> {
+    let der = key.secret_der();
+    let der = PrivateKeyInfoRef::from_der(der).map_or(der, |info| info.private_key.as_bytes());
+    let scalar = *Vec::<AnyRef<'a>>::from_der(der).ok()?.get(1)?;
+    (scalar.tag() == Tag::OctetString).then(|| scalar.value())
+}
+
+/// Encodes a key as ring requires: with the public point, which Java omits, and a scalar as wide as a coordinate, to which
+/// GnuTLS may add a zero. The point can be taken from the certificate, because ring checks it against the scalar.
+fn complete_ec_key(scalar: &[u8], point: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    let scalar = &scalar[scalar.iter().position(|byte| *byte != 0)?..];
+    let mut padded = vec![0; (point.len() / 2).checked_sub(scalar.len())?];
+    padded.extend_from_slice(scalar);
+    let key = EcPrivateKey { private_key: &padded, parameters: None, public_key: Some(point) };
+    Some(PrivateKeyDer::Sec1(key.to_der().ok()?.into()))
+}
+
+fn unsupported(certificate: &Certificate<'_>) -> Option<Invalid> {
+    Some(Invalid::Certificate(format!(
+        "the first certificate has an unsupported key ({}). Issue one for a new key, such as that of `openssl genpkey \
+         -algorithm EC -pkeyopt ec_paramgen_curve:P-256`; P-384, Ed25519 and plain RSA with 2048, 3072 or 4096 bits also work",
+        certificate.unsupported_key()?
+    )))
+}
+
+/// Why the key cannot be used with the first certificate, `own`.
+fn explain_mismatch(
+    key: &PrivateKeyDer<'_>,
+    own: &Certificate<'_>,
+    chain: &[CertificateDer<'_>],
+    provider: &CryptoProvider,
+) -> Invalid {
+    let fits = |der: &CertificateDer<'_>| {
+        Certificate::parse(der).is_some_and(|certificate| signing_key(key, &certificate, provider).is_some())
+    };
+    if let Some(index) = chain.iter().position(fits) {
+        return Invalid::Certificate(format!(
+            "`resp_tls_key` is not the key of the first certificate, but of number {}; put the server's own \
+             certificate first, and use its key",
+            index + 1
+        ));
+    }
+    let is_readable =
+        ec_scalar(key).is_some() || provider.key_provider.load_private_key(key.clone_key()).is_ok();
+    let other_causes =
+        if is_readable { "" } else { ", is damaged, or is an RSA key with more than two primes" };
+    unsupported(own).unwrap_or_else(|| {
+        Invalid::Key(format!("it is not the key of the first certificate in `resp_tls_cert`{other_causes}"))
     })
 }

@@ -1,0 +1,78 @@
+//! The two fields of a certificate that a server needs. Judging the rest is up to its clients.
+//!
+//! The parser of rustls accepts only X.509 version 3, whereas `openssl x509 -req` of OpenSSL 3.0 writes version 1.
+
+use std::time::SystemTime;
+
+use pkcs8::der::asn1::{AnyRef, GeneralizedTime, UintRef, UtcTime};
+use pkcs8::der::{Decode as _, Encode as _, Tagged as _};
+use pkcs8::{ObjectIdentifier, SubjectPublicKeyInfoRef};
+use rustls::sign::SigningKey;
+
+const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
+const RSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
+const DSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10040.4.1");
+const EC: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
+const P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
+const P384: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.34");
+const P521: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.35");
+const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
+const ED448: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.113");
+/// The first byte of an elliptic curve point that has both coordinates.
+const UNCOMPRESSED: u8 = 4;
+
+pub(super) struct Certificate<'a> {
+    key: SubjectPublicKeyInfoRef<'a>,
+    pub(super) expiry: Option<SystemTime>,
+}
+
+impl<'a> Certificate<'a> {
+    /// The layout is in RFC 5280, section 4.1.
+    pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
+        let [body, _algorithm, _signature] = *Vec::<AnyRef<'a>>::from_der(der).ok()?.first_chunk()?;
+        let fields: Vec<AnyRef<'a>> = body.decode_as().ok()?;
+        let has_version = fields.first()?.tag().is_context_specific();
+        let [_serial, _algorithm, _issuer, validity, _subject, key] =
+            *fields[has_version.into()..].first_chunk()?;
+        let [_start, end] = *validity.decode_as::<Vec<AnyRef<'a>>>().ok()?.first_chunk()?;
+        let end = (end.decode_as().map(|time: UtcTime| time.to_unix_duration()))
+            .or_else(|_| end.decode_as().map(|time: GeneralizedTime| time.to_unix_duration()));
+        let expiry = end.ok().and_then(|end| SystemTime::UNIX_EPOCH.checked_add(end));
+        Some(Self { key: key.decode_as().ok()?, expiry })
+    }
+
+    pub(super) fn public_key(&self) -> &'a [u8] {
+        self.key.subject_public_key.raw_bytes()
+    }
+
+    pub(super) fn belongs_to(&self, key: &dyn SigningKey) -> bool {
+        key.public_key().zip(self.key.to_der().ok()).is_some_and(|(theirs, ours)| *theirs == *ours)
+    }
+
+    /// Describes the key if ring cannot sign with its kind.
+    pub(super) fn unsupported_key(&self) -> Option<String> {
+        Some(match (self.key.algorithm.oid, self.key.algorithm.parameters_oid()) {
+            (ED25519, _) => return None,
+            (RSA, _) => return self.unsupported_rsa_key(),
+            (EC, Ok(P256 | P384)) if self.public_key().starts_with(&[UNCOMPRESSED]) => return None,
+            (EC, Ok(P256 | P384)) => "ECDSA with a compressed point".to_owned(),
+            (EC, Ok(P521)) => "ECDSA P-521".to_owned(),
+            (EC, Ok(curve)) => format!("ECDSA on the curve {curve}"),
+            (EC, Err(_)) => "ECDSA with explicit curve parameters".to_owned(),
+            (RSA_PSS, _) => "RSA-PSS".to_owned(),
+            (DSA, _) => "DSA".to_owned(),
+            (ED448, _) => "Ed448".to_owned(),
+            (algorithm, _) => format!("algorithm {algorithm}"),
+        })
+    }
+
+    fn unsupported_rsa_key(&self) -> Option<String> {
+        let [modulus, exponent] = *Vec::<UintRef<'_>>::from_der(self.public_key()).ok()?.first_chunk()?;
+        match modulus.as_bytes().len() * 8 {
+            2048 | 3072 | 4096 => {
+                (exponent.as_bytes().len() < 3).then(|| "RSA with an exponent below 65537".to_owned())
+            }
+            bits => Some(format!("RSA with {bits} bits")),
+        }
+    }
+}
