@@ -8,6 +8,7 @@ use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
 
+use crate::level::refusal;
 use crate::plans::newcomers;
 use crate::roster::{Row, rows};
 use crate::storage;
@@ -128,6 +129,7 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     missing.extend(view.nodes.iter().filter_map(|node| match node.state {
         _ if view.is_superseded(node) => None,
         Some(NodeState::Gone) => None,
+        _ if refusal(view, node).is_some() => of_node(view, node),
         Some(NodeState::Joining) => Some(format!("{} is joining", who(node))),
         None if node.up && node.member == Some(MemberState::Alive) => {
             Some(format!("{} is joining", who(node)))
@@ -248,7 +250,9 @@ fn of_nodes(view: &View) -> impl Iterator<Item = String> {
 
 /// What is wrong with a node, if anything.
 pub(crate) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
-    let conflict = row.conflict(view).map(|conflict| format!("{} {conflict}", who(row.current)));
+    let conflict = refusal(view, row.current)
+        .or_else(|| row.conflict(view))
+        .map(|conflict| format!("{} {conflict}", who(row.current)));
     let holds_replicas =
         |node| view.groups.iter().flat_map(|group| &group.replicas).any(|held| held.node == node);
     let is_stopped =
@@ -275,6 +279,9 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
             _ => format!("{who} does not answer"),
         };
         return Some(said);
+    }
+    if let Some(refusal) = refusal(view, node) {
+        return Some(format!("{who} {refusal}"));
     }
     match (node.state, node.standing) {
         (Some(NodeState::Suspect | NodeState::Down), _) => {

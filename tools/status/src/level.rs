@@ -1,6 +1,6 @@
 //! The cluster's feature level, and how far its nodes would let it be raised.
 
-use haystack_client::Status;
+use haystack_client::{NodeStatus, Status};
 use haystack_wire::message::maintenance::LEVEL_DATA;
 use serde_json::{Value, json};
 
@@ -34,6 +34,17 @@ impl Levels {
     pub fn current(status: &Status) -> Option<u32> {
         u32::try_from(counter(status, "cluster.feature_level")?).ok()
     }
+}
+
+/// What to say about a running node whose release is too old for the cluster.
+pub(crate) fn refusal(view: &View, node: &NodeStatus) -> Option<String> {
+    let (level, supported) = (Levels::current(&view.base)?, view.condition(node.node)?.supported);
+    (node.up && supported < level).then(|| {
+        format!(
+            "is refused and stays standby: its release supports feature level {supported}, and the cluster is at {level}. \
+             Upgrade haystackd there and restart it; the level cannot be lowered"
+        )
+    })
 }
 
 /// The level that `upgrade finalize` would raise the cluster to, if all members are known to allow it.

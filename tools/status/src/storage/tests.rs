@@ -1,4 +1,5 @@
 use haystack_client::Status;
+use haystack_wire::message::maintenance::{LEVEL_MAX, LEVEL_MIN};
 use haystack_wire::message::plan::Plans;
 
 use super::super::health::{Health, before_restart, judge, missing};
@@ -75,6 +76,22 @@ fn troubled_disks_and_replicas_degrade_the_cluster_and_lost_votes_block_a_restar
         assert_eq!((report.health, report.problems.len()), (Health::Degraded, 1));
         assert!(report.problems[0].starts_with(&format!("n2 (127.0.0.2:7400): {said}")), "{report:?}");
         assert_eq!(before_restart(&view, &Plans::default()).len(), usize::from(blocks), "{said}");
+    }
+}
+
+#[test]
+fn a_node_below_the_feature_level_is_named_with_the_remedy() {
+    let new = Condition::healthy(LEVEL_MAX);
+    for level in LEVEL_MIN..=LEVEL_MAX {
+        for supported in LEVEL_MIN..=LEVEL_MAX {
+            let view = with(level.into(), &[new, Condition::healthy(supported), new]);
+            for problems in [judge(&view).problems, before_restart(&view, &Plans::default())] {
+                assert_eq!(problems.len(), usize::from(supported < level), "{problems:?}");
+                assert!(
+                    problems.iter().all(|said| said.starts_with("n2 ") && said.contains("Upgrade haystackd"))
+                );
+            }
+        }
     }
 }
 

@@ -10,6 +10,7 @@ mod map;
 mod membership;
 mod names;
 mod profiles;
+mod releases;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -44,6 +45,7 @@ use membership::Membership;
 pub(in crate::node) use membership::{Liveness, node_info};
 use names::Names;
 use profiles::Profiles;
+use releases::Outdated;
 
 /// Period of keepalives to peers that the failure detector does not watch: three within the time for which a peer counts as
 /// heard.
@@ -69,6 +71,7 @@ pub(in crate::node) struct Cluster {
     conflicts: Conflicts,
     names: Names,
     profiles: Profiles,
+    outdated: Outdated,
     /// The latest known epoch and coordinator.
     beacon: Beacon,
     map: Option<Arc<PartitionMap>>,
@@ -97,6 +100,7 @@ impl Cluster {
             membership: Membership::new(identity.node, now),
             conflicts: Conflicts::default(),
             names,
+            outdated: Outdated::new(),
             beacon: Beacon::default(),
             map: None,
             map_changes: Changes::default(),
@@ -131,6 +135,7 @@ impl Cluster {
             self.drop_superseded(cx);
             self.probe_predecessors(cx.now);
             self.check_map(cx);
+            self.warn_of_old_releases(cx);
         }
         if self.next_keepalive <= cx.now {
             self.next_keepalive = cx.now + KEEPALIVE_PERIOD;
