@@ -1,25 +1,49 @@
 //! `members`: the nodes as gossip tells of them to one daemon.
 
-use haystack_client::NodeStatus;
+use std::time::Duration;
+
+use haystack_client::{AdminReply, AdminRequest, NodeStatus};
 use serde_json::{Value, json};
 
+use super::each::ask_each;
 use super::status::{View, ask_one, member_word, standing_word, state_word};
+use crate::clock::Limit;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Column};
+
+/// How long all other nodes together have to report their versions.
+const VERSIONS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Most nodes that are asked at once.
+const CONCURRENCY_MAX: usize = 32;
 
 /// Shows the members.
 ///
 /// # Errors
 /// If no daemon answers.
 pub(crate) fn members(context: &Context) -> Result<Exit, Failure> {
-    let view = ask_one(context)?;
+    let mut view = ask_one(context)?;
+    ask_for_versions(&mut view, context);
     if context.json {
         output::json(&shape(&view))?;
     } else {
         output::line(&text(&view))?;
     }
     Ok(Exit::Done)
+}
+
+/// Adds the answers of the other running nodes, so that an operator can follow an upgrade.
+fn ask_for_versions(view: &mut View, context: &Context) {
+    let others = view.nodes.iter().filter(|row| row.up && !view.answered(row.node));
+    let addresses: Vec<String> = others.map(|row| row.addr.to_string()).collect();
+    let limit = Limit::of(context.timeout).at_most(VERSIONS_TIMEOUT);
+    for batch in addresses.chunks(CONCURRENCY_MAX).take_while(|_| !limit.left().is_zero()) {
+        for (index, reply) in ask_each(context, batch, &AdminRequest::Status, limit.left()) {
+            if let Ok(AdminReply::Status(status)) = reply {
+                view.answers.push((batch[index].clone(), *status));
+            }
+        }
+    }
 }
 
 fn text(view: &View) -> String {
