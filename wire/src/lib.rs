@@ -10,6 +10,7 @@ pub mod codec;
 pub mod datagram;
 pub mod frame;
 pub mod group_map;
+pub mod history;
 pub mod ids;
 pub mod keys;
 pub mod link;

@@ -183,6 +183,11 @@ impl Node {
         self.driver_bytes = bytes;
     }
 
+    /// Notes the wall clock, in milliseconds since 1970. It only numbers new [histories](haystack_wire::history).
+    pub const fn note_wall_clock(&mut self, now: Instant, unix_ms: u64) {
+        self.worker.note_wall_clock(now, unix_ms);
+    }
+
     /// The next record to write. Groups are flushed first, so the records cover everything that this iteration will send.
     pub fn poll_persist(&mut self, now: Instant) -> Option<Record> {
         self.flush_groups(now);

@@ -31,7 +31,7 @@ use signal_hook_mio::v1_0::Signals;
 use slog::{Logger, debug, warn};
 
 use crate::busy_poll::BusyPoll;
-use crate::clock::Clock;
+use crate::clock::{Clock, unix_millis};
 use crate::config::Names;
 use crate::error::Failure;
 use crate::inflow::{BATCH, Inflow};
@@ -364,6 +364,7 @@ impl EventLoop {
         }
         if self.parts.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
             self.note_memory();
+            self.parts.node.note_wall_clock(now, unix_millis());
             self.parts.node.handle_timeout(now);
         }
         self.ask_for_names(now);

@@ -11,7 +11,7 @@ pub const LEVEL_RESTORE: u32 = 2;
 /// The level that adds expiry, counters, transactions, prefixes and watches.
 pub const LEVEL_DATA: u32 = 3;
 /// The highest feature level that this release supports.
-pub const LEVEL_MAX: u32 = 3;
+pub const LEVEL_MAX: u32 = 4;
 
 /// An admin request that the first release does not know. `AdminRequest` is part of the client's interface and cannot grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,22 +1,38 @@
 //! Histories: a group begins another one when it goes on after a loss. Everything that is counted in it begins far above
 //! what the one before can have reached, so that nothing that was lost ever seems to come again.
 
+pub use haystack_wire::history::first_of;
+use haystack_wire::history::{RANDOM_BITS, TIMED_MIN, clock_floor, counted_after, is_timed, position_at};
 use haystack_wire::ids::{HistoryId, ViewId};
 use haystack_wire::rng::Rng;
 
-/// Bits of a history's number that are drawn, so that two administrators at once never begin the same one. Those above
-/// count, so that a later history is always the greater.
-const DRAWN_BITS: u32 = 20;
-/// The count goes up by two, so that whatever was drawn there are 2^20 numbers between a history and the next.
-const STEP: u64 = 2;
-/// So many bits lie between numbers next to each other: 2^48 positions between a history and the next, which take years.
-const APART_BITS: u32 = 28;
+/// More positions than a history can use up in years.
+const POSITIONS_APART: u64 = 1 << 48;
 /// How far apart the views of two histories are: no group changes so often while one of them is forgotten.
 const VIEWS_APART: u32 = 1 << 16;
 
-/// The history after `old`.
+/// The history after `old`, without a clock.
 pub fn next(old: HistoryId, rng: &mut Rng) -> HistoryId {
-    HistoryId((((old.0 >> DRAWN_BITS) + STEP) << DRAWN_BITS) | rng.below(1 << DRAWN_BITS))
+    randomized(if is_timed(old) { old.0 + POSITIONS_APART } else { counted_after(old).0 }, rng)
+}
+
+/// The timed history after `old`, whose log is known to have `reached` a position.
+pub fn next_timed(old: HistoryId, reached: u64, unix_ms: u64, rng: &mut Rng) -> HistoryId {
+    let (floor, clock) = (clock_floor(old).max(reached), position_at(unix_ms));
+    if clock >> RANDOM_BITS > floor >> RANDOM_BITS {
+        return randomized(clock, rng);
+    }
+    // The log is ahead of the clock, which therefore does not bound it. Adding the time still orders successors of `old`.
+    randomized(floor + POSITIONS_APART + (clock - TIMED_MIN), rng)
+}
+
+/// Whether [`next`] could overtake the clock, so that a later restore would begin below it.
+pub const fn needs_clock(old: HistoryId) -> bool {
+    clock_floor(old) >= TIMED_MIN
+}
+
+fn randomized(number: u64, rng: &mut Rng) -> HistoryId {
+    HistoryId((number >> RANDOM_BITS << RANDOM_BITS) | rng.below(1 << RANDOM_BITS))
 }
 
 /// The first view of another history than that of `old`. What is said in a view does not name its history, so the views
@@ -25,14 +41,61 @@ pub fn next_view(old: ViewId, rng: &mut Rng) -> ViewId {
     ViewId(old.0 + VIEWS_APART + rng.below(u64::from(VIEWS_APART)) as u32)
 }
 
-/// The first position of a history's log, and the first version of the map in a history of the directory.
-pub const fn first_of(history: HistoryId) -> u64 {
-    history.0 << APART_BITS
-}
-
 #[cfg(test)]
 mod tests {
+    use haystack_wire::history::{counted_at, covering};
+
     use super::*;
+
+    /// 2027-01-15.
+    const TODAY_MS: u64 = 1_800_000_000_000;
+    const YEAR_MS: u64 = 365 * 86_400_000;
+
+    #[test]
+    fn positions_rise_through_any_order_of_restores_and_recoveries_and_fit_a_double() {
+        for seed in 0..100 {
+            let rng = &mut Rng::from_u64(seed);
+            let (mut backups, mut current) = (vec![HistoryId(0)], HistoryId(0));
+            let (mut time, mut reached) = (TODAY_MS + seed % 30 * YEAR_MS, 0);
+            for step in 0..2000 {
+                current = if step >= seed % 12 && rng.chance(0.5) {
+                    next_timed(backups[rng.below(backups.len() as u64) as usize], 0, time, rng)
+                } else if needs_clock(current) {
+                    next_timed(current, 0, time, rng)
+                } else {
+                    next(current, rng)
+                };
+                assert!((reached + 1..1 << 53).contains(&first_of(current)), "seed {seed}, step {step}");
+                backups.push(current);
+                // A new leader waits for a second, and then takes four million writes per second.
+                let busy_ms = rng.below(2) * rng.below(3_600_000);
+                (time, reached) = (time + 1000 + busy_ms, first_of(current) + 4000 * busy_ms);
+            }
+        }
+    }
+
+    #[test]
+    fn a_wrong_clock_does_not_put_a_history_below_its_predecessor() {
+        let rng = &mut Rng::from_u64(7);
+        for old in [HistoryId(position_at(TODAY_MS)), counted_at(1 << 55), HistoryId(1 << 59)] {
+            let known = first_of(old) + (1 << 30);
+            for time in [0, TODAY_MS - YEAR_MS, TODAY_MS, TODAY_MS + 60_000, u64::MAX] {
+                let new = next_timed(old, known, time, rng);
+                assert!(
+                    new > old && (known + (1 << 47)..1 << 60).contains(&first_of(new)),
+                    "{old} at {time}"
+                );
+            }
+            assert!(first_of(next(old, rng)) > known + (1 << 47));
+            assert!(next_timed(old, 0, TODAY_MS - 1000, rng) < next_timed(old, 0, TODAY_MS, rng));
+        }
+    }
+
+    #[test]
+    fn a_floor_covers_a_counted_history_that_is_ahead_of_a_timed_one() {
+        let floor = covering(counted_at(1 << 55), HistoryId(position_at(TODAY_MS)));
+        assert!(first_of(next_timed(floor, 0, TODAY_MS + YEAR_MS, &mut Rng::from_u64(7))) > 1 << 55);
+    }
 
     #[test]
     fn each_history_is_above_all_that_others_can_have_reached() {

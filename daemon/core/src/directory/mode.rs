@@ -1,11 +1,9 @@
 //! The coordinator's checks before it raises the feature level, or begins or ends a restore.
 
-use haystack_wire::ids::{HistoryId, NodeId};
+use haystack_wire::history::{LEVEL_TIMED, RESTORABLE_MAX, covering, first_of, is_timed};
+use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_RESTORE, Maintenance, Restore};
-
-/// Above this, the log positions of later histories would soon overflow. It takes a thousand recoveries to get here.
-const HISTORY_MAX: HistoryId = HistoryId(1 << 31);
 
 /// The mode after `client`'s request, and a description of the result. `supported` gives a node's highest feature level.
 ///
@@ -50,9 +48,15 @@ pub fn next_mode(
                     .to_owned());
             }
             // Only partitions that this restore has found empty may be above its history.
-            let history = mode.restore.map_or(history.max(map.newest_history()), |restore| restore.history);
-            if history > HISTORY_MAX {
-                return Err(format!("the backup's history {history} is above the limit of {HISTORY_MAX}"));
+            let history =
+                mode.restore.map_or(covering(history, map.newest_history()), |restore| restore.history);
+            if first_of(history) > RESTORABLE_MAX {
+                return Err(format!(
+                    "the backup's history {history} begins above the limit of {RESTORABLE_MAX}"
+                ));
+            }
+            if is_timed(history) && mode.level < LEVEL_TIMED {
+                return Err(format!("this backup needs feature level {LEVEL_TIMED}, or a newer haystackctl"));
             }
             Ok((
                 ClusterMode { restore: Some(Restore { backup, history, client }), ..mode },

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{LogIndex, NodeId, ViewId};
+use haystack_wire::ids::{HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::LEASE_MOST;
 use haystack_wire::message::view::{Division, ViewMessage, ViewStart};
@@ -19,7 +19,11 @@ use crate::directory::history;
 
 /// The view in which a process goes on alone after `old`, the newest one that is known.
 pub fn alone_after(old: ViewStart, me: NodeId, rng: &mut Rng) -> ViewStart {
-    let history = history::next(old.history, rng);
+    alone_in(history::next(old.history, rng), old, me, rng)
+}
+
+/// Like [`alone_after`], in a given history.
+pub fn alone_in(history: HistoryId, old: ViewStart, me: NodeId, rng: &mut Rng) -> ViewStart {
     ViewStart {
         history,
         view: history::next_view(old.view, rng),

@@ -5,6 +5,7 @@
 
 mod dirty;
 mod durability;
+mod histories;
 mod integrity;
 mod memory;
 mod prefetch;
@@ -73,6 +74,8 @@ pub(super) struct Worker {
     tombstones: BTreeMap<GroupId, (HistoryId, ViewId)>,
     /// Published by control.
     mode: ClusterMode,
+    /// The driver's latest reading of the wall clock: when it was taken, and the milliseconds since 1970.
+    wall_clock: Option<(Instant, u64)>,
     /// `None` in memory mode.
     journal: Option<Box<Journal>>,
     durability: Durability,
@@ -102,7 +105,7 @@ impl Worker {
             remote_views: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             mode: ClusterMode::default(),
-
+            wall_clock: None,
             journal: None,
             durability: Durability::default(),
             integrity: Integrity::default(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::frame::Class;
+use haystack_wire::history::CLOCK_COUNTER;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{
@@ -130,6 +131,7 @@ impl StatusCollector {
     ) {
         let mut status = assemble(cx.now, cx.transport, cx.worker, cluster, reports);
         status.counters.push(("limits.value_bytes".to_owned(), cluster.config().value_limit as u64));
+        status.counters.extend(cx.worker.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
         let restore = cx.worker.mode().restore;
         status.counters.extend(restore.map(|restore| ("restore.history".to_owned(), restore.history.0)));
         let liveness = cluster.liveness(cx.now, cx.transport);

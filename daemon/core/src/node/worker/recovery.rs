@@ -105,7 +105,7 @@ impl Worker {
     /// Recovers a local replica, and the groups split off from it that survive nowhere else.
     fn recover_replica(&mut self, now: Instant, map: &PartitionMap, old: ViewStart, responds: Responds<'_>) {
         let (id, history) = (old.group, old.history);
-        let next = alone_after(old, self.me, &mut self.rng);
+        let next = self.view_after_loss(now, old);
         let Some(group) = self.groups.get_mut(&id) else { return };
         let missed = group.slots().into_iter().flat_map(|slots| split_off(map, id, slots));
         let missed: Vec<Division> = missed.map(|part| Division { at: part.first, new: part.group }).collect();
@@ -134,7 +134,7 @@ impl Worker {
 
     fn recover_from_state(&mut self, now: Instant, old: ViewStart, state: Store) {
         let others = old.replicas.clone();
-        let start = ViewStart { slots: Some(state.slots()), ..alone_after(old, self.me, &mut self.rng) };
+        let start = ViewStart { slots: Some(state.slots()), ..self.view_after_loss(now, old) };
         let group = Group::half(&self.config, self.me, start, state, now, self.rng.fork());
         self.lead_alone(now, group, others);
     }

@@ -8,7 +8,6 @@ use haystack_wire::message::view::ViewStart;
 
 use super::Worker;
 use crate::group::Group;
-use crate::group::recover::alone_after;
 use crate::store::Store;
 
 impl Worker {
@@ -40,14 +39,15 @@ impl Worker {
         if self.newest_view(id).is_some_and(|view| view.history > floor) {
             return Ok(true);
         }
-        let is_settled = |group: &&mut Group| {
+        let is_settled = |group: &&Group| {
             group.leads() && !group.broadcast().stopped() && group.broadcast().unapplied_bytes() == 0
         };
-        let Some(group) = self.groups.get_mut(&id).filter(is_settled) else { return Ok(false) };
+        let Some(group) = self.groups.get(&id).filter(is_settled) else { return Ok(false) };
         if !group.store().is_some_and(Store::is_empty) {
             return Err(format!("partition {id} is not empty"));
         }
-        let next = alone_after(ViewStart { history: floor, ..group.began() }, self.me, &mut self.rng);
+        let next = self.timed_view(now, ViewStart { history: floor, ..group.began() });
+        let Some(group) = self.groups.get_mut(&id) else { return Ok(false) };
         group.recover(now, next, &[], &mut self.outputs);
         self.dirty.insert(id);
         self.withhold_recovery(id);

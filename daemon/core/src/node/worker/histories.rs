@@ -1,0 +1,45 @@
+//! Numbers the history that a restore or a forced recovery begins.
+
+use haystack_wire::Instant;
+use haystack_wire::history::{LEVEL_TIMED, RANDOM_BITS, position_at};
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::view::ViewStart;
+use slog::warn;
+
+use super::Worker;
+use crate::directory::history;
+use crate::group::recover::{alone_after, alone_in};
+
+impl Worker {
+    pub(in crate::node) const fn note_wall_clock(&mut self, now: Instant, unix_ms: u64) {
+        self.wall_clock = Some((now, unix_ms));
+    }
+
+    /// Milliseconds since 1970, if the driver has a wall clock.
+    pub(in crate::node) fn unix_ms(&self, now: Instant) -> Option<u64> {
+        self.wall_clock.map(|(read, unix_ms)| unix_ms + now.saturating_since(read).as_millis() as u64)
+    }
+
+    /// The view in which this node continues a lost group. It uses the clock only where a later restore depends on that.
+    pub(super) fn view_after_loss(&mut self, now: Instant, old: ViewStart) -> ViewStart {
+        if old.group != GroupId::DIRECTORY && history::needs_clock(old.history) {
+            self.timed_view(now, old)
+        } else {
+            alone_after(old, self.me, &mut self.rng)
+        }
+    }
+
+    /// The view in which this node continues alone after `old`, in a timed history if the feature level allows it.
+    pub(super) fn timed_view(&mut self, now: Instant, old: ViewStart) -> ViewStart {
+        let Some(unix_ms) = self.unix_ms(now).filter(|_| self.mode.level >= LEVEL_TIMED) else {
+            return alone_after(old, self.me, &mut self.rng);
+        };
+        let reached = self.group(old.group).map_or(old.start, |group| group.broadcast().len().max(old.start));
+        let history = history::next_timed(old.history, reached.0, unix_ms, &mut self.rng);
+        if history.0 >> RANDOM_BITS > position_at(unix_ms) >> RANDOM_BITS {
+            warn!(self.log, "fencing tokens are ahead of this host's clock; check the clock, and pass --tokens-above when \
+                restoring an earlier backup"; "group" => old.group.0, "first_token" => history.0);
+        }
+        alone_in(history, old, self.me, &mut self.rng)
+    }
+}
