@@ -222,7 +222,7 @@ fn unsuitable_files_and_clusters_are_refused_and_keep_serving() {
     assert_fails(&small.ctl(&["restore", &dump]), 2, &[&dump, "`haystackctl load`"]);
     assert_fails(&small.ctl(&["load", &file, "--format", "dump"]), 2, &[&file, "`haystackctl restore`"]);
     assert!(contents(&small).is_empty());
-    assert_eq!(small.ask(&["upgrade", "finalize"])["level"], 3);
+    assert_eq!(small.ask(&["upgrade", "finalize"])["level"], 4);
 
     let mut failing = cluster.ctl_command(&["backup", &file, "--timeout", "0.2"]);
     cluster.signal("n1", "STOP");

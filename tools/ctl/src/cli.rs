@@ -7,6 +7,7 @@ mod init;
 mod key;
 mod load;
 mod lock;
+mod restore;
 mod txn;
 mod verify;
 mod watch;
@@ -32,12 +33,13 @@ pub(crate) use admin::{
     Abort, Config, ConfigCommand, How, Keep, Leave, Plans, Rebalance, Recover, Remove, Replace, RollingCheck,
     Set, SetCommand, Split, TransferLeader, Upgrade,
 };
-pub(crate) use backup::{Backup, Restore};
+pub(crate) use backup::Backup;
 pub(crate) use data::{Cas, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
 pub(crate) use init::Init;
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
 pub(crate) use load::{Format, Load};
 pub(crate) use lock::Lock;
+pub(crate) use restore::Restore;
 pub(crate) use txn::Txn;
 pub(crate) use verify::Verify;
 pub(crate) use watch::Watch;
@@ -136,7 +138,7 @@ pub(crate) enum Command {
     Dump(Dump),
     /// Write all keys and values to a checksummed file, or verify such a file
     Backup(Backup),
-    /// Fill a new, empty cluster from a backup; run it again to resume
+    /// Fill a new, empty cluster from a backup, or bring a prefix back into a running one
     Restore(Restore),
     /// Move all replicas off a node so that it can be retired
     Drain(Leave),

@@ -8,7 +8,7 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// The time of day, for what people and programs are told: nothing is decided by it.
+/// The time of day, for output and for the age of a backup.
 #[expect(clippy::disallowed_methods, reason = "the daemons tell ages, and people want times")]
 pub(crate) fn wall() -> SystemTime {
     SystemTime::now()

@@ -4,6 +4,8 @@
 mod data;
 mod files;
 mod lock;
+mod restore;
+mod tokens;
 mod watch;
 
 use std::io::{BufRead as _, BufReader, Read};

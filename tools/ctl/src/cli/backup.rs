@@ -1,4 +1,4 @@
-//! Arguments of `backup` and `restore`.
+//! Arguments of `backup`.
 
 use std::path::PathBuf;
 
@@ -22,16 +22,6 @@ pub(crate) struct Backup {
     /// Replace FILE even if it is not an earlier backup of this cluster
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) force: bool,
-    #[structopt(flatten)]
-    pub(super) options: Options,
-}
-
-/// Arguments of `restore`.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Restore {
-    /// Backup file, or `-` for standard input
-    #[structopt(value_name = "FILE", parse(from_os_str))]
-    pub(crate) file: PathBuf,
     #[structopt(flatten)]
     pub(super) options: Options,
 }

@@ -1,4 +1,4 @@
-//! `restore`: fills an empty cluster from a backup.
+//! `restore`: fills an empty cluster from a backup. For `--prefix`, see [`prefix`].
 //!
 //! 1. Verify the whole file, and check that the cluster is healthy, empty and large enough.
 //! 2. `BeginRestore` makes the daemons refuse all other clients. Wait until each of them has it.
@@ -11,7 +11,11 @@
 //! any partition is not above it, no record has been written, so a failure may unblock the cluster.
 
 mod checks;
+mod clocks;
 mod feed;
+mod merge;
+mod prefix;
+mod selection;
 mod target;
 
 use super::backup::source::Source;
@@ -22,6 +26,7 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use checks::Sizes;
+use selection::Selection;
 use target::Target;
 
 /// Restores a backup.
@@ -31,13 +36,15 @@ use target::Target;
 pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failure> {
     let start = now();
     let mut source = Source::open(&asked.file)?.rewindable()?;
+    let name = source.name().to_owned();
+    let not_begun = |failure: Failure| failure.prefixed(&format!("cannot restore {name}"));
+    let selection = Selection::new(asked, &source.header()?).map_err(not_begun)?;
+    if asked.prefix.is_some() {
+        return prefix::restore(asked, source, &selection, start, context);
+    }
     let mut sizes = Sizes::new();
-    let summary = source.verify(|record| sizes.add(record))?;
-    let name = source.name();
-    let not_begun = |failure: Failure| Failure {
-        message: format!("cannot restore {name}: {}", failure.message),
-        ..failure
-    };
+    let summary = source
+        .verify(|record| if selection.drops(record) { sizes.expiring += 1 } else { sizes.add(record) })?;
     let unfinished = |failure: Failure| Failure {
         // Statuses 3 and 5 would promise that nothing has changed.
         exit: if matches!(failure.exit, Exit::No | Exit::Usage) { failure.exit } else { Exit::Unknown },
@@ -51,18 +58,19 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
 
     let mut target = Target::connect(context).map_err(not_begun)?;
     let resumed = target.check(&sizes).map_err(not_begun)?;
+    let floor = target.choose_floor(asked, &summary.header).map_err(not_begun)?;
     say(&format!(
         "{} {}",
         if resumed { "resuming the restore of" } else { "restoring" },
         describe(summary.totals)
     ));
-    match target.begin(&summary) {
+    match target.begin(summary.id, floor) {
         Err(failure) if matches!(failure.exit, Exit::Refused | Exit::Unreachable) => Err(not_begun(failure)),
         begun => begun
-            .and_then(|()| target.renew_histories())
+            .and_then(|()| target.renew_histories(asked.tokens_above))
             .map_err(|failure| if target.release() { not_begun(failure) } else { unfinished(failure) }),
     }?;
-    target.write(&source, &summary).map_err(unfinished)?;
+    let (written, expiries) = target.write(&source, &summary, &selection, resumed).map_err(unfinished)?;
     target.await_records(summary.totals.records, sizes.expiring).map_err(unfinished)?;
     target.end().map_err(|failure| {
         let message = format!(
@@ -74,14 +82,12 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     })?;
 
     let elapsed = now() - start;
-    say(&format!("restored {} from {name} in {:.2} s", describe(summary.totals), elapsed.as_secs_f64()));
-    if sizes.expiring > 0 {
-        say(&output::will_expire(sizes.expiring));
-    }
+    say(&format!("restored {} from {name} in {:.2} s", describe(written), elapsed.as_secs_f64()));
+    let mut shape = shape(&summary, elapsed);
+    selection.report(expiries, &mut shape);
     if context.json {
-        let mut shape = shape(&summary, elapsed);
         shape["resumed"] = resumed.into();
-        shape["expiring"] = sizes.expiring.into();
+        shape["restored"] = written.records.into();
         output::json(&shape)?;
     }
     Ok(Exit::Done)

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::super::meter::Meter;
 use super::describe;
-use crate::archive::{Defect, Item, Reader, Summary, Totals};
+use crate::archive::{Defect, Header, Item, Reader, Summary, Totals};
 use crate::failure::Failure;
 use crate::lines::Record;
 
@@ -74,6 +74,12 @@ impl Source {
             }
             meter.show(|| format!("verified {} so far", describe(totals)));
         }
+    }
+
+    /// Reads the header of a [rewindable](Self::rewindable) backup without consuming it.
+    pub(crate) fn header(&self) -> Result<Header, Failure> {
+        let peeked = self.reread().and_then(|reader| Ok((&self.file).rewind().map(|()| reader.header)?));
+        peeked.map_err(|defect| unusable(&self.name, &defect))
     }
 
     /// Reads a [rewindable](Self::rewindable) backup again.

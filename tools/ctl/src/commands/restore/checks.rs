@@ -17,7 +17,7 @@ pub(super) struct Sizes {
     slots: Vec<Totals>,
     /// The length and key of the longest value.
     longest: (u64, Vec<u8>),
-    /// The number of records with a time to live.
+    /// The number of records with a time to live, including any that are dropped.
     pub(super) expiring: u64,
 }
 

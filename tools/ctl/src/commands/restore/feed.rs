@@ -7,16 +7,14 @@ use std::time::Duration;
 
 use haystack_client::{Connection, Error, Refusal};
 
-use super::super::backup::source::{Source, unusable};
+use super::super::backup::source::Source;
 use super::super::load::{Batch, ConnectionPipe, Content, Engine, Line, Report, Watcher};
 use super::super::meter::Meter;
-use crate::archive::{Item, Summary};
+use super::selection::{Chunks, Expiries, Selection};
+use crate::archive::{Summary, Totals};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 
-/// Records are sorted by key in chunks of this size. A page of the backup belongs to one partition, which accepts only 64
-/// writes at a time. Sorting mixes the pages of about 64 partitions.
-const CHUNK_BYTES: usize = 24 << 20;
 /// Records that are handed to the engine at a time.
 const BATCH_RECORDS: usize = 256;
 /// A batch is closed at this size.
@@ -24,18 +22,21 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Batches that wait for the engine.
 const BATCHES: usize = 16;
 
-/// Writes all records of a verified backup.
+/// Writes the records of a verified backup, and counts those that were not dropped.
 pub(super) fn write_all(
     connection: &mut Connection,
     source: &Source,
     summary: &Summary,
+    selection: &Selection<'_>,
+    resumed: bool,
     interrupted: &AtomicBool,
     context: &Context,
-) -> Result<(), Failure> {
+) -> Result<(Totals, Expiries), Failure> {
+    let chunks = Chunks::new(source, summary, selection)?;
     let (sender, receiver) = sync_channel(BATCHES);
     let mut progress = Progress { meter: Meter::new(), total: summary.totals.records };
     let (report, read) = thread::scope(|scope| {
-        let reader = scope.spawn(move || read(source, summary, interrupted, &sender));
+        let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
         let report = Engine::new(&mut ConnectionPipe::new(connection), receiver, &mut progress).run();
         (report, reader.join().expect("the reader does not panic"))
     });
@@ -53,34 +54,14 @@ pub(super) fn write_all(
 
 /// Sends the records until the end of the backup, or until the engine stops.
 fn read(
-    source: &Source,
-    summary: &Summary,
+    mut chunks: Chunks<'_>,
+    selection: &Selection<'_>,
+    resumed: bool,
     interrupted: &AtomicBool,
     sender: &SyncSender<Batch>,
-) -> Result<(), Failure> {
-    let failed = |defect| unusable(source.name(), &defect);
-    let mut reader = source.reread().map_err(failed)?;
-    let mut is_read = false;
-    while !is_read {
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
-        while !is_read && bytes < CHUNK_BYTES {
-            match reader.next().map_err(failed)? {
-                Item::Records(records) => {
-                    let data: usize =
-                        records.iter().map(|record| record.key.len() + record.value.len()).sum();
-                    bytes += data + size_of_val(&records[..]);
-                    chunk.extend(records);
-                }
-                Item::End(again) if again == *summary => is_read = true,
-                Item::End(_) => {
-                    return Err(Failure::usage(
-                        "the file was modified during the restore. Use a new cluster",
-                    ));
-                }
-            }
-        }
-        // The stable sort merges the pages, which are sorted already.
-        chunk.sort_by(|a, b| a.key.cmp(&b.key));
+) -> Result<(Totals, Expiries), Failure> {
+    let (mut written, mut expiries) = (Totals::default(), Expiries::default());
+    while let Some(chunk) = chunks.next()? {
         let mut records = chunk.into_iter();
         while records.len() > 0 {
             if interrupted.load(Ordering::Relaxed) {
@@ -89,17 +70,29 @@ fn read(
             let (mut batch, mut bytes) = (Vec::new(), 0);
             while batch.len() < BATCH_RECORDS
                 && bytes < BATCH_BYTES
-                && let Some(record) = records.next()
+                && let Some(mut record) = records.next()
             {
+                let has_expired = selection.has_expired(&record);
+                expiries.expired += u64::from(has_expired);
+                if !(has_expired && selection.drops_expired) {
+                    written.add(&record.key, &record.value);
+                    expiries.expiring += u64::from(record.ttl_ms.is_some());
+                } else if resumed {
+                    // An earlier run may have revived the key. An empty value that expires at once removes it.
+                    record.value.clear();
+                } else {
+                    continue;
+                }
+                record.ttl_ms = selection.ttl_ms(&record);
                 bytes += record.key.len() + record.value.len();
                 batch.push(Line { number: 0, span: 0, content: Content::Record(record) });
             }
             if sender.send(Ok(batch)).is_err() {
-                return Ok(());
+                return Ok((written, expiries));
             }
         }
     }
-    Ok(())
+    Ok((written, expiries))
 }
 
 struct Progress {

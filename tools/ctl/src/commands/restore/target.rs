@@ -8,6 +8,7 @@ use std::time::Duration;
 use haystack_client::{
     AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, SlotRange, Status,
 };
+use haystack_wire::history::{LEVEL_TIMED, TIMED_MIN, counted_at, covering, first_of};
 use haystack_wire::ids::HistoryId;
 use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
@@ -19,10 +20,13 @@ use super::super::meter::Meter;
 use super::super::status::{Levels, View, counter, look, names, who};
 use super::super::upgrade::too_old;
 use super::checks::Sizes;
+use super::clocks::{Clocks, unix_ms};
 use super::feed;
-use crate::archive::Summary;
-use crate::clock::{Limit, pause};
-use crate::context::Context;
+use super::selection::{Expiries, Selection};
+use crate::archive::{Header, Summary, Totals};
+use crate::cli::Restore;
+use crate::clock::{Limit, now, pause};
+use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output::count;
 use crate::signals::stop_after_cleanup;
@@ -97,16 +101,44 @@ impl<'a> Target<'a> {
         Ok(resumed)
     }
 
+    /// Checks the clocks, and returns the history that the partitions must move above.
+    pub(super) fn choose_floor(&mut self, asked: &Restore, header: &Header) -> Result<HistoryId, Failure> {
+        let (start, mut statuses) = (now(), Vec::new());
+        self.wait(self.context.timeout, |target, view| {
+            Ok(target.ask_all(view).map(|all| statuses = all).err())
+        })?;
+        let clocks = Clocks::new(&statuses, unix_ms(), now() - start);
+        if let Some(reason) = clocks.doubtful_age().filter(|_| asked.drop_expired) {
+            return Err(refused(&reason));
+        }
+        let is_timed = statuses.iter().any(|status| Levels::current(status) >= Some(LEVEL_TIMED));
+        match (asked.tokens_above, clocks.slow_node(header.created_ms), clocks.local_skew()) {
+            (None, ..) if !is_timed => say(&format!(
+                "warning: below feature level {LEVEL_TIMED}, fencing tokens may repeat those issued after an earlier restore or \
+                 forced recovery. To prevent that, restore into an upgraded cluster, or pass --tokens-above"
+            )),
+            (None, Some(slow), _) => {
+                return Err(refused(&format!(
+                    "{slow}, so fencing tokens and versions could repeat. Correct the wrong clock, or pass --tokens-above \
+                     with the highest token ever issued"
+                )));
+            }
+            (.., Some(skew)) => say(&format!("warning: {skew}. Fencing tokens follow the nodes' clocks")),
+            _ => {}
+        }
+        Ok(floor_above(header.history, asked.tokens_above.unwrap_or(0), is_timed))
+    }
+
     /// Blocks the cluster for other clients, or takes over its unfinished restore.
-    pub(super) fn begin(&mut self, summary: &Summary) -> Result<(), Failure> {
+    pub(super) fn begin(&mut self, backup: u64, floor: HistoryId) -> Result<(), Failure> {
         let adviser = self.look()?.adviser();
-        let request = Maintenance::BeginRestore { backup: summary.id, history: summary.header.history };
+        let request = Maintenance::BeginRestore { backup, history: floor };
         let begun = ask::maintain(&mut self.connection, adviser, request);
         begun.map(drop).map_err(|denial| denial.failure_of_order(self.context))
     }
 
     /// Moves every partition above the floor, and waits for all its replicas.
-    pub(super) fn renew_histories(&mut self) -> Result<(), Failure> {
+    pub(super) fn renew_histories(&mut self, tokens_above: Option<u64>) -> Result<(), Failure> {
         let mut agreed = HistoryId(0);
         self.wait(self.context.timeout, |target, view| {
             let Some(own) = floor(&view.base) else { return Ok(Some(unaware(&view.base))) };
@@ -122,7 +154,14 @@ impl<'a> Target<'a> {
             Ok(names(old())
                 .map(|names| format!("{names}: not in a new history"))
                 .or_else(|| unreplicated(view)))
-        })
+        })?;
+        // A resumed restore keeps the floor of its first run.
+        if self.histories.iter().any(|(_, history)| Some(first_of(*history)) <= tokens_above) {
+            return Err(Failure::usage(
+                "it began with a lower --tokens-above. Omit the flag, or use a new cluster",
+            ));
+        }
+        Ok(())
     }
 
     fn renew_history(&mut self, group: &GroupStatus) -> Result<(), Failure> {
@@ -148,8 +187,22 @@ impl<'a> Target<'a> {
             && ask::maintain(&mut self.connection, view.adviser(), Maintenance::EndRestore).is_ok()
     }
 
-    pub(super) fn write(&mut self, source: &Source, summary: &Summary) -> Result<(), Failure> {
-        feed::write_all(&mut self.connection, source, summary, &self.interrupted, self.context)
+    pub(super) fn write(
+        &mut self,
+        source: &Source,
+        summary: &Summary,
+        selection: &Selection<'_>,
+        resumed: bool,
+    ) -> Result<(Totals, Expiries), Failure> {
+        feed::write_all(
+            &mut self.connection,
+            source,
+            summary,
+            selection,
+            resumed,
+            &self.interrupted,
+            self.context,
+        )
     }
 
     /// Waits until all replicas have all `records`. The `expiring` ones may be gone already.
@@ -262,6 +315,15 @@ impl<'a> Target<'a> {
 /// The floor of the restore that a daemon knows to be in progress.
 fn floor(status: &Status) -> Option<HistoryId> {
     counter(status, "restore.history").map(HistoryId)
+}
+
+/// A history whose successors lie above the backup's and above `token`, in a form that the cluster understands.
+fn floor_above(backup: HistoryId, token: u64, is_timed: bool) -> HistoryId {
+    match token {
+        _ if !is_timed => counted_at(first_of(backup).max(token)),
+        ..TIMED_MIN => covering(backup, counted_at(token)),
+        _ => covering(backup, HistoryId(token)),
+    }
 }
 
 fn histories(view: &View) -> Histories {

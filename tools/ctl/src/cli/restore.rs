@@ -1,0 +1,45 @@
+//! Arguments of `restore`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use haystack_wire::history::RESTORABLE_MAX;
+use structopt::StructOpt;
+
+use super::Options;
+
+const HELP: &str = "EXPIRY:
+    Without --drop-expired, a key or a held lock returns with the time to live that it had left in the backup";
+
+/// Arguments of `restore`.
+#[derive(Debug, StructOpt)]
+#[structopt(after_help = HELP)]
+pub(crate) struct Restore {
+    /// Backup file, or `-` for standard input
+    #[structopt(value_name = "FILE", parse(from_os_str))]
+    pub(crate) file: PathBuf,
+    /// Restore only the missing keys that start with PREFIX, while the cluster keeps serving. Atomic per key
+    #[structopt(long, value_name = "PREFIX", parse(from_os_str))]
+    pub(crate) prefix: Option<OsString>,
+    /// With --prefix: also replace existing keys with their value and expiry in the backup
+    #[structopt(long, requires = "prefix")]
+    pub(crate) overwrite: bool,
+    /// Do not ask for confirmation of --overwrite with an empty prefix, which matches every key
+    #[structopt(long, requires = "overwrite")]
+    pub(crate) yes: bool,
+    /// Deduct the backup's age from each time to live, and leave out the keys that have none left
+    #[structopt(long)]
+    pub(crate) drop_expired: bool,
+    /// Issue only fencing tokens above TOKEN, the highest that was ever issued, and proceed even if clocks disagree
+    #[structopt(long, value_name = "TOKEN", parse(try_from_str = token), conflicts_with = "prefix")]
+    pub(crate) tokens_above: Option<u64>,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+fn token(text: &str) -> Result<u64, String> {
+    let token = text.parse().ok().filter(|token| *token <= RESTORABLE_MAX);
+    token.ok_or_else(|| {
+        format!("expected a fencing token, which is a whole number from 0 to {RESTORABLE_MAX}")
+    })
+}

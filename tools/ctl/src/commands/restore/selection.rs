@@ -1,0 +1,150 @@
+//! Which records of a backup are restored, and with what time to live.
+
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::super::backup::source::{Source, unusable};
+use super::clocks::{SKEW_MAX_MS, unix_ms};
+use crate::archive::{Header, Item, Reader, Summary};
+use crate::cli::Restore;
+use crate::clock::now;
+use crate::context::say;
+use crate::failure::{Exit, Failure};
+use crate::lines::Record;
+use crate::output::{count, will_expire};
+use crate::units::about_time;
+
+/// Records are sorted by key in chunks of this size. A page of the backup belongs to one partition, which accepts only 64
+/// writes at a time. Sorting mixes the pages of about 64 partitions.
+const CHUNK_BYTES: usize = 24 << 20;
+
+pub(super) struct Selection<'a> {
+    pub(super) prefix: &'a [u8],
+    pub(super) drops_expired: bool,
+    /// The backup's age at `start`. It is counted from the backup's beginning, so no key outlives its original deadline.
+    age: Duration,
+    start: Instant,
+}
+
+/// What became of the records that have a time to live.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Expiries {
+    /// Written with a time to live.
+    pub(super) expiring: u64,
+    /// Past their original deadline: dropped, or else written again.
+    pub(super) expired: u64,
+}
+
+impl<'a> Selection<'a> {
+    pub(super) fn new(asked: &'a Restore, header: &Header) -> Result<Self, Failure> {
+        let time = unix_ms();
+        let ahead = header.created_ms.saturating_sub(time);
+        if asked.drop_expired && ahead > SKEW_MAX_MS {
+            let reason = format!(
+                "its age is unknown, as it is dated {} ahead of this host's clock. Correct the clock, or omit --drop-expired",
+                about_time(Duration::from_millis(ahead))
+            );
+            return Err(Failure::new(Exit::Refused, reason));
+        }
+        Ok(Self {
+            prefix: asked.prefix.as_deref().unwrap_or_default().as_bytes(),
+            drops_expired: asked.drop_expired,
+            age: Duration::from_millis(time.saturating_sub(header.created_ms)),
+            start: now(),
+        })
+    }
+
+    pub(super) fn matches(&self, record: &Record) -> bool {
+        record.key.starts_with(self.prefix)
+    }
+
+    /// Whether the key would have expired by now in the original cluster.
+    pub(super) fn has_expired(&self, record: &Record) -> bool {
+        record.ttl_ms.is_some_and(|ms| ms <= self.age_ms())
+    }
+
+    pub(super) fn drops(&self, record: &Record) -> bool {
+        self.drops_expired && self.has_expired(record)
+    }
+
+    /// The time to live for a write that is sent now. It is at least 1 ms.
+    pub(super) fn ttl_ms(&self, record: &Record) -> Option<u64> {
+        record.ttl_ms.map(|ms| if self.drops_expired { ms.saturating_sub(self.age_ms()).max(1) } else { ms })
+    }
+
+    fn age_ms(&self) -> u64 {
+        (self.age + (now() - self.start)).as_millis() as u64
+    }
+
+    /// Reports the counts on standard error, and adds them to the command's JSON object.
+    pub(super) fn report(&self, Expiries { expiring, expired }: Expiries, object: &mut Value) {
+        let (keys, age) = (count(expired, "key"), about_time(self.age));
+        if self.drops_expired {
+            say(&format!(
+                "dropped {keys} that expired in the {age} since the backup; {} will expire at the original time",
+                count(expiring, "key")
+            ));
+        } else if expiring > 0 {
+            say(&will_expire(expiring));
+            let advice = if expired > 0 { "; --drop-expired leaves such keys out" } else { "" };
+            say(&format!("{keys} would have expired in the {age} since the backup{advice}"));
+        }
+        object["age_seconds"] = self.age.as_secs_f64().into();
+        object["expiring"] = expiring.into();
+        object["expired"] = expired.into();
+        object["dropped"] = if self.drops_expired { expired } else { 0 }.into();
+    }
+}
+
+/// Reads the matching records of a verified backup again.
+pub(super) struct Chunks<'a> {
+    name: &'a str,
+    /// `None` after the end.
+    reader: Option<Reader<&'a File>>,
+    summary: &'a Summary,
+    selection: &'a Selection<'a>,
+}
+
+impl<'a> Chunks<'a> {
+    pub(super) fn new(
+        source: &'a Source,
+        summary: &'a Summary,
+        selection: &'a Selection<'a>,
+    ) -> Result<Self, Failure> {
+        let name = source.name();
+        let reader = source.reread().map_err(|defect| unusable(name, &defect))?;
+        Ok(Self { name, reader: Some(reader), summary, selection })
+    }
+
+    /// The matches in the next [`CHUNK_BYTES`] of the backup, in key order. There may be none.
+    pub(super) fn next(&mut self) -> Result<Option<Vec<Record>>, Failure> {
+        let Some(reader) = &mut self.reader else { return Ok(None) };
+        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES {
+            match reader.next().map_err(|defect| unusable(self.name, &defect))? {
+                Item::Records(records) => {
+                    // All records count, because a single match keeps its whole block in memory.
+                    let data = records.iter().flat_map(|record| [&record.key, &record.value]);
+                    bytes += data.map(Bytes::len).sum::<usize>() + size_of_val(&records[..]);
+                    chunk.extend(records.into_iter().filter(|record| self.selection.matches(record)));
+                }
+                Item::End(again) if again == *self.summary => {
+                    self.reader = None;
+                    break;
+                }
+                Item::End(_) => {
+                    return Err(Failure::usage(
+                        "the file was modified during the restore, so the cluster may have keys of another backup",
+                    ));
+                }
+            }
+        }
+        // The stable sort merges the pages, which are sorted already.
+        chunk.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(Some(chunk))
+    }
+}
