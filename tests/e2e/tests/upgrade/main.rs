@@ -1,5 +1,7 @@
-//! Compatibility with the previous release. `tests/upgrade` builds that release and runs these tests.
+//! Compatibility with the earlier releases. `tests/upgrade` builds them and runs these tests.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+mod durable;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,16 +12,32 @@ use std::thread;
 use haystack_client::{AdminReply, AdminTarget, Connection, Maintenance};
 use haystack_e2e::load::{Load, PERIOD};
 use haystack_e2e::{Cluster, binary, feed, is_whole, json, linear, poll, text};
+use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_MAX, LEVEL_MIN};
 use serde_json::Value;
 
 const FLAGS: &[&str] = &["--partitions", "4"];
 
-fn old_binary(name: &str) -> PathBuf {
-    let dir = std::env::var_os("HAYSTACK_OLD_BINARIES")
-        .expect("HAYSTACK_OLD_BINARIES is not set: run tests/upgrade");
-    let path = Path::new(&dir).join(name);
-    assert!(path.exists(), "{} is missing: check HAYSTACK_OLD_BINARIES", path.display());
-    path
+/// An earlier release.
+struct Release {
+    commit: &'static str,
+    /// The highest feature level that it supports.
+    level: u32,
+    /// The flags of the clusters that it is tested with.
+    flags: &'static [&'static str],
+}
+
+const FIRST: Release = Release { commit: "98c348f", level: LEVEL_MIN, flags: FLAGS };
+const SECOND: Release =
+    Release { commit: "1e7061b", level: LEVEL_DATA, flags: &["--partitions=4", "--durable=true"] };
+
+impl Release {
+    fn binary(&self, name: &str) -> PathBuf {
+        let dir = std::env::var_os("HAYSTACK_OLD_BINARIES")
+            .expect("HAYSTACK_OLD_BINARIES is not set: run tests/upgrade");
+        let path = Path::new(&dir).join(self.commit).join(name);
+        assert!(path.exists(), "{} is missing: check HAYSTACK_OLD_BINARIES", path.display());
+        path
+    }
 }
 
 /// One release's `haystackctl`, with the addresses and the key of a cluster.
@@ -82,8 +100,8 @@ fn check_data_commands(ctl: &Ctl) {
     ctl.run("get key", "", 1);
 }
 
-fn check_commands(haystackd: PathBuf, haystackctl: PathBuf) {
-    let mut cluster = Cluster::bootstrap_keyed(haystackd, 3, FLAGS);
+fn check_commands(haystackd: PathBuf, haystackctl: PathBuf, flags: &[&str]) -> (Cluster, Ctl) {
+    let mut cluster = Cluster::bootstrap_keyed(haystackd, 3, flags);
     let ctl = Ctl::new(haystackctl, &cluster);
     ctl.ok("wait --ready");
     check_data_commands(&ctl);
@@ -115,21 +133,22 @@ fn check_commands(haystackd: PathBuf, haystackctl: PathBuf) {
     assert_eq!(status["groups"].as_array().map(Vec::len), Some(6), "{status}");
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(4), "{status}");
     ctl.assert_data(&records);
+    (cluster, ctl)
 }
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
 fn the_old_haystackctl_works_with_new_daemons() {
-    check_commands(binary("haystackd"), old_binary("haystackctl"));
+    check_commands(binary("haystackd"), FIRST.binary("haystackctl"), FLAGS);
 }
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
 fn the_handle_works_with_old_daemons_and_says_what_needs_an_upgrade() {
     use haystack_client::{BlockingClient, CasOutcome, ClientError, Expect, LockOptions, Op, Resolution};
     use std::time::Duration;
 
-    let cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 1, &["--partitions=4", "--replicas=1"]);
+    let cluster = Cluster::bootstrap_keyed(FIRST.binary("haystackd"), 1, &["--partitions=4", "--replicas=1"]);
     let minute = Duration::from_secs(60);
     let client = BlockingClient::connect(cluster.client().timeout(minute)).unwrap();
     let version = client.put("k", "1").unwrap();
@@ -154,9 +173,9 @@ fn the_handle_works_with_old_daemons_and_says_what_needs_an_upgrade() {
 }
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
 fn the_new_haystackctl_works_with_old_daemons() {
-    check_commands(old_binary("haystackd"), binary("haystackctl"));
+    check_commands(FIRST.binary("haystackd"), binary("haystackctl"), FLAGS);
 }
 
 /// Writes new keys until the sender of `stop` is dropped, and returns the acknowledged records.
@@ -172,9 +191,9 @@ fn write_until(ctl: &Ctl, stop: &Receiver<()>) -> BTreeSet<String> {
 
 /// Bootstraps the old release, and calls `upgrade` with the old and the new `haystackctl` while clients write. Then checks
 /// that no key was lost.
-fn upgrade_under_load(upgrade: impl FnOnce(&mut Cluster, &Ctl, &Ctl)) -> Cluster {
-    let mut cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 3, FLAGS);
-    let old = &Ctl::new(old_binary("haystackctl"), &cluster);
+fn upgrade_under_load(from: &Release, upgrade: impl FnOnce(&mut Cluster, &Ctl, &Ctl)) -> Cluster {
+    let mut cluster = Cluster::bootstrap_keyed(from.binary("haystackd"), 3, from.flags);
+    let old = &Ctl::new(from.binary("haystackctl"), &cluster);
     let new = &Ctl::new(binary("haystackctl"), &cluster);
     let mut records = old.load("initial", 10_000);
     let versioned = old.json("get data-initial-0");
@@ -203,9 +222,9 @@ fn upgrade_under_load(upgrade: impl FnOnce(&mut Cluster, &Ctl, &Ctl)) -> Cluster
 }
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
 fn a_rolling_upgrade_under_load_keeps_every_key() {
-    upgrade_under_load(|cluster, old, new| {
+    upgrade_under_load(&FIRST, |cluster, old, new| {
         old.ok("rolling-check --wait");
         for (name, ctl) in [("n1", old), ("n2", new), ("n3", old)] {
             cluster.stop(name);
@@ -244,14 +263,20 @@ fn check_level_is_too_low(ctl: &Ctl) {
             "{line}: {said}"
         );
     }
+    let backup = include_bytes!("../../../fuzz/seeds/backup/format-1-expiry");
+    let output = feed(&mut ctl.command("restore --prefix k -"), backup);
+    assert!(
+        output.status.code() == Some(3) && text(&output.stderr).contains("upgrade finalize"),
+        "{output:?}"
+    );
     assert_eq!(ctl.ok("dump"), "");
     ctl.ok("backup -");
 }
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
 fn new_commands_are_refused_until_the_level_is_raised() {
-    let mut cluster = Cluster::bootstrap_keyed(old_binary("haystackd"), 3, FLAGS);
+    let mut cluster = Cluster::bootstrap_keyed(FIRST.binary("haystackd"), 3, FLAGS);
     let ctl = &Ctl::new(binary("haystackctl"), &cluster);
     check_level_is_too_low(ctl);
 
@@ -269,12 +294,12 @@ fn new_commands_are_refused_until_the_level_is_raised() {
     });
     check_level_is_too_low(ctl);
     assert!(text(&ctl.command("status").output().unwrap().stdout).contains("watches and locks need 3"));
-    let backup = include_bytes!("../../fuzz/seeds/backup/format-1-expiry");
+    let backup = include_bytes!("../../../fuzz/seeds/backup/format-1-expiry");
     let said = text(&feed(&mut ctl.command("restore -"), backup).stderr);
     assert!(said.contains("1 key with a time to live") && said.contains("upgrade finalize"), "{said}");
     assert_eq!(ctl.ok("dump"), "");
 
-    assert_eq!(ctl.json("upgrade finalize")["level"], 3);
+    assert_eq!(ctl.json("upgrade finalize")["level"], LEVEL_MAX);
     // Each node learns of the level a moment after the coordinator.
     poll("the level to reach the leader", || {
         ctl.command("incr k").output().unwrap().status.success().then_some(())
@@ -283,9 +308,9 @@ fn new_commands_are_refused_until_the_level_is_raised() {
 }
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
 fn a_memory_cluster_converted_under_load_survives_the_death_of_all_nodes() {
-    let mut cluster = upgrade_under_load(|cluster, old, new| {
+    let mut cluster = upgrade_under_load(&FIRST, |cluster, old, new| {
         new.ok("rolling-check --wait");
         for name in ["n1", "n2", "n3"] {
             cluster.stop(name);
@@ -301,10 +326,42 @@ fn a_memory_cluster_converted_under_load_survives_the_death_of_all_nodes() {
 
     // The old release would ignore the data.
     cluster.stop("n1");
-    let mut downgraded = Command::new(old_binary("haystackd"));
+    let mut downgraded = Command::new(FIRST.binary("haystackd"));
     let addr = cluster.address("n1");
     downgraded
         .args(["run", "--listen", &addr, "--founders", &addr, "--state-dir"])
         .arg(cluster.state_dir("n1"));
     assert_eq!(downgraded.output().unwrap().status.code(), Some(65));
+}
+
+#[test]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
+fn status_and_logs_name_nodes_that_are_refused_for_their_release() {
+    let mut cluster = Cluster::found(3, FLAGS);
+    cluster.stop("n1");
+    cluster.use_haystackd(FIRST.binary("haystackd"));
+    cluster.start("n1");
+    cluster.use_haystackd(SECOND.binary("haystackd"));
+    cluster.join("n4");
+    cluster.join_with("n5", &["--durable=true"]);
+
+    for (name, Release { level, .. }) in [("n1", FIRST), ("n4", SECOND), ("n5", SECOND)] {
+        let address = cluster.address(name);
+        let expected = format!(
+            "{name} ({address}) is refused and stays standby: its release supports feature level {level}, and the cluster is \
+             at {LEVEL_MAX}. Upgrade"
+        );
+        for args in [&["status"][..], &["status", "--connect", &cluster.address("n2")], &["rolling-check"]] {
+            cluster.ask_until(args, |answer| answer.to_string().contains(&expected));
+        }
+        let is_warning = |line: &str| line.contains("release is too old") && line.contains(&address);
+        poll("the warning", || cluster.log("n2").lines().any(is_warning).then_some(()));
+    }
+
+    cluster.use_haystackd(binary("haystackd"));
+    for name in ["n1", "n4", "n5"] {
+        cluster.kill(name);
+        cluster.start(name);
+    }
+    cluster.ask_until(&["status"], |status| status["health"] == "ok");
 }
