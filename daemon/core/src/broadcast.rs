@@ -77,7 +77,7 @@ use snapshot::Snapshots;
 use staged::Staged;
 
 pub use counters::Counters;
-pub use durable::Vote;
+pub use durable::{Shortage, Vote};
 pub use stored::StoredLog;
 pub use types::{Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Role};
 
@@ -248,7 +248,7 @@ impl Broadcast {
 
     /// Whether what this replica leads goes forward: something was promised, pulled, staged or decided within the last
     /// election timeout, or nothing that was sent waits to be decided, or a follower with a vote still copies the state.
-    /// Always false for a follower.
+    /// Also true if full disks would stop any other leader too. Always false for a follower.
     pub fn progressing(&self, now: Instant) -> bool {
         let waited = now.saturating_since(self.progress_at).saturating_sub(self.disk_delay());
         match &self.part {
@@ -261,6 +261,7 @@ impl Broadcast {
                     || waited < self.limits.stall + self.time_of_flight(leader).max(self.backlog)
                     || waited < CROWDED_MOST && self.is_crowded(now)
                     || self.is_copied(now, leader)
+                    || self.shortage().lacks_quorum
             }
         }
     }

@@ -333,7 +333,7 @@ impl Group {
             decided: self.broadcast.decided(),
             leading,
             progressing: self.broadcast.progressing(now),
-            may_lead: self.may_lead && self.broadcast.can_lead(),
+            may_lead: self.may_lead && self.broadcast.can_lead() && !self.broadcast.shortage().is_blocked,
             lent: self.broadcast.lent_until(now, self.me),
         }
     }

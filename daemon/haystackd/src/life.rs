@@ -84,7 +84,7 @@ impl LifeFile {
     /// Replaces the contents; they are on disk when this returns.
     ///
     /// # Errors
-    /// If that is not sure. The process must end then: a later `fsync` may succeed without having written.
+    /// If that is not certain. Another call is safe, since it writes a new file.
     pub(crate) fn store(&self, bytes: &[u8]) -> Result<(), Failure> {
         self.replace(bytes).map_err(|source| Failure::LifeWrite { path: self.path.clone(), source })
     }

@@ -1,5 +1,6 @@
 //! Durable storage on a real file system. What is written, and when, is decided in `haystack_core::storage`.
 
+mod ballast;
 mod disk;
 mod lanes;
 pub(crate) mod offline;

@@ -35,6 +35,15 @@ impl Rot {
     pub const ALL: [Self; 5] = [Self::Flip, Self::Zero, Self::Misdirect, Self::Truncate, Self::Lose];
 }
 
+/// When a copy-on-write file system finds that it has no free blocks for an overwrite.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyOnWrite {
+    /// The write fails, after the sectors that fit.
+    AtWrite,
+    /// The sync fails, as with [`Disk::fails_sync`].
+    AtSync,
+}
+
 #[derive(Clone, Debug, Default)]
 struct File {
     cache: Rc<Vec<u8>>,
@@ -43,6 +52,10 @@ struct File {
 }
 
 impl File {
+    fn overwritten_bytes(&self) -> u64 {
+        (self.dirty.range(..self.medium.len() / SECTOR).count() * SECTOR) as u64
+    }
+
     fn write_back(&mut self, len: usize, mut keeps: impl FnMut() -> bool) {
         let medium = Rc::make_mut(&mut self.medium);
         medium.resize(len, 0);
@@ -92,6 +105,8 @@ pub struct Disk {
     dice: Dice,
     /// The bytes that all files together may take.
     pub capacity: u64,
+    /// If set, an overwrite needs as much free space as it writes.
+    pub copy_on_write: Option<CopyOnWrite>,
     /// After this many more modifying calls the process is dead, and further ones fail without an effect.
     pub fuse: Option<u64>,
     /// The next sync of a file fails as on Linux: its pages count as clean, and stay readable whether or not they were written.
@@ -113,6 +128,7 @@ impl Disk {
             last_inode: ROOT,
             dice,
             capacity: 1 << 40,
+            copy_on_write: None,
             fuse: None,
             fails_sync: false,
             unreadable: None,
@@ -147,7 +163,11 @@ impl Disk {
         }
         let (start, size) = (offset as usize, self.size(path)? as usize);
         let wanted = start + bytes.len();
-        let end = if wanted > size { wanted.min(size + self.free_bytes() as usize) } else { wanted };
+        let end = match self.copy_on_write {
+            _ if wanted > size => wanted.min(size + self.free_bytes() as usize),
+            Some(CopyOnWrite::AtWrite) => wanted.min(start + self.free_bytes() as usize / SECTOR * SECTOR),
+            _ => wanted,
+        };
         if end > start {
             let file = self.file_mut(path)?;
             let cache = Rc::make_mut(&mut file.cache);
@@ -161,11 +181,17 @@ impl Disk {
     /// Makes a file's contents and size durable.
     pub fn sync(&mut self, path: &str) -> io::Result<()> {
         self.burn()?;
-        let failure = std::mem::take(&mut self.fails_sync).then(|| self.dice.fork());
+        let is_full = self.copy_on_write == Some(CopyOnWrite::AtSync)
+            && self.file_mut(path)?.overwritten_bytes() > self.free_bytes();
+        let failure = (is_full || std::mem::take(&mut self.fails_sync)).then(|| self.dice.fork());
         let file = self.file_mut(path)?;
         if let Some(mut dice) = failure {
             file.tear(&mut dice);
-            return Err(io::Error::other("Input/output error"));
+            return Err(if is_full {
+                ErrorKind::QuotaExceeded.into()
+            } else {
+                io::Error::other("Input/output error")
+            });
         }
         file.write_back(file.cache.len(), || true);
         Ok(())
@@ -270,6 +296,7 @@ impl Disk {
             durable_names: self.durable_names.clone(),
             last_inode: self.last_inode,
             capacity: self.capacity,
+            copy_on_write: self.copy_on_write,
             ..Self::new(self.dice.clone())
         }
     }

@@ -19,7 +19,7 @@ mod queue;
 mod sim;
 
 pub use dice::{Dice, Ppm};
-pub use disk::{Disk, Rot};
+pub use disk::{CopyOnWrite, Disk, Rot};
 pub use faults::{Bursts, Damage, FaultCounts, Faults, LinkFault};
 pub use network::{Arrival, Envelope, Network};
 pub use queue::Queue;

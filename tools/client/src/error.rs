@@ -221,8 +221,8 @@ impl fmt::Display for Reason<'_> {
             Refusal::Overloaded => f.write_str("the partition is overloaded, or a transaction has locked the key; try again later"),
             Refusal::Full => f.write_str(
                 "the memory limit is reached or the disk is full on a node that holds this partition (`haystackctl \
-                 status` shows which): delete keys, add nodes, or raise `memory_limit` or free disk space on that \
-                 node. Keys, values, sessions and cached replies count towards the memory limit",
+                 status` shows which). For a disk, free up space on it or enlarge it. For memory, delete keys, add \
+                 nodes, or raise `memory_limit`. Keys, values, sessions and cached replies count towards the memory limit",
             ),
             Refusal::TooLarge { limit } => write!(
                 f,

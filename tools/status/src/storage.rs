@@ -175,10 +175,13 @@ fn troubles(Condition { disk, halted, vacant, .. }: Condition) -> impl Iterator<
     let disk = match disk {
         DiskState::Healthy => None,
         DiskState::Low => Some(
-            "disk space is low, so it accepts neither new replicas nor writes that add data: free space in its \
-             `state_dir`, or delete keys",
+            "disk space is low, so it accepts neither new replicas nor writes that add data: free up space on the \
+             file system of its `state_dir`, or enlarge it",
         ),
-        DiskState::Full => Some("the disk is full, so it accepts no writes: free space in its `state_dir`"),
+        DiskState::Full => Some(
+            "the disk is full, so it accepts no writes: free up space on the file system of its `state_dir`, or \
+             enlarge it",
+        ),
         DiskState::Stalled => Some(
             "a disk sync is taking seconds, or checkpoints keep failing: see its log, and check the disk",
         ),

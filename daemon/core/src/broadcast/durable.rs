@@ -22,6 +22,16 @@ pub struct Vote {
     pub len: LogIndex,
 }
 
+/// How full disks restrict a group's elections. An election that cannot be logged would depose a leader that still serves
+/// reads, and elect no other.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Shortage {
+    /// This replica cannot log a promise, so it does not campaign.
+    pub is_blocked: bool,
+    /// No majority has space for entries, so a leader that decides nothing is not at fault.
+    pub lacks_quorum: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Durability {
     /// `None` until the current view, and any snapshot under the log, are on disk.
@@ -31,6 +41,7 @@ pub(super) struct Durability {
     /// Whether the state was replaced in a way that entries do not explain.
     replaced: bool,
     sync_time: Duration,
+    shortage: Shortage,
     /// Weight of applied entries that a leader keeps for a durable voter that is down.
     pub(super) retention: u64,
 }
@@ -51,6 +62,18 @@ impl Broadcast {
         if let Some(durability) = &mut self.durability {
             (durability.sync_time, durability.retention) = (sync_time, retention);
         }
+    }
+
+    /// Sets how full disks restrict this replica.
+    pub const fn set_shortage(&mut self, shortage: Shortage) {
+        if let Some(durability) = &mut self.durability {
+            durability.shortage = shortage;
+        }
+    }
+
+    /// How full disks restrict this replica.
+    pub fn shortage(&self) -> Shortage {
+        self.durability.as_ref().map(|durability| durability.shortage).unwrap_or_default()
     }
 
     /// How long a vote may wait for the disk: for the sync in progress, and for its own.

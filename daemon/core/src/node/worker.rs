@@ -146,7 +146,10 @@ impl Worker {
             group.submit(now, to, rights, request, || self.faults.forgets_reply(), &mut self.outputs);
         if group.reserved_bytes() > reserved {
             self.limiter.handle_admitted(group, group.reserved_bytes() - reserved);
-        } else if headroom.is_some() && self.outputs.back().is_some_and(is_refused_as_full) {
+        } else if headroom.is_some()
+            && disk_headroom.is_none()
+            && self.outputs.back().is_some_and(is_refused_as_full)
+        {
             self.stats.writes_refused_full += 1;
             self.limiter.handle_refused(now, group, self.map.as_deref());
         }

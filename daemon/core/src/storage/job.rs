@@ -68,6 +68,11 @@ impl Completion {
     pub const fn lane(&self) -> Lane {
         self.lane
     }
+
+    /// Whether the job failed for lack of space.
+    pub fn is_out_of_space(&self) -> bool {
+        self.result.as_ref().is_err_and(Error::is_full)
+    }
 }
 
 impl Job {
@@ -79,10 +84,16 @@ impl Job {
         }
     }
 
+    /// Whether the job prepares a spare segment for the log.
+    pub const fn adds_segment(&self) -> bool {
+        matches!(self.work, Work::Prefill { .. })
+    }
+
     /// Does the work.
     pub fn run(self, disk: &mut dyn Disk) -> Completion {
         let (lane, result) = (self.lane(), self.run_in(disk, DATA));
-        let free_bytes = if lane == Lane::Background { disk.free_bytes().ok() } else { None };
+        let free_bytes =
+            if lane == Lane::Background || result.is_err() { disk.free_bytes().ok() } else { None };
         let names = if matches!(self.work, Work::Survey { .. }) { disk.list("").ok() } else { None };
         let quarantined = names
             .map(|names| names.iter().filter(|name| name.starts_with(layout::QUARANTINE)).count() as u64);

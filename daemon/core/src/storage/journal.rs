@@ -54,7 +54,7 @@ type Groups = GroupMap<Group>;
 /// Why a durable node cannot go on in this process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// A write to the log failed. It is never retried: after a failed sync, the next may succeed without writing.
+    /// A write to the log failed, and not for lack of space. A disk that has lost a write is not trusted with another.
     Failed(Error),
     /// Disk work that writes depend on did not finish within this time.
     Stalled(Duration),
@@ -74,7 +74,7 @@ counters! {
     checkpoints,
     /// Bytes written to checkpoints.
     checkpoint_written_bytes,
-    /// Failed writes of checkpoints, segments and manifests; they are retried.
+    /// Failed writes to the state directory that are retried.
     write_failures,
 }
 
@@ -125,8 +125,8 @@ pub(crate) struct Journal {
     background_waited: Duration,
     /// A moving average, which decays while the node is idle.
     sync_time: Duration,
-    /// The manifest did not fit on the disk, and is written again on the next tick.
-    manifest_failed: bool,
+    /// A batch or the manifest did not fit on the disk, and is written again on a later tick.
+    awaits_retry: bool,
     background: Option<Background>,
     /// Whether anything has happened since the background lane last found nothing to do.
     may_have_work: bool,
@@ -167,7 +167,7 @@ impl Journal {
             waited: Duration::ZERO,
             background_waited: Duration::ZERO,
             sync_time: Duration::ZERO,
-            manifest_failed: false,
+            awaits_retry: false,
             background: None,
             may_have_work: true,
             garbage: VecDeque::new(),
@@ -278,11 +278,11 @@ impl Journal {
         let before = self.state();
         let last_tick = std::mem::replace(&mut self.last_tick, now);
         self.sync_time -= self.sync_time / 16;
-        if self.manifest_failed && self.space.may_retry() {
-            self.manifest_failed = false;
-            self.wal.retry_manifest();
+        if self.awaits_retry && (self.space.may_retry() || self.wal.writing() == Some(Writing::Batch)) {
+            self.awaits_retry = false;
+            self.wal.retry();
         }
-        if self.wal.writing().is_some() && !self.manifest_failed {
+        if self.wal.writing().is_some() && !self.awaits_retry {
             self.waited += now.saturating_since(last_tick.max(self.write_began)).min(TICK_MAX);
         }
         if self.background.is_some() && self.depends_on_background(groups) {
@@ -370,12 +370,21 @@ impl Journal {
 
     /// Whether new entries must wait.
     pub(crate) const fn is_backlogged(&self) -> bool {
-        self.queued_bytes() >= self.limits.queue || self.space.is_log_full()
+        self.is_queue_full() || self.space.is_log_full()
+    }
+
+    pub(crate) const fn is_queue_full(&self) -> bool {
+        self.queued_bytes() >= self.limits.queue
+    }
+
+    /// Whether nothing at all can be logged until there is space, not even a promise.
+    pub(crate) const fn is_blocked(&self) -> bool {
+        self.space.is_blocked()
     }
 
     pub(crate) fn state(&self) -> DiskState {
         match self.space.state() {
-            _ if self.longest_wait() >= STALL => DiskState::Stalled,
+            _ if self.longest_wait() >= STALL && !self.is_blocked() => DiskState::Stalled,
             DiskState::Healthy if self.checkpointer.is_failing() && self.space.is_log_full() => {
                 DiskState::Stalled
             }
@@ -459,15 +468,23 @@ impl Journal {
         self.waited = Duration::ZERO;
         let is_manifest = self.wal.writing() == Some(Writing::Manifest);
         if let Err(error) = result {
-            if is_manifest && error.is_full() {
-                self.manifest_failed = true;
-                self.garbage.extend(self.wal.take_spare().map(|file| layout::segment(DATA, file)));
+            if error.is_full() {
+                self.awaits_retry = true;
+                self.space.block(!is_manifest);
+                // Where overwrites need new blocks, spare segments reserve nothing, and are worth more as free space.
+                let spares = std::iter::from_fn(|| self.wal.take_spare()).take(if is_manifest {
+                    1
+                } else {
+                    usize::MAX
+                });
+                self.garbage.extend(spares.map(|file| layout::segment(DATA, file)));
                 self.on_failure(now, &error);
             } else {
                 self.close(Exit::Failed(error));
             }
             return Vec::new();
         }
+        self.space.unblock();
         if !is_manifest {
             let took = now.saturating_since(self.write_began);
             self.syncs.note(took);
@@ -562,16 +579,16 @@ impl Journal {
     /// Updates the budgets, and logs a change of the disk's state.
     fn review(&mut self, before: DiskState) {
         self.may_have_work = true;
-        self.space.review(&self.wal, self.manifest_failed);
+        self.space.review(&self.wal);
         let (free, needed) = (self.space.free(), self.space.needed());
         match self.state() {
             state if state == before => {}
             DiskState::Healthy => info!(self.log, "the state directory's disk is healthy again"),
             DiskState::Low => {
-                warn!(self.log, "the state directory's disk is nearly full; refusing writes that add data. Free up space or delete keys"; "free_bytes" => free, "needed_bytes" => needed)
+                warn!(self.log, "the state directory's disk is nearly full; refusing writes that add data. Free up space on that file system, or enlarge it"; "free_bytes" => free, "needed_bytes" => needed)
             }
             DiskState::Full => {
-                warn!(self.log, "the state directory's disk is full; refusing all writes. Free up space"; "free_bytes" => free, "needed_bytes" => needed)
+                warn!(self.log, "the state directory's disk is full; refusing all writes. Free up space on that file system, or enlarge it"; "free_bytes" => free, "needed_bytes" => needed)
             }
             DiskState::Stalled => {
                 warn!(self.log, "writing to the state directory has stalled; handing over leadership. Check its disk";

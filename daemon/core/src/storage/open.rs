@@ -357,6 +357,8 @@ impl Opener<'_> {
             }
             result => result?,
         }
+        // Spare segments make room for the copy of the last batch: it may need a new segment, or new blocks in this one.
+        self.remove_unused(&manifest, None)?;
 
         let file = manifest.extents.last().map_or(0, |extent| extent.file);
         let mut extent = Extent {
@@ -369,8 +371,6 @@ impl Opener<'_> {
         if let Some(mut batch) = tail.last.filter(|_| !mutated!(self.config, LastBatchNotCopied)) {
             copied = sector::padded(batch.header.len);
             if extent.offset + copied > manifest.segment_bytes {
-                // Spare segments make room for the new one.
-                self.remove_unused(&manifest, None)?;
                 (extent.file, extent.offset) = (catalog.next_number(), 0);
                 self.run(DATA, Work::Prefill { file: extent.file, size: manifest.segment_bytes })?;
             }

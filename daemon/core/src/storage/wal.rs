@@ -27,6 +27,8 @@ pub(super) struct Wal {
     unwritten: Bytes,
     begins: bool,
     writing: Option<Writing>,
+    /// The batch that is not synced yet, with its segment and offset.
+    unsynced: Option<(u64, u64, Batch)>,
     /// Segments that are ready for use.
     spares: Vec<u64>,
     /// Segments that become spares once the manifest is written.
@@ -56,6 +58,7 @@ impl Wal {
             unwritten: Bytes::new(),
             begins: false,
             writing: None,
+            unsynced: None,
             spares: Vec::new(),
             released: Vec::new(),
             rng,
@@ -71,6 +74,11 @@ impl Wal {
     pub(super) fn poll_work(&mut self) -> Option<Work> {
         if self.writing.is_some() {
             return None;
+        }
+        // A failed batch precedes the manifest, whose next extent would declare it synced.
+        if let Some((file, offset, batch)) = self.unsynced.clone() {
+            self.writing = Some(Writing::Batch);
+            return Some(Work::Append { file, offset, batch });
         }
         if self.needs_segment() {
             self.rotate();
@@ -92,7 +100,9 @@ impl Wal {
         let offset = self.offset;
         (self.offset, self.next_batch, self.writing) =
             (offset + sector::padded(len), self.next_batch + 1, Some(Writing::Batch));
-        Some(Work::Append { file, offset, batch: Batch { header, payload } })
+        let batch = Batch { header, payload };
+        self.unsynced = Some((file, offset, batch.clone()));
+        Some(Work::Append { file, offset, batch })
     }
 
     /// The write in progress has succeeded. Returns whether it completed the transaction.
@@ -100,12 +110,14 @@ impl Wal {
         if self.writing == Some(Writing::Manifest) {
             self.spares.append(&mut self.released);
         }
+        self.unsynced = None;
         self.writing.take() == Some(Writing::Batch) && self.unwritten.is_empty()
     }
 
-    /// Writes the manifest again after a failure. Unlike a retried sync this is safe, since each attempt writes a whole new file.
-    pub(super) const fn retry_manifest(&mut self) {
-        (self.writing, self.manifest_changed) = (None, true);
+    /// Repeats the write in progress after a failure. Unlike a repeated sync this is safe, since every byte is written again:
+    /// the manifest as a new file, and a batch in the same place, where any mixture of attempts is a torn or a whole batch.
+    pub(super) fn retry(&mut self) {
+        self.manifest_changed |= self.writing.take() == Some(Writing::Manifest);
     }
 
     /// Continues in a spare segment. Returns false if there is none.
@@ -152,7 +164,7 @@ impl Wal {
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        self.writing.is_none() && self.unwritten.is_empty()
+        self.writing.is_none() && self.unsynced.is_none() && self.unwritten.is_empty()
     }
 
     pub(super) const fn writing(&self) -> Option<Writing> {

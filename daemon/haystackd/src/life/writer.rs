@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
+use std::time::Duration;
 
 use haystack_core::node::{Lsn, Record};
 use haystack_wire::Instant;
@@ -12,8 +13,12 @@ use super::SLOW_DISK;
 use crate::background::FLUSH_TIMEOUT;
 use crate::error::Failure;
 
+/// The pause after a write that found the disk full.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 /// The write in progress.
 struct InFlight {
+    bytes: Vec<u8>,
     /// The record that the node waits for, if any.
     awaited: Option<Lsn>,
     /// When to warn about it; `None` once that is done.
@@ -27,6 +32,8 @@ pub(crate) struct Writer {
     results: Receiver<Result<(), Failure>>,
     in_flight: Option<InFlight>,
     next: Option<(Vec<u8>, Option<Lsn>)>,
+    /// Set while the disk is full.
+    retry_at: Option<Instant>,
     log: Logger,
 }
 
@@ -47,7 +54,7 @@ impl Writer {
                 wake();
             }
         })?;
-        Ok(Self { requests, results, in_flight: None, next: None, log })
+        Ok(Self { requests, results, in_flight: None, next: None, retry_at: None, log })
     }
 
     /// Queues a record. Never blocks.
@@ -60,8 +67,9 @@ impl Writer {
     /// The newest awaited record that became durable since the last call. Never blocks.
     ///
     /// # Errors
-    /// If an awaited record could not be written.
+    /// If an awaited record could not be written, except for lack of space.
     pub(crate) fn poll_persisted(&mut self, now: Instant) -> Result<Option<Lsn>, Failure> {
+        self.dispatch(now);
         let Some(in_flight) = &mut self.in_flight else { return Ok(None) };
         if let Ok(result) = self.results.try_recv() {
             return self.complete(now, result);
@@ -95,8 +103,20 @@ impl Writer {
     }
 
     fn complete(&mut self, now: Instant, result: Result<(), Failure>) -> Result<Option<Lsn>, Failure> {
-        let awaited = self.in_flight.take().and_then(|write| write.awaited);
+        let Some(InFlight { bytes, awaited, .. }) = self.in_flight.take() else { return Ok(None) };
+        let was_full = self.retry_at.take().is_some();
         match result {
+            Err(Failure::LifeWrite { path, source })
+                if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+            {
+                if !was_full {
+                    warn!(self.log, "cannot write the identity file; retrying until its file system has space";
+                        "path" => %path.display(), "error" => %source, "delays_membership" => awaited.is_some());
+                }
+                let (bytes, newer) = self.next.take().unwrap_or((bytes, None));
+                (self.next, self.retry_at) = (Some((bytes, newer.or(awaited))), Some(now + RETRY_PAUSE));
+                return Ok(None);
+            }
             Err(Failure::LifeWrite { path, source }) if awaited.is_none() => {
                 warn!(self.log, "cannot write the identity file; a restart will use older peer addresses";
                     "path" => %path.display(), "error" => %source);
@@ -109,10 +129,11 @@ impl Writer {
 
     fn dispatch(&mut self, now: Instant) {
         if self.in_flight.is_none()
+            && self.retry_at.is_none_or(|at| at <= now)
             && let Some((bytes, awaited)) = self.next.take()
         {
-            self.requests.try_send(bytes).expect("the thread is idle while no write is in flight");
-            self.in_flight = Some(InFlight { awaited, warn_at: Some(now + SLOW_DISK) });
+            self.requests.try_send(bytes.clone()).expect("the thread is idle while no write is in flight");
+            self.in_flight = Some(InFlight { bytes, awaited, warn_at: Some(now + SLOW_DISK) });
         }
     }
 }
@@ -133,9 +154,12 @@ mod tests {
         let (wake, woken) = mpsc::channel();
         let store = move |bytes: &[u8]| {
             write.send(bytes.to_vec()).unwrap();
-            let failure =
-                Failure::LifeWrite { path: "life".into(), source: io::ErrorKind::StorageFull.into() };
-            if bytes == b"fails" { Err(failure) } else { Ok(()) }
+            let kind = match bytes {
+                b"fails" => io::ErrorKind::Other,
+                b"large" => io::ErrorKind::StorageFull,
+                _ => return Ok(()),
+            };
+            Err(Failure::LifeWrite { path: "life".into(), source: kind.into() })
         };
         let log = Logger::root(slog::Discard, slog::o!());
         let finish = move || written.recv().inspect(|_| woken.recv().unwrap()).unwrap();
@@ -153,6 +177,21 @@ mod tests {
             assert_eq!(finish(), contents);
             assert_eq!(writer.poll_persisted(NOW).unwrap(), Some(Lsn(lsn)));
         }
+    }
+
+    #[test]
+    fn a_write_to_a_full_disk_is_retried_and_confirmed_only_when_durable() {
+        let (mut writer, finish) = stalled();
+        writer.submit(NOW, record(1, true, "large"));
+        finish();
+        assert_eq!(writer.poll_persisted(NOW).unwrap(), None);
+        assert_eq!(writer.poll_persisted(NOW + RETRY_PAUSE).unwrap(), None);
+        writer.submit(NOW + RETRY_PAUSE, record(1, false, "small"));
+        assert_eq!(finish(), b"large");
+        assert_eq!(writer.poll_persisted(NOW + RETRY_PAUSE).unwrap(), None);
+        assert_eq!(writer.poll_persisted(NOW + 2 * RETRY_PAUSE).unwrap(), None);
+        assert_eq!(finish(), b"small");
+        assert_eq!(writer.poll_persisted(NOW + 2 * RETRY_PAUSE).unwrap(), Some(Lsn(1)));
     }
 
     #[test]

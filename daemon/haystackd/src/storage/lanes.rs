@@ -10,6 +10,7 @@ use std::time::Duration;
 use haystack_core::storage::{Completion, Job, Lane};
 use mio::Waker;
 
+use super::ballast::Ballast;
 use super::disk::FileDisk;
 
 /// The event loop's handle on the threads. Dropping it does not wait for them.
@@ -24,6 +25,7 @@ pub(crate) struct Lanes {
 #[derive(Clone)]
 pub(crate) struct Runner {
     disk: Arc<Mutex<FileDisk>>,
+    ballast: Arc<Ballast>,
     done: SyncSender<Completion>,
     waker: Arc<Waker>,
 }
@@ -31,7 +33,15 @@ pub(crate) struct Runner {
 impl Runner {
     /// Blocks until the job has finished.
     pub(crate) fn run(&self, job: Job) -> Completion {
-        job.run(&mut *self.disk.lock().expect("a lane runs no job after a panic"))
+        let adds_segment = job.adds_segment();
+        let completion = job.run(&mut *self.disk.lock().expect("a lane runs no job after a panic"));
+        match completion.is_out_of_space() {
+            true if completion.lane() == Lane::Log => self.ballast.release(),
+            // A node prepares spare segments when it starts, and when a full disk has space again.
+            false if adds_segment => self.ballast.acquire(),
+            _ => {}
+        }
+        completion
     }
 
     /// Passes a result to the event loop, and wakes it. Both fail only once the loop is gone.
@@ -45,8 +55,10 @@ impl Lanes {
     /// Starts the threads, which wake the event loop after each job.
     pub(crate) fn start(state_dir: &Path, waker: &Arc<Waker>) -> io::Result<Self> {
         let (done, completions) = mpsc::sync_channel(2);
+        let ballast = Arc::new(Ballast::new(state_dir));
         let runner = || Runner {
             disk: Arc::new(Mutex::new(FileDisk::new(state_dir))),
+            ballast: Arc::clone(&ballast),
             done: done.clone(),
             waker: Arc::clone(waker),
         };

@@ -83,6 +83,10 @@ fn a_full_disk_refuses_new_data_and_recovers_by_itself() {
     cluster.until_logged("n1", "refusing");
     assert_eq!(cluster.ctl(&["put", "data-refused", "x"]).status.code(), Some(3));
     assert_holds(&cluster, &records);
+    // Deleting keys would not help: they are not what fills the disk.
+    for advice in [text(&cluster.ctl(&["status"]).stdout), cluster.log("n1")] {
+        assert!(advice.contains("or enlarge it") && !advice.contains("delete keys"), "{advice}");
+    }
 
     let page = get(&metrics, "/metrics").1;
     assert_eq!(
@@ -112,6 +116,29 @@ fn a_failed_sync_ends_the_daemon_and_loses_nothing() {
     cluster.start("n1");
     until_repaired(&cluster, "n1");
     cluster.kill("n2");
+    assert_holds(&cluster, &records);
+}
+
+#[test]
+fn a_log_that_cannot_be_overwritten_serves_reads_and_resumes() {
+    let mut cluster = Cluster::durable(1, FLAGS);
+    inject(&mut cluster, "error=ENOSPC");
+    let pid = cluster.pid("n1");
+    let tracer =
+        Tracer(poll("strace", || process_status(pid, "TracerPid:").parse().ok().filter(|id| *id != 0)));
+    let mut records = load(&cluster, "before", 5);
+    poll("a refusal", || {
+        (cluster.ctl(&["put", "filler", "x", "--timeout", "1"]).status.code() == Some(3)).then_some(())
+    });
+    cluster.until_logged("n1", "disk is full");
+    assert_holds(&cluster, &records);
+
+    drop(tracer);
+    poll("a write", || cluster.ctl(&["put", "filler", "x"]).status.success().then_some(()));
+    records.extend(load(&cluster, "after", 100));
+    cluster.kill("n1");
+    cluster.wrap("n1", &[]);
+    cluster.start_all();
     assert_holds(&cluster, &records);
 }
 

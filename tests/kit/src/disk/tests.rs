@@ -61,6 +61,18 @@ fn a_full_disk_takes_overwrites_but_no_growth() {
 }
 
 #[test]
+fn a_full_copy_on_write_disk_tears_overwrites() {
+    let overwrite = |disk: &mut Disk, when| {
+        (disk.capacity, disk.copy_on_write) = (disk.used_bytes() + SECTOR as u64, Some(when));
+        let results = (disk.write("a", 0, &[2; 2 * SECTOR]).is_ok(), disk.sync("a").is_ok());
+        assert_eq!(results, (when == CopyOnWrite::AtSync, when == CopyOnWrite::AtWrite));
+        [0, SECTOR].map(|at| disk.synced().contents("a").unwrap()[at])
+    };
+    assert_eq!(outcomes(|disk| overwrite(disk, CopyOnWrite::AtWrite)), [[2, 1]]);
+    assert_eq!(outcomes(|disk| overwrite(disk, CopyOnWrite::AtSync)).len(), 4);
+}
+
+#[test]
 fn a_copy_has_the_contents_under_other_inodes() {
     let (disk, copy) = (disk(1), disk(1).copy());
     assert_eq!(disk.contents("a").unwrap(), copy.contents("a").unwrap());

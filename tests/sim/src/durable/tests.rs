@@ -1,3 +1,5 @@
+mod copy_on_write;
+
 use haystack_client::core::AdminTarget;
 use haystack_core::config::StorageLimits;
 use haystack_core::storage::{self, DATA, IDENTITY};

@@ -1,7 +1,7 @@
 //! What may happen to the power and the disks of durable daemons.
 
 use haystack_core::storage::{IDENTITY, Lane};
-use haystack_kit::{Disk, Rot};
+use haystack_kit::{CopyOnWrite, Disk, Rot};
 
 use super::{Fault, Ongoing};
 use crate::cluster::{Cluster, Event};
@@ -19,7 +19,12 @@ impl Cluster {
             Fault::Blackout => self.black_out(),
             Fault::FailedSync => files.fails_sync = true,
             Fault::FullDisk => {
-                files.capacity = files.used_bytes() + dice.magnitude(1, 1 << 20) - 1;
+                let free = dice.magnitude(1, 1 << 20) - 1;
+                files.copy_on_write =
+                    [None, Some(CopyOnWrite::AtWrite), Some(CopyOnWrite::AtSync)][free as usize % 3];
+                // Under a snapshot, deleting files frees nothing.
+                let has_snapshot = files.copy_on_write.is_some() && free.is_multiple_of(2);
+                files.capacity = if has_snapshot { 0 } else { files.used_bytes() + free };
                 self.hit(fault);
                 return Some(Some(Ongoing::FullDisk(at)));
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{Boot, GroupId, NodeId};
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
@@ -15,10 +16,16 @@ use haystack_wire::message::view::ViewMessage;
 use haystack_wire::storage::{Retired, Tombstone};
 
 use super::Worker;
+use crate::broadcast::Shortage;
 use crate::group::{Group, Headroom, Out};
 use crate::mutation::mutated;
 use crate::storage::{Completion, Job, Journal, Stored};
 use crate::store::Store;
+
+/// Disks often fill together. A node that runs out of space keeps its leaderships until its peers can have reported the same.
+const HAND_OVER_DELAY: Duration = Duration::from_millis(900);
+/// The largest Sync that a full disk still takes: enough for the writes that were in flight, but not for catching up.
+const FULL_SYNC_MAX: usize = 128 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Durability {
@@ -29,6 +36,8 @@ pub(super) struct Durability {
     /// Groups whose forced recovery is not on disk yet. Other replicas discard their data when they hear of it.
     recovering: BTreeSet<GroupId>,
     announcements: Vec<Out>,
+    /// When a tick last found that this node's disk did not lack space.
+    had_space_at: Instant,
     /// Linked peers whose disks are not healthy.
     impaired: BTreeMap<NodeId, DiskState>,
 }
@@ -37,6 +46,14 @@ pub(super) struct Durability {
 pub(super) fn must_drop(journal: &Journal, group: &Group, message: &BroadcastMessage) -> bool {
     matches!(message, BroadcastMessage::Accept { entries, .. } | BroadcastMessage::Sync { entries, .. } if !entries.is_empty())
         && is_backlogged(journal, group)
+        && (journal.is_queue_full() || !completes_election(group, message))
+}
+
+/// A new leader serves no reads until a majority has its log, so full disks must take the end of it if they are needed.
+fn completes_election(group: &Group, message: &BroadcastMessage) -> bool {
+    matches!(message, BroadcastMessage::Sync { .. })
+        && group.broadcast().shortage().lacks_quorum
+        && message.encoded_len() <= FULL_SYNC_MAX
 }
 
 /// The directory is exempt: it is small, and repairs depend on it.
@@ -87,6 +104,7 @@ impl Worker {
         for id in self.dirty.iter() {
             self.groups.get_mut(id).into_iter().for_each(|group| journal.record(group));
         }
+        let was_blocked = journal.is_blocked();
         for logged in journal.handle_completion(now, completion, &mut self.groups) {
             if let Some(group) = self.groups.get_mut(&logged.group) {
                 self.dirty.visit(logged.group, group);
@@ -94,6 +112,9 @@ impl Worker {
             }
         }
         let remains = journal.take_remains();
+        if journal.is_blocked() != was_blocked {
+            self.review_shortages();
+        }
         if !remains.is_empty() {
             self.snapshots.discard(now, remains);
         }
@@ -127,10 +148,13 @@ impl Worker {
     }
 
     pub(in crate::node) fn set_peer_disk(&mut self, peer: NodeId, state: DiskState) {
-        match state {
+        let before = match state {
             DiskState::Healthy => self.durability.impaired.remove(&peer),
             _ => self.durability.impaired.insert(peer, state),
         };
+        if before.unwrap_or_default() != state {
+            self.review_shortages();
+        }
     }
 
     /// The state of this node's disk, or of a linked peer's.
@@ -145,6 +169,21 @@ impl Worker {
 
     pub(super) fn lacks_space(&self, node: NodeId) -> bool {
         matches!(self.disk_of(node), DiskState::Low | DiskState::Full)
+    }
+
+    /// Whether every majority of a group includes a node that lacks space.
+    pub(super) fn is_short(&self, group: &Group) -> bool {
+        meets_every_majority(group, |node| self.lacks_space(node))
+    }
+
+    fn review_shortages(&mut self) {
+        let Some(journal) = &self.journal else { return };
+        let (own, is_blocked) = (journal.state(), journal.is_blocked());
+        let disk = |node| if node == self.me { Some(&own) } else { self.durability.impaired.get(&node) };
+        for group in self.groups.values_mut() {
+            let lacks_quorum = meets_every_majority(group, |node| disk(node) == Some(&DiskState::Full));
+            group.broadcast_mut().set_shortage(Shortage { is_blocked, lacks_quorum });
+        }
     }
 
     pub(super) const fn still_until(&self) -> Instant {
@@ -167,14 +206,14 @@ impl Worker {
             let must_wait = Query::is_watch(command) && is_backlogged(journal, group);
             return if must_wait { Err(Refusal::Overloaded) } else { Ok(None) };
         }
-        let is_short = 2 * group.replicas().iter().filter(|node| self.lacks_space(**node)).count()
-            >= group.replicas().len();
+        let (is_short, lacks_quorum) = (self.is_short(group), group.broadcast().shortage().lacks_quorum);
         // Where a majority has space, another leader is about to take over.
-        if is_backlogged(journal, group)
+        if lacks_quorum
+            || is_backlogged(journal, group)
             || !is_short && self.lacks_space(self.me) && self.healthy_successor(group).is_some()
         {
             self.stats.disk_backpressure += 1;
-            return Err(if is_short && journal.state() == DiskState::Full {
+            return Err(if lacks_quorum || is_short && journal.state() == DiskState::Full {
                 Refusal::Full
             } else {
                 Refusal::Overloaded
@@ -231,13 +270,25 @@ impl Worker {
         journal.handle_tick(now, &self.groups, is_repaired);
         let (sync_time, retention) = (journal.sync_time(), self.config.retention(self.groups.len()));
         self.groups.values_mut().for_each(|group| group.broadcast_mut().set_disk(sync_time, retention));
-        if journal.state() != DiskState::Healthy {
+        self.review_shortages();
+        if !self.lacks_space(self.me) {
+            self.durability.had_space_at = now;
+        }
+        if self.disk_of(self.me) == DiskState::Stalled
+            || now >= self.durability.had_space_at + HAND_OVER_DELAY
+        {
             self.hand_over_to_healthy(now);
         }
     }
 
     fn hand_over_to_healthy(&mut self, now: Instant) {
-        let led = self.groups().filter(|group| group.leads());
+        let is_low = self.disk_of(self.me) == DiskState::Low;
+        // The successor needs promises from a majority, and a disk that is low may turn out to have no room for one.
+        let is_risky = |group: &Group| {
+            let Shortage { is_blocked, lacks_quorum } = group.broadcast().shortage();
+            lacks_quorum || (is_blocked || is_low) && self.is_short(group)
+        };
+        let led = self.groups().filter(|group| group.leads() && !is_risky(group));
         let moves: Vec<(GroupId, NodeId)> =
             led.filter_map(|group| Some((group.id(), self.healthy_successor(group)?))).collect();
         for (id, to) in moves {
@@ -257,6 +308,10 @@ impl Worker {
         };
         group.replicas().iter().copied().find(able)
     }
+}
+
+fn meets_every_majority(group: &Group, is_affected: impl Fn(NodeId) -> bool) -> bool {
+    2 * group.replicas().iter().filter(|node| is_affected(**node)).count() >= group.replicas().len()
 }
 
 /// Whether `me` is a member, and every group has all its replicas on nodes that are up.

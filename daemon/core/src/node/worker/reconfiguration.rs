@@ -90,7 +90,9 @@ impl Worker {
             ViewMessage::Change { change, .. } => change.group,
             ViewMessage::Report { report, .. } => report.group,
         };
-        if matches!(message, ViewMessage::Lead { node, .. } if self.disk_of(node) != DiskState::Healthy) {
+        if matches!(message, ViewMessage::Lead { node, .. } if self.disk_of(node) != DiskState::Healthy
+            || self.groups.get(&id).is_some_and(|group| self.is_short(group)))
+        {
             return;
         }
         self.dirty.insert(id);

@@ -15,6 +15,9 @@ const SPARES: u64 = 2;
 const TIGHT_SEGMENTS: u64 = 6;
 /// With fewer than this, data may not grow.
 const LOW_SEGMENTS: u64 = 2;
+/// After a failed overwrite, the disk counts as full until it has room for this many. That is more than deleting the spares
+/// frees, and no more than a healthy disk has.
+const RESUME_SEGMENTS: u64 = SPARES + 1;
 
 #[derive(Debug)]
 pub(super) struct Space {
@@ -28,6 +31,10 @@ pub(super) struct Space {
     state: DiskState,
     /// A write has failed, and none is attempted for a while.
     backs_off: bool,
+    /// The log's current write did not fit, and is being retried.
+    is_blocked: bool,
+    /// An overwrite did not fit, so the file system copies on write. What space is left is kept for elections and checkpoints.
+    is_rationed: bool,
 }
 
 impl Space {
@@ -41,6 +48,8 @@ impl Space {
             log_bytes: 0,
             state: DiskState::Healthy,
             backs_off: false,
+            is_blocked: false,
+            is_rationed: false,
         }
     }
 
@@ -64,6 +73,19 @@ impl Space {
         self.backs_off = true;
     }
 
+    pub(super) const fn block(&mut self, is_overwrite: bool) {
+        self.is_blocked = true;
+        self.is_rationed |= is_overwrite;
+    }
+
+    pub(super) const fn unblock(&mut self) {
+        self.is_blocked = false;
+    }
+
+    pub(super) const fn is_blocked(&self) -> bool {
+        self.is_blocked
+    }
+
     pub(super) const fn allow_retry(&mut self) {
         self.backs_off = false;
     }
@@ -73,11 +95,13 @@ impl Space {
     }
 
     /// A full disk leaves the rest of the current segment to elections and checkpoints.
-    pub(super) fn review(&mut self, wal: &Wal, is_blocked: bool) {
+    pub(super) fn review(&mut self, wal: &Wal) {
+        self.is_rationed &=
+            self.is_blocked || !self.affords(RESUME_SEGMENTS.saturating_sub(wal.spares()).max(1));
         self.log_bytes = wal.bytes();
         let cannot_grow = self.backs_off || !self.affords(1) || self.state == DiskState::Full;
         self.state = match self.affords(LOW_SEGMENTS) {
-            _ if is_blocked || wal.spares() == 0 && cannot_grow => DiskState::Full,
+            _ if self.is_blocked || self.is_rationed || wal.spares() == 0 && cannot_grow => DiskState::Full,
             false => DiskState::Low,
             true => DiskState::Healthy,
         };
@@ -110,13 +134,15 @@ impl Space {
     }
 
     pub(super) fn fits_checkpoint(&self, bytes: u64) -> bool {
-        !self.backs_off && self.free.is_none_or(|free| free >= bytes)
+        !self.backs_off && !self.is_blocked && self.free.is_none_or(|free| free >= bytes)
     }
 
     /// Committing a checkpoint needs the log, so the last segment may come out of the reserve.
     pub(super) fn wants_spare(&self, wal: &Wal) -> bool {
         let is_urgent = wal.spares() == 0 && wal.room() <= self.segment / 4;
-        !self.backs_off && (is_urgent || wal.spares() < SPARES && self.affords(1))
+        !self.backs_off
+            && !self.is_blocked
+            && (is_urgent || !self.is_rationed && wal.spares() < SPARES && self.affords(1))
     }
 
     pub(super) fn has_surplus(&self, wal: &Wal) -> bool {
