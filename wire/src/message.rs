@@ -14,6 +14,8 @@ pub mod plan;
 pub mod snapshot;
 pub mod view;
 
+use core::net::SocketAddr;
+
 use bytes::{BufMut, Bytes};
 
 use crate::codec::{Decode, DecodeError, Encode, Reader};
@@ -25,7 +27,7 @@ use client::{Reply, Request};
 use directory::{DirectoryMessage, PartitionMap};
 use election::GroupHeartbeat;
 pub use format::COUNTER_LIMIT;
-use format::{Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
+use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use maintenance::{Maintenance, Profile};
 use membership::{Beat, Gossip};
 use memory::MemoryReport;
@@ -180,6 +182,11 @@ pub enum PeerMessage {
         /// The request.
         request: Maintenance,
     },
+    /// The sender hears the receiver, but gets no answer at its advertised address. Class 0, fair-loss, repeated meanwhile.
+    Misaddressed {
+        /// That address.
+        addr: SocketAddr,
+    },
 }
 
 /// Where the answer to a forwarded request goes. Opaque to everyone but its maker, which so keeps no table.
@@ -275,6 +282,7 @@ tagged!(PeerMessage {
     20 => Audit { group: Plain, view: Plain, index: Plain, digest: Maybe(Fixed) },
     21 => Vacant { group: Plain, view: Plain },
     22 => Maintain { mark: Mark, client: Plain, request: Plain },
+    25 => Misaddressed { addr: Addr },
 });
 
 tagged!(ClientMessage {

@@ -28,7 +28,7 @@ use haystack_wire::time::earliest;
 use mio::{Events, Interest, Poll, Token, Waker};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
-use slog::{Logger, debug, warn};
+use slog::{Logger, debug, info, warn};
 
 use crate::busy_poll::BusyPoll;
 use crate::clock::{Clock, unix_millis};
@@ -126,7 +126,7 @@ pub(crate) struct Parts {
     pub(crate) life: Arc<LifeFile>,
     /// Who is told.
     pub(crate) reporter: Reporter,
-    /// What is looked up again when nobody answers.
+    /// The configured names, as of the start.
     pub(crate) names: Names,
     /// Where to serve metrics, if anywhere.
     pub(crate) metrics: Option<(SocketAddr, metrics::Access)>,
@@ -210,8 +210,7 @@ impl EventLoop {
         }
         let waker = Arc::new(Waker::new(registry, WAKER).map_err(Failure::system("create a waker"))?);
         let now = parts.clock.now();
-        let names = std::mem::take(&mut parts.names);
-        let resolver = Resolver::start(names, Arc::clone(&waker), now)
+        let resolver = Resolver::start(parts.names.clone(), Arc::clone(&waker), now)
             .map_err(Failure::system("start the resolver thread"))?;
         let metrics = |(addr, access)| {
             let started = metrics::start(addr, access, Arc::clone(&waker), parts.log.clone());
@@ -405,13 +404,9 @@ impl EventLoop {
         }
     }
 
-    /// Has names looked up again as long as nobody answers.
     fn ask_for_names(&mut self, now: Instant) {
-        if let Some(resolver) = &mut self.resolver
-            && now >= resolver.next()
-            && self.parts.node.wants_seeds()
-        {
-            resolver.ask(now);
+        if let Some(resolver) = &mut self.resolver {
+            resolver.ask(now, || self.parts.node.wants_seeds());
         }
     }
 
@@ -420,7 +415,11 @@ impl EventLoop {
         let Some(looked) = self.resolver.as_mut().and_then(Resolver::answer) else { return };
         debug!(self.parts.log, "peer names resolved again"; "seeds" => looked.seeds.len());
         // Its own address first: the list of founders counts only if it names this daemon.
-        if let Some(addr) = looked.advertise {
+        let before = self.parts.config.advertise;
+        // While DNS is down, nss-myhostname or /etc/hosts may answer with loopback.
+        let is_usable = |addr: &SocketAddr| !addr.ip().is_loopback() || before.ip().is_loopback();
+        if let Some(addr) = looked.advertise.filter(|addr| *addr != before && is_usable(addr)) {
+            info!(self.parts.log, "advertised address changed"; "from" => %before, "to" => %addr);
             self.parts.config.advertise = addr;
             self.parts.node.set_addr(now, addr);
             if let Err(error) = self.parts.socket.set_advertised(addr.ip()) {

@@ -11,9 +11,10 @@ use mio::Waker;
 
 use crate::config::{Looked, Names};
 
-/// How long until names are looked up again when nobody answers (docs/internals/membership.md#failure-detection: dead
-/// and seed members are asked every 10 s).
-const PAUSE: Duration = Duration::from_secs(10);
+/// The first pause between lookups. DNS often follows a host's new address within seconds of its start.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The pause grows to the period at which dead and seed members are asked (docs/internals/membership.md#failure-detection).
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// A thread that looks names up, one request at a time. It ends with its last request when this is dropped.
 pub(crate) struct Resolver {
@@ -21,6 +22,9 @@ pub(crate) struct Resolver {
     answers: Receiver<Looked>,
     /// When to ask again at the earliest.
     next: Instant,
+    pause: Duration,
+    /// Whether this daemon's own address comes from a name.
+    may_move: bool,
 }
 
 impl Resolver {
@@ -32,6 +36,7 @@ impl Resolver {
         if !names.may_change() {
             return Ok(None);
         }
+        let may_move = names.may_move();
         let (requests, asked) = mpsc::sync_channel(1);
         let (tell, answers) = mpsc::sync_channel(1);
         thread::Builder::new().name("resolver".to_owned()).spawn(move || {
@@ -41,18 +46,14 @@ impl Resolver {
                 let _ = waker.wake();
             }
         })?;
-        Ok(Some(Self { requests, answers, next: now + PAUSE }))
+        Ok(Some(Self { requests, answers, next: now + PAUSE_MIN, pause: PAUSE_MIN, may_move }))
     }
 
-    /// When the next request may be made.
-    pub(crate) const fn next(&self) -> Instant {
-        self.next
-    }
-
-    /// Asks, if the last time is long enough ago.
-    pub(crate) fn ask(&mut self, now: Instant) {
-        if now >= self.next {
-            self.next = now + PAUSE;
+    /// Starts a lookup if one is due. The names of peers matter only to a node that `is_isolated`; its own always does.
+    pub(crate) fn ask(&mut self, now: Instant, is_isolated: impl FnOnce() -> bool) {
+        if now >= self.next && (self.may_move || is_isolated()) {
+            self.next = now + self.pause;
+            self.pause = (self.pause * 3 / 2).min(PAUSE_MAX);
             // One request is waiting already, or the thread is gone: nothing is lost but news of names.
             if let Err(TrySendError::Full(()) | TrySendError::Disconnected(())) = self.requests.try_send(()) {
             }

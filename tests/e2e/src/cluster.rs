@@ -138,6 +138,12 @@ impl Cluster {
         self.start(name);
     }
 
+    /// Starts a daemon that joins the cluster from a host of its own.
+    pub fn join_at(&mut self, name: &str, place: Place) {
+        self.daemons.insert(name.to_owned(), Daemon { place, flags: Vec::new(), process: None });
+        self.start(name);
+    }
+
     /// Starts a daemon that is known and does not run: a new process in the same state directory, at the same address.
     ///
     /// # Panics

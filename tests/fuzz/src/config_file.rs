@@ -19,6 +19,7 @@ fn host() -> Host {
             _ => Err(io::Error::other("no such name")),
         },
         owns: |ip| ip == IpAddr::from([10, 0, 0, 1]),
+        source_for: |_| Some([10, 0, 0, 1].into()),
         memory: || 16 << 30,
         name: || "thishost".to_owned(),
         belongs: |_| false,

@@ -151,7 +151,7 @@ impl Network {
         self.apply();
     }
 
-    /// Gives a host another address in the place of the one that it has, for good.
+    /// Gives a host another address in the place of the one that it has.
     pub(crate) fn move_address(&mut self, host: &str) {
         let place = self.place(host);
         let (old, new) = (address(place), Ipv4Addr::new(10, 77, 1, place as u8 + 1));
@@ -161,6 +161,11 @@ impl Network {
         // In this order: with the first address of a network its others go.
         let own = format!("address del {old}/16 dev eth0\naddress add {new}/16 dev eth0\n");
         batch("ip", host, &own);
+    }
+
+    /// Adds the address that a host had before it moved.
+    pub(crate) fn restore_address(&self, host: &str) {
+        batch("ip", host, &format!("address add {}/16 dev eth0\n", self.address(host)));
     }
 
     /// Cuts one direction between two hosts.

@@ -2,6 +2,7 @@
 //! but no netem, so they run natively under `cargo test`.
 
 mod addresses;
+mod advertised;
 mod dead_hosts;
 
 use std::process::Command;

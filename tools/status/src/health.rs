@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use haystack_client::{DEFAULT_PORT, GroupId, GroupStatus, NodeStatus};
+use haystack_wire::message::admin::misaddressed_counter;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
@@ -13,7 +14,7 @@ use crate::plans::newcomers;
 use crate::roster::{Row, rows};
 use crate::storage;
 use crate::text::count;
-use crate::view::View;
+use crate::view::{View, counter};
 
 /// Most runs of partition numbers that a message lists in full.
 const RUNS_MAX: usize = 6;
@@ -283,6 +284,9 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
     if let Some(refusal) = refusal(view, node) {
         return Some(format!("{who} {refusal}"));
     }
+    if let Some(remedy) = address_remedy(view, node) {
+        return Some(format!("{who} runs, but does not answer at this advertised address: {remedy}"));
+    }
     match (node.state, node.standing) {
         (Some(NodeState::Suspect | NodeState::Down), _) => {
             Some(format!("{who} is reachable from {}, but not from the coordinator", view.base.name))
@@ -294,6 +298,17 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
         (_, None) if is_founded => Some(format!("{who} has not reported its state")),
         (_, Some(Standing::Founding) | None) => None,
     }
+}
+
+/// What to do if peers get no answer at a node's advertised address.
+fn address_remedy(view: &View, node: &NodeStatus) -> Option<&'static str> {
+    let name = misaddressed_counter(node.node?);
+    view.answers.iter().find_map(|(_, status)| counter(status, &name))?;
+    Some(if node.addr.ip().is_loopback() {
+        "restart it with `advertise` set to an address that other hosts can reach"
+    } else {
+        "check its `advertise`, and the DNS record or port forwarding behind it"
+    })
 }
 
 const fn is_forgotten(node: &NodeStatus) -> bool {

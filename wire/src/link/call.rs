@@ -63,6 +63,11 @@ impl Endpoint {
         self.handshakes.dials.get(&addr)?.last_arrival
     }
 
+    /// Whether a link runs through `addr`, or its remote end has answered a handshake there.
+    pub fn answers_at(&self, link: LinkId, addr: SocketAddr) -> bool {
+        self.link(link).is_some_and(|link| link.addr == addr || link.dials.contains(&addr))
+    }
+
     /// Stops calling this address. A link that is up stays up.
     pub fn disconnect(&mut self, addr: SocketAddr) {
         if let Some(Dial { timer: Some(at), .. }) = self.handshakes.dials.remove(&addr) {

@@ -60,6 +60,8 @@ impl Endpoint {
         }
         self.table.by_addr.insert(new, id);
         self.stats.addresses_followed += 1;
+        // The addresses that were dialled for this link may no longer lead to it.
+        self.on_suspect(now, id);
         self.satisfy(new, id);
     }
 

@@ -30,6 +30,11 @@ pub fn silence_counter(peer: NodeId) -> String {
     format!("peer.{peer}.silence_ms")
 }
 
+/// The counter that a status has for each running node that does not answer at its advertised address.
+pub fn misaddressed_counter(node: NodeId) -> String {
+    format!("peer.{node}.misaddressed")
+}
+
 /// The prefixes of the latency histograms of reads and of writes among the counters. The upper bound of a bucket in
 /// microseconds follows, or `inf`. Buckets are not cumulative.
 pub const LATENCY_COUNTERS: [&str; 2] = ["latency.read.", "latency.write."];

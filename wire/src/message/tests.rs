@@ -218,7 +218,7 @@ fn decoders_survive_every_bit_of_every_kind() {
 
 #[test]
 fn unknown_kinds_are_invalid() {
-    for tag in [0, 23, 64, 255] {
+    for tag in [0, 26, 64, 255] {
         let bytes = Bytes::from(vec![tag; 64]);
         assert_eq!(read::<PeerMessage>(&bytes), Err(DecodeError::Invalid("PeerMessage")));
         assert_eq!(read::<ClientMessage>(&bytes), Err(DecodeError::Invalid("ClientMessage")));

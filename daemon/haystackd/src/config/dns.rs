@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, LazyLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -71,6 +71,17 @@ impl Answers {
         found.sort_unstable();
         found.dedup();
         found
+    }
+
+    /// The one address that stands for a node: the lowest, so that all hosts choose alike. Those that only the node's own host
+    /// gives for its name come last, unless the cluster runs on loopback.
+    pub(super) fn address(&self, text: &str, listen: Option<SocketAddr>) -> Option<SocketAddr> {
+        let is_networked = listen.is_none_or(|listen| !listen.ip().is_loopback());
+        let is_private =
+            |ip: IpAddr| ip.is_loopback() || matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        self.addresses(text, listen)
+            .into_iter()
+            .min_by_key(|addr| (is_networked && is_private(addr.ip()), *addr))
     }
 }
 

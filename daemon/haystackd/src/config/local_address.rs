@@ -1,7 +1,7 @@
-//! Tells whether an IP address belongs to this host.
+//! Finds this host's IP addresses through its routes.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use haystack_wire::address::DEFAULT_PORT;
 
@@ -19,4 +19,12 @@ pub(super) fn is_local(ip: IpAddr) -> bool {
         Ok(socket.local_addr()?.ip())
     };
     source().is_ok_and(|source| source == ip)
+}
+
+/// The address from which this host would send to `peer`. Sends nothing.
+pub(super) fn source_for(peer: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|addr| addr.ip())
 }

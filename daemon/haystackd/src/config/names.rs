@@ -1,8 +1,9 @@
-//! Names of daemons, and the addresses that they stand for: looked up at the start, and again when nobody answers.
+//! Names of daemons, and the addresses that they stand for: looked up at the start, and again while the daemon runs.
 
 use std::net::SocketAddr;
 
-use super::dns::{self, Answers, Lookup};
+use super::dns::{self, Answers};
+use super::resolve::Host;
 
 /// What may have another address later. Only what is well-formed is in here.
 #[derive(Clone, Debug, Default)]
@@ -11,7 +12,7 @@ pub(crate) struct Names {
     pub(crate) founders: Vec<String>,
     /// The seeds.
     pub(crate) seeds: Vec<String>,
-    /// This daemon, if `advertise` is a name.
+    /// This daemon, if `advertise` is set.
     pub(crate) advertise: Option<String>,
     /// What each seed stood for when it was last known.
     pub(crate) known: Vec<Vec<SocketAddr>>,
@@ -37,17 +38,43 @@ impl Names {
         self.all().any(|text| dns::is_name(text))
     }
 
+    /// Whether this daemon's own address comes from a name.
+    pub(crate) fn may_move(&self) -> bool {
+        match &self.advertise {
+            Some(text) => dns::is_name(text),
+            None => {
+                self.listen.is_some_and(|listen| listen.ip().is_unspecified())
+                    && self.founders.iter().any(|text| dns::is_name(text))
+            }
+        }
+    }
+
+    /// This daemon's address, chosen as at the start.
+    fn own(&self, host: &Host, answers: &Answers, founders: &[SocketAddr]) -> Option<SocketAddr> {
+        let listen = self.listen.filter(|_| self.may_move())?;
+        let own = if let Some(name) = &self.advertise {
+            answers.address(name, self.listen)?
+        } else {
+            let mut local =
+                founders.iter().filter(|addr| addr.port() == listen.port() && (host.owns)(addr.ip()));
+            *local.next().filter(|_| local.next().is_none())?
+        };
+        // A founder's address must equal its entry in the list.
+        let own = if self.founders.is_empty() { host.facing(own, listen, &self.known.concat()) } else { own };
+        (!own.ip().is_unspecified() && !own.ip().is_multicast()).then_some(own)
+    }
+
     fn all(&self) -> impl Iterator<Item = &String> {
         self.founders.iter().chain(&self.seeds).chain(&self.advertise)
     }
 
     /// Looks up all names. Blocks for at most [`dns::TIMEOUT`].
     pub(crate) fn look_up(&mut self) -> Looked {
-        self.look_up_by(super::resolve::Host::this().lookup)
+        self.look_up_on(&Host::this())
     }
 
-    pub(super) fn look_up_by(&mut self, lookup: Lookup) -> Looked {
-        let answers = Answers::fetch(lookup, self.all(), dns::TIMEOUT);
+    pub(super) fn look_up_on(&mut self, host: &Host) -> Looked {
+        let answers = Answers::fetch(host.lookup, self.all(), dns::TIMEOUT);
         self.known.resize(self.seeds.len(), Vec::new());
         for (text, known) in self.seeds.iter().zip(&mut self.known) {
             let found = answers.addresses(text, self.listen);
@@ -55,15 +82,12 @@ impl Names {
                 *known = found;
             }
         }
-        let one = |text: &String| answers.addresses(text, self.listen).into_iter().min();
+        let one = |text: &String| answers.address(text, self.listen);
         let founders: Vec<SocketAddr> = self.founders.iter().filter_map(one).collect();
+        let advertise = self.own(host, &answers, &founders);
         // One may be gone for good: the others still know the cluster.
         let is_whole = founders.len() == self.founders.len();
         let (founders, others) = if is_whole { (founders, Vec::new()) } else { (Vec::new(), founders) };
-        Looked {
-            founders,
-            seeds: [self.known.concat(), others].concat(),
-            advertise: self.advertise.as_ref().and_then(one),
-        }
+        Looked { founders, seeds: [self.known.concat(), others].concat(), advertise }
     }
 }

@@ -18,7 +18,7 @@ use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG};
 
 use super::dns::{self, Answers, is_name};
 use super::file::Places;
-use super::local_address::is_local;
+use super::local_address::{is_local, source_for};
 use super::names::Names;
 use super::{INSECURE_WORDS, METRICS_PORT, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
@@ -43,6 +43,8 @@ pub(crate) struct Host {
     pub(crate) lookup: fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
     /// Whether an address is one of this host's.
     pub(crate) owns: fn(IpAddr) -> bool,
+    /// The address from which this host sends to a peer.
+    pub(crate) source_for: fn(SocketAddr) -> Option<IpAddr>,
     /// Bytes of memory that the daemon may use.
     pub(crate) memory: fn() -> u64,
     /// The host's name.
@@ -57,10 +59,23 @@ impl Host {
         Self {
             lookup: |name, port| (name, port).to_socket_addrs().map(Iterator::collect),
             owns: is_local,
+            source_for,
             memory: super::memory::available,
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
             belongs: life::belongs,
         }
+    }
+
+    /// The address to advertise if the node's name resolves to `own`. Debian maps a host's name to 127.0.1.1, which is useless
+    /// to `peers` on the network, so they get the address that faces them.
+    pub(super) fn facing(&self, own: SocketAddr, listen: SocketAddr, peers: &[SocketAddr]) -> SocketAddr {
+        let mut remote = peers.iter().filter(|peer| !peer.ip().is_loopback());
+        let ip = match listen.ip() {
+            ip if ip.is_loopback() || !own.ip().is_loopback() => None,
+            ip if ip.is_unspecified() => remote.find_map(|peer| (self.source_for)(*peer)),
+            ip => Some(ip),
+        };
+        ip.map_or(own, |ip| SocketAddr::new(ip, own.port()))
     }
 }
 
@@ -88,6 +103,12 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let state_dir =
         settings.state_dir.map_or("/var/lib/haystack".into(), |dir| check.path("state_dir", &dir));
     let (founders, others) = check.present(founders, advertise.is_some() && (host.belongs)(&state_dir));
+    let peers = [seeds.concat(), others].concat();
+    let advertise = advertise.map(|own| match &settings.advertise {
+        Some(text) if founders.is_empty() && is_name(text) => host.facing(own, listen, &peers),
+        Some(_) if joins && !(host.belongs)(&state_dir) => check.reachable(own, &peers),
+        _ => own,
+    });
     let key_file = settings.key_file.map(|file| check.path("key_file", &file));
     let keys = check.keys(key_file.as_deref());
     check.exposure(listen, keys.as_ref(), settings.insecure_listen_without_key.as_deref());
@@ -97,7 +118,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     check.name("cluster", &cluster);
     let mut node = Config::new(&name, advertise.unwrap_or(listen), founders);
     node.network = NetworkId::of_cluster(&cluster);
-    node.seeds = [seeds.concat(), others].concat();
+    node.seeds = peers;
     let unresolved = settings.seeds.iter().zip(&seeds).filter(|(_, addrs)| addrs.is_empty());
     node.unresolved_seeds = unresolved.map(|(name, _)| name.clone()).collect();
     let names = Names {
@@ -325,8 +346,7 @@ impl Check<'_> {
         found
     }
 
-    /// The address that `text` stands for: of a name the lowest IPv4 address, else the lowest, so that all hosts
-    /// choose alike; IPv6 only if `listen` speaks nothing else.
+    /// The address that `text` stands for, if a socket bound to `listen` can use it.
     fn address(&mut self, key: &str, text: &str, listen: SocketAddr) -> Option<SocketAddr> {
         let addr = match text.parse() {
             Err(problem) => {
@@ -334,21 +354,19 @@ impl Check<'_> {
                 return None;
             }
             Ok(Address::Ip(addr)) => addr,
-            Ok(Address::Name(name, _)) => {
-                match self.answers.addresses(text, Some(listen)).into_iter().min() {
-                    Some(addr) => addr,
-                    None => {
-                        let kind = if listen.is_ipv4() { "IPv4 " } else { "" };
-                        let text = format!("the name `{name}` has no {kind}address: check DNS or /etc/hosts");
-                        if key == "founders" {
-                            self.absent.push(Problem { place: self.places.of(key), text });
-                        } else {
-                            self.wrong_address(key, text, true);
-                        }
-                        return None;
+            Ok(Address::Name(name, _)) => match self.answers.address(text, Some(listen)) {
+                Some(addr) => addr,
+                None => {
+                    let kind = if listen.is_ipv4() { "IPv4 " } else { "" };
+                    let text = format!("the name `{name}` has no {kind}address: check DNS or /etc/hosts");
+                    if key == "founders" {
+                        self.absent.push(Problem { place: self.places.of(key), text });
+                    } else {
+                        self.wrong_address(key, text, true);
                     }
+                    return None;
                 }
-            }
+            },
         };
         if addr.ip().is_unspecified() || addr.ip().is_multicast() {
             self.wrong_address(
@@ -425,6 +443,20 @@ impl Check<'_> {
             self.wrong_address(key, text, uses_dns && !listen.ip().is_loopback());
         }
         Some(advertise)
+    }
+
+    /// Keeps a node from joining other hosts under a loopback address.
+    fn reachable(&mut self, own: SocketAddr, seeds: &[SocketAddr]) -> SocketAddr {
+        if own.ip().is_loopback()
+            && let Some(seed) =
+                seeds.iter().find(|seed| !seed.ip().is_loopback() && !(self.host.owns)(seed.ip()))
+        {
+            let text = format!(
+                "{own} is a loopback address, but the seed {seed} is on another host: use an address that it can reach"
+            );
+            self.wrong("advertise", text);
+        }
+        own
     }
 
     fn keys(&mut self, file: Option<&Path>) -> Option<KeyRing> {

@@ -1,3 +1,4 @@
+mod advertise;
 mod properties;
 mod transient;
 
@@ -20,12 +21,14 @@ fn host() -> Host {
                 "n2" => &["10.0.0.2"],
                 "n3" => &["10.0.0.3"],
                 "n6" => &["fd00::6"],
+                "both" => &["127.0.1.1", "192.168.0.2"],
                 "self" => &["127.0.1.1"],
                 _ => return Err(io::Error::other("no such name")),
             };
             Ok(ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), port)).collect())
         },
         owns: |ip| ip == IpAddr::from([10, 0, 0, 2]),
+        source_for: |_| Some([10, 0, 0, 2].into()),
         memory: || 16 << 30,
         name: || "thishost".to_owned(),
         belongs: |state_dir| state_dir.ends_with("member"),
@@ -208,7 +211,7 @@ fn a_founder_that_is_gone_keeps_no_member_of_the_cluster_from_starting() {
     let others = ["10.0.0.2:7400", "10.0.0.3:7400"].map(|addr| addr.parse().unwrap());
     assert_eq!((resolved.node.advertise, &resolved.node.seeds[..]), (others[0], &others[..]));
     assert!(resolved.to_string().contains("some names do not resolve"));
-    let looked = resolved.names.look_up_by(host().lookup);
+    let looked = resolved.names.look_up_on(&host());
     assert_eq!((&looked.founders[..], &looked.seeds[..]), (&[][..], &others[..]));
     let silent = text.replace("\"n2\", \"n3\", ", "").replace("0.0.0.0", "10.0.0.2");
     assert_eq!(load_text(&silent).unwrap().node.seeds, [], "its life file knows where the others were");
@@ -400,7 +403,9 @@ fn a_seed_that_has_no_address_now_is_looked_up_later() {
     let mut resolved = load_text("seeds = [\"nowhere\"]").unwrap();
     assert_eq!(resolved.node.seeds, []);
     assert!(resolved.names.may_change());
-    let looked = resolved.names.look_up_by(|_, port| Ok(vec![SocketAddr::from(([127, 0, 0, 9], port))]));
+    let looked = resolved
+        .names
+        .look_up_on(&Host { lookup: |_, port| Ok(vec![SocketAddr::from(([127, 0, 0, 9], port))]), ..host() });
     assert_eq!(looked.seeds, ["127.0.0.9:7400".parse().unwrap()]);
 }
 
@@ -411,12 +416,12 @@ fn a_seed_whose_name_cannot_be_looked_up_now_keeps_its_addresses() {
         let last = if name == "one" { 1 } else { 2 };
         Ok(vec![SocketAddr::from(([127, 0, 0, last], port))])
     };
-    let before = resolved.names.look_up_by(both);
+    let before = resolved.names.look_up_on(&Host { lookup: both, ..host() });
     let one_fails = |name: &str, port| match name {
         "one" => Ok(vec![SocketAddr::from(([127, 0, 0, 7], port))]),
         _ => Err(io::Error::other("the name server is silent")),
     };
-    let after = resolved.names.look_up_by(one_fails);
+    let after = resolved.names.look_up_on(&Host { lookup: one_fails, ..host() });
     assert_eq!(after.seeds, [SocketAddr::from(([127, 0, 0, 7], 7400)), before.seeds[1]]);
 }
 

@@ -90,9 +90,13 @@ impl EventLoop {
     }
 
     /// Takes up what can change now; gives the keys that cannot.
-    fn take_up(&mut self, now: Instant, new: Resolved) -> Result<Vec<String>, Failure> {
+    fn take_up(&mut self, now: Instant, mut new: Resolved) -> Result<Vec<String>, Failure> {
         let mut later = new.settled_at_start(&self.parts.shown);
-        later.retain(|key| key != "key_file");
+        let started = &self.parts.names;
+        let follows_name = started.may_move() && started.advertise == new.names.advertise;
+        later.retain(|key| key != "key_file" && !(key == "advertise" && follows_name));
+        // These two settings take effect only at a start.
+        (new.names.advertise, new.names.listen) = (started.advertise.clone(), started.listen);
         logging::set_levels(&new.levels);
         self.parts.redis.iter_mut().for_each(|redis| redis.reload(new.node.keys.clone(), new.resp.clone()));
         let hears: Vec<String> = new.node.keys.cluster_keys().map(|key| key.to_string()).collect();

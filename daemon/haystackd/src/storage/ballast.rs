@@ -1,7 +1,7 @@
 //! Disk space that is held back for the log, on file systems where an overwrite may need new blocks.
 //!
 //! Deleting spare segments frees nothing if a snapshot or a reflink shares their blocks. A file without a name cannot be
-//! copied. It also ends with the process, which leaves room for the next start.
+//! copied.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -9,37 +9,42 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statfs};
 
-/// Room for about two thousand small batches.
-const BYTES: u64 = 8 << 20;
+/// The size of each file: room for about a thousand small batches.
+const BYTES: u64 = 4 << 20;
 /// The types of btrfs and XFS (statfs(2)).
 const COPY_ON_WRITE: [u32; 2] = [0x9123_683e, 0x5846_5342];
 
 pub(super) struct Ballast {
     dir: PathBuf,
-    file: Mutex<Option<OwnedFd>>,
+    /// The first file ends only with the process, so that whatever fills the disk leaves room for the next start.
+    files: Mutex<Vec<OwnedFd>>,
 }
 
 impl Ballast {
     pub(super) fn new(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), file: Mutex::default() }
+        Self { dir: dir.to_owned(), files: Mutex::default() }
     }
 
     /// Takes the space if it can. Without it, a full disk only blocks the log sooner.
     pub(super) fn acquire(&self) {
-        if self.file().is_none()
-            && statfs(&self.dir).is_ok_and(|stats| COPY_ON_WRITE.contains(&(stats.f_type as u32)))
+        if !statfs(&self.dir).is_ok_and(|stats| COPY_ON_WRITE.contains(&(stats.f_type as u32))) {
+            return;
+        }
+        while self.files().len() < 2
+            && let Ok(file) =
+                open(&self.dir, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())
+            && fallocate(&file, FallocateFlags::empty(), 0, BYTES).is_ok()
         {
-            let file = open(&self.dir, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty());
-            *self.file() =
-                file.ok().filter(|file| fallocate(file, FallocateFlags::empty(), 0, BYTES).is_ok());
+            self.files().push(file);
         }
     }
 
+    /// Frees the running node's half.
     pub(super) fn release(&self) {
-        *self.file() = None;
+        self.files().truncate(1);
     }
 
-    fn file(&self) -> MutexGuard<'_, Option<OwnedFd>> {
-        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+    fn files(&self) -> MutexGuard<'_, Vec<OwnedFd>> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -47,6 +47,12 @@ pub(super) fn address(_: u64) -> Vec<Row> {
         let leader = stage.leader();
         stage.network.move_address(&leader);
         stage.hold(2.0);
+        // The node serves from its new address, but still advertises the configured one.
+        stage.cluster.ask_until(&["status"], |status| {
+            let problems = &status["problems"];
+            problems[0].to_string().contains("advertised address") && problems[1].is_null()
+        });
+        stage.network.restore_address(&leader);
         stage.until_well();
     });
     stage.end()

@@ -453,6 +453,7 @@ pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
         1 => any::<bool>().prop_map(|exiting| Stopping { exiting }),
         1 => (amount(), vec((group(), amount()).prop_map(|(group, bytes)| PartitionSize { group, bytes }), 0..4))
             .prop_map(|(limit, unshared)| Memory(MemoryReport { limit, unshared })),
+        1 => addr().prop_map(|addr| Misaddressed { addr }),
         1 => amount().prop_map(|mark| ReportPull { mark }),
         1 => (amount(), vec(report(), 0..5)).prop_map(|(mark, replicas)| Report { mark, replicas }),
         4 => membership::gossip().prop_map(|gossip| Gossip(Box::new(gossip))),

@@ -327,6 +327,7 @@ fn peers() -> Vec<(PeerMessage, String)> {
         (PeerMessage::SnapshotGone { group, snapshot }, "10 05 43e8 d1*16 c1*8".to_owned()),
         (PeerMessage::Forward { token, request }, "06 3132333435363738 404d 05 00 02 03 'key' 00".to_owned()),
         (PeerMessage::Forwarded { token, reply }, "07 3132333435363738 404d 00 06".to_owned()),
+        (PeerMessage::Misaddressed { addr: ([10, 0, 0, 1], 7400).into() }, "19 04 0a000001 1ce8".to_owned()),
         (PeerMessage::Stopping { exiting: true }, "12 01".to_owned()),
         (
             PeerMessage::Memory(MemoryReport {

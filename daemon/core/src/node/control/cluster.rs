@@ -3,6 +3,7 @@
 //! The three sources inform each other. Bootstrap names the cluster, gossip then finds the members and the latest epoch, and
 //! the map says which members are gone and which peers to link to.
 
+mod addresses;
 mod bootstrap;
 mod conflicts;
 mod events;
@@ -39,6 +40,7 @@ use crate::membership::swim::{self, Conflict};
 use crate::node::transport::Transport;
 use crate::node::types::{Event, Identity};
 use crate::stats::Stats;
+use addresses::Addresses;
 use conflicts::Conflicts;
 use events::EventLog;
 use membership::Membership;
@@ -68,6 +70,7 @@ pub(in crate::node) struct Cluster {
     /// The phase and the reason for waiting, as last reported to the driver.
     reported: (Standing, String),
     membership: Membership,
+    addresses: Addresses,
     conflicts: Conflicts,
     names: Names,
     profiles: Profiles,
@@ -98,6 +101,7 @@ impl Cluster {
             superseded: BTreeMap::new(),
             reported: (Standing::Founding, String::new()),
             membership: Membership::new(identity.node, now),
+            addresses: Addresses::default(),
             conflicts: Conflicts::default(),
             names,
             outdated: Outdated::new(),
@@ -144,6 +148,7 @@ impl Cluster {
                 self.bootstrap.on_heard(cx.now, node, cx.transport.hears(cx.now, node));
             }
             // Other periodic work shares this timer, so that an idle node wakes no more often.
+            self.check_addresses(cx);
             cx.worker.handle_tick(cx.now);
             self.profiles.handle_tick(cx, self.map.as_deref());
             if let (Some(journal), Some(boot)) =
@@ -205,6 +210,7 @@ impl Cluster {
         match message {
             PeerMessage::Directory(message) => self.on_directory_message(cx, link, from, message),
             PeerMessage::Profile(profile) => self.profiles.handle_profile(cx, from, *profile),
+            PeerMessage::Misaddressed { addr } => self.on_misaddressed(cx.now, from, addr),
             PeerMessage::Beat(beat) => self.membership.handle_beat(cx.now, from, beat),
             PeerMessage::Gossip(gossip) if gossip.from == from => {
                 if let Some(path) = cx.transport.endpoint().remote(link) {
@@ -394,6 +400,8 @@ impl Cluster {
             }
             swim::Output::Changed(member) => {
                 self.names.remember(&node_info(&member));
+                // Whoever hands out this member's address, such as the Redis port, must learn the new one.
+                self.events.publish(now, ClusterEvent::Alive { info: node_info(&member) });
                 self.update_links(cx);
             }
             // A suspicion is published only once it is confirmed.

@@ -11,7 +11,8 @@ use haystack_wire::history::CLOCK_COUNTER;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{
-    AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status, silence_counter,
+    AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
+    misaddressed_counter, silence_counter,
 };
 use haystack_wire::message::directory::{NodeInfo, Standing};
 use haystack_wire::message::maintenance::Condition;
@@ -141,6 +142,8 @@ impl StatusCollector {
             Some((silence_counter(node), silence.as_millis().min(u32::MAX.into()) as u64))
         });
         status.counters.extend(silences.take(SILENCES_MAX));
+        let misaddressed = cluster.misaddressed(cx.now).take(SILENCES_MAX);
+        status.counters.extend(misaddressed.map(|node| (misaddressed_counter(node), 1)));
         // A long list is truncated, so nodes in trouble come first.
         let condition = |node: &NodeId| Some((*node, cluster.profiles().condition_of(cx.worker, *node)?));
         let (healthy, troubled): (Vec<_>, Vec<_>) =

@@ -11,9 +11,16 @@ fn fill(sim: &mut Cluster, at: usize, seed: u64, free: Option<u64>) {
     files.capacity = free.map_or(0, |free| files.used_bytes() + free);
 }
 
+fn set_load(sim: &mut Cluster, is_active: bool) {
+    for at in sim.clients().take(sim.scenario.load.clients) {
+        sim.hosts[at].actor_mut().unwrap().active = is_active;
+        sim.schedule_turn(at);
+    }
+}
+
 fn assert_all_keys_are_readable(sim: &mut Cluster, seed: u64) {
     let (auditor, first, keys) = (sim.auditor(), sim.record.history.ops.len(), sim.record.keys.len());
-    sim.clients().for_each(|at| sim.hosts[at].actor_mut().unwrap().active = false);
+    set_load(sim, false);
     sim.hosts[auditor].actor_mut().unwrap().read_all(0..keys as u32);
     sim.schedule_turn(auditor);
     sim.pass(3 * SECONDS).unwrap();
@@ -26,10 +33,7 @@ fn assert_resumes(mut sim: Cluster) {
     sim.restore_power().unwrap();
     sim.await_state("no disk is full", |sim| sim.daemons().all(|at| gauge(sim, at, "disk_full") == 0))
         .unwrap();
-    for at in sim.clients() {
-        sim.hosts[at].actor_mut().unwrap().active = true;
-        sim.schedule_turn(at);
-    }
+    set_load(&mut sim, true);
     sim.await_write().unwrap();
     assert_eq!(sim.coverage.get("storage", "exit_failed") + sim.coverage.get("storage", "exit_stalled"), 0);
     sim.black_out();

@@ -205,7 +205,7 @@ impl Membership {
         swim.chain(self.detector.counters().map(|counter| ("detector", counter)))
     }
 
-    fn member(&self, node: NodeId) -> Option<&Member> {
+    pub(super) fn member(&self, node: NodeId) -> Option<&Member> {
         self.swim.as_ref()?.get(node)
     }
 }

@@ -1,0 +1,40 @@
+//! The address that a daemon publishes.
+
+use super::*;
+
+fn load(text: &str) -> Result<Resolved, Failure> {
+    load_text(&format!("listen = '[::]'\ninsecure_listen_without_key = 'yes-i-know'\n{text}"))
+}
+
+#[test]
+fn a_name_stands_for_loopback_only_among_loopback_peers() {
+    for (name, seed, expected) in [
+        ("self", "n3", "10.0.0.2:7400"),
+        ("self", "127.0.0.1:7401", "127.0.1.1:7400"),
+        ("both", "n3", "192.168.0.2:7400"),
+        // Behind NAT, the address is not local.
+        ("n1", "n3", "10.0.0.1:7400"),
+    ] {
+        let mut resolved = load(&format!("advertise = '{name}'\nseeds = ['{seed}']")).unwrap();
+        assert_eq!(resolved.node.advertise.to_string(), expected);
+        assert_eq!(resolved.names.look_up_on(&host()).advertise, Some(resolved.node.advertise));
+    }
+}
+
+#[test]
+fn a_literal_loopback_address_cannot_join_another_host() {
+    let text = "advertise = '127.0.0.1'\nseeds = ['n3']";
+    let failure = load(text).unwrap_err();
+    assert!(failure.code() == 78 && failure.to_string().contains("on another host"), "{failure}");
+    load(&text.replace("n3", "n2:7401")).expect("the seed is on this host");
+    load(&format!("{text}\nstate_dir = '/member'")).expect("a member keeps its vote");
+}
+
+#[test]
+fn a_founder_without_advertise_follows_its_entry() {
+    let mut names = load("founders = ['n2', 'n3']").unwrap().names;
+    let moved = Host { owns: |ip| ip == IpAddr::from([10, 0, 0, 12]), ..host() };
+    assert_eq!(names.look_up_on(&moved).advertise, None, "DNS is late");
+    let lookup = |name: &str, port| Ok(vec![([10, 0, 0, if name == "n2" { 12 } else { 3 }], port).into()]);
+    assert_eq!(names.look_up_on(&Host { lookup, ..moved }).advertise, "10.0.0.12:7400".parse().ok());
+}
