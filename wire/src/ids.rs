@@ -51,6 +51,9 @@ const DURABLE_SUFFIX: [u8; 4] = *b"disk";
 const RESTORER_SUFFIX: [u8; 8] = *b"restores";
 
 impl NodeId {
+    /// The sender of a message whose receiver may have the same id, and would then ignore it.
+    pub const ANONYMOUS: Self = Self([0; 16]);
+
     /// The id of a client that is served only while it owns a restore. Daemons then need no list of the clients whose restore
     /// was taken over, and whose late writes would overwrite newer ones.
     pub fn restorer(random: [u8; 16]) -> Self {

@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod broadcast;
 pub mod client;
+pub mod copies;
 pub mod data;
 pub mod directory;
 pub mod election;
@@ -24,6 +25,7 @@ use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
 use admin::{AdminReply, AdminRequest, ReplicaReport};
 use broadcast::BroadcastMessage;
 use client::{Reply, Request};
+use copies::{Inventory, Reference};
 use directory::{DirectoryMessage, PartitionMap};
 use election::GroupHeartbeat;
 pub use format::COUNTER_LIMIT;
@@ -182,6 +184,10 @@ pub enum PeerMessage {
         /// The request.
         request: Maintenance,
     },
+    /// The answer to an [inquiry](copies::Inquiry), outside any link.
+    Reference(Box<Reference>),
+    /// The sender's data for a fork. Class 1: it precedes the introduction.
+    Inventory(Box<Inventory>),
     /// The sender hears the receiver, but gets no answer at its advertised address. Class 0, fair-loss, repeated meanwhile.
     Misaddressed {
         /// That address.
@@ -229,6 +235,11 @@ pub enum ClientMessage {
         id: u64,
         /// The request.
         request: Maintenance,
+    },
+    /// Asks for the replicas in the receiver's quarantine. The answer is a status whose groups list only those.
+    ReadQuarantine {
+        /// The request ID.
+        id: u64,
     },
 }
 
@@ -282,6 +293,8 @@ tagged!(PeerMessage {
     20 => Audit { group: Plain, view: Plain, index: Plain, digest: Maybe(Fixed) },
     21 => Vacant { group: Plain, view: Plain },
     22 => Maintain { mark: Mark, client: Plain, request: Plain },
+    23 => Reference(reference: Boxed),
+    24 => Inventory(inventory: Boxed),
     25 => Misaddressed { addr: Addr },
 });
 
@@ -290,6 +303,7 @@ tagged!(ClientMessage {
     2 => MapRequest { id: Mark, held: Plain },
     3 => Admin { id: Mark, request: Plain },
     4 => Maintain { id: Mark, request: Plain },
+    5 => ReadQuarantine { id: Mark },
 });
 
 tagged!(ServerMessage {

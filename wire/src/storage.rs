@@ -19,7 +19,7 @@ pub const BOOTS_MAX: usize = 64;
 pub struct Manifest {
     /// The node that owns the directory.
     pub node: NodeId,
-    /// The directory's inode number. A copy has another.
+    /// The directory's inode number, or 0 once peers have shown the directory to be a copy.
     pub inode: u64,
     /// A hash of the cluster's id and its histories.
     pub lineage: u64,
@@ -31,6 +31,19 @@ pub struct Manifest {
     pub segment_bytes: u64,
     /// The log, in order.
     pub extents: Vec<Extent>,
+}
+
+/// What the file system said about the stamp file and the data directory when the stamp was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The stamp's inode number.
+    pub inode: u64,
+    /// Its birth time in nanoseconds, if the file system records one.
+    pub born: Option<u64>,
+    /// The same for the directory.
+    pub directory_born: Option<u64>,
+    /// Whether the files were restored from a copy, and the node's peers have yet to confirm them.
+    pub is_restored: bool,
 }
 
 /// Why a node gave up its id.
@@ -223,6 +236,7 @@ record!(Manifest {
     segment_bytes: Counter,
     extents: Many::of(usize::MAX, 11, Plain)
 });
+record!(Stamp { inode: Fixed, born: Maybe(Fixed), directory_born: Maybe(Fixed), is_restored: Flag });
 record!(Extent { file: Counter, offset: Counter, salt: Fixed, first_batch: Counter });
 record!(Tombstone { history: Plain, view: Plain });
 record!(Retired { group: Plain, voted: Maybe(Plain), next: Maybe(Plain) });

@@ -6,6 +6,7 @@ pub mod coordinator;
 pub(crate) mod deltas;
 #[cfg(test)]
 mod fixture;
+pub mod fork;
 pub mod health;
 pub mod history;
 pub mod life;

@@ -141,6 +141,11 @@ impl Group {
         self.initial_map.get_or_insert_with(|| Box::new((map, mode)));
     }
 
+    /// Replaces or withdraws that proposal.
+    pub fn replace_initial_map(&mut self, initial: Option<(PartitionMap, ClusterMode)>) {
+        self.initial_map = initial.map(Box::new);
+    }
+
     /// Group 0 of a cluster whose directory was lost: this process alone.
     pub fn recovered_directory(
         config: &Config,

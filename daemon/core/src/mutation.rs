@@ -121,6 +121,8 @@ pub enum Mutation {
     SyncRetried,
     /// Durability: a node carries on although a peer has seen it sync more.
     WitnessIgnored,
+    /// Durability: a node contacts the peers that it remembers without checking that it is no copy.
+    CopyUnvetted,
     /// Durability: the feature level is raised although a node does not support it.
     LevelRaisedEarly,
     /// Expiry: a leader stamps entries with its own uptime.
@@ -198,7 +200,7 @@ impl Mutation {
     ];
 
     /// Mutations of durable mode and feature levels.
-    pub const DURABILITY: [Self; 27] = [
+    pub const DURABILITY: [Self; 28] = [
         Self::BootUnsynced,
         Self::PrepareUnsynced,
         Self::PromiseUnsynced,
@@ -225,6 +227,7 @@ impl Mutation {
         Self::LastBatchNotCopied,
         Self::SyncRetried,
         Self::WitnessIgnored,
+        Self::CopyUnvetted,
         Self::LevelRaisedEarly,
     ];
 

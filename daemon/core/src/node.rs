@@ -107,10 +107,11 @@ impl Node {
         assert_eq!(identity.node.is_durable(), stored.is_some(), "a node's id states its storage mode");
         let local = LinkEnd { node: identity.node, boot: identity.boot };
         let log = log.new(o!("node" => local.node.short()));
+        let intent = stored.as_ref().map(|stored| stored.intent.clone()).unwrap_or_default();
         let mut node = Self {
             reports_sends: config.observe && stored.is_some(),
             transport: Transport::new(&config, local, now, rng.fork()),
-            control: Control::new(config.clone(), identity, now, &mut rng, log.clone()),
+            control: Control::new(config.clone(), identity, intent, now, &mut rng, log.clone()),
             router: Router::new(rng.fork()),
             worker: Worker::new(Config { keys: KeyRing::empty(), ..config }, local.node, rng, log),
             batch: Vec::new(),
@@ -429,6 +430,9 @@ impl Node {
                 }
                 ClientMessage::Maintain { id, request } => {
                     self.with_control(now, |control, cx| control.handle_maintenance(cx, link, *id, *request));
+                }
+                ClientMessage::ReadQuarantine { id } => {
+                    self.with_control(now, |control, cx| control.handle_read_quarantine(cx, link, *id));
                 }
                 ClientMessage::Admin { id, request } => {
                     let reply =

@@ -6,7 +6,7 @@ use std::path::Path;
 use haystack_core::storage::{Error, Notice};
 use haystack_wire::ids::NodeId;
 use haystack_wire::storage::Revocation;
-use slog::{Logger, warn};
+use slog::{Logger, info, warn};
 
 /// The error with the file's full path.
 pub(crate) fn locate(dir: &Path, error: &Error) -> Error {
@@ -31,6 +31,7 @@ pub(crate) fn explain(dir: &Path, error: &Error) -> String {
             "The daemon's user must own the state directory and be able to read and write all of it. For the service, \
              run `chown -R haystack: {shown}` and `chmod -R u+rwX {shown}`"
         ),
+        Error::Io { kind: ErrorKind::ResourceBusy, .. } => for_mounted_data(dir),
         Error::Io { .. } => {
             "Check the disk and the kernel log (`dmesg`), repair or replace the disk, and start again".to_owned()
         }
@@ -43,13 +44,29 @@ pub(crate) fn explain(dir: &Path, error: &Error) -> String {
         Error::Newer { .. } => "Install that release again; this one has left the data as it is".to_owned(),
         Error::Relocated { .. } => format!(
             "An outdated or duplicated node could lose acknowledged writes. If this is the node's latest state and the \
-             original will never run again, run `haystackd storage claim --moved {shown}`. The same goes for each node if the \
-             whole cluster was copied while stopped, and cannot reach the original. Otherwise run `haystackd storage \
-             claim --copy {shown}`: the node sets this data aside and rejoins under a new id, so a majority of the \
-             other nodes must still have theirs"
+             original will never run again, run `haystackd storage claim --moved {shown}`. {}",
+            for_copy(dir)
         ),
     };
     format!("{}. {remedy}", locate(dir, error))
+}
+
+/// The two uses of a copy.
+pub(crate) fn for_copy(dir: &Path) -> String {
+    format!(
+        "To run copies of a cluster's disks as an independent cluster, run `haystackd storage fork {dir}` on each. To add \
+         this host to the original cluster as a new, empty node, run `haystackd storage claim --copy {dir}`",
+        dir = dir.display()
+    )
+}
+
+/// The remedy for a data directory that the node cannot rename.
+pub(crate) fn for_mounted_data(dir: &Path) -> String {
+    format!(
+        "The node must be able to replace `data`, so that cannot be a mount point or a symbolic link. Mount the volume at {} \
+         instead, or set `state_dir` to a directory on the volume",
+        dir.display()
+    )
 }
 
 /// The units do not restart the daemon after 65 or 77.
@@ -63,8 +80,8 @@ pub(crate) const fn exit_code(error: &Error) -> u8 {
 
 /// Warns that the name in the identity file differs from the configured one.
 pub(crate) fn log_other_name(log: &Logger, dir: &Path, stored: &str) {
-    warn!(log, "the state directory is from a node with another name. Unless that node was renamed or has moved here, run \
-                `haystackd storage claim --copy` on the directory while this daemon is stopped";
+    warn!(log, "the state directory is from a node with another name. That is fine if the node was renamed or has moved \
+                here; for a copy, see `haystackd storage fork --help`";
         "dir" => %dir.display(), "stored_name" => stored);
 }
 
@@ -92,6 +109,9 @@ pub(crate) fn log_notice(log: &Logger, dir: &Path, node: NodeId, notice: &Notice
         Notice::Revoked(reason) => {
             warn!(log, "stored data is out of date; rejoining under a new id to copy it from the other nodes";
                 "dir" => %dir.display(), "cause" => cause(*reason));
+        }
+        Notice::Forked(origin) => {
+            info!(log, "leaving the original cluster to bootstrap a fork of it"; "original" => origin.short());
         }
         Notice::ReplicaLost(view, error) if view.replicas == [node] => {
             warn!(log, "discarded the only replica of a group, as requested; run `haystackctl recover`";

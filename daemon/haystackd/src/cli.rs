@@ -112,13 +112,23 @@ pub(crate) enum Storage {
         #[structopt(value_name = "DIR", parse(from_os_str))]
         dir: PathBuf,
     },
+    /// Turn copies of a cluster's state directories into an independent cluster with the same data
+    ///
+    /// Run this on every copy, then start the daemons with `founders` that list all the copies and nothing else. They
+    /// bootstrap a cluster with new ids, and take each partition from its newest copy. The original cluster is never
+    /// contacted. The copies may be from different times.
+    Fork {
+        /// Copied state directories on this host
+        #[structopt(value_name = "DIR", required = true, parse(from_os_str))]
+        dirs: Vec<PathBuf>,
+    },
     /// Allow a node to start on a state directory that was copied or moved to another file system
     #[structopt(group = ArgGroup::with_name("claim").required(true))]
     Claim {
         /// It is the node's latest state, and the original will never run again. The node keeps its id and its data
         #[structopt(long, group = "claim")]
         moved: bool,
-        /// It is a duplicate or out of date. The node joins under a new id, and copies the data from its peers
+        /// It is a duplicate or out of date. The node joins the original cluster under a new id, and copies the data from its peers
         #[structopt(long, group = "claim")]
         copy: bool,
         /// State directory

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use haystack_core::membership::vetting::Evidence;
 use haystack_core::storage::{DATA, Error as StorageError};
 
 use crate::advice;
@@ -142,6 +143,20 @@ pub(crate) enum Failure {
         /// How long the node has waited.
         waited: Duration,
     },
+    /// Peers have shown the state directory to be a copy.
+    #[error("{} is a copy: {evidence}. The original cluster is not affected. {}", .dir.display(), advice::for_copy(.dir))]
+    Copy {
+        /// The state directory.
+        dir: PathBuf,
+        /// What shows it.
+        evidence: Evidence,
+    },
+    /// The place of a new node's data directory is taken by a mount point or a link.
+    #[error("cannot create {}. {}", .dir.join("data").display(), advice::for_mounted_data(.dir))]
+    MountedData {
+        /// The state directory.
+        dir: PathBuf,
+    },
     /// The cluster rejects the node again and again.
     #[error(
         "this node had to rejoin more than {count} times within {} min. Another daemon probably runs on a copy of \
@@ -204,7 +219,8 @@ impl Failure {
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::LifeDamaged { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
+            Self::LifeDamaged { .. } | Self::Copy { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
+            Self::MountedData { .. } => 78,
             Self::Storage { error, .. } => advice::exit_code(error),
             Self::Listen { .. } | Self::Metrics { .. } | Self::Resp { .. } | Self::Dev(_) => 69,
             Self::System { .. } => 71,

@@ -103,6 +103,8 @@ pub struct Disk {
     changes: Vec<Change>,
     last_inode: u64,
     dice: Dice,
+    /// When the file system was created. A birth time is this plus the inode number.
+    pub formatted: u64,
     /// The bytes that all files together may take.
     pub capacity: u64,
     /// If set, an overwrite needs as much free space as it writes.
@@ -127,6 +129,7 @@ impl Disk {
             changes: Vec::new(),
             last_inode: ROOT,
             dice,
+            formatted: 0,
             capacity: 1 << 40,
             copy_on_write: None,
             fuse: None,
@@ -295,6 +298,7 @@ impl Disk {
             cached_names: self.durable_names.clone(),
             durable_names: self.durable_names.clone(),
             last_inode: self.last_inode,
+            formatted: self.formatted,
             capacity: self.capacity,
             copy_on_write: self.copy_on_write,
             ..Self::new(self.dice.clone())

@@ -95,6 +95,9 @@ impl Cluster {
         let addrs = |hosts: &[usize]| hosts.iter().map(|at| self.hosts[*at].home).collect::<Vec<_>>();
         let shape = &self.scenario.shape;
         let (founders, seeds) = match self.scenario.joiner(host) {
+            Some(joiner) if joiner.seeds.is_empty() => {
+                (addrs(&Vec::from_iter(self.copies.clone())), Vec::new())
+            }
             Some(joiner) => (Vec::new(), addrs(&joiner.seeds)),
             None => (addrs(&self.founders().collect::<Vec<_>>()), addrs(&self.scenario.founder_seeds)),
         };

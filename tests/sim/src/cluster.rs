@@ -106,8 +106,8 @@ pub(crate) struct Cluster {
     pub(crate) expendable: BTreeSet<NodeId>,
     /// Durable nodes whose disks were rolled back.
     pub(crate) rolled_back: BTreeSet<NodeId>,
-    /// A durable node, and the host that runs an outdated image of its disk beside it.
-    pub(crate) clone: Option<(NodeId, usize)>,
+    /// Hosts that run copies of disks. The checkers ignore them. Without seeds, they are each other's founders.
+    pub(crate) copies: std::ops::Range<usize>,
     /// A group of which a view has begun in this turn.
     pub(crate) begun: Option<GroupId>,
     /// Hosts that are left without a process on purpose.
@@ -178,7 +178,7 @@ impl Cluster {
             released: BTreeSet::new(),
             expendable: BTreeSet::new(),
             rolled_back: BTreeSet::new(),
-            clone: None,
+            copies: 0..0,
             begun: None,
             retired: BTreeSet::new(),
             clusters: Clusters::default(),
@@ -469,7 +469,7 @@ impl Cluster {
         datagrams += self.write(at, when, |buf| Some(node.poll_transmit(local, buf)?.to));
         // A replica alone decides while it sends.
         self.daemon_events(at, &who, daemon)?;
-        if !self.unjudged {
+        if !self.unjudged && !self.copies.contains(&at) {
             let seen = daemon.watch.look(&who, daemon.node.groups(), &mut self.record.canons)?;
             if seen.leads {
                 self.on_leader(at);
@@ -487,6 +487,7 @@ impl Cluster {
     fn daemon_events(&mut self, at: usize, who: &str, daemon: &mut Daemon) -> Check {
         while let Some(event) = daemon.node.poll_event() {
             match event {
+                _ if self.copies.contains(&at) => daemon.stopped |= matches!(event, NodeEvent::Exit(_)),
                 NodeEvent::Stopped { .. } => {
                     daemon.stopped = true;
                     self.on_stopped(&daemon.node);
@@ -570,7 +571,7 @@ impl Cluster {
             self.disks[at].write_life(&bytes);
             daemon.node.handle_persisted(local, number);
         }
-        if let Some(cluster) = self.disks[at].cluster() {
+        if let Some(cluster) = self.disks[at].cluster().filter(|_| !self.copies.contains(&at)) {
             self.clusters.note(&host.name, cluster)?;
         }
         self.schedule_turn(at);

@@ -31,7 +31,7 @@ impl std::fmt::Debug for Schedule {
 
 impl Schedule {
     /// All of them.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::new("decided_before_the_sync", Mutation::DecideUnsynced, schedules::decided_before_the_sync),
         Self::new(
             "a_long_tail_of_an_old_leader",
@@ -78,6 +78,9 @@ impl Schedule {
         ),
         Self::new("a_disk_that_is_rolled_back", Mutation::WitnessIgnored, |mutations| {
             over_seeds(durable::a_disk_that_is_rolled_back, mutations)
+        }),
+        Self::new("a_restore_drill", Mutation::CopyUnvetted, |mutations| {
+            over_seeds(crate::durable::copies::a_restore_drill, mutations)
         }),
         Self::new("a_flip_at_the_end_of_the_log", Mutation::DamageCutAsTorn, |mutations| {
             over_seeds(durable::a_flip_at_the_end_of_the_log, mutations)

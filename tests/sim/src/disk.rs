@@ -5,7 +5,7 @@ use std::io;
 
 use haystack_core::directory::life::Life;
 use haystack_core::node::{Identity, Lsn};
-use haystack_core::storage::{self, IDENTITY, Shard};
+use haystack_core::storage::{self, IDENTITY, Shard, Times};
 use haystack_kit::{Dice, Disk};
 use haystack_wire::ids::{Boot, ClusterId, NodeId};
 
@@ -58,6 +58,11 @@ impl storage::Disk for Files<'_> {
 
     fn inode(&mut self, path: &str) -> io::Result<u64> {
         self.0.inode(path)
+    }
+
+    fn times(&mut self, path: &str) -> Option<Times> {
+        let born = self.0.formatted + self.0.inode(path).ok()?;
+        Some(Times { born, modified: born })
     }
 
     fn free_bytes(&mut self) -> io::Result<u64> {

@@ -1,5 +1,6 @@
 //! Durable daemons: their start, their disk jobs, and the checks on their media.
 
+pub(crate) mod copies;
 pub(crate) mod lab;
 mod scenario;
 pub(crate) mod schedules;
@@ -7,6 +8,7 @@ pub(crate) mod schedules;
 mod tests;
 
 use haystack_core::config::Config;
+use haystack_core::directory::life::Intent;
 use haystack_core::mutation::Mutations;
 use haystack_core::node::Node;
 use haystack_core::storage::{self, DATA, Exit, Lane, Notice};
@@ -32,6 +34,9 @@ const JOB_CALLS: u64 = 6;
 impl Cluster {
     /// Opens a host's state directory. Returns `None` if that fails, and schedules another attempt.
     pub(crate) fn open(&mut self, at: usize, config: Config, rng: Rng) -> Result<Option<Node>, Violation> {
+        if self.copies.contains(&at) {
+            return Ok(self.open_copy(at, config, rng));
+        }
         let (now, who) = (self.queue.now(), config.name.clone());
         let unix_millis = if self.storage().has_clock { now / MILLIS } else { 0 };
         self.aim_at_start(at);
@@ -71,6 +76,8 @@ impl Cluster {
             }
         };
         self.judge_notices(at, opened.node, &opened.notices)?;
+        // Such a node waits for a member or an operator, like one that was wiped.
+        self.nemesis.wiped |= opened.stored.intent == Intent::Rejoin;
         let (boot, lost) = (opened.boot, opened.stored.lost.clone());
         let retired = opened.stored.metadata().retired.clone();
         let node = Node::durable(config, opened, self.hosts[at].clock.at(now), rng, self.log.clone());
@@ -80,16 +87,11 @@ impl Cluster {
             retired.get(&group).and_then(|retired| retired.voted).is_some_and(|voted| voted.view >= view)
                 || lost.iter().any(|lost| lost.group == group && lost.view >= view)
         };
-        let is_rolled_back = self.is_outdated(at, node.id());
+        let is_rolled_back = self.rolled_back.contains(&node.id());
         if let Some(ledger) = self.disks[at].ledger.as_mut().filter(|_| !is_rolled_back) {
             ledger.handle_start(&who, &node, boot, gave_up)?;
         }
         Ok(Some(node))
-    }
-
-    /// Whether a host runs this node from an earlier image of its disk.
-    fn is_outdated(&self, at: usize, node: NodeId) -> bool {
-        self.rolled_back.contains(&node) || self.clone == Some((node, at))
     }
 
     /// Power cuts alone cost no node its id or a replica.
@@ -102,6 +104,7 @@ impl Cluster {
                 Notice::Damaged(_) => ("log_damaged", is_damaged),
                 Notice::ReplicaLost(..) => ("replica_lost", is_damaged),
                 Notice::Revoked(_) => ("revoked", true),
+                Notice::Forked(_) => ("forked", false),
                 Notice::Quarantined(_) => ("quarantined", true),
             };
             ensure!(is_expected, Durable, "{who} finds {notice:?}, although its disk is sound");
@@ -109,7 +112,6 @@ impl Cluster {
         }
         if ledger.as_ref().is_none_or(|ledger| ledger.node != node)
             && let Some(old) = ledger.replace(Ledger::new(node))
-            && self.clone != Some((old.node, at))
         {
             let has_voted = self
                 .record
@@ -210,13 +212,13 @@ impl Cluster {
     }
 
     pub(crate) fn on_exit(&mut self, who: &str, node: NodeId, exit: &Exit) -> Check {
-        let has_image =
-            self.rolled_back.contains(&node) || self.clone.is_some_and(|(cloned, _)| cloned == node);
+        let has_image = self.rolled_back.contains(&node);
         let (name, is_expected) = match exit {
             Exit::Failed(_) => ("exit_failed", true),
             Exit::Stalled(_) => ("exit_stalled", true),
             Exit::Revoked(Revocation::Removed) => ("exit_removed", self.is_lost(node) || self.unjudged),
             Exit::Revoked(_) => ("exit_rolled_back", has_image),
+            Exit::Copy(_) => ("exit_copy", false),
             Exit::Superseded => ("exit_superseded", has_image),
         };
         ensure!(is_expected, Durable, "{who} exits without a reason: {exit:?}");
@@ -232,7 +234,8 @@ impl Cluster {
                 let Some(claim) = Claim::of(*view, message) else { return Ok(()) };
                 let who = self.hosts[at].name.clone();
                 ensure!(
-                    !self.is_outdated(at, node.id()) || matches!(message, BroadcastMessage::Prepare { .. }),
+                    !self.rolled_back.contains(&node.id())
+                        || matches!(message, BroadcastMessage::Prepare { .. }),
                     Durable,
                     "{who} votes although its disk was rolled back"
                 );

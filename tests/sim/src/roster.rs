@@ -189,12 +189,7 @@ impl Cluster {
                 // Who gave everything away and was silent then is let go of, and may come back.
                 let lost = word.contains("was removed from the cluster") && self.is_lost(me);
                 let named = word.contains("are called");
-                let cloned = word.contains("uses the identity of") && self.clone.is_some();
-                ensure!(
-                    named || copied || cloned || lost,
-                    Membership,
-                    "{who} reports what is not so: {word}"
-                );
+                ensure!(named || copied || lost, Membership, "{who} reports what is not so: {word}");
             }
             _ => {}
         }

@@ -253,6 +253,15 @@ impl Connection {
         answer::admin(self.driver().maintain(target, request)?)
     }
 
+    /// Makes a node read its quarantined replicas, which [`AdminRequest::Recover`] can then use for two minutes. The reply
+    /// is [`AdminReply::Again`] while it reads, and then a status whose groups list only those replicas.
+    ///
+    /// # Errors
+    /// As [`admin`](Self::admin). A node of version 0.1.0 never responds.
+    pub fn read_quarantine(&mut self, target: AdminTarget) -> Result<AdminReply, Error> {
+        answer::admin(self.driver().read_quarantine(target)?)
+    }
+
     /// Returns the partition map, waiting for a node to send it if necessary.
     ///
     /// # Errors

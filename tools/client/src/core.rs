@@ -245,6 +245,20 @@ impl Client {
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 
+    /// Begins [`Connection::read_quarantine`](crate::Connection::read_quarantine), which is answered with [`Answer::Admin`].
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    pub fn submit_read_quarantine(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::ReadQuarantine;
+        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
     /// Takes the end of an operation.
     pub fn poll_completion(&mut self) -> Option<Completion> {
         let completion = self.completions.pop_oldest()?;

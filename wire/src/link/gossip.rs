@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::endpoint::Endpoint;
 use super::{LinkEvent, SendError};
 use crate::datagram::{ConnectionId, LongKind, Parameters, Versions};
+use crate::ids::NodeId;
 use crate::seal::{Envelope, OpenedLong};
 
 /// Longest gossip, in bytes: with header and seal it fits the 1,200 B that every path carries.
@@ -34,19 +35,41 @@ impl Endpoint {
         if message.len() > GOSSIP_MAX_BYTES {
             return Err(SendError::TooLong);
         }
-        let ours = self.config.limits.versions;
+        let (me, ours) = (self.config.local.node, self.config.limits.versions);
         match versions {
             // Without a common version nothing would be understood.
-            Some(theirs) => ours.agree(theirs).map_or(Ok(()), |version| self.gossip_in(version, to, message)),
+            Some(theirs) => {
+                ours.agree(theirs).map_or(Ok(()), |version| self.gossip_in(me, version, to, message))
+            }
             // An answer is no more datagrams than its question: what is said in somebody's name may not be theirs.
             None => match self.gossip_heard.take_if(|(from, _)| *from == to) {
-                Some((_, version)) => self.gossip_in(version, to, message),
-                None => (ours.min..=ours.max).try_for_each(|version| self.gossip_in(version, to, message)),
+                Some((_, version)) => self.gossip_in(me, version, to, message),
+                None => {
+                    (ours.min..=ours.max).try_for_each(|version| self.gossip_in(me, version, to, message))
+                }
             },
         }
     }
 
-    fn gossip_in(&mut self, version: u8, to: SocketAddr, message: &[u8]) -> Result<(), SendError> {
+    /// Like [`Self::send_gossip`] to an unknown version, from [`NodeId::ANONYMOUS`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn send_anonymous_gossip(&mut self, to: SocketAddr, message: &[u8]) -> Result<(), SendError> {
+        if message.len() > GOSSIP_MAX_BYTES {
+            return Err(SendError::TooLong);
+        }
+        let Versions { min, max } = self.config.limits.versions;
+        (min..=max).try_for_each(|version| self.gossip_in(NodeId::ANONYMOUS, version, to, message))
+    }
+
+    fn gossip_in(
+        &mut self,
+        sender: NodeId,
+        version: u8,
+        to: SocketAddr,
+        message: &[u8],
+    ) -> Result<(), SendError> {
         let envelope = Envelope {
             kind: LongKind::Gossip,
             version,
@@ -57,7 +80,10 @@ impl Endpoint {
         };
         let parameters = Parameters { message: Some(message), ..Parameters::default() };
         let mut out = Vec::with_capacity(GOSSIP_MAX_BYTES + 128);
-        self.handshakes.sealer.seal(&mut out, &envelope, &parameters).map_err(|_| SendError::WouldBlock)?;
+        self.handshakes
+            .sealer
+            .seal_as(sender, &mut out, &envelope, &parameters)
+            .map_err(|_| SendError::WouldBlock)?;
         self.stats.gossip_out += 1;
         self.post(to, out);
         Ok(())

@@ -22,6 +22,8 @@ use crate::time::{Duration, Instant};
 pub(super) const HELLO_PAUSE: Duration = Duration::from_millis(100);
 /// Longest pause between two HELLOs (docs/reference/protocol.md#handshake).
 pub(super) const HELLO_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A peer that was heard within this time is taken to be running. Peers send at least three keepalives a second.
+const DUPLICATE_HEARD_WITHIN: Duration = Duration::from_secs(1);
 
 /// All that an endpoint knows of handshakes.
 #[derive(Debug)]
@@ -86,14 +88,20 @@ impl Endpoint {
                 return;
             }
         };
-        // A durable node's datagrams may return to a later boot of it. Only a clone's gossip is news.
+        // Two boots of one node never link, but their gossip reveals a copied disk.
         let (sender, local) = (opened.header.sender(), self.config.local);
-        if sender.node == local.node && (sender.boot <= local.boot || opened.header.kind != LongKind::Gossip)
+        if sender.node == local.node && (sender.boot == local.boot || opened.header.kind != LongKind::Gossip)
         {
             self.stats.drop_conflict += 1;
         } else if opened.header.kind != LongKind::Gossip && self.is_gone(opened.header.sender()) {
             // It gets no link. What it says outside of links may be answered: so it learns that it is gone.
             self.stats.drop_gone += 1;
+        } else if opened.header.kind != LongKind::Gossip
+            && opened.header.role == Role::Peer
+            && self.config.role == Role::Peer
+            && (!self.accepts_peers || self.duplicate_of(now, from, sender).is_some())
+        {
+            self.stats.drop_possible_copy += 1;
         } else {
             match opened.header.kind {
                 LongKind::Hello => self.handle_hello(now, from, &opened),
@@ -106,6 +114,18 @@ impl Endpoint {
                 }
             }
         }
+    }
+
+    /// Suspends or resumes handshakes with peers. Clients and gossip are not affected.
+    pub const fn set_accepts_peers(&mut self, accepts: bool) {
+        self.accepts_peers = accepts;
+    }
+
+    /// The address at which another boot of `sender`'s node is responding. That process keeps its link while it does.
+    pub fn duplicate_of(&self, now: Instant, from: SocketAddr, sender: LinkEnd) -> Option<SocketAddr> {
+        let link = self.link(self.table.to(sender.node)?)?;
+        let responds = now.saturating_since(link.last_heard) < DUPLICATE_HEARD_WITHIN;
+        (link.remote != sender && link.addr != from && responds).then_some(link.addr)
     }
 
     pub(super) fn refuse_version(&mut self, from: SocketAddr, src_cid: ConnectionId, dst_cid: ConnectionId) {

@@ -123,6 +123,8 @@ counters! {
     drop_gone,
     /// Datagrams from another process that uses this process's identity.
     drop_conflict,
+    /// Peer handshakes dropped because one of the two nodes may run on a copied disk.
+    drop_possible_copy,
     /// HELLOs ignored because this endpoint does not accept connections.
     drop_not_accepting,
     /// HELLOs dropped in a simultaneous open, in which the lower node ID wins.

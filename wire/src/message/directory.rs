@@ -3,7 +3,7 @@
 mod codec;
 mod map;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::admin::SlotRange;
 use super::plan::Settings;
@@ -44,6 +44,9 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
+    /// The address of a node that is not [located](Self::is_located).
+    pub const UNLOCATED: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
     /// A process of which neither zone nor host is told.
     pub fn new(node: NodeId, name: &str, addr: SocketAddr) -> Self {
         Self { node, name: name.to_owned(), addr, zone: String::new(), host: String::new() }

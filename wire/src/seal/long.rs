@@ -14,7 +14,7 @@ use crate::datagram::{
     CRC_BYTES, ConnectionId, DropReason, HELLO_MIN_BYTES, LONG_HEADER_BYTES, LongHeader, LongKind,
     Parameters, TAG_BYTES, put_grease,
 };
-use crate::ids::{LinkEnd, NetworkId};
+use crate::ids::{LinkEnd, NetworkId, NodeId};
 use crate::keys::{Key, KeyId, KeyRing, Role};
 
 const LABEL_LONG: &[u8] = b"haystack 1 long\0";
@@ -117,6 +117,17 @@ impl LongSealer {
         envelope: &Envelope,
         parameters: &Parameters<'_>,
     ) -> Result<(), SealError> {
+        self.seal_as(self.local.node, out, envelope, parameters)
+    }
+
+    /// Like [`Self::seal`], with `node` as the sender's ID.
+    pub(crate) fn seal_as(
+        &mut self,
+        node: NodeId,
+        out: &mut Vec<u8>,
+        envelope: &Envelope,
+        parameters: &Parameters<'_>,
+    ) -> Result<(), SealError> {
         let Envelope { kind, version, dst_cid, src_cid, key_id, receiver } = *envelope;
         assert_eq!(kind.binds_receiver(), receiver.is_some(), "{kind:?} to {receiver:?}");
         assert!(!matches!(kind, LongKind::Reset | LongKind::VerNeg), "{kind:?} is not sealed");
@@ -137,7 +148,7 @@ impl LongSealer {
             dst_cid,
             src_cid,
             network: self.network,
-            node: self.local.node,
+            node,
             boot: self.local.boot,
             role: self.role,
             process_random: self.random_at(counter),

@@ -27,7 +27,7 @@ use haystack_wire::message::directory::{
 use haystack_wire::rng::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::life::{Grant, Life, list_id};
+use super::life::{Grant, Intent, Life, list_id};
 use crate::config::Config;
 use discovery::Discovery;
 use sight::Seen;
@@ -78,6 +78,7 @@ pub struct Bootstrap {
     config: Config,
     founders_hash: u64,
     life: Life,
+    intent: Intent,
     phase: Phase,
     /// Where this process stands as far as it is persisted: nothing else is ever told.
     told: (Standing, Option<ClusterId>),
@@ -103,7 +104,7 @@ impl Bootstrap {
     ///
     /// # Panics
     /// If `life` has not begun with this process.
-    pub fn new(config: &Config, node: NodeId, life: Life, now: Instant, rng: Rng) -> Self {
+    pub fn new(config: &Config, node: NodeId, life: Life, intent: Intent, now: Instant, rng: Rng) -> Self {
         assert_eq!(life.nodes.last(), Some(&node), "the life file must know this process before it speaks");
         let phase = match &life.grant {
             Grant::None => Phase::Seeking,
@@ -117,6 +118,7 @@ impl Bootstrap {
             founders_hash: founders_hash(&config.founders),
             config: config.clone(),
             life,
+            intent,
             told: told(&phase),
             phase,
             seen: BTreeMap::new(),
@@ -184,6 +186,15 @@ impl Bootstrap {
         self.life.predecessors().collect()
     }
 
+    /// The proposal that created the cluster, if this state directory took part in it.
+    pub const fn founding_list(&self) -> Option<&FoundingList> {
+        if let Grant::Founded { list } = &self.life.grant { Some(list) } else { None }
+    }
+
+    fn is_fork_of(&self, cluster: Option<ClusterId>) -> bool {
+        self.intent.inventory().is_some_and(|own| Some(own.origin) == cluster)
+    }
+
     /// Hash of the configured founders.
     pub const fn founders_hash(&self) -> u64 {
         self.founders_hash
@@ -194,7 +205,9 @@ impl Bootstrap {
         match &self.phase {
             Phase::Seeking => {
                 self.advance_discovery(now);
-                let existing = self.seen.values().find(|seen| seen.standing == Standing::Member && seen.up);
+                let existing = self.seen.values().find(|seen| {
+                    seen.standing == Standing::Member && seen.up && !self.is_fork_of(seen.cluster)
+                });
                 if let Some((cluster, addr)) = existing.and_then(|seen| Some((seen.cluster?, seen.info.addr)))
                 {
                     self.remember_member(addr);
@@ -229,6 +242,7 @@ impl Bootstrap {
     fn all_founders_ready(&self) -> bool {
         // A daemon without founders only joins.
         !self.config.founders.is_empty()
+            && self.intent != Intent::Rejoin
             && self.namesake().is_none()
             && self.config.founders.iter().filter(|addr| **addr != self.me.addr).all(|addr| {
                 self.seen_at(*addr).is_some_and(|seen| {

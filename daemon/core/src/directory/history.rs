@@ -26,11 +26,6 @@ pub fn next_timed(old: HistoryId, reached: u64, unix_ms: u64, rng: &mut Rng) -> 
     randomized(floor + POSITIONS_APART + (clock - TIMED_MIN), rng)
 }
 
-/// Whether [`next`] could overtake the clock, so that a later restore would begin below it.
-pub const fn needs_clock(old: HistoryId) -> bool {
-    clock_floor(old) >= TIMED_MIN
-}
-
 fn randomized(number: u64, rng: &mut Rng) -> HistoryId {
     HistoryId((number >> RANDOM_BITS << RANDOM_BITS) | rng.below(1 << RANDOM_BITS))
 }
@@ -58,9 +53,9 @@ mod tests {
             let (mut backups, mut current) = (vec![HistoryId(0)], HistoryId(0));
             let (mut time, mut reached) = (TODAY_MS + seed % 30 * YEAR_MS, 0);
             for step in 0..2000 {
-                current = if step >= seed % 12 && rng.chance(0.5) {
+                current = if step >= seed % 7 && rng.chance(0.5) {
                     next_timed(backups[rng.below(backups.len() as u64) as usize], 0, time, rng)
-                } else if needs_clock(current) {
+                } else if step >= seed % 7 {
                     next_timed(current, 0, time, rng)
                 } else {
                     next(current, rng)

@@ -9,6 +9,7 @@ use core::net::SocketAddr;
 use bytes::{BufMut, Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_bytes, put_varint};
 use haystack_wire::ids::{ClusterId, NodeId};
+use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::{FoundingList, ListId, NAME_LIMIT, SUCCEEDS_LIMIT};
 use thiserror::Error;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -85,6 +86,25 @@ impl Grant {
             Self::Founded { list } => Some(list.cluster),
             Self::Joined { cluster } => Some(*cluster),
         }
+    }
+}
+
+/// What a node does if its identity file names no cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Intent {
+    /// It joins a cluster, or bootstraps one.
+    #[default]
+    Any,
+    /// It only joins: damage has erased the ID of its cluster, and a new one would hide the loss of the data.
+    Rejoin,
+    /// It bootstraps a cluster from this data, and never joins the original.
+    Fork(Inventory),
+}
+
+impl Intent {
+    /// The data for a fork.
+    pub const fn inventory(&self) -> Option<&Inventory> {
+        if let Self::Fork(inventory) = self { Some(inventory) } else { None }
     }
 }
 
@@ -199,6 +219,15 @@ impl Life {
         if !body.starts_with(MAGIC) && !body.starts_with(MAGIC_DURABLE) {
             return Err(LifeError::Newer);
         }
+        Self::decode_body(body)
+    }
+
+    /// Whether a damaged file still appears to list other members. Nothing else in it can be trusted.
+    pub fn lists_members(bytes: &[u8]) -> bool {
+        Self::decode_body(&bytes[..bytes.len().saturating_sub(8)]).is_ok_and(|life| !life.members.is_empty())
+    }
+
+    fn decode_body(body: &[u8]) -> Result<Self, LifeError> {
         let body = Bytes::copy_from_slice(body.get(MAGIC.len()..).ok_or(LifeError::Damaged("checksum"))?);
         let mut reader = Reader::shared(&body);
         let name = String::from_utf8(reader.bytes(NAME_LIMIT, "name")?.to_vec())

@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::link::LinkId;
-use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, Status};
+use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::message::{PeerMessage, ServerMessage};
@@ -28,6 +28,7 @@ use super::transport::{PeerEvent, Transport};
 use super::types::{Command, Event, Identity, Lsn, Record, Rejected, Unready};
 use super::worker::Worker;
 use crate::config::Config;
+use crate::directory::life::Intent;
 use crate::group::{Out, Trouble};
 use admin::{AdminRequests, Caller};
 pub(super) use cluster::Cluster;
@@ -59,7 +60,14 @@ pub(super) struct Control {
 }
 
 impl Control {
-    pub(super) fn new(config: Config, identity: Identity, now: Instant, rng: &mut Rng, log: Logger) -> Self {
+    pub(super) fn new(
+        config: Config,
+        identity: Identity,
+        intent: Intent,
+        now: Instant,
+        rng: &mut Rng,
+        log: Logger,
+    ) -> Self {
         Self {
             coordinator: CoordinatorRole::new(&config),
             admin: AdminRequests::default(),
@@ -67,7 +75,7 @@ impl Control {
             readiness: Readiness::default(),
             leave: Leave::default(),
             shutdown: Shutdown::new(log.clone()),
-            cluster: Cluster::new(config, identity, now, rng, log),
+            cluster: Cluster::new(config, identity, intent, now, rng, log),
             deadline: now,
         }
     }
@@ -118,10 +126,10 @@ impl Control {
                 self.cluster.handle_link_down(cx, link, node, addr);
                 self.shutdown.forget_peer(node);
             }
-            PeerEvent::Gossip { from, gossip } => {
-                self.cluster.notify_displaced(cx, from, &gossip);
-                self.cluster.handle_gossip(cx.now, from, *gossip);
+            PeerEvent::Gossip { from, sender, gossip } => {
+                self.cluster.handle_bare_gossip(cx, from, sender, *gossip)
             }
+            PeerEvent::Reference { node, reference } => self.cluster.handle_reference(cx, node, &reference),
         }
         self.settle(cx);
     }
@@ -172,7 +180,7 @@ impl Control {
     }
 
     pub(super) fn handle_map_request(&self, transport: &mut Transport, link: LinkId, id: u64, held: Epoch) {
-        let map = self.cluster.map().filter(|map| map.epoch > held).cloned();
+        let map = if self.cluster.epoch() > held { self.cluster.map_for_clients() } else { None };
         transport.reply_to_client(link, &ServerMessage::Map { id, map });
     }
 
@@ -205,6 +213,9 @@ impl Control {
                 Some(AdminReply::Events(self.cluster.events().since(cx.now, *from)))
             }
             AdminRequest::AbandonOldData => to_reply(self.cluster.abandon(cx)),
+            AdminRequest::Recover { .. } if cx.worker.is_held() => {
+                Some(AdminReply::Refused(self.cluster.waits_for(cx.transport)))
+            }
             AdminRequest::Recover { group, history } => {
                 let peers = self.cluster.liveness(cx.now, cx.transport);
                 to_reply(cx.worker.recover(cx.now, *group, *history, &|node| peers.responds(node)))
@@ -244,6 +255,24 @@ impl Control {
             );
         }
         self.settle(cx);
+    }
+
+    /// Lists the quarantined replicas for an administrator, in the form of a status.
+    pub(super) fn handle_read_quarantine(&self, cx: &mut Context<'_>, link: LinkId, id: u64) {
+        let reply = match cx.worker.read_quarantine(cx.now) {
+            Err(error) => AdminReply::Refused(error.to_string()),
+            Ok(None) => AdminReply::Again("the quarantine is being read".to_owned()),
+            Ok(Some(reports)) => {
+                let mut status = self.local_status(cx.now, cx.transport, cx.worker);
+                status.groups.retain_mut(|group| {
+                    let report = reports.iter().find(|report| report.group == group.group).copied();
+                    group.replicas = vec![ReplicaStatus { node: status.node, report }];
+                    report.is_some()
+                });
+                AdminReply::Status(Box::new(status))
+            }
+        };
+        cx.transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
     }
 
     pub(super) fn emit(&mut self, event: Event) {

@@ -148,7 +148,8 @@ impl Router {
                 request:
                     AdminRequest::Order { .. } | AdminRequest::AbandonOldData | AdminRequest::Recover { .. },
             }
-            | ClientMessage::Maintain { id, .. } => Some(*id),
+            | ClientMessage::Maintain { id, .. }
+            | ClientMessage::ReadQuarantine { id } => Some(*id),
             _ => None,
         };
         // Clients do not retry changes to the cluster, so an administrator's are never dropped.

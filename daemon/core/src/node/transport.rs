@@ -21,6 +21,7 @@ use haystack_wire::link::{
 };
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::BroadcastMessage;
+use haystack_wire::message::copies::{Inquiry, Reference};
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::membership::Gossip;
 use haystack_wire::rng::Rng;
@@ -67,7 +68,8 @@ pub(super) enum Incoming {
 pub(super) enum PeerEvent {
     Up { link: LinkId, node: NodeId, addr: SocketAddr },
     Down { link: LinkId, node: NodeId, addr: SocketAddr },
-    Gossip { from: SocketAddr, gossip: Box<Gossip> },
+    Gossip { from: SocketAddr, sender: LinkEnd, gossip: Box<Gossip> },
+    Reference { node: NodeId, reference: Box<Reference> },
 }
 
 #[derive(Debug)]
@@ -78,6 +80,8 @@ pub(super) struct Transport {
     peers: BTreeMap<LinkId, (NodeId, SocketAddr)>,
     clients: BTreeMap<LinkId, Rights>,
     dialed: BTreeSet<SocketAddr>,
+    /// The dialed addresses that get handshakes. The others get only inquiries.
+    vetted: BTreeSet<SocketAddr>,
     /// Heartbeats wait for the end of the loop iteration, so that those of all groups share datagrams.
     heartbeats: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
     /// Heartbeats that a client waits for. They are sent reliably.
@@ -106,6 +110,7 @@ impl Transport {
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),
             dialed: BTreeSet::new(),
+            vetted: BTreeSet::new(),
             heartbeats: BTreeMap::new(),
             urgent_heartbeats: BTreeMap::new(),
             blocked: BTreeMap::new(),
@@ -173,7 +178,10 @@ impl Transport {
             }
             LinkEvent::Gossip { from, sender, message } => match decode_whole(&message, "gossip") {
                 Ok(PeerMessage::Gossip(gossip)) if gossip.from == sender.node => {
-                    Some(Incoming::Membership(PeerEvent::Gossip { from, gossip }))
+                    Some(Incoming::Membership(PeerEvent::Gossip { from, sender, gossip }))
+                }
+                Ok(PeerMessage::Reference(reference)) => {
+                    Some(Incoming::Membership(PeerEvent::Reference { node: sender.node, reference }))
                 }
                 _ => {
                     self.count_malformed();
@@ -194,15 +202,19 @@ impl Transport {
         self.endpoint.set_keys(now, keys)
     }
 
-    /// Keeps dialing exactly these addresses.
-    pub(super) fn dial(&mut self, now: Instant, addrs: BTreeSet<SocketAddr>) {
-        for addr in addrs.difference(&self.dialed) {
+    /// Keeps dialing exactly the `vetted` ones of these addresses.
+    pub(super) fn dial(&mut self, now: Instant, addrs: BTreeSet<SocketAddr>, vetted: BTreeSet<SocketAddr>) {
+        for addr in vetted.difference(&self.vetted) {
             self.endpoint.connect(now, *addr);
         }
-        for addr in self.dialed.difference(&addrs) {
+        for addr in self.vetted.difference(&vetted) {
             self.endpoint.disconnect(*addr);
         }
-        self.dialed = addrs;
+        (self.dialed, self.vetted) = (addrs, vetted);
+    }
+
+    pub(super) const fn set_accepts_peers(&mut self, accepts: bool) {
+        self.endpoint.set_accepts_peers(accepts);
     }
 
     /// Drops a link that has just come up, without delivering anything from it.
@@ -342,6 +354,11 @@ impl Transport {
     pub(super) fn send_gossip(&mut self, to: SocketAddr, versions: Option<Versions>, message: &PeerMessage) {
         let bytes = self.encode(message);
         self.stats.drop_backpressure += u64::from(self.endpoint.send_gossip(to, versions, &bytes).is_err());
+    }
+
+    pub(super) fn send_inquiry(&mut self, to: SocketAddr, inquiry: Inquiry) {
+        let bytes = self.encode(&PeerMessage::Gossip(Box::new(inquiry.to_gossip())));
+        self.stats.drop_backpressure += u64::from(self.endpoint.send_anonymous_gossip(to, &bytes).is_err());
     }
 
     pub(super) fn reply_to_peer(&mut self, now: Instant, link: LinkId, message: &PeerMessage) {

@@ -9,6 +9,7 @@ mod histories;
 mod integrity;
 mod memory;
 mod prefetch;
+mod quarantine;
 mod reclaimer;
 mod reconfiguration;
 mod recovery;
@@ -49,9 +50,13 @@ use dirty::Dirty;
 use durability::Durability;
 use integrity::Integrity;
 use memory::MemoryLimiter;
+use quarantine::Quarantine;
 use reclaimer::Reclaimer;
 use snapshots::SnapshotScheduler;
 use timers::GroupTimers;
+
+/// Whether a node responds.
+type Responds<'a> = &'a dyn Fn(NodeId) -> bool;
 
 #[derive(Debug)]
 pub(super) struct Worker {
@@ -79,6 +84,7 @@ pub(super) struct Worker {
     /// `None` in memory mode.
     journal: Option<Box<Journal>>,
     durability: Durability,
+    quarantine: Quarantine,
     integrity: Integrity,
     snapshots: SnapshotScheduler,
     limiter: MemoryLimiter,
@@ -108,6 +114,7 @@ impl Worker {
             wall_clock: None,
             journal: None,
             durability: Durability::default(),
+            quarantine: Quarantine::default(),
             integrity: Integrity::default(),
             snapshots: SnapshotScheduler::default(),
             stats: Stats::default(),
@@ -362,10 +369,11 @@ impl Worker {
     }
 
     /// Periodic work, a few times a second.
-    pub(super) fn handle_tick(&mut self, now: Instant) {
+    pub(super) fn handle_tick(&mut self, now: Instant, responds: Responds<'_>) {
         self.schedule_memory_review();
         self.check_integrity(now);
-        self.check_storage(now);
+        self.check_storage(now, responds);
+        self.expire_quarantine(now);
     }
 
     pub(super) const fn mode(&self) -> &ClusterMode {

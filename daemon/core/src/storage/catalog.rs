@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::SnapshotId;
+use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::storage::{Origin, PeerFacts, Record, Retired};
 
@@ -38,6 +39,7 @@ pub(super) struct Base {
     pub(super) number: u64,
     pub(super) origin: Origin,
     pub(super) snapshot: SnapshotId,
+    pub(super) slots: Option<SlotRange>,
     /// The log is needed from this batch on.
     pub(super) pin: u64,
 }
@@ -68,7 +70,10 @@ impl Catalog {
         match record {
             Record::Begin { stream, base, origin, view, snapshot } => {
                 self.last_number = self.last_number.max(stream).max(base);
-                self.begun.insert(view.group, Base { number: base, origin, snapshot, pin: batch });
+                self.begun.insert(
+                    view.group,
+                    Base { number: base, origin, snapshot, slots: view.slots, pin: batch },
+                );
                 if mutated!(self, SegmentFreedEarly) {
                     self.bases.entry(stream).and_modify(|base| base.pin = batch);
                 }
@@ -116,6 +121,15 @@ impl Catalog {
             self.current.values().chain(&self.overruled).flat_map(|stream| self.ancestry(*stream)).collect();
         self.bases.retain(|stream, _| live.contains(stream));
         self.bases.len() == live.len()
+    }
+
+    /// Forgets the replicas that have none of these slots, so that a replay skips them.
+    pub(super) fn retain_slots(&mut self, wanted: &[SlotRange]) {
+        let overlaps =
+            |own: SlotRange| wanted.iter().any(|slots| slots.first <= own.last && own.first <= slots.last);
+        self.current
+            .retain(|_, stream| self.bases.get(stream).is_none_or(|base| base.slots.is_some_and(overlaps)));
+        self.overruled.clear();
     }
 
     /// The checkpoint files of all bases.

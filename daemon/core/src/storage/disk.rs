@@ -31,12 +31,25 @@ pub trait Disk {
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file, or a directory with its contents. A missing path is no error.
     fn remove(&mut self, path: &str) -> io::Result<()>;
-    /// A directory's inode number, which a rename keeps and a copy does not.
+    /// The inode number of a file or a directory, which a rename keeps.
     fn inode(&mut self, path: &str) -> io::Result<u64>;
+    /// The times of a file or a directory, if the file system records its birth.
+    fn times(&mut self, _path: &str) -> Option<Times> {
+        None
+    }
     /// The space available.
     fn free_bytes(&mut self) -> io::Result<u64>;
     /// Calls `task` once for each shard of a count that the disk chooses, possibly in parallel. The task only reads.
     fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn Disk, Shard) + Sync));
+}
+
+/// Nanoseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug)]
+pub struct Times {
+    /// When the inode was created.
+    pub born: u64,
+    /// When the contents were last changed. Copying tools can preserve this one.
+    pub modified: u64,
 }
 
 /// One of `count` parts of a replay.

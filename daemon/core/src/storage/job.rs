@@ -1,11 +1,15 @@
 //! Disk work that a node hands to its driver. Checksums are computed here, off the event loop.
 
+use haystack_wire::ids::ClusterId;
+use haystack_wire::message::admin::SlotRange;
 use haystack_wire::storage::{CheckpointFrame, Manifest};
 
 use super::disk::{Disk, Error, sync_dir};
 use super::layout::{self, DATA};
+use super::quarantine::{self, Quarantined};
 use super::sector::{self, Batch};
-use super::{checkpoint, envelope, manifest};
+use super::{checkpoint, envelope, manifest, stamp};
+use crate::config::Config;
 use crate::mutation::{Mutations, mutated};
 
 /// Background writes are synced in steps of this size, so that a sync of the log never queues behind more.
@@ -48,6 +52,13 @@ pub(super) enum Work {
         is_last: bool,
     },
     Remove(String),
+    /// Records that peers have confirmed the files.
+    Stamp,
+    ReadQuarantine {
+        cluster: ClusterId,
+        slots: Vec<SlotRange>,
+        config: Box<Config>,
+    },
     /// Counts what is in quarantine, after deleting that of a lineage.
     Survey {
         purge: Option<u64>,
@@ -61,9 +72,15 @@ pub struct Completion {
     pub(super) result: Result<(), Error>,
     pub(super) free_bytes: Option<u64>,
     pub(super) quarantined: Option<u64>,
+    replicas: Option<Result<Vec<Quarantined>, Error>>,
 }
 
 impl Completion {
+    /// Takes the result of reading the quarantine, if that was the job.
+    pub(crate) const fn take_quarantine(&mut self) -> Option<Result<Vec<Quarantined>, Error>> {
+        self.replicas.take()
+    }
+
     /// The lane that the job ran on.
     pub const fn lane(&self) -> Lane {
         self.lane
@@ -97,7 +114,13 @@ impl Job {
         let names = if matches!(self.work, Work::Survey { .. }) { disk.list("").ok() } else { None };
         let quarantined = names
             .map(|names| names.iter().filter(|name| name.starts_with(layout::QUARANTINE)).count() as u64);
-        Completion { lane, result, free_bytes, quarantined }
+        let replicas = match &self.work {
+            Work::ReadQuarantine { cluster, slots, config } => {
+                Some(quarantine::read(disk, *cluster, Some(slots), config))
+            }
+            _ => None,
+        };
+        Completion { lane, result, free_bytes, quarantined, replicas }
     }
 
     pub(super) fn run_in(&self, disk: &mut dyn Disk, dir: &str) -> Result<(), Error> {
@@ -149,7 +172,8 @@ impl Job {
                 }
             }
             Work::Remove(path) => disk.remove(path).map_err(Error::io("remove", path)),
-            Work::Survey { purge: None } => Ok(()),
+            Work::Stamp => stamp::write(disk, false),
+            Work::Survey { purge: None } | Work::ReadQuarantine { .. } => Ok(()),
             Work::Survey { purge: Some(lineage) } => {
                 let (names, prefix) =
                     (disk.list("").map_err(Error::io("list", ""))?, layout::quarantine(*lineage));

@@ -8,6 +8,7 @@
 //! | `space` | the budgets for the log and the disk |
 
 mod checkpointer;
+mod identity;
 mod recorder;
 mod space;
 
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::group_map::GroupMap;
-use haystack_wire::ids::{Boot, GroupId};
+use haystack_wire::ids::{Boot, ClusterId, GroupId};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::{DiskState, SyncMark};
 use haystack_wire::storage::{PeerFacts, Record, Retired, Revocation};
@@ -26,11 +27,11 @@ use super::catalog::Metadata;
 use super::disk::Error;
 use super::job::{Completion, Job, Lane, Work};
 use super::layout::{self, DATA};
-use super::manifest;
 use super::open::Stored;
 use super::wal::{Wal, Writing};
 use crate::config::{Config, StorageLimits};
 use crate::group::{Group, Image};
+use crate::membership::vetting::Evidence;
 use crate::mutation::{Mutations, mutated};
 use crate::stats::{Durations, counters};
 use crate::store::{Remains, Store};
@@ -62,6 +63,8 @@ pub enum Exit {
     Revoked(Revocation),
     /// The cluster knows a later boot of this node. Open the state directory again, so that peers can judge it.
     Superseded,
+    /// The state directory is a copy. It does not open again until an operator says what it is for.
+    Copy(Evidence),
 }
 
 counters! {
@@ -132,6 +135,11 @@ pub(crate) struct Journal {
     may_have_work: bool,
     garbage: VecDeque<String>,
     survey: Option<Work>,
+    /// Rare background work: at most one of each kind.
+    chores: VecDeque<Work>,
+    is_restored: bool,
+    /// The original cluster, while a fork is in progress.
+    fork_of: Option<ClusterId>,
     quarantined: u64,
     last_tick: Instant,
     next_survey: Instant,
@@ -156,7 +164,7 @@ impl Journal {
         now: Instant,
         log: Logger,
     ) -> (Self, Vec<Image>) {
-        let Stored { replicas, overruled, catalog, wal, .. } = stored;
+        let Stored { replicas, overruled, catalog, wal, is_restored, intent, .. } = stored;
         let mut recorder = Recorder::new(catalog, &replicas, wal.next_batch(), config.mutations);
         let journal = Self {
             checkpointer: Checkpointer::new(config, overruled, &mut recorder),
@@ -172,6 +180,9 @@ impl Journal {
             may_have_work: true,
             garbage: VecDeque::new(),
             survey: Some(Work::Survey { purge: None }),
+            chores: VecDeque::new(),
+            is_restored,
+            fork_of: intent.inventory().map(|own| own.origin),
             quarantined: 0,
             last_tick: now,
             next_survey: now,
@@ -257,22 +268,6 @@ impl Journal {
         self.recorder.push(Record::Abandoned);
     }
 
-    /// Gives up the node's id. [`Self::poll_exit`] follows once that is on disk.
-    pub(crate) fn revoke(&mut self, reason: Revocation) {
-        if !self.is_closed {
-            self.wal.manifest_mut().revoked = Some(reason);
-            self.close(Exit::Revoked(reason));
-        }
-    }
-
-    /// Makes the next boot higher than `other`, without vouching for what that one synced.
-    pub(crate) fn supersede(&mut self, other: Boot) {
-        if !self.is_closed {
-            manifest::add_boot(self.wal.manifest_mut(), SyncMark { boot: Boot(other.0 + 1), ..self.synced });
-            self.close(Exit::Superseded);
-        }
-    }
-
     /// Periodic work. `is_repaired` says whether the cluster has all its replicas.
     pub(crate) fn handle_tick(&mut self, now: Instant, groups: &Groups, is_repaired: impl FnOnce() -> bool) {
         let before = self.state();
@@ -324,7 +319,7 @@ impl Journal {
         groups: &mut Groups,
     ) -> Vec<LoggedVote> {
         let before = self.state();
-        let Completion { lane, result, free_bytes, quarantined } = completion;
+        let Completion { lane, result, free_bytes, quarantined, .. } = completion;
         self.quarantined = quarantined.unwrap_or(self.quarantined);
         self.space.set_free(free_bytes);
         let votes = match lane {
@@ -395,18 +390,6 @@ impl Journal {
     /// How long a sync takes. A stall does not count: other replicas should take over.
     pub(crate) fn sync_time(&self) -> Duration {
         self.sync_time.min(STALL)
-    }
-
-    /// How far votes are synced.
-    pub(crate) const fn mark(&self) -> SyncMark {
-        self.synced
-    }
-
-    /// Whether the disk has what a peer saw this node sync.
-    pub(crate) fn covers(&self, mark: SyncMark) -> bool {
-        mark.boot == self.synced.boot
-            || manifest::covers(self.wal.manifest(), mark)
-            || mutated!(self, WitnessIgnored)
     }
 
     pub(crate) const fn metadata(&self) -> &Metadata {
@@ -518,7 +501,7 @@ impl Journal {
         if self.space.has_surplus(&self.wal) {
             self.garbage.extend(self.wal.take_spare().map(|file| layout::segment(DATA, file)));
         }
-        let (background, work) = if let Some(work) = self.survey.take() {
+        let (background, work) = if let Some(work) = self.survey.take().or_else(|| self.chores.pop_front()) {
             (Background::Other, work)
         } else if self.space.wants_spare(&self.wal)
             && (self.garbage.is_empty() || self.space.state() == DiskState::Healthy)

@@ -12,6 +12,10 @@ pub const IDENTITY: &str = "life";
 pub const DATA: &str = "data";
 /// A data directory that is being created.
 pub(super) const DATA_NEXT: &str = "data.next";
+/// The file that exposes a copy of the data directory.
+pub(super) const STAMP: &str = "data/stamp";
+/// The prefix of the marker file of `storage fork`. The original cluster's id follows.
+pub(super) const FORK: &str = "fork-";
 /// The prefix of the marker files of `storage discard`. A group's number follows.
 pub(super) const DISCARD: &str = "discard-";
 /// What the names of quarantined files and directories begin with.
@@ -19,6 +23,10 @@ pub(super) const QUARANTINE: &str = "quarantine-";
 
 pub(super) fn manifest(dir: &str) -> String {
     format!("{dir}/manifest")
+}
+
+pub(super) fn fork_marker(origin: ClusterId) -> String {
+    format!("{FORK}{origin}")
 }
 
 pub(super) fn segment(dir: &str, file: u64) -> String {
@@ -37,6 +45,11 @@ pub(super) fn checkpoint(dir: &str, file: u64) -> String {
 pub(super) fn is_numbered(name: &str) -> bool {
     name.split_once('-')
         .is_some_and(|(kind, number)| ["wal", "checkpoint"].contains(&kind) && number.parse::<u64>().is_ok())
+}
+
+/// Whether a name in the data directory is that of the manifest, a segment or a checkpoint.
+pub(super) fn is_data(name: &str) -> bool {
+    name == "manifest" || is_numbered(name)
 }
 
 /// What the names of quarantined data of a [`lineage`] begin with.

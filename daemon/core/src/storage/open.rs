@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use haystack_wire::ids::{Boot, GroupId, NodeId};
+use haystack_wire::history::covering;
+use haystack_wire::ids::{Boot, ClusterId, GroupId, NodeId};
+use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{LEVEL_MIN, SyncMark};
 use haystack_wire::message::view::ViewStart;
@@ -13,12 +15,15 @@ use haystack_wire::storage::{Extent, Manifest, Revocation};
 use super::catalog::{Catalog, Metadata};
 use super::disk::{Disk, Error, replace, sync_dir};
 use super::job::{Job, Work};
-use super::layout::{self, DATA, DATA_NEXT, DISCARD, IDENTITY};
+use super::layout::{self, DATA, DATA_NEXT, DISCARD, IDENTITY, QUARANTINE};
+use super::operator::pending_fork;
+use super::quarantine::{self, Quarantined};
 use super::replay::{Contents, Replayed, replay};
+use super::stamp::{self, Provenance};
 use super::wal::{self, Wal};
 use super::{manifest, sector};
 use crate::config::Config;
-use crate::directory::life::{Grant, Life, LifeError, MEMBERS_LIMIT};
+use crate::directory::life::{Grant, Intent, Life, LifeError, MEMBERS_LIMIT};
 use crate::group::Image;
 use crate::mutation::mutated;
 
@@ -47,6 +52,12 @@ pub struct Stored {
     pub replicas: Vec<Image>,
     /// The last views of replicas whose checkpoints are damaged.
     pub lost: Vec<ViewStart>,
+    /// What the node does if it has no cluster.
+    pub intent: Intent,
+    /// The replicas in the inventory of a fork.
+    pub(crate) forked: Vec<Quarantined>,
+    /// Whether peers must confirm the files before the node may vote.
+    pub(super) is_restored: bool,
     pub(super) overruled: BTreeMap<u64, Image>,
     pub(super) catalog: Catalog,
     pub(super) wal: Wal,
@@ -68,52 +79,12 @@ pub enum Notice {
     Damaged(Error),
     /// The node has a new id, because it had given up the previous one.
     Revoked(Revocation),
+    /// The node has left this cluster, to bootstrap a fork of it.
+    Forked(ClusterId),
     /// One replica is lost.
     ReplicaLost(ViewStart, Error),
     /// Files were moved to this path.
     Quarantined(String),
-}
-
-/// An operator's statement about a data directory that [`open`] has refused as [`Error::Relocated`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claim {
-    /// It is complete and current, and the original will never run again. The node keeps its id.
-    Moved,
-    /// It is a copy, or out of date. The node joins under a new id.
-    Copy,
-}
-
-/// Records an operator's statement, which replaces an earlier one. Returns whether the node keeps its id.
-///
-/// # Errors
-/// If the manifest cannot be read or replaced.
-pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<bool, Error> {
-    let mut contents = manifest::read(disk, DATA)?;
-    contents.inode = disk.inode(DATA).map_err(Error::reading(DATA))?;
-    contents.revoked = match claim {
-        Claim::Copy => Some(Revocation::Copied),
-        Claim::Moved => contents.revoked.filter(|reason| *reason != Revocation::Copied),
-    };
-    // A fresh copy may exist only in the page cache.
-    for name in
-        disk.list(DATA).map_err(Error::io("list", DATA))?.iter().filter(|name| layout::is_numbered(name))
-    {
-        let path = format!("{DATA}/{name}");
-        disk.sync(&path).map_err(Error::io("sync", &path))?;
-    }
-    manifest::write(disk, DATA, &contents)?;
-    sync_dir(disk, DATA)?;
-    Ok(contents.revoked.is_none())
-}
-
-/// Lets the next start discard this group's damaged replica, although it has no other copy.
-///
-/// # Errors
-/// If the directory cannot be written.
-pub fn discard(disk: &mut dyn Disk, group: GroupId) -> Result<(), Error> {
-    let path = format!("{DISCARD}{}", group.0);
-    disk.create(&path).map_err(Error::io("create", &path))?;
-    sync_dir(disk, "")
 }
 
 /// Whether the state directory holds a durable node's files.
@@ -122,7 +93,7 @@ pub fn discard(disk: &mut dyn Disk, group: GroupId) -> Result<(), Error> {
 /// If that cannot be determined.
 pub fn has_data(disk: &mut dyn Disk) -> Result<bool, Error> {
     match disk.list(DATA) {
-        Ok(names) => Ok(names.iter().any(|name| name == "manifest" || layout::is_numbered(name))),
+        Ok(names) => Ok(names.iter().any(|name| layout::is_data(name))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(Error::io("list", DATA)(error)),
     }
@@ -136,7 +107,7 @@ pub fn has_data(disk: &mut dyn Disk) -> Result<bool, Error> {
 /// # Errors
 /// If the disk fails, the directory was relocated, a file is of a newer release, or there is damage that no peer can repair.
 pub fn open(disk: &mut dyn Disk, config: &Config, unix_millis: u64, rng: Rng) -> Result<Opened, Error> {
-    Opener { disk, config, unix_millis, rng, notices: Vec::new() }.open()
+    Opener { disk, config, unix_millis, rng, is_restored: false, notices: Vec::new() }.open()
 }
 
 struct Opener<'a> {
@@ -144,6 +115,7 @@ struct Opener<'a> {
     config: &'a Config,
     unix_millis: u64,
     rng: Rng,
+    is_restored: bool,
     notices: Vec<Notice>,
 }
 
@@ -162,15 +134,27 @@ impl Opener<'_> {
                 Err(error) => return Err(error),
             }
         }
+        if let Some(origin) = pending_fork(self.disk)?
+            && life.as_ref().map_or_else(
+                |error| matches!(error, Error::Damaged { .. }),
+                |life| life.grant.cluster() == Some(origin),
+            )
+        {
+            // The new identity file keeps neither the original's ids nor its addresses.
+            self.notices.push(Notice::Forked(origin));
+            let life = Life::fresh(&self.config.name);
+            return self.renew(life, false);
+        }
         let has_data = has_data(self.disk)?;
         let (mut life, data) = match life {
             Err(Error::Damaged { .. }) if !has_data && !self.exists(IDENTITY)? => {
                 let life = Life::fresh(&self.config.name);
                 return self.renew(life, false);
             }
-            Err(error @ Error::Damaged { .. }) => {
-                self.rebuild_identity(error).map(|(life, data)| (life, Ok(data)))?
-            }
+            Err(error @ Error::Damaged { .. }) => match self.rebuild_identity(error) {
+                Err(error @ Error::Damaged { .. }) => return self.rejoin_without_identity(error),
+                rebuilt => rebuilt.map(|(life, data)| (life, Ok(data)))?,
+            },
             Err(error) => return Err(error),
             Ok(life) if !has_data && life.durable_node().is_none() => return self.renew(life, false),
             Ok(life) => (life, self.read_data()),
@@ -220,7 +204,7 @@ impl Opener<'_> {
         self.resume(life, data)
     }
 
-    /// Deletes the markers that [`discard`] has written, and returns their groups.
+    /// Deletes the markers that [`discard`](super::discard) has written, and returns their groups.
     fn take_discarded(&mut self) -> Result<Vec<GroupId>, Error> {
         let mut groups = Vec::new();
         for name in self.disk.list("").map_err(Error::io("list", ""))? {
@@ -232,11 +216,15 @@ impl Opener<'_> {
         Ok(groups)
     }
 
-    fn read_identity(&mut self) -> Result<Life, Error> {
+    fn identity_bytes(&mut self) -> Result<Vec<u8>, Error> {
         let mut bytes =
             vec![0; self.disk.size(IDENTITY).map_err(Error::reading(IDENTITY))?.min(IDENTITY_MAX) as usize];
         self.disk.read(IDENTITY, 0, &mut bytes).map_err(Error::reading(IDENTITY))?;
-        Life::decode(&bytes).map_err(|error| match error {
+        Ok(bytes)
+    }
+
+    fn read_identity(&mut self) -> Result<Life, Error> {
+        Life::decode(&self.identity_bytes()?).map_err(|error| match error {
             LifeError::Newer => Error::Newer { path: IDENTITY.to_owned() },
             _ => Error::damaged(IDENTITY, error),
         })
@@ -266,12 +254,50 @@ impl Opener<'_> {
         Ok((life, data))
     }
 
+    /// Starts under a new id when neither the identity file nor the log names the cluster. The damaged identity file is kept
+    /// in quarantine, where it tells later starts not to bootstrap.
+    fn rejoin_without_identity(mut self, damage: Error) -> Result<Opened, Error> {
+        let bytes = self.identity_bytes().unwrap_or_default();
+        if self.config.founder_names.len() <= 1
+            && self.config.seed_names.is_empty()
+            && !Life::lists_members(&bytes)
+        {
+            return Err(damage);
+        }
+        self.notices.push(Notice::Damaged(damage));
+        let manifest = manifest::read(self.disk, DATA).ok();
+        let lineage = manifest.as_ref().map_or(layout::lineage(None, None), |manifest| manifest.lineage);
+        replace(self.disk, &format!("{}{IDENTITY}", layout::quarantine(lineage)), &bytes)?;
+        let predecessor =
+            manifest.filter(|manifest| manifest.revoked.is_none()).map(|manifest| manifest.node);
+        let life = Life { nodes: Vec::from_iter(predecessor), ..Life::fresh(&self.config.name) };
+        self.renew(life, false)
+    }
+
+    /// Reads the markers that restrict a bootstrap, and the replicas for a fork.
+    fn read_intent(&mut self) -> Result<(Intent, Vec<Quarantined>), Error> {
+        if let Some(origin) = pending_fork(self.disk)? {
+            let forked = quarantine::read(self.disk, origin, None, self.config)?;
+            let replicas: Vec<_> = forked.iter().map(|replica| replica.position).collect();
+            let floor = replicas.iter().map(|replica| replica.history).reduce(covering).unwrap_or_default();
+            return Ok((Intent::Fork(Inventory { origin, floor, replicas }), forked));
+        }
+        let names = self.disk.list("").map_err(Error::io("list", ""))?;
+        let has_lost_identity =
+            names.iter().any(|name| name.starts_with(QUARANTINE) && name.ends_with(IDENTITY));
+        Ok((if has_lost_identity { Intent::Rejoin } else { Intent::Any }, Vec::new()))
+    }
+
     fn read_data(&mut self) -> Result<Replayed, Error> {
         let manifest = manifest::read(self.disk, DATA)?;
-        if manifest.inode != self.disk.inode(DATA).map_err(Error::reading(DATA))? {
+        let provenance = stamp::check(self.disk)?;
+        if provenance == Provenance::Copied
+            || manifest.inode != self.disk.inode(DATA).map_err(Error::reading(DATA))?
+        {
             return Err(Error::Relocated { path: DATA.to_owned() });
         }
-        let mut data = replay(self.disk, DATA, manifest, self.config)?;
+        self.is_restored = provenance == Provenance::Restored;
+        let mut data = replay(self.disk, DATA, manifest, None, self.config)?;
         data.contents.damage.take().map_or(Ok(data), Err)
     }
 
@@ -346,6 +372,7 @@ impl Opener<'_> {
             overruled,
         } = data;
         let rewrite = |this: &mut Self| {
+            stamp::write(this.disk, this.is_restored)?;
             this.run(DATA, Work::Manifest(manifest.clone())).and_then(|()| this.write_identity(&life))
         };
         match rewrite(&mut self) {
@@ -400,6 +427,7 @@ impl Opener<'_> {
                 self.quarantine(path, manifest.lineage)?;
             }
         }
+        let (intent, forked) = self.read_intent()?;
         let node = manifest.node;
         let wal =
             Wal::new(manifest, extent.offset + copied, tail.next_batch, self.config.storage.batch, self.rng);
@@ -408,7 +436,16 @@ impl Opener<'_> {
             node,
             boot,
             life,
-            stored: Stored { replicas, lost, overruled, catalog, wal },
+            stored: Stored {
+                replicas,
+                lost,
+                intent,
+                forked,
+                is_restored: self.is_restored,
+                overruled,
+                catalog,
+                wal,
+            },
             notices: self.notices,
         })
     }

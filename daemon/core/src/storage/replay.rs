@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::SnapshotId;
+use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::storage::{Manifest, Origin, Record};
 
@@ -59,13 +60,23 @@ pub(super) struct Replayed {
 /// # Errors
 /// If neither its manifest nor its log is readable, a file is of a newer release, or the disk refuses access.
 pub fn inspect(disk: &mut dyn Disk, dir: &str, config: &Config) -> Result<Contents, Error> {
+    inspect_slots(disk, dir, None, config)
+}
+
+/// Like [`inspect`]. If `slots` are given, it reads only the replicas that have some of them.
+pub(super) fn inspect_slots(
+    disk: &mut dyn Disk,
+    dir: &str,
+    slots: Option<&[SlotRange]>,
+    config: &Config,
+) -> Result<Contents, Error> {
     let (manifest, damage) = match manifest::read(disk, dir) {
         Err(error @ Error::Damaged { .. }) => {
             (manifest::infer(disk, dir)?.ok_or_else(|| error.clone())?, Some(error))
         }
         manifest => (manifest?, None),
     };
-    let contents = replay(disk, dir, manifest, config)?.contents;
+    let contents = replay(disk, dir, manifest, slots, config)?.contents;
     Ok(Contents { damage: damage.or(contents.damage), ..contents })
 }
 
@@ -73,6 +84,7 @@ pub(super) fn replay(
     disk: &mut dyn Disk,
     dir: &str,
     manifest: Manifest,
+    slots: Option<&[SlotRange]>,
     config: &Config,
 ) -> Result<Replayed, Error> {
     let log = Log { dir, manifest: &manifest, mutations: config.mutations };
@@ -92,6 +104,7 @@ pub(super) fn replay(
     if catalog.metadata.peers.mode.level > config.feature_level {
         return Err(Error::Newer { path: dir.to_owned() });
     }
+    slots.into_iter().for_each(|slots| catalog.retain_slots(slots));
     if !catalog.prune() {
         tolerate(Err(Error::damaged(dir, "the log lacks the start of a replica")))?;
     }

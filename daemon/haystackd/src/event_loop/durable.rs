@@ -96,6 +96,7 @@ impl EventLoop {
         match exit {
             Exit::Failed(error) => return Err(Failure::Storage { dir, error }),
             Exit::Stalled(waited) => return Err(Failure::Stalled { dir, waited }),
+            Exit::Copy(evidence) => return Err(Failure::Copy { dir, evidence }),
             _ if self.phase != Phase::Running => return Ok(None),
             Exit::Revoked(reason) => {
                 warn!(self.parts.log, "this node has given up its id; reopening the state directory"; "reason" => advice::cause(reason));
@@ -104,7 +105,7 @@ impl EventLoop {
                 warn!(
                     self.parts.log,
                     "the cluster knows a later start of this node, so its disk was cloned or rolled back; reopening the state \
-                     directory. If two daemons have this id, one will rejoin under a new id"
+                     directory"
                 );
             }
         }

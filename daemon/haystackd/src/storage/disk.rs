@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use haystack_core::storage::{Disk, Shard};
+use haystack_core::storage::{Disk, Shard, Times};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::Errno;
 
@@ -168,6 +169,17 @@ impl Disk for FileDisk {
 
     fn inode(&mut self, path: &str) -> io::Result<u64> {
         Ok(self.root.join(path).metadata()?.ino())
+    }
+
+    fn times(&mut self, path: &str) -> Option<Times> {
+        let metadata = self.root.join(path).metadata().ok()?;
+        let nanos = |time: io::Result<SystemTime>| {
+            Some(time.ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos() as u64)
+        };
+        Some(Times {
+            born: nanos(metadata.created()).filter(|born| *born > 0)?,
+            modified: nanos(metadata.modified())?,
+        })
     }
 
     fn free_bytes(&mut self) -> io::Result<u64> {

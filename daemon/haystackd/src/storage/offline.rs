@@ -3,12 +3,14 @@
 mod salvage;
 mod source;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use haystack_core::storage::{self, Claim, DATA};
+use haystack_wire::message::directory::NodeState;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
@@ -24,6 +26,7 @@ pub(crate) fn run(command: Storage) -> Result<(), Failure> {
         Storage::Inspect { paths } => inspect(&paths),
         Storage::Salvage { paths } => salvage::salvage(&paths),
         Storage::Discard { accept_data_loss, dir } => discard(&dir, accept_data_loss),
+        Storage::Fork { dirs } => fork(&dirs),
         Storage::Claim { moved, copy, dir } => {
             claim(&dir, if moved && !copy { Claim::Moved } else { Claim::Copy })
         }
@@ -48,13 +51,18 @@ fn inspect(paths: &[PathBuf]) -> Result<(), Failure> {
     )))
 }
 
-/// Locks a durable node's state directory, and switches to its owner.
-fn open_for_writing(dir: &Path) -> Result<(FileDisk, File), Failure> {
+/// Locks a durable node's state directory.
+fn open_locked(dir: &Path) -> Result<(FileDisk, File), Failure> {
     let mut disk = FileDisk::new(dir);
     if !storage::has_data(&mut disk).map_err(Failure::storage(dir))? {
         return Err(Failure::Usage(format!("{}: not the state directory of a durable node", dir.display())));
     }
-    let lock = lock(dir)?;
+    Ok((disk, lock(dir)?))
+}
+
+/// Like [`open_locked`], and switches to the directory's owner.
+fn open_for_writing(dir: &Path) -> Result<(FileDisk, File), Failure> {
+    let (disk, lock) = open_locked(dir)?;
     become_owner(&dir.join(DATA)).map_err(Failure::system("switch to the owner of the state directory"))?;
     Ok((disk, lock))
 }
@@ -95,11 +103,72 @@ fn discard(dir: &Path, accept_data_loss: bool) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Checks all directories before it marks any.
+fn fork(dirs: &[PathBuf]) -> Result<(), Failure> {
+    let mut copies = Vec::new();
+    let mut nodes = BTreeSet::new();
+    for dir in dirs {
+        let (mut disk, lock) = open_locked(dir)?;
+        let map = match storage::inspect(&mut disk, DATA, &source::config()) {
+            Ok(contents) => {
+                let damage = contents.damage.iter().chain(contents.lost.iter().map(|(_, error)| error));
+                for error in damage {
+                    report::print(format_args!(
+                        "warning: {}. Other copies may make up for it",
+                        locate(dir, error)
+                    ));
+                }
+                contents.metadata.map
+            }
+            Err(storage::Error::Damaged { .. }) => None,
+            Err(error) => return Err(Failure::storage(dir)(error)),
+        };
+        let records = map.iter().flat_map(|map| &map.nodes).filter(|record| record.state != NodeState::Gone);
+        nodes.extend(records.map(|record| record.info.name.escape_debug().to_string()));
+        let cluster = life::peek(dir).map_or(map.map(|map| map.cluster), |life| life.grant.cluster());
+        let problem = match (cluster, storage::pending_fork(&mut disk).map_err(Failure::storage(dir))?) {
+            (_, Some(origin)) if cluster != Some(origin) => {
+                "its fork has already begun. Start the daemon to complete it"
+            }
+            (None, _) => "it belongs to no cluster, or is too damaged to tell. Leave it out",
+            (Some(origin), _) if copies.iter().any(|(_, _, _, other)| *other != origin) => {
+                "it is from another cluster than the directories before it"
+            }
+            (Some(origin), _) => {
+                copies.push((dir, disk, lock, origin));
+                continue;
+            }
+        };
+        return Err(Failure::Usage(format!("{}: {problem}. Nothing was changed", dir.display())));
+    }
+    for (dir, mut disk, _lock, origin) in copies {
+        storage::fork(&mut disk, origin).map_err(Failure::storage(dir))?;
+        report::print(format_args!(
+            "{} leaves cluster {} at its next start. Until then, deleting `fork-{origin}` in it undoes this",
+            dir.display(),
+            origin.short()
+        ));
+    }
+    report::print(format_args!(
+        "Fork the copies of all nodes ({}), then start them with `founders` that list all of them and nothing else",
+        Vec::from_iter(nodes).join(", ")
+    ));
+    Ok(())
+}
+
 fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
     let (mut disk, _lock) = open_for_writing(dir)?;
+    if let Some(origin) = storage::pending_fork(&mut disk).map_err(Failure::storage(dir))?
+        && life::peek(dir).is_some_and(|life| life.grant.cluster() == Some(origin))
+    {
+        return Err(Failure::Usage(format!(
+            "{}: this directory was forked, and needs no claim. To undo that, delete `fork-{origin}` in it",
+            dir.display()
+        )));
+    }
     if claim == Claim::Copy && life::peek(dir).is_some_and(|life| life.is_alone()) {
         return Err(Failure::Usage(format!(
-            "{}: this is the only node of its cluster, so under a new id it would have no data. Use --moved",
+            "{}: this is the only node of its cluster, so under a new id it would have no data. Use --moved, or `haystackd storage fork`",
             dir.display()
         )));
     }

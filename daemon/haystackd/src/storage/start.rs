@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use haystack_core::config::Config;
 use haystack_core::directory::life::Life;
-use haystack_core::storage::{self, Opened};
+use haystack_core::storage::{self, DATA, Opened};
 use haystack_wire::rng::Rng;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use signal_hook_mio::v1_0::Signals;
 use slog::{Logger, info, warn};
 
@@ -42,6 +43,10 @@ pub(crate) fn open(
     let open_log = log.clone();
     let open = move || {
         quiesce();
+        // A node that already has data there works until it has to replace the directory.
+        if is_mount_or_link(&path.join(DATA)) && storage::has_data(&mut disk) == Ok(false) {
+            return Err(Failure::MountedData { dir: path });
+        }
         let foreign = life::peek(&path).filter(|life| life.name != config.name);
         let result = storage::open(&mut disk, &config, clock::unix_millis(), rng);
         let may_keep_id = |life: &Life| match &result {
@@ -81,6 +86,11 @@ pub(crate) fn open(
         "read_bytes" => bytes_read.load(Ordering::Relaxed),
         "took_ms" => clock.now().saturating_since(began).as_millis() as u64);
     Ok(Some(opened))
+}
+
+fn is_mount_or_link(path: &Path) -> bool {
+    let stats = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    path.is_symlink() || stats.is_ok_and(|stats| stats.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 /// Whether a directory is on a memory file system.

@@ -10,7 +10,7 @@ use haystack_client::Connection;
 use haystack_e2e::{Cluster, binary, feed, poll, text};
 
 use crate::{
-    FIRST_SEGMENT, FLAGS, Records, assert_holds, assert_refuses, files, load, node_id, storage,
+    FIRST_SEGMENT, FLAGS, Records, assert_holds, assert_refuses, copy, files, load, node_id, storage,
     until_repaired,
 };
 
@@ -26,11 +26,6 @@ fn truncate(path: &Path) {
 
 fn remove(path: &Path) {
     fs::remove_file(path).unwrap();
-}
-
-/// Copies a directory's contents. An existing target keeps its inode, as in a rollback of the whole disk.
-fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
 }
 
 /// Damages a file of a killed daemon, and returns the line in which it reports that on its way back.

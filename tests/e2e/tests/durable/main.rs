@@ -1,6 +1,7 @@
 //! Durable daemons as real processes: restarts, damaged files and failing disks.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod copies;
 mod damage;
 mod disks;
 mod restarts;
@@ -59,6 +60,11 @@ fn storage(args: &[&str], paths: &[PathBuf], status: i32) -> Output {
     let output = Command::new(binary("haystackd")).arg("storage").args(args).args(paths).output().unwrap();
     assert_eq!(output.status.code(), Some(status), "{}", text(&output.stderr));
     output
+}
+
+/// Copies a directory's contents. An existing target keeps its inode, as in a rollback of the whole disk.
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
 }
 
 /// The entries of a directory whose names start with `prefix`, sorted.

@@ -13,7 +13,6 @@ use super::*;
 use crate::disk::Files;
 use crate::history::Status;
 use crate::scenario::{SECONDS, Scenario};
-use crate::shape::{Joiner, Luggage};
 
 fn start(seed: u64, scenario: Scenario) -> Cluster {
     lab::start(seed, scenario, Mutations::none()).unwrap()
@@ -53,9 +52,9 @@ fn a_single_node_survives_a_power_cut_at_every_step() {
     assert!(checkpoints > 0);
 }
 
-/// No member is left to admit the wiped founder, and it must not bootstrap a second cluster.
+/// No member is left to admit the founder, and it must not bootstrap a second cluster.
 #[test]
-fn a_founder_that_its_operator_wipes_may_stay_outside_a_lost_cluster() {
+fn a_founder_that_has_lost_its_identity_stays_outside_a_lost_cluster() {
     let mut sim = start(1, scenario(3, 1));
     sim.cut_power(&[0, 1, 2]);
     for at in sim.founders() {
@@ -65,7 +64,6 @@ fn a_founder_that_its_operator_wipes_may_stay_outside_a_lost_cluster() {
         }
     }
     sim.founding_ends().unwrap();
-    assert_eq!(sim.coverage.get("storage", "wiped_by_operator"), 1);
     assert_eq!(sim.hosts[0].daemon().unwrap().node.cluster(), None);
 }
 
@@ -398,41 +396,6 @@ fn a_single_node_still_refuses_damage_after_its_identity_file_was_rebuilt() {
     sim.await_write().unwrap();
     sim.cut_power(&[0]);
     assert_refuses_without(&sim, 0, "wal");
-}
-
-/// A disk image keeps its inodes, so the clone starts under the original's id, and peers drop the original's links.
-#[test]
-fn a_node_returns_with_its_id_after_a_clone_of_it_has_started() {
-    for seed in 0..8 {
-        let mut scenario = scenario(3, 1);
-        scenario.storage.iter_mut().for_each(|storage| storage.has_clock = seed & 1 == 1);
-        scenario.shape.joiners = vec![Joiner { starts: 0, luggage: Luggage::Own, seeds: vec![1] }];
-        let mut sim = start(seed, scenario);
-        let node = sim.id_at(0).unwrap();
-        (sim.disks[3].files, sim.clone) = (sim.disks[0].files.synced(), Some((node, 3)));
-        if seed & 4 == 0 {
-            // A real clock gives boot numbers of this size.
-            let config = sim.daemon_config(3);
-            storage::open(&mut Files(&mut sim.disks[3].files), &config, 1 << 41, Rng::from_u64(seed))
-                .unwrap();
-        }
-        sim.pass(2 * SECONDS).unwrap();
-        sim.start_at(3, sim.queue.now());
-        // If its first gossip is lost, peers know its boot only from their links.
-        (0..3).filter(|_| seed & 2 == 0).for_each(|at| sim.net.cut_both(3, at));
-        sim.pass(20 * MILLIS).unwrap();
-        sim.heal(|_| true);
-        sim.pass(8 * SECONDS).unwrap();
-        assert!(sim.id_at(3).is_some_and(|new| new != node), "seed {seed}");
-        assert_eq!(sim.id_at(0), Some(node), "seed {seed}");
-        for peer in [1, 2] {
-            sim.kill(peer);
-            assert!(sim.await_write().unwrap() < 3 * SECONDS, "seed {seed}");
-            sim.start_at(peer, sim.queue.now());
-            sim.pass(3 * SECONDS).unwrap();
-        }
-        sim.finish().unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-    }
 }
 
 /// The segments are recycled, and hold torn and repeated batches.

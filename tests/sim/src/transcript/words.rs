@@ -179,6 +179,7 @@ fn asked(message: ClientMessage) -> String {
         }
         ClientMessage::MapRequest { .. } => "MapRequest".to_owned(),
         ClientMessage::Admin { .. } => "Admin".to_owned(),
+        ClientMessage::ReadQuarantine { .. } => "ReadQuarantine".to_owned(),
         ClientMessage::Maintain { .. } => "Maintain".to_owned(),
     }
 }

@@ -118,6 +118,11 @@ impl Driver {
         self.finish(op)
     }
 
+    pub(super) fn read_quarantine(&mut self, target: AdminTarget) -> End {
+        let op = self.io.client.submit_read_quarantine(self.io.now(), target, self.deadline())?;
+        self.finish(op)
+    }
+
     pub(super) fn call(&mut self, operation: Operation) -> End {
         let deadline = self.deadline();
         self.make_room(operation.bytes(), deadline)?;

@@ -103,7 +103,7 @@ fn serve(
                     ClientMessage::MapRequest { id, .. } => {
                         ServerMessage::Map { id, map: cluster.map.clone() }
                     }
-                    ClientMessage::Maintain { .. } => continue,
+                    ClientMessage::Maintain { .. } | ClientMessage::ReadQuarantine { .. } => continue,
                     ClientMessage::Admin { id, request } => {
                         ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) }
                     }

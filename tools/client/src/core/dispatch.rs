@@ -55,6 +55,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
             let message = match request {
                 Control::Admin(request) => ClientMessage::Admin { id, request: request.clone() },
                 Control::Maintain(request) => ClientMessage::Maintain { id, request: *request },
+                Control::ReadQuarantine => ClientMessage::ReadQuarantine { id },
             };
             return endpoint.send(now, link, Class::Client, encode_whole(&message));
         }

@@ -168,6 +168,7 @@ pub struct Completion {
 pub(super) enum Control {
     Admin(AdminRequest),
     Maintain(Maintenance),
+    ReadQuarantine,
 }
 
 /// What the client keeps of an operation under way.

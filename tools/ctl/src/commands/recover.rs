@@ -1,5 +1,7 @@
 //! `recover`: what is left where a majority is lost for good, and going on with that.
 
+mod quarantine;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -15,6 +17,7 @@ use crate::cli::Recover;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Column, count};
+use quarantine::Quarantine;
 
 /// A group that has lost its majority.
 #[derive(Debug)]
@@ -24,6 +27,18 @@ struct Lost<'a> {
     left: Vec<(NodeId, ReplicaReport)>,
     /// Who would go on.
     heir: NodeId,
+}
+
+impl Lost<'_> {
+    /// Whether a node's entry in `left` is from its quarantine.
+    fn is_quarantined(&self, node: NodeId) -> bool {
+        self.left.iter().any(|(holder, _)| *holder == node) && !reports(self.group, node)
+    }
+}
+
+/// Whether a node has reported a running replica of the group.
+fn reports(group: &GroupStatus, node: NodeId) -> bool {
+    group.replicas.iter().any(|replica| replica.node == node && replica.report.is_some())
 }
 
 /// What came of one.
@@ -57,7 +72,12 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
     {
         return Err(Failure::usage(format!("unknown partition {group}; see `haystackctl partitions`")));
     }
-    let lost = lost(&view, asked.group);
+    let mut quarantine = Quarantine::default();
+    if lost(&view, asked.group, &quarantine).iter().any(|lost| lost.group.group != GroupId::DIRECTORY) {
+        connection.set_timeout(context.timeout);
+        quarantine = Quarantine::read(&view, &mut connection);
+    }
+    let lost = lost(&view, asked.group, &quarantine);
     if lost.is_empty() {
         let what = match asked.group {
             Some(group) => format!("{} has a majority of its replicas", called(group)),
@@ -84,7 +104,7 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
         // What is left of an older partition may have had some of it.
         let view = seen(&mut connection)?;
         connection.set_timeout(context.timeout);
-        let still = self::lost(&view, asked.group);
+        let still = self::lost(&view, asked.group, &quarantine);
         let empty = still.iter().filter(|lost| lost.left.is_empty());
         told.extend(empty.map(|lost| match asked.accept_empty || lost.group.group == GroupId::DIRECTORY {
             true => go_on(&view, &mut connection, lost),
@@ -104,13 +124,13 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
     Ok(told.iter().map(|told| told.exit).max().unwrap_or(Exit::Done))
 }
 
-fn lost<'a>(view: &'a View, asked: Option<GroupId>) -> Vec<Lost<'a>> {
+fn lost<'a>(view: &'a View, asked: Option<GroupId>, quarantine: &Quarantine) -> Vec<Lost<'a>> {
     let wanted = |group: &&GroupStatus| asked.is_none_or(|asked| asked == group.group);
-    view.groups.iter().filter(wanted).filter_map(|group| judge(view, group)).collect()
+    view.groups.iter().filter(wanted).filter_map(|group| judge(view, group, quarantine)).collect()
 }
 
 /// Whether a group has lost its majority, and what is left of it.
-fn judge<'a>(view: &View, group: &'a GroupStatus) -> Option<Lost<'a>> {
+fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Option<Lost<'a>> {
     let mut left: Vec<(NodeId, ReplicaReport)> =
         group.replicas.iter().filter_map(|replica| Some((replica.node, replica.report?))).collect();
     // Somebody has gone on already, and the map does not say so yet.
@@ -125,9 +145,10 @@ fn judge<'a>(view: &View, group: &'a GroupStatus) -> Option<Lost<'a>> {
     if (lives && !stuck) || is_recovered {
         return None;
     }
+    left.extend(quarantine.replicas_of(group.group).filter(|(node, _)| !reports(group, *node)));
     // Of one view the log of the highest ballot has all that was decided, of one ballot the longest.
     left.sort_by_key(|(node, report)| {
-        (Reverse((report.history, report.view, report.accepted, report.len)), *node)
+        (Reverse((report.history, report.view, report.accepted, report.len)), !reports(group, *node), *node)
     });
     // Whoever asks, and whomever: two administrators are to choose the same.
     // Who is not admitted yet could be sent away again.
@@ -158,14 +179,23 @@ fn in_order<'a, 'b>(lost: &'b [Lost<'a>]) -> impl Iterator<Item = &'b Lost<'a>> 
 
 fn go_on(view: &View, connection: &mut Connection, lost: &Lost<'_>) -> Told {
     let group = lost.group.group;
-    let history = lost.left.first().map_or(lost.group.history, |(_, report)| report.history);
+    let history = lost
+        .left
+        .first()
+        .filter(|_| !lost.is_quarantined(lost.heir))
+        .map_or(lost.group.history, |(_, report)| report.history);
     let node = view.name_of(lost.heir);
-    // Others may know it at an address that cannot be reached from here.
-    let is_linked = connection.connected().iter().any(|(linked, _)| *linked == lost.heir);
-    let at = view.row(lost.heir).filter(|_| !is_linked);
-    let at = at.map_or(AdminTarget::Node(lost.heir), |row| AdminTarget::Address(row.addr));
+    let at = target(view, connection, lost.heir);
     let (exit, message) = outcome(connection.admin(at, AdminRequest::Recover { group, history }));
     Told { group, node, exit, message }
+}
+
+/// Prefers an existing link, because peers may know the node at an address that cannot be reached from here.
+fn target(view: &View, connection: &Connection, node: NodeId) -> AdminTarget {
+    let is_linked = connection.connected().iter().any(|(linked, _)| *linked == node);
+    view.row(node)
+        .filter(|_| !is_linked)
+        .map_or(AdminTarget::Node(node), |row| AdminTarget::Address(row.addr))
 }
 
 fn outcome(answer: Result<AdminReply, Error>) -> (Exit, String) {
@@ -283,8 +313,9 @@ fn table(view: &View, lost: &[Lost<'_>]) -> String {
         let number = |of: fn(&ReplicaReport) -> u64| {
             first.map_or_else(|| "-".to_owned(), |first| of(first).to_string())
         };
-        let left: Vec<String> = lost.left.iter().map(|(node, _)| view.name_of(*node)).collect();
-        let heir = view.name_of(lost.heir);
+        let label = |node| view.name_of(node) + if lost.is_quarantined(node) { " (quarantine)" } else { "" };
+        let left: Vec<String> = lost.left.iter().map(|(node, _)| label(*node)).collect();
+        let heir = label(lost.heir);
         let is_directory = lost.group.group == GroupId::DIRECTORY;
         vec![
             if is_directory { "directory".to_owned() } else { lost.group.group.to_string() },
@@ -309,6 +340,7 @@ fn shape(view: &View, lost: &[Lost<'_>], told: &[Told]) -> Value {
                 "len": report.len.0,
                 "decided": report.decided.0,
                 "keys": report.keys,
+                "quarantined": lost.is_quarantined(*node),
             })
         });
         json!({
@@ -359,14 +391,14 @@ mod tests {
     }
 
     fn heir(view: &View) -> Option<NodeId> {
-        judge(view, &view.groups[1]).map(|lost| lost.heir)
+        judge(view, &view.groups[1], &Quarantine::default()).map(|lost| lost.heir)
     }
 
     #[test]
     fn stopped_durable_nodes_are_named_in_a_warning() {
         let warning = |numbers| {
             let view = view_of([durable(without(without(status_of(1), 2), 3), numbers)]);
-            durable_warning(&view, &lost(&view, None))
+            durable_warning(&view, &lost(&view, None, &Quarantine::default()))
         };
         assert_eq!(warning(&[1]), None);
         let warning = warning(&[1, 2, 3]).unwrap();

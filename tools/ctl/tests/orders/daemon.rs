@@ -82,7 +82,9 @@ fn serve<S: Script>(socket: &UdpSocket, node: NodeId, script: &Mutex<S>, stop: &
         while let Some(event) = endpoint.poll_event() {
             let LinkEvent::Deliver { link, message, .. } = event else { continue };
             let answer = match decode_whole(&message, "ClientMessage").unwrap() {
-                ClientMessage::Request(_) | ClientMessage::Maintain { .. } => None,
+                ClientMessage::Request(_)
+                | ClientMessage::Maintain { .. }
+                | ClientMessage::ReadQuarantine { .. } => None,
                 ClientMessage::MapRequest { id, .. } => Some(ServerMessage::Map { id, map: None }),
                 ClientMessage::Admin { id, request } => {
                     let mut reply = script.lock().unwrap().answer(&request);

@@ -3,6 +3,7 @@
 //! Notation: hexadecimal, `aa*16` for repeated bytes, `'hay'` for ASCII.
 
 mod admin;
+mod copies;
 mod data;
 mod directory;
 mod maintenance;
@@ -437,7 +438,7 @@ fn commands_have_these_bytes() {
 #[test]
 fn requests_have_these_bytes() {
     check(&requests());
-    has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 4);
+    has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 5);
     has_all_kinds(&requests()[..4], 5, 3);
 }
 
@@ -457,7 +458,7 @@ fn answers_have_these_bytes() {
 
 #[test]
 fn peers_have_these_bytes() {
-    let samples = borrowed(peers());
+    let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 22);
+    has_all_kinds(&samples, 0, 25);
 }

@@ -119,7 +119,7 @@ impl Bootstrap {
         (self.discovery.elapsed < self.config.bootstrap_delay).then_some(Blocker::Listening)
     }
 
-    fn existing_cluster(&self) -> Option<(ClusterId, SocketAddr)> {
+    pub(super) fn existing_cluster(&self) -> Option<(ClusterId, SocketAddr)> {
         let linked = self.seen.values().filter(|seen| seen.up);
         let linked = linked.filter_map(|seen| Some((seen.cluster?, seen.info.addr)));
         // The introduction of a linked peer overrides its gossip: it may have abandoned the cluster since.

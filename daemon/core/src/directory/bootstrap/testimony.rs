@@ -4,7 +4,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{DirectoryMessage, FoundingList, ListId, Testimony};
 
-use super::super::life::{Grant, list_id};
+use super::super::life::{Grant, Intent, list_id};
 use super::{Bootstrap, Discovery, Phase};
 
 /// Most foundings that one process grants and gives up (judgement: each takes an administrator).
@@ -101,7 +101,14 @@ impl Bootstrap {
     /// # Errors
     /// If a member of the cluster answers; the error says what to do.
     pub fn abandon(&mut self, now: Instant) -> Result<String, String> {
+        let was_rejoining = self.intent == Intent::Rejoin;
+        if was_rejoining {
+            self.intent = Intent::Any;
+        }
         match &self.phase {
+            Phase::Seeking if was_rejoining => {
+                Ok("abandoned the old cluster; bootstrap starts once all founders are ready".to_owned())
+            }
             Phase::Member { .. } => {
                 Err("this daemon is a member of a running cluster: there is nothing to abandon".to_owned())
             }

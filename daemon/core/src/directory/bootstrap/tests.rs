@@ -68,7 +68,7 @@ impl BootstrapSim {
         life.begin(node);
         self.lived.insert(node, at);
         self.hosts[at].disk = Some(life.encode());
-        let process = Bootstrap::new(&config, node, life, self.now, self.rng.fork());
+        let process = Bootstrap::new(&config, node, life, Intent::Any, self.now, self.rng.fork());
         self.hosts[at].process = Some(process);
         self.hosts[at].writing = None;
         for other in 0..self.hosts.len() {
@@ -240,7 +240,7 @@ fn a_copy_of_a_founders_state_directory_does_not_hide_the_founder() {
     let config = Config { seeds: vec![addr], ..Config::new("copy", elsewhere, Vec::new()) };
     let copy = NodeId([9; 16]);
     life.begin(copy);
-    let copied = Bootstrap::new(&config, copy, life, sim.now, Rng::from_u64(9)).introduction();
+    let copied = Bootstrap::new(&config, copy, life, Intent::Any, sim.now, Rng::from_u64(9)).introduction();
     let now = sim.now;
     let process = sim.hosts[1].process.as_mut().unwrap();
     process.on_introduce(now, copy, elsewhere, &copied);

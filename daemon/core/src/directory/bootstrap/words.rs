@@ -7,6 +7,7 @@ use haystack_wire::message::directory::Standing;
 
 use super::discovery::{Blocker, SEED_TIMEOUT};
 use super::{Bootstrap, Phase};
+use crate::directory::life::Intent;
 
 impl fmt::Display for Blocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -133,6 +134,21 @@ impl Bootstrap {
     }
 
     fn seeking_waits_for(&self) -> String {
+        if self.intent == Intent::Rejoin {
+            return "joining: this node's files were damaged, and no member of its cluster answers. Start the other nodes. \
+                    If none has kept its data, save what `haystackd storage salvage` finds, then run `haystackctl found \
+                    --abandon-old-data`"
+                .to_owned();
+        }
+        if let Some((_, addr)) =
+            self.existing_cluster().filter(|(cluster, _)| self.is_fork_of(Some(*cluster)))
+        {
+            return format!(
+                "fork: the daemon at {addr} belongs to the original cluster. If it runs on a copy, stop it and run \
+                 `haystackd storage fork` there too. Otherwise give the fork addresses of its own, and name only those in \
+                 `founders` and `seeds`"
+            );
+        }
         if self.config.founders.is_empty() && !self.config.founder_names.is_empty() {
             return format!(
                 "bootstrap: cannot resolve all founders. Check DNS or /etc/hosts for {}",

@@ -1,7 +1,6 @@
 //! Commands about who serves what: drains, plans, and the views that groups have decided.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
 
 use haystack_wire::ids::{GroupId, NodeId, Slot, ViewId};
 use haystack_wire::message::directory::{
@@ -290,7 +289,6 @@ fn take_view(map: &mut PartitionMap, report: &GroupReport) {
 /// The row of a node that a view names and the table does not. It has left the table meanwhile, if it is known to be gone.
 /// Else a directory that was lost admitted it: it may live, and hold all that there is of the group.
 fn nameless(node: NodeId, is_gone: bool) -> NodeRecord {
-    let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let state = if is_gone { NodeState::Gone } else { NodeState::Suspect };
-    NodeRecord { info: NodeInfo::new(node, &node.short(), nowhere), state }
+    NodeRecord { info: NodeInfo::new(node, &node.short(), NodeInfo::UNLOCATED), state }
 }

@@ -103,7 +103,8 @@ impl Swim {
     }
 
     pub(super) fn join(&mut self, now: Instant) {
-        if self.sync.joined.is_some() || self.leaving.is_some() {
+        // Without seeds the timer stops, so that the first seed is asked at once.
+        if self.sync.joined.is_some() || self.leaving.is_some() || self.sync.seeds.is_empty() {
             self.sync.joining = false;
             return;
         }

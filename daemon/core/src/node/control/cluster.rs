@@ -7,11 +7,13 @@ mod addresses;
 mod bootstrap;
 mod conflicts;
 mod events;
+mod fork;
 mod map;
 mod membership;
 mod names;
 mod profiles;
 mod releases;
+mod vetting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -34,9 +36,12 @@ use super::Context;
 use crate::config::Config;
 use crate::directory::bootstrap::Bootstrap;
 use crate::directory::deltas::Changes;
+use crate::directory::fork::Inventories;
+use crate::directory::life::Intent;
 use crate::group::Group;
 use crate::membership::detector;
 use crate::membership::swim::{self, Conflict};
+use crate::membership::vetting::{Situation, Vetting};
 use crate::node::transport::Transport;
 use crate::node::types::{Event, Identity};
 use crate::stats::Stats;
@@ -69,6 +74,9 @@ pub(in crate::node) struct Cluster {
     superseded: BTreeMap<NodeId, Instant>,
     /// The phase and the reason for waiting, as last reported to the driver.
     reported: (Standing, String),
+    /// Empty unless a fork is in progress.
+    inventories: Inventories,
+    vetting: Vetting,
     membership: Membership,
     addresses: Addresses,
     conflicts: Conflicts,
@@ -86,11 +94,20 @@ pub(in crate::node) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(config: Config, identity: Identity, now: Instant, rng: &mut Rng, log: Logger) -> Self {
+    pub(super) fn new(
+        config: Config,
+        identity: Identity,
+        intent: Intent,
+        now: Instant,
+        rng: &mut Rng,
+        log: Logger,
+    ) -> Self {
         let mut names = Names::default();
         names.remember(&config.info(identity.node));
         Self {
-            bootstrap: Bootstrap::new(&config, identity.node, identity.life, now, rng.fork()),
+            inventories: intent.inventory().map(|own| (identity.node, own.clone())).into_iter().collect(),
+            bootstrap: Bootstrap::new(&config, identity.node, identity.life, intent, now, rng.fork()),
+            vetting: Vetting::new(identity.node, Situation::default(), 0, now),
             profiles: Profiles::new(identity.node, config.feature_level),
             // A copy of the keys would outlive their rotation.
             config: Config { keys: KeyRing::empty(), ..config },
@@ -122,17 +139,21 @@ impl Cluster {
             // The node stopped while it was abandoning that cluster.
             cx.worker.forget_cluster();
         }
+        self.begin_vetting(cx);
         self.follow_cluster_id(cx);
         if let Some(map) = cx.worker.journal().and_then(|journal| journal.metadata().map.clone()) {
             cx.worker.set_may_host(true);
             self.adopt_map(cx, map);
         }
-        self.update_links(cx);
+        self.apply_vetting(cx);
     }
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         if self.bootstrap.poll_timeout().is_some_and(|at| at <= cx.now) {
             self.bootstrap.handle_timeout(cx.now);
+        }
+        if self.vetting.poll_timeout().is_some_and(|at| at <= cx.now) {
+            self.send_inquiries(cx);
         }
         self.membership.handle_timeout(cx);
         if self.next_map_check <= cx.now {
@@ -149,7 +170,9 @@ impl Cluster {
             }
             // Other periodic work shares this timer, so that an idle node wakes no more often.
             self.check_addresses(cx);
-            cx.worker.handle_tick(cx.now);
+            let peers = self.membership.liveness(cx.now, cx.transport);
+            cx.worker.handle_tick(cx.now, &|node| peers.responds(node));
+            self.advance_fork(cx);
             self.profiles.handle_tick(cx, self.map.as_deref());
             if let (Some(journal), Some(boot)) =
                 (cx.worker.journal_mut(), self.membership.swim().and_then(|swim| swim.later_boot()))
@@ -160,7 +183,8 @@ impl Cluster {
     }
 
     pub(super) fn poll_timeout(&self) -> Instant {
-        let deadlines = [self.bootstrap.poll_timeout(), self.membership.poll_timeout()];
+        let deadlines =
+            [self.bootstrap.poll_timeout(), self.vetting.poll_timeout(), self.membership.poll_timeout()];
         deadlines.into_iter().flatten().fold(self.next_map_check.min(self.next_keepalive), Instant::min)
     }
 
@@ -175,9 +199,15 @@ impl Cluster {
             // The process learns why through gossip, which needs no link.
             return cx.transport.reject(link);
         }
+        let was_withheld = self.vetting.withholds(addr);
+        self.vetting.handle_link_up(addr);
+        if was_withheld || cx.worker.is_held() {
+            self.apply_vetting(cx);
+        }
         self.membership.handle_link_up(cx.now, node);
         cx.worker.schedule_memory_review();
         self.profiles.handle_link_up(cx, link, node);
+        self.send_inventory(cx, link);
         self.introduce(cx, link);
         self.events.emit(Event::Peer { node, addr, up: true });
     }
@@ -210,6 +240,7 @@ impl Cluster {
         match message {
             PeerMessage::Directory(message) => self.on_directory_message(cx, link, from, message),
             PeerMessage::Profile(profile) => self.profiles.handle_profile(cx, from, *profile),
+            PeerMessage::Inventory(inventory) => self.handle_inventory(cx, from, *inventory),
             PeerMessage::Misaddressed { addr } => self.on_misaddressed(cx.now, from, addr),
             PeerMessage::Beat(beat) => self.membership.handle_beat(cx.now, from, beat),
             PeerMessage::Gossip(gossip) if gossip.from == from => {
@@ -228,15 +259,6 @@ impl Cluster {
         } else {
             self.stats.drop_no_cluster += 1;
             self.bootstrap.on_gossip(now, from, &gossip);
-        }
-    }
-
-    /// Informs the sender of `gossip` if a clone at another address has taken its link.
-    pub(super) fn notify_displaced(&mut self, cx: &Context<'_>, from: SocketAddr, gossip: &Gossip) {
-        if let Some(path) = cx.transport.path_to(gossip.from).filter(|path| path.addr != from)
-            && let Some(swim) = self.membership.swim()
-        {
-            swim.notify_displaced(from, gossip, path.end.boot);
         }
     }
 
@@ -266,6 +288,8 @@ impl Cluster {
 
     /// Dials and watches exactly the peers that this node needs.
     pub(super) fn update_links(&mut self, cx: &mut Context<'_>) {
+        self.update_targets();
+        self.update_gossip_seeds(cx.now);
         let records = self.map.iter().flat_map(|map| &map.nodes).filter(|record| record.info.is_located());
         let mut addrs: BTreeMap<NodeId, SocketAddr> =
             records.map(|record| (record.info.node, record.info.addr)).collect();
@@ -289,7 +313,9 @@ impl Cluster {
         }
         dialed.remove(&self.config.advertise);
         self.membership.watch(cx.now, watched);
-        cx.transport.dial(cx.now, dialed);
+        let mut vetted = dialed.clone();
+        self.retain_vetted(&mut vetted);
+        cx.transport.dial(cx.now, dialed, vetted);
     }
 
     /// Spreads proof that a process has ended.

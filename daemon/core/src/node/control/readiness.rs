@@ -91,7 +91,10 @@ impl Readiness {
     }
 
     fn evaluate(&self, cx: &Context<'_>, cluster: &Cluster) -> Result<(), Unready> {
-        let map = cluster.map().filter(|_| cluster.phase() == Standing::Member).ok_or(Unready::NotMember)?;
+        let map = cluster
+            .map()
+            .filter(|_| cluster.phase() == Standing::Member && !cx.worker.is_held())
+            .ok_or(Unready::NotMember)?;
         let peers = cluster.liveness(cx.now, cx.transport);
         let live = |voters: &[NodeId]| voters.iter().filter(|node| peers.is_live(**node)).count();
         let has_majority = |voters: &[NodeId]| 2 * live(voters) > voters.len();

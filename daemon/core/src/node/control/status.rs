@@ -248,7 +248,7 @@ fn node_statuses(
         NodeStatus {
             node: Some(node),
             name: info.name.clone(),
-            addr: info.addr,
+            addr: if cluster.is_concealed(info.addr) { NodeInfo::UNLOCATED } else { info.addr },
             up: cluster.liveness(now, transport).responds(node),
             standing: match state {
                 _ if node == me => Some(cluster.phase()),

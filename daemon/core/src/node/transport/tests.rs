@@ -68,7 +68,7 @@ fn linked_to_peer_with(features: Features) -> (Transport, Transport, LinkId) {
         config.links.features = if end.node == PEER { features } else { Features::ALL };
         Transport::new(&config, end, NOW, Rng::from_u64(host.into()))
     });
-    local.dial(NOW, [addr(2)].into());
+    local.dial(NOW, [addr(2)].into(), [addr(2)].into());
     for _ in 0..8 {
         deliver(&mut local, &mut peer);
         deliver(&mut peer, &mut local);
@@ -146,7 +146,7 @@ fn blocked_groups_are_forgotten_with_their_link() {
 }
 
 #[test]
-fn a_node_ignores_replayed_datagrams_of_its_earlier_boots() {
+fn a_node_hears_gossip_from_other_boots_of_itself() {
     let node = NodeId::new([1; 16], true);
     let boot = |boot| {
         Transport::new(
@@ -169,6 +169,7 @@ fn a_node_ignores_replayed_datagrams_of_its_earlier_boots() {
         deliver(&mut sender, &mut receiver);
         receiver.poll_incoming().is_some()
     };
-    assert!(!heard(1, 2));
+    assert!(!heard(1, 1));
+    assert!(heard(1, 2), "an earlier boot may be the original, which answers an inquiry");
     assert!(heard(2, 1), "a later boot is a clone, which must be reported");
 }

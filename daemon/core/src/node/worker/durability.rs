@@ -15,7 +15,8 @@ use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::storage::{Retired, Tombstone};
 
-use super::Worker;
+use super::quarantine::Quarantine;
+use super::{Responds, Worker};
 use crate::broadcast::Shortage;
 use crate::group::{Group, Headroom, Out};
 use crate::mutation::mutated;
@@ -33,6 +34,8 @@ pub(super) struct Durability {
     still_until: Instant,
     /// Whether the node started with replicas.
     resumed: bool,
+    /// Whether the node may be a copy, and serves nothing until that is ruled out.
+    is_held: bool,
     /// Groups whose forced recovery is not on disk yet. Other replicas discard their data when they hear of it.
     recovering: BTreeSet<GroupId>,
     announcements: Vec<Out>,
@@ -65,6 +68,9 @@ impl Worker {
     /// Continues from a state directory. This precedes every input, so that none can create a stored replica anew.
     pub(in crate::node) fn resume(&mut self, now: Instant, mut stored: Stored, boot: Boot) {
         let lost = std::mem::take(&mut stored.lost);
+        if stored.intent.inventory().is_some() {
+            self.quarantine = Quarantine::for_fork(std::mem::take(&mut stored.forked));
+        }
         let (journal, images) = Journal::new(&self.config, stored, boot, now, self.log.clone());
         for Retired { group, voted, next } in journal.metadata().retired.values() {
             self.tombstones.extend(voted.map(|voted| (*group, (voted.history, voted.view))));
@@ -91,14 +97,17 @@ impl Worker {
             }
         }
         self.outputs.push_back(Out::Map);
-        self.check_storage(now);
+        self.check_storage(now, &|_| false);
     }
 
     pub(in crate::node) fn poll_disk(&mut self, now: Instant) -> Option<Job> {
         self.journal.as_mut()?.poll_job(now, &mut self.groups)
     }
 
-    pub(in crate::node) fn handle_disk(&mut self, now: Instant, completion: Completion) {
+    pub(in crate::node) fn handle_disk(&mut self, now: Instant, mut completion: Completion) {
+        if let Some(read) = completion.take_quarantine() {
+            self.quarantine.handle_read(now, read);
+        }
         let Some(journal) = &mut self.journal else { return };
         // A state that was replaced in this loop iteration voids its earlier votes and its checkpoint.
         for id in self.dirty.iter() {
@@ -147,6 +156,14 @@ impl Worker {
         self.durability.resumed
     }
 
+    pub(in crate::node) const fn set_held(&mut self, is_held: bool) {
+        self.durability.is_held = is_held;
+    }
+
+    pub(in crate::node) const fn is_held(&self) -> bool {
+        self.durability.is_held
+    }
+
     pub(in crate::node) fn set_peer_disk(&mut self, peer: NodeId, state: DiskState) {
         let before = match state {
             DiskState::Healthy => self.durability.impaired.remove(&peer),
@@ -192,7 +209,8 @@ impl Worker {
 
     /// The limit that disks put on a request. Data may grow while the leader and a majority have space.
     pub(super) fn check_disk(&mut self, request: &Request) -> Result<Option<Headroom>, Refusal> {
-        if self.durability.recovering.contains(&request.group)
+        if self.durability.is_held
+            || self.durability.recovering.contains(&request.group)
             || self.journal().is_some_and(Journal::is_closed)
         {
             return Err(Refusal::NotReady);
@@ -258,14 +276,14 @@ impl Worker {
         }
     }
 
-    pub(super) fn check_storage(&mut self, now: Instant) {
+    pub(super) fn check_storage(&mut self, now: Instant, responds: Responds<'_>) {
         let is_whole = self.vacancies().next().is_none();
         let Some(journal) = &mut self.journal else { return };
         self.map.iter().for_each(|map| journal.store_map(map));
         let is_repaired = || {
             is_whole
                 && self.groups.values().all(Group::is_current)
-                && self.map.as_ref().is_some_and(|map| is_replicated(map, self.me))
+                && self.map.as_ref().is_some_and(|map| is_replicated(map, self.me, responds))
         };
         journal.handle_tick(now, &self.groups, is_repaired);
         let (sync_time, retention) = (journal.sync_time(), self.config.retention(self.groups.len()));
@@ -314,9 +332,12 @@ fn meets_every_majority(group: &Group, is_affected: impl Fn(NodeId) -> bool) -> 
     2 * group.replicas().iter().filter(|node| is_affected(**node)).count() >= group.replicas().len()
 }
 
-/// Whether `me` is a member, and every group has all its replicas on nodes that are up.
-fn is_replicated(map: &PartitionMap, me: NodeId) -> bool {
-    let is_up = |node: &NodeId| map.record(*node).is_some_and(|record| record.state == NodeState::Up);
+/// Whether `me` is a member, and every group has all its replicas on nodes that are up. The map takes seconds to show a
+/// failure, and never does if the directory has failed too.
+fn is_replicated(map: &PartitionMap, me: NodeId, responds: Responds<'_>) -> bool {
+    let is_up = |node: &NodeId| {
+        map.record(*node).is_some_and(|record| record.state == NodeState::Up) && responds(*node)
+    };
     is_up(&me)
         && map.directory.replicas.iter().all(is_up)
         && map

@@ -20,18 +20,11 @@ impl Worker {
         self.wall_clock.map(|(read, unix_ms)| unix_ms + now.saturating_since(read).as_millis() as u64)
     }
 
-    /// The view in which this node continues a lost group. It uses the clock only where a later restore depends on that.
-    pub(super) fn view_after_loss(&mut self, now: Instant, old: ViewStart) -> ViewStart {
-        if old.group != GroupId::DIRECTORY && history::needs_clock(old.history) {
-            self.timed_view(now, old)
-        } else {
-            alone_after(old, self.me, &mut self.rng)
-        }
-    }
-
     /// The view in which this node continues alone after `old`, in a timed history if the feature level allows it.
-    pub(super) fn timed_view(&mut self, now: Instant, old: ViewStart) -> ViewStart {
-        let Some(unix_ms) = self.unix_ms(now).filter(|_| self.mode.level >= LEVEL_TIMED) else {
+    pub(super) fn view_after_loss(&mut self, now: Instant, old: ViewStart) -> ViewStart {
+        // The directory issues no versions.
+        let is_timed = self.mode.level >= LEVEL_TIMED && old.group != GroupId::DIRECTORY;
+        let Some(unix_ms) = self.unix_ms(now).filter(|_| is_timed) else {
             return alone_after(old, self.me, &mut self.rng);
         };
         let reached = self.group(old.group).map_or(old.start, |group| group.broadcast().len().max(old.start));

@@ -12,7 +12,7 @@ use slog::info;
 
 use super::Worker;
 use super::integrity::Integrity;
-use crate::directory::placement::{directory_replicas, founding_map};
+use crate::directory::placement::directory_replicas;
 use crate::group::recover::recovered_map;
 use crate::group::{Group, Heard, Out, first_view};
 
@@ -22,18 +22,24 @@ impl Worker {
     }
 
     /// Starts the first replica of the directory, if the initial members place one here.
-    pub(in crate::node) fn handle_bootstrapped(&mut self, now: Instant, list: &FoundingList, level: u32) {
+    pub(in crate::node) fn handle_bootstrapped(&mut self, now: Instant, list: &FoundingList) {
         if directory_replicas(list).contains(&self.me) && !self.knows(GroupId::DIRECTORY) {
             let group = Group::directory(&self.config, self.me, list, now, self.rng.fork());
             self.insert(group, None);
         }
-        if let Some(directory) = self.groups.get_mut(&GroupId::DIRECTORY) {
-            directory.set_initial_map(founding_map(list), ClusterMode { level, restore: None });
+    }
+
+    /// Sets what the directory proposes if no map is decided. A recovered directory starts from the map that it recovered.
+    pub(in crate::node) fn set_first_map(&mut self, first: Option<(PartitionMap, ClusterMode)>) {
+        if let Some(directory) =
+            self.groups.get_mut(&GroupId::DIRECTORY).filter(|own| own.history() == HistoryId(0))
+        {
+            directory.replace_initial_map(first);
         }
     }
 
     /// Whether this node has a replica of the group, or must not start one in its first view.
-    fn knows(&self, id: GroupId) -> bool {
+    pub(super) fn knows(&self, id: GroupId) -> bool {
         self.groups.contains_key(&id)
             || self.remote_views.contains_key(&id)
             || self.tombstones.contains_key(&id)

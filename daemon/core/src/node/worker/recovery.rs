@@ -7,13 +7,10 @@ use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::message::view::{Division, ViewMessage, ViewStart};
 use slog::warn;
 
-use super::Worker;
+use super::{Responds, Worker};
 use crate::group::recover::{alone_after, recovered_map};
 use crate::group::{Group, Out};
 use crate::store::Store;
-
-/// Whether a node responds.
-type Responds<'a> = &'a dyn Fn(NodeId) -> bool;
 
 impl Worker {
     /// Recovers a group whose current history is `history`, and describes the result.
@@ -48,13 +45,17 @@ impl Worker {
                 .to_owned());
         }
         let votes = self.voter(id).is_some();
-        if map.record(self.me).is_none() && id != GroupId::DIRECTORY && !votes {
+        let quarantined = self.quarantined(&map, id);
+        if map.record(self.me).is_none() && id != GroupId::DIRECTORY && !votes && quarantined.is_none() {
             return Err("the cluster has not admitted this daemon yet; retry in a moment".to_owned());
         }
         warn!(self.log, "recovering a group that lost its majority, as requested by an administrator"; "group" => id.0);
         let source = if votes {
             self.recover_replica(now, &map, old, responds);
             "from its local replica"
+        } else if let Some(partition) = quarantined {
+            self.recover_quarantined(now, &map, partition, old);
+            "from the replica in its quarantine"
         } else if let Some(slots) = old.slots {
             let split_at = split_off(&map, id, slots).last().map(|part| Slot(part.first.0 - 1));
             let state =
@@ -76,6 +77,11 @@ impl Worker {
         views.into_iter().flatten().max_by_key(|start| (start.history, start.view))
     }
 
+    /// A group's partition, if the quarantine has been read and holds a source for it.
+    fn quarantined<'a>(&self, map: &'a PartitionMap, id: GroupId) -> Option<&'a Partition> {
+        map.partition(id).filter(|partition| self.quarantine.best(partition).is_some())
+    }
+
     /// Checks that a view has lost its majority, and that this node is the place to recover it.
     fn check_lost(&self, map: &PartitionMap, view: &ViewStart, responds: Responds<'_>) -> Result<(), String> {
         let live: Vec<NodeId> = view
@@ -94,7 +100,9 @@ impl Worker {
             ));
         }
         match live.into_iter().find(|node| *node != self.me) {
-            Some(other) if self.voter(view.group).is_none() => {
+            Some(other)
+                if self.voter(view.group).is_none() && self.quarantined(map, view.group).is_none() =>
+            {
                 let name = map.record(other).map_or_else(|| other.short(), |record| record.info.name.clone());
                 Err(format!("{name} has a replica and this daemon has none: recover it there"))
             }
@@ -132,7 +140,7 @@ impl Worker {
         }
     }
 
-    fn recover_from_state(&mut self, now: Instant, old: ViewStart, state: Store) {
+    pub(super) fn recover_from_state(&mut self, now: Instant, old: ViewStart, state: Store) {
         let others = old.replicas.clone();
         let start = ViewStart { slots: Some(state.slots()), ..self.view_after_loss(now, old) };
         let group = Group::half(&self.config, self.me, start, state, now, self.rng.fork());

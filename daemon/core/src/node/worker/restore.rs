@@ -46,7 +46,7 @@ impl Worker {
         if !group.store().is_some_and(Store::is_empty) {
             return Err(format!("partition {id} is not empty"));
         }
-        let next = self.timed_view(now, ViewStart { history: floor, ..group.began() });
+        let next = self.view_after_loss(now, ViewStart { history: floor, ..group.began() });
         let Some(group) = self.groups.get_mut(&id) else { return Ok(false) };
         group.recover(now, next, &[], &mut self.outputs);
         self.dirty.insert(id);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use haystack_core::config::Config;
 use haystack_core::group::{Image, Machine};
-use haystack_core::storage::{self, Contents, DATA, Disk as _, Error};
+use haystack_core::storage::{self, Contents, DATA, Disk as _, Error, IDENTITY};
 use haystack_core::store::Store;
 use haystack_wire::ids::{Ballot, ClusterId, HistoryId, LogIndex, NodeId};
 use haystack_wire::message::client::VALUE_LIMIT;
@@ -89,7 +89,7 @@ pub(super) fn config() -> Config {
 }
 
 fn is_quarantined(name: &str) -> bool {
-    name.starts_with("quarantine-")
+    name.starts_with("quarantine-") && !name.ends_with(IDENTITY)
 }
 
 fn is_checkpoint(name: &str) -> bool {

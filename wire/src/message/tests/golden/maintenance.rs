@@ -29,7 +29,11 @@ fn disks() -> Vec<(DiskState, &'static str)> {
 
 pub(super) fn clients() -> Vec<(ClientMessage, String)> {
     let wrap = |(request, bytes)| (ClientMessage::Maintain { id: 77, request }, format!("04 404d {bytes}"));
-    requests().into_iter().map(wrap).collect()
+    requests()
+        .into_iter()
+        .map(wrap)
+        .chain([(ClientMessage::ReadQuarantine { id: 77 }, "05 404d".to_owned())])
+        .collect()
 }
 
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {

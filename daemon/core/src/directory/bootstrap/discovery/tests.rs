@@ -18,7 +18,7 @@ fn process(host: u8, change: impl Fn(&mut Config, &mut Life)) -> Bootstrap {
     let (node, mut life) = (NodeId([host; 16]), Life::fresh(&config.name));
     life.begin(node);
     change(&mut config, &mut life);
-    Bootstrap::new(&config, node, life, START, Rng::from_u64(1))
+    Bootstrap::new(&config, node, life, crate::directory::life::Intent::Any, START, Rng::from_u64(1))
 }
 
 fn introduce(other: &Bootstrap, to: &mut Bootstrap) {

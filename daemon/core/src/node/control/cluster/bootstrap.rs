@@ -55,7 +55,6 @@ impl Cluster {
             self.bootstrap.set_seeds(&seeds);
             self.config.seeds = seeds;
         }
-        self.update_gossip_seeds(cx.now);
         self.update_links(cx);
     }
 
@@ -101,7 +100,8 @@ impl Cluster {
     pub(in crate::node) fn waits_for(&self, transport: &Transport) -> String {
         let reason = self.bootstrap.waits_for();
         let hint = if self.bootstrap.is_settled() { None } else { mismatch_hint(transport) };
-        let sentences = [self.conflicts.first(), Some(reason.as_str()), hint];
+        let copies = self.vetting_waits_for().or_else(|| self.fork_waits_for());
+        let sentences = [self.conflicts.first(), copies.as_deref(), Some(reason.as_str()), hint];
         sentences.into_iter().flatten().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(". ")
     }
 
@@ -131,12 +131,8 @@ impl Cluster {
                 if self.map.is_none() {
                     info!(self.log, "cluster bootstrapped"; "cluster" => list.cluster.short());
                 }
-                let level = list
-                    .founders
-                    .iter()
-                    .map(|founder| self.profiles.supported_by(founder.node))
-                    .fold(self.config.feature_level, u32::min);
-                cx.worker.handle_bootstrapped(cx.now, &list, level);
+                cx.worker.handle_bootstrapped(cx.now, &list);
+                self.offer_first_map(cx, &list);
                 self.next_map_check = cx.now + map::FIRST_CHECK_PERIOD;
             }
         }
@@ -231,8 +227,9 @@ impl Cluster {
     /// The configured addresses and the last known members, since all configured hosts may have been replaced.
     pub(super) fn seeds(&self) -> Vec<SocketAddr> {
         let all = self.config.founders.iter().chain(&self.config.seeds).chain(self.bootstrap.members());
-        let distinct: BTreeSet<SocketAddr> =
+        let mut distinct: BTreeSet<SocketAddr> =
             all.copied().filter(|addr| *addr != self.config.advertise).collect();
+        self.retain_vetted(&mut distinct);
         distinct.into_iter().collect()
     }
 

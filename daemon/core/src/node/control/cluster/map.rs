@@ -52,7 +52,6 @@ impl Cluster {
         self.map_changes.record(previous.as_deref(), &map);
         self.apply_node_states(cx, previous.as_deref(), &map);
         self.events.publish(cx.now, ClusterEvent::Map { epoch: map.epoch });
-        self.update_gossip_seeds(cx.now);
         self.update_links(cx);
         self.update_beacon(cx);
         if let Some(previous) = previous.filter(|_| cx.worker.as_coordinator().is_some()) {

@@ -205,6 +205,12 @@ impl Membership {
         swim.chain(self.detector.counters().map(|counter| ("detector", counter)))
     }
 
+    /// The address of a member, which may be this node.
+    pub(super) fn addr_of(&self, node: NodeId) -> Option<SocketAddr> {
+        let member = if node == self.me { self.members().next() } else { self.member(node) };
+        member.map(|member| member.addr)
+    }
+
     pub(super) fn member(&self, node: NodeId) -> Option<&Member> {
         self.swim.as_ref()?.get(node)
     }

@@ -119,6 +119,11 @@ impl Profiles {
         self.send(cx);
     }
 
+    /// How far a peer was seen to sync.
+    pub(super) fn mark_of(&self, node: NodeId) -> Option<SyncMark> {
+        self.marks.get(&node).copied()
+    }
+
     /// The highest level that a node is known to support. No release before the second level has durable nodes.
     pub(in crate::node) fn supported_by(&self, node: NodeId) -> u32 {
         match self.peers.get(&node).and_then(|peer| peer.received) {

@@ -1,0 +1,83 @@
+//! The first map of a cluster that is bootstrapped from copies of another's disks (docs/internals/copies.md#forks).
+//!
+//! Every partition starts as lost, with a placeholder as its only replica. The placeholder names the initial member with the
+//! best copy, which then recovers the partition. The directory thus decides the choice once: a member that restarts with an
+//! outdated map, and hears fewer inventories, must not overrule it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use haystack_wire::history::covering;
+use haystack_wire::ids::{GroupId, NodeId, Slot, ViewId};
+use haystack_wire::message::copies::Inventory;
+use haystack_wire::message::directory::{
+    FoundingList, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
+};
+use haystack_wire::slot::SLOTS;
+
+use super::placement::founding_map;
+
+/// The inventories of the initial members.
+pub type Inventories = BTreeMap<NodeId, Inventory>;
+
+const PLACEHOLDER_PREFIX: [u8; 4] = *b"fork";
+/// Nodes would start view 0 as an empty partition.
+const UNLOADED_VIEW: ViewId = ViewId(1);
+
+/// The replica of a partition that `source` has yet to load.
+pub fn placeholder(mut source: NodeId) -> NodeId {
+    source.0[..PLACEHOLDER_PREFIX.len()].copy_from_slice(&PLACEHOLDER_PREFIX);
+    source
+}
+
+/// The partitions that no member has loaded yet.
+pub fn unloaded(map: &PartitionMap) -> impl Iterator<Item = &Partition> {
+    let is_placeholder = |node: &NodeId| placeholder(*node) == *node;
+    map.partitions
+        .iter()
+        .filter(move |part| part.view == UNLOADED_VIEW && part.replicas.iter().all(is_placeholder))
+}
+
+/// The first map. It has every split that any of the copies has seen.
+pub fn first_map(list: &FoundingList, inventories: &Inventories) -> PartitionMap {
+    let replicas = || inventories.values().flat_map(|inventory| &inventory.replicas);
+    let history = inventories.values().map(|inventory| inventory.floor).reduce(covering).unwrap_or_default();
+    let cuts = replicas().flat_map(|replica| [replica.slots.first.0, replica.slots.last.0.saturating_add(1)]);
+    let cuts: BTreeSet<u16> = cuts.chain([0, SLOTS]).collect();
+    let mut last_group = replicas().map(|replica| replica.group.0).max().unwrap_or(0);
+    let partitions = cuts.iter().zip(cuts.iter().skip(1)).map(|(first, end)| {
+        // A group keeps its first slot through all splits.
+        let known =
+            replicas().filter(|replica| replica.slots.first.0 == *first).map(|replica| replica.group).max();
+        let group = known.unwrap_or_else(|| {
+            last_group = last_group.saturating_add(1);
+            GroupId(last_group)
+        });
+        let (first, last) = (Slot(*first), Slot(end - 1));
+        let partition = Partition { group, history, view: UNLOADED_VIEW, first, last, replicas: Vec::new() };
+        let source = source_of(&partition, inventories).unwrap_or(NodeId::new([0; 16], true));
+        Partition { replicas: vec![placeholder(source)], ..partition }
+    });
+    let mut map = PartitionMap { partitions: partitions.collect(), ..founding_map(list) };
+    let placeholders: BTreeSet<NodeId> =
+        map.partitions.iter().map(|partition| partition.replicas[0]).collect();
+    map.nodes.extend(placeholders.into_iter().map(|node| NodeRecord {
+        info: NodeInfo::new(node, "original-cluster", NodeInfo::UNLOCATED),
+        state: NodeState::Gone,
+    }));
+    map.nodes.sort_unstable_by_key(|record| record.info.node);
+    map
+}
+
+/// The member that loads a partition. Members with equal copies take turns.
+fn source_of(partition: &Partition, inventories: &Inventories) -> Option<NodeId> {
+    let rank = |inventory: &Inventory| {
+        inventory.replicas.iter().filter_map(|replica| replica.rank_for(partition)).max()
+    };
+    let best = inventories.values().filter_map(rank).max()?;
+    let holders: Vec<NodeId> = inventories
+        .iter()
+        .filter(|(_, inventory)| rank(inventory) == Some(best))
+        .map(|(node, _)| *node)
+        .collect();
+    Some(holders[partition.group.0 as usize % holders.len()])
+}

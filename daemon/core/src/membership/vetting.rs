@@ -1,0 +1,298 @@
+//! Keeps a copy of a state directory away from the cluster that it was copied from (docs/internals/copies.md).
+//!
+//! A disk image cannot be told from a disk that has moved to another host; only the cluster knows whether the original still
+//! runs or has written more. So a node that resumes its ID contacts an address only after an [`Inquiry`] there has found
+//! nothing against it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::copies::Inquiry;
+
+/// The time between rounds of inquiries. Waits are counted in rounds, so a paused process does not use them up.
+const ROUND: Duration = Duration::from_millis(250);
+/// How long a node at a new address looks for its original before it contacts anyone.
+const PROBATION_ROUNDS: u32 = 8;
+/// How long a peer must keep hearing a duplicate. It reports a process for one second after its exit.
+const DUPLICATE_ROUNDS: u32 = 12;
+
+/// How the node's start differs from its previous run.
+#[derive(Clone, Debug, Default)]
+pub struct Situation {
+    /// It continues under a stored ID. Other nodes send no inquiries, since peers know nothing about them.
+    pub resumes: bool,
+    /// Its address has changed.
+    pub is_relocated: bool,
+    /// Its configuration names no address that it remembers, as on the hosts of a restore drill.
+    pub is_reconfigured: bool,
+    /// The peers that must all answer first, because its files were restored in place.
+    pub witnesses: BTreeMap<NodeId, SocketAddr>,
+}
+
+/// How the node knows an address, from the weakest source to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    /// A member once had it. Whatever runs there now cannot stop this node.
+    Remembered,
+    /// The partition map lists it.
+    Mapped,
+    /// It is in `founders` or `seeds`.
+    Configured,
+}
+
+/// The meaning of an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// The peer knows this node, and nothing against it.
+    Confirmed,
+    /// The peer does not know this node.
+    Unknown,
+    /// The peer knows nothing against this node, but is being vetted itself.
+    Held,
+    /// The peer has this node's ID.
+    SameId,
+    /// The peer hears another process with this node's ID, at this address.
+    Duplicate(SocketAddr),
+    /// The peer has seen this node write more, and last knew it at its current address.
+    RolledBack,
+    /// The peer has seen this node write more, and last knew it at this other address.
+    ContinuedAt(SocketAddr),
+    /// The peer runs on an outdated copy of a member's disk.
+    OutdatedPeer,
+}
+
+/// Why the state directory is a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Evidence {
+    /// The original runs.
+    #[error("a node with the same id is running at {0}")]
+    Running(SocketAddr),
+    /// The original went on after the copy was made.
+    #[error("the node at {0} has written more since the copy was made")]
+    Outdated(SocketAddr),
+}
+
+/// What the node must do about an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Stop, until an operator says what the directory is.
+    Copy(Evidence),
+    /// Give up the ID and rejoin.
+    RolledBack,
+    /// Report that the address belongs to another copy of the cluster. It is not contacted.
+    Diverged,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Asking,
+    /// The first and the latest round in which a duplicate was reported.
+    Disputed(u32, u32),
+    Passed,
+    /// A peer has made contact from there, or gossip has reported a member there.
+    Trusted,
+    Blocked,
+}
+
+#[derive(Debug)]
+struct Target {
+    /// Identifies the address in tokens, because a multi-homed peer may answer from another.
+    id: u32,
+    source: Source,
+    state: State,
+}
+
+/// Decides which addresses the node may contact.
+#[derive(Debug)]
+pub struct Vetting {
+    me: NodeId,
+    situation: Situation,
+    targets: BTreeMap<SocketAddr, Target>,
+    next_id: u32,
+    round: u32,
+    next_round: Instant,
+    /// The sources of the addresses that have confirmed this node.
+    confirmed_by: BTreeSet<Source>,
+    has_linked: bool,
+    has_failed: bool,
+}
+
+impl Vetting {
+    /// `nonce` is random, so that answers to an earlier boot do not count.
+    pub const fn new(me: NodeId, situation: Situation, nonce: u32, now: Instant) -> Self {
+        Self {
+            me,
+            situation,
+            targets: BTreeMap::new(),
+            next_id: nonce,
+            round: 0,
+            next_round: now,
+            confirmed_by: BTreeSet::new(),
+            has_linked: false,
+            has_failed: false,
+        }
+    }
+
+    /// Whether any address can be withheld.
+    pub const fn is_active(&self) -> bool {
+        self.situation.resumes || self.situation.is_reconfigured
+    }
+
+    /// Replaces the addresses that the node would contact.
+    pub fn set_targets(&mut self, addrs: BTreeMap<SocketAddr, Source>) {
+        self.targets.retain(|addr, _| addrs.contains_key(addr));
+        let state = if self.situation.resumes { State::Asking } else { State::Passed };
+        for (addr, source) in addrs {
+            let new = || {
+                self.next_id = self.next_id.wrapping_add(1);
+                Target { id: self.next_id, source, state }
+            };
+            self.targets.entry(addr).or_insert_with(new).source = source;
+        }
+    }
+
+    /// Gossip has reported a member at this address. It came from a vetted peer, or from one that has vetted this node.
+    pub fn trust(&mut self, addr: SocketAddr) {
+        self.targets.entry(addr).and_modify(|target| target.state = State::Trusted);
+    }
+
+    /// A peer link has come up. From now on clients may depend on this node, so a copy elsewhere can no longer stop it.
+    pub fn handle_link_up(&mut self, addr: SocketAddr) {
+        self.has_linked = true;
+        self.trust(addr);
+    }
+
+    /// Starts the next round, and returns its inquiries.
+    pub fn handle_timeout(&mut self, now: Instant) -> Vec<(SocketAddr, Inquiry)> {
+        let was_held = self.is_held();
+        self.round = self.round.saturating_add(1);
+        self.next_round = now + if was_held || self.round < PROBATION_ROUNDS { ROUND } else { 2 * ROUND };
+        for target in self.targets.values_mut() {
+            // The reporter has gone silent, and must not hold this node for ever.
+            if matches!(target.state, State::Disputed(_, latest) if self.round - latest > DUPLICATE_ROUNDS) {
+                target.state = State::Asking;
+            }
+        }
+        let inquiry = |id| Inquiry { node: self.me, token: u64::from(id) << 32 | u64::from(self.round) };
+        self.open_targets().map(|(addr, target)| (*addr, inquiry(target.id))).collect()
+    }
+
+    /// When the next round is due.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        (self.is_on_probation() || self.open_targets().next().is_some()).then_some(self.next_round)
+    }
+
+    /// The address and the round of the inquiry with this token.
+    pub fn resolve(&self, token: u64) -> Option<(SocketAddr, u32)> {
+        let (addr, _) = self.targets.iter().find(|(_, target)| u64::from(target.id) == token >> 32)?;
+        Some((*addr, token as u32))
+    }
+
+    /// Takes `peer`'s answer to the inquiry that went to `addr` in `round`.
+    pub fn handle_answer(
+        &mut self,
+        addr: SocketAddr,
+        round: u32,
+        peer: NodeId,
+        finding: Finding,
+    ) -> Option<Verdict> {
+        let target = self.targets.get_mut(&addr).filter(|target| target.is_open() && !self.has_failed)?;
+        let evidence = match (finding, target.state) {
+            (Finding::Confirmed | Finding::Unknown | Finding::Held, _) => {
+                target.state = if finding == Finding::Held { State::Asking } else { State::Passed };
+                self.confirmed_by.extend((finding == Finding::Confirmed).then_some(target.source));
+                // A new node at a witness's address has replaced it.
+                self.situation.witnesses.retain(|node, at| *node != peer && *at != addr);
+                return None;
+            }
+            (Finding::RolledBack, _) if target.source > Source::Remembered => {
+                self.has_failed = true;
+                return Some(Verdict::RolledBack);
+            }
+            // This inquiry left long after the first report arrived, so no pause or queue explains the second.
+            (Finding::Duplicate(at), State::Disputed(first, _))
+                if round.saturating_sub(first) >= DUPLICATE_ROUNDS =>
+            {
+                Some(Evidence::Running(at))
+            }
+            (Finding::Duplicate(_), state) => {
+                let first = if let State::Disputed(first, _) = state { first } else { self.round };
+                target.state = State::Disputed(first, self.round);
+                return None;
+            }
+            // Of two processes that start together, the one that has moved yields.
+            (Finding::SameId, _) => self.situation.is_relocated.then_some(Evidence::Running(addr)),
+            (Finding::ContinuedAt(at), _) => Some(Evidence::Outdated(at)),
+            (Finding::RolledBack | Finding::OutdatedPeer, _) => None,
+        };
+        target.state = State::Blocked;
+        let evidence = evidence.filter(|_| !self.has_linked && target.source > Source::Remembered);
+        self.has_failed = evidence.is_some();
+        Some(evidence.map_or(Verdict::Diverged, Verdict::Copy))
+    }
+
+    /// Whether the node must neither talk to peers nor serve clients.
+    pub fn is_held(&self) -> bool {
+        let is_disputed = |target: &Target| {
+            matches!(target.state, State::Disputed(..)) && target.source > Source::Remembered
+        };
+        self.has_failed
+            || self.is_on_probation()
+            || !self.situation.witnesses.is_empty()
+            || !self.has_linked && self.targets.values().any(is_disputed)
+    }
+
+    /// Whether the node must not contact this address, even if it is not [held](Self::is_held).
+    pub fn withholds(&self, addr: SocketAddr) -> bool {
+        self.targets.get(&addr).is_some_and(|target| match target.state {
+            State::Trusted => false,
+            State::Passed => self.avoids(target),
+            State::Asking | State::Disputed(..) | State::Blocked => true,
+        })
+    }
+
+    /// Whether the node keeps to its configured addresses. Confirmations from both sides show that they are one cluster.
+    pub fn is_apart(&self) -> bool {
+        self.situation.is_reconfigured
+            && !(self.confirmed_by.contains(&Source::Configured)
+                && self.confirmed_by.contains(&Source::Mapped))
+    }
+
+    /// Whether an answer from this address has shown another copy of the cluster.
+    pub fn is_blocked(&self, addr: SocketAddr) -> bool {
+        self.targets.get(&addr).is_some_and(|target| target.state == State::Blocked)
+    }
+
+    /// Whether any peer link has come up.
+    pub const fn has_linked(&self) -> bool {
+        self.has_linked
+    }
+
+    /// The circumstances of the start, with the witnesses that have yet to answer.
+    pub const fn situation(&self) -> &Situation {
+        &self.situation
+    }
+
+    const fn is_on_probation(&self) -> bool {
+        self.situation.is_relocated && self.round <= PROBATION_ROUNDS
+    }
+
+    fn avoids(&self, target: &Target) -> bool {
+        target.source < Source::Configured && self.is_apart()
+    }
+
+    /// A reconfigured node stops asking its former peers: if they start later, the first of them knows no reason to object.
+    fn open_targets(&self) -> impl Iterator<Item = (&SocketAddr, &Target)> {
+        let is_held = self.is_held();
+        self.targets.iter().filter(move |(_, target)| target.is_open() && (is_held || !self.avoids(target)))
+    }
+}
+
+impl Target {
+    const fn is_open(&self) -> bool {
+        matches!(self.state, State::Asking | State::Disputed(..))
+    }
+}

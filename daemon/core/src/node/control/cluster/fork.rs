@@ -1,0 +1,89 @@
+//! Bootstraps a cluster from copied disks: exchanges inventories, proposes the first map, and loads this node's share.
+
+use haystack_wire::frame::Class;
+use haystack_wire::ids::NodeId;
+use haystack_wire::link::LinkId;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::copies::Inventory;
+use haystack_wire::message::directory::FoundingList;
+use haystack_wire::message::maintenance::ClusterMode;
+
+use super::Cluster;
+use crate::directory::fork;
+use crate::directory::placement::founding_map;
+use crate::node::control::Context;
+
+impl Cluster {
+    /// The inventory precedes the introduction on an ordered class, so a peer that has only introduced itself has none.
+    pub(super) fn send_inventory(&self, cx: &mut Context<'_>, link: LinkId) {
+        if let Some(own) = self.inventories.get(&self.me()) {
+            cx.transport.try_send(
+                cx.now,
+                link,
+                Class::Broadcast,
+                &PeerMessage::Inventory(Box::new(own.clone())),
+            );
+        }
+    }
+
+    pub(super) fn handle_inventory(&mut self, cx: &mut Context<'_>, from: NodeId, inventory: Inventory) {
+        self.inventories.insert(from, inventory);
+        self.advance_fork(cx);
+    }
+
+    /// Sets the map that the directory starts with. A fork has none until all inventories are known.
+    pub(super) fn offer_first_map(&mut self, cx: &mut Context<'_>, list: &FoundingList) {
+        self.inventories.retain(|node, _| list.founders.iter().any(|founder| founder.node == *node));
+        let levels = list.founders.iter().map(|founder| self.profiles.supported_by(founder.node));
+        let mode = ClusterMode { level: levels.fold(self.config.feature_level, u32::min), restore: None };
+        let map = match self.inventories.is_empty() {
+            true => Some(founding_map(list)),
+            false => self.fork_waits_for().is_none().then(|| fork::first_map(list, &self.inventories)),
+        };
+        cx.worker.set_first_map(map.map(|map| (map, mode)));
+    }
+
+    pub(super) fn advance_fork(&mut self, cx: &mut Context<'_>) {
+        if self.inventories.is_empty() {
+            return;
+        }
+        let me = self.me();
+        if let Some(map) = self.map.clone() {
+            self.inventories.retain(|node, _| *node == me);
+            for partition in
+                fork::unloaded(&map).filter(|partition| partition.replicas == [fork::placeholder(me)])
+            {
+                cx.worker.load_forked(cx.now, &map, partition);
+            }
+            if fork::unloaded(&map).next().is_none() {
+                self.inventories.clear();
+                cx.worker.end_fork(cx.now);
+            }
+        } else if let Some(list) = self.bootstrap.founding_list().cloned() {
+            self.offer_first_map(cx, &list);
+        } else {
+            // An inventory must last as long as the introduction that follows it.
+            let is_known =
+                |node| cx.transport.link_to(node).is_some() || self.bootstrap.standing_of(node).is_some();
+            self.inventories.retain(|node, _| *node == me || is_known(*node));
+        }
+    }
+
+    /// What keeps a bootstrapped fork from choosing among the copies.
+    pub(super) fn fork_waits_for(&self) -> Option<String> {
+        let (first, origin) =
+            self.inventories.iter().next().map(|(node, inventory)| (*node, inventory.origin))?;
+        if let Some((other, _)) = self.inventories.iter().find(|(_, inventory)| inventory.origin != origin) {
+            return Some(format!(
+                "fork: the disks of {} and {} are from different clusters. Start again with fresh copies of one cluster",
+                self.name_of(first),
+                self.name_of(*other)
+            ));
+        }
+        let mut founders = self.bootstrap.founding_list().filter(|_| self.map.is_none())?.founders.iter();
+        let missing = founders.find(|founder| {
+            founder.node != self.me() && self.bootstrap.standing_of(founder.node).is_none()
+        })?;
+        Some(format!("fork: waiting for {}, whose copy may be the newest", missing.name))
+    }
+}

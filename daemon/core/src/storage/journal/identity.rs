@@ -1,0 +1,85 @@
+//! Whether the node may go on under its id, and access to the data of its earlier ids.
+
+use haystack_wire::ids::{Boot, ClusterId};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::maintenance::SyncMark;
+use haystack_wire::storage::Revocation;
+
+use super::{Exit, Journal};
+use crate::config::Config;
+use crate::membership::vetting::Evidence;
+use crate::mutation::mutated;
+use crate::storage::job::Work;
+use crate::storage::{layout, manifest};
+
+impl Journal {
+    /// How far votes are synced.
+    pub(crate) const fn mark(&self) -> SyncMark {
+        self.synced
+    }
+
+    /// Whether the disk has what a peer saw this node sync.
+    pub(crate) fn covers(&self, mark: SyncMark) -> bool {
+        mark.boot == self.synced.boot
+            || manifest::covers(self.wal.manifest(), mark)
+            || mutated!(self, WitnessIgnored)
+    }
+
+    /// The recent boots, oldest first.
+    pub(crate) fn boots(&self) -> Vec<Boot> {
+        self.wal.manifest().boots.iter().map(|mark| mark.boot).collect()
+    }
+
+    /// Gives up the node's id. [`Self::poll_exit`] follows once that is on disk.
+    pub(crate) fn revoke(&mut self, reason: Revocation) {
+        if !self.is_closed {
+            self.wal.manifest_mut().revoked = Some(reason);
+            self.close(Exit::Revoked(reason));
+        }
+    }
+
+    /// Makes the next boot higher than `other`, without vouching for what that one synced.
+    pub(crate) fn supersede(&mut self, other: Boot) {
+        if !self.is_closed {
+            manifest::add_boot(self.wal.manifest_mut(), SyncMark { boot: Boot(other.0 + 1), ..self.synced });
+            self.close(Exit::Superseded);
+        }
+    }
+
+    /// Stops the node, and keeps the directory from opening: a later start might find the original down, and take its place.
+    pub(crate) fn mark_as_copy(&mut self, evidence: Evidence) {
+        if !self.is_closed {
+            self.wal.manifest_mut().inode = 0;
+            self.close(Exit::Copy(evidence));
+        }
+    }
+
+    /// Whether the files were restored from a copy, and are not [confirmed](Self::confirm_files) yet.
+    pub(crate) const fn is_restored(&self) -> bool {
+        self.is_restored
+    }
+
+    /// No peer has seen the node write more than its files hold.
+    pub(crate) fn confirm_files(&mut self) {
+        if std::mem::take(&mut self.is_restored) {
+            self.add_chore(Work::Stamp);
+        }
+    }
+
+    /// Reads the quarantined replicas that have some of these slots. The job's completion carries them.
+    pub(crate) fn read_quarantine(&mut self, cluster: ClusterId, slots: Vec<SlotRange>, config: &Config) {
+        self.add_chore(Work::ReadQuarantine { cluster, slots, config: Box::new(config.clone()) });
+    }
+
+    /// All partitions of the fork are loaded, so later starts need not read the copied files.
+    pub(crate) fn end_fork(&mut self) {
+        if let Some(origin) = self.fork_of.take() {
+            self.add_chore(Work::Remove(layout::fork_marker(origin)));
+        }
+    }
+
+    fn add_chore(&mut self, work: Work) {
+        self.chores.push_back(work);
+        self.may_have_work = true;
+    }
+}

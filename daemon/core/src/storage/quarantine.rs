@@ -1,0 +1,77 @@
+//! Reads the replicas in quarantined data directories.
+
+use std::collections::BTreeMap;
+
+use haystack_wire::ids::{Ballot, ClusterId, GroupId, NodeId, ViewId};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::copies::ReplicaPosition;
+
+use super::disk::{Disk, Error};
+use super::layout::{self, DATA, QUARANTINE};
+use super::replay::inspect_slots;
+use crate::config::Config;
+use crate::group::{Image, Machine};
+use crate::store::Store;
+
+/// A replica of a partition with all its entries applied, since any of them may have been acknowledged.
+#[derive(Debug)]
+pub(crate) struct Quarantined {
+    pub(crate) position: ReplicaPosition,
+    pub(crate) store: Store,
+}
+
+/// The newest quarantined replica of each of the cluster's partitions, or of those that overlap `slots`.
+pub(super) fn read(
+    disk: &mut dyn Disk,
+    cluster: ClusterId,
+    slots: Option<&[SlotRange]>,
+    config: &Config,
+) -> Result<Vec<Quarantined>, Error> {
+    let mut newest: BTreeMap<GroupId, Quarantined> = BTreeMap::new();
+    let names = disk.list("").map_err(Error::io("list", ""))?;
+    for dir in names.iter().filter(|name| name.starts_with(QUARANTINE) && name.ends_with(DATA)) {
+        let contents = match inspect_slots(disk, dir, slots, config) {
+            Err(Error::Damaged { .. }) => continue,
+            contents => contents?,
+        };
+        // Damage may hide the map.
+        let has_lineage = dir.starts_with(&layout::quarantine(layout::lineage(Some(cluster), None)));
+        if !contents.metadata.map.map_or(has_lineage, |map| map.cluster == cluster) {
+            continue;
+        }
+        let (owner, is_intact) = (contents.manifest.node, contents.damage.is_none());
+        for replica in
+            contents.replicas.into_iter().filter_map(|image| Quarantined::new(image, owner, is_intact))
+        {
+            let rank =
+                |Quarantined { position: at, .. }: &Quarantined| (at.history, at.view, at.accepted, at.len);
+            if newest.get(&replica.position.group).is_none_or(|other| rank(other) < rank(&replica)) {
+                newest.insert(replica.position.group, replica);
+            }
+        }
+    }
+    Ok(newest.into_values().collect())
+}
+
+impl Quarantined {
+    fn new(mut image: Image, owner: NodeId, is_intact: bool) -> Option<Self> {
+        image.apply_all();
+        let Image { view: start, log, machine: Machine::Data(store), .. } = image else { return None };
+        let vote = log.vote();
+        // Without a manifest the owner is unknown.
+        let is_voter = (start.replicas.contains(&owner) || !owner.is_durable()) && vote.len >= start.start;
+        // A learner may lack entries of earlier views, so any voter outranks it.
+        let (view, accepted) =
+            if is_voter { (start.view, vote.accepted_round) } else { (ViewId(0), Ballot::default()) };
+        let position = ReplicaPosition {
+            group: start.group,
+            slots: store.slots(),
+            history: start.history,
+            view,
+            accepted,
+            len: vote.len,
+        };
+        // Only an intact voter proves that a partition was empty.
+        (is_voter && is_intact || !store.is_empty()).then_some(Self { position, store })
+    }
+}

@@ -1,0 +1,141 @@
+//! Messages about copies of state directories (docs/internals/copies.md).
+
+use core::net::SocketAddr;
+
+use super::admin::SlotRange;
+use super::directory::{GROUPS_LIMIT, Partition};
+use super::format::{Addr, Fixed, Flag, Many, Maybe, Plain, record};
+use super::maintenance::SyncMark;
+use super::membership::{Beacon, Gossip, GossipBody};
+use crate::ids::{Ballot, Boot, ClusterId, GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use crate::storage::BOOTS_MAX;
+
+/// Makes an inquiry longer than any answer, so that a forged source address amplifies nothing.
+const INQUIRY_PADDING: u16 = 700;
+
+/// A starting node's request for a [`Reference`]. It changes no state at the receiver.
+///
+/// It travels as an anonymous join request without a cluster, which version 0.1.0 answers with its own member record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Inquiry {
+    /// The sender's real ID.
+    pub node: NodeId,
+    /// Echoed in the answer.
+    pub token: u64,
+}
+
+impl Inquiry {
+    /// The message to send.
+    pub fn to_gossip(self) -> Gossip {
+        let body = GossipBody::Join {
+            succeeds: vec![self.node],
+            founders_hash: self.token,
+            padding: INQUIRY_PADDING,
+        };
+        Gossip {
+            cluster: None,
+            from: NodeId::ANONYMOUS,
+            beacon: Beacon::default(),
+            body,
+            updates: Vec::new(),
+        }
+    }
+
+    /// The inquiry that a message carries, if any.
+    pub fn from_gossip(gossip: &Gossip) -> Option<Self> {
+        match &gossip.body {
+            GossipBody::Join { succeeds, founders_hash, padding: INQUIRY_PADDING.. }
+                if gossip.from == NodeId::ANONYMOUS =>
+            {
+                Some(Self { node: *succeeds.first()?, token: *founders_hash })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// What the sender knows about the node that sent an [`Inquiry`], and about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reference {
+    /// The inquiry's token.
+    pub token: u64,
+    /// The sender's cluster.
+    pub cluster: Option<ClusterId>,
+    /// The sender's advertised address.
+    pub addr: SocketAddr,
+    /// The sender's recent boots, oldest first.
+    pub boots: Vec<Boot>,
+    /// Whether the sender accepts no peers yet, because it may be a copy itself.
+    pub is_held: bool,
+    /// The inquirer's last known address.
+    pub known_at: Option<SocketAddr>,
+    /// How far the inquirer was seen to sync.
+    pub witnessed: Option<SyncMark>,
+    /// The address of another process with the inquirer's ID that is responding now.
+    pub duplicate: Option<SocketAddr>,
+}
+
+/// The position of a replica in quarantine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaPosition {
+    /// The group.
+    pub group: GroupId,
+    /// The slots that its state covers.
+    pub slots: SlotRange,
+    /// Its history.
+    pub history: HistoryId,
+    /// Its view.
+    pub view: ViewId,
+    /// The ballot that its log belongs to.
+    pub accepted: Ballot,
+    /// The length of its log.
+    pub len: LogIndex,
+}
+
+/// Orders the sources of a partition. The highest has every entry that any of them knows to be decided.
+pub type Rank = (HistoryId, ViewId, Ballot, LogIndex);
+
+impl ReplicaPosition {
+    /// Its rank as a source of `partition`, if it can be one.
+    pub fn rank_for(&self, partition: &Partition) -> Option<Rank> {
+        if self.group == partition.group {
+            return Some((self.history, self.view, self.accepted, self.len));
+        }
+        // The state predates the split that created the partition, whose log continues above this one.
+        let is_ancestor = self.group < partition.group
+            && self.slots.first < partition.first
+            && partition.last <= self.slots.last;
+        is_ancestor.then_some((self.history, ViewId(0), Ballot::default(), self.len))
+    }
+}
+
+/// The data that an initial member brings to a fork.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inventory {
+    /// The cluster that its disk was copied from.
+    pub origin: ClusterId,
+    /// The fork's histories must be higher than this.
+    pub floor: HistoryId,
+    /// Its replicas, one per group.
+    pub replicas: Vec<ReplicaPosition>,
+}
+
+record!(Reference {
+    token: Fixed,
+    cluster: Maybe(Plain),
+    addr: Addr,
+    boots: Many::of(BOOTS_MAX, 1, Plain),
+    is_held: Flag,
+    known_at: Maybe(Addr),
+    witnessed: Maybe(Plain),
+    duplicate: Maybe(Addr)
+});
+record!(ReplicaPosition {
+    group: Plain,
+    slots: Plain,
+    history: Plain,
+    view: Plain,
+    accepted: Plain,
+    len: Plain
+});
+record!(Inventory { origin: Plain, floor: Plain, replicas: Many::cut(GROUPS_LIMIT, 20, Plain) });
