@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write as _;
 
-use haystack_client::BlockingClient;
+use haystack_client::{BlockingClient, LockOptions, Op, Txn};
 use haystack_e2e::{binary, ctl_command, poll};
 use haystack_wire::keys::Rights;
 use serde_json::Value;
@@ -136,6 +136,20 @@ fn a_prefix_restore_that_meets_a_limit_reports_exact_counts_and_can_be_repeated(
         assert_eq!(report["error"].is_object(), status != 0);
         cluster.stop("n1");
     }
+}
+
+#[test]
+fn a_restored_lock_does_not_revive_the_fence_of_its_former_holder() {
+    let cluster = &cluster();
+    let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
+    let lock = client.lock("app/lock", LockOptions::new().ttl(10 * PATIENCE)).unwrap();
+    let write = Txn::new().when(lock.fence()).then(Op::put("report", "stale"));
+    let file = &backup(cluster);
+    assert!(client.txn(write.clone()).unwrap().succeeded);
+    lock.release().unwrap();
+
+    assert_eq!(counts(&restore(cluster, "--prefix app/", file, 0).0, ["restored"]), [1]);
+    assert!(!client.txn(write).unwrap().succeeded, "the fence of a released lock holds");
 }
 
 #[test]

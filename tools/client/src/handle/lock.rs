@@ -78,7 +78,7 @@ impl LockGuard {
     }
 
     /// A condition that holds only while this guard has the lock. A [transaction](super::Txn::when) with it cannot
-    /// overlap with another holder.
+    /// overlap with another holder. It counts as two conditions toward the transaction's limit.
     pub fn fence(&self) -> Condition {
         self.fence.clone()
     }
@@ -153,18 +153,17 @@ impl Client {
         let name = own(name);
         let owner =
             Bytes::from(format!("{} {:032x}", options.label, u128::from_le_bytes(seeded_rng()?.bytes())));
-        let fence = Condition::value(&name, &owner);
         let waits = options.wait != Some(Duration::ZERO);
-        let lease = Lease::new(name, owner, options.ttl, waits)?;
+        let lease = Lease::new(name.clone(), owner.clone(), options.ttl, waits)?;
         let deadline = options
             .wait
             .map(|limit| if waits { self.shared.clock.now() + limit } else { self.task_deadline() });
         let task = Owned::start(&self.shared, lease, self.timeout, deadline);
-        // Yields the fencing token once the lock is held, and whether there is contact.
+        // Yields the key's version once the lock is held, and whether there is contact.
         let check = |state: &mut State<Lease>, had_contact: bool| {
             let now = task.now();
             let error = match state.machine.state(now) {
-                LeaseState::Held { fencing_token, .. } => return Some(Ok((Some(fencing_token), true))),
+                LeaseState::Held { .. } => return Some(Ok((state.machine.version(), true))),
                 LeaseState::Taken { owner } => ClientError::LockHeld { owner },
                 LeaseState::Failed(error) => error.into(),
                 LeaseState::Acquiring if deadline.is_none_or(|deadline| now < deadline) => {
@@ -188,12 +187,13 @@ impl Client {
         };
         let mut had_contact = true;
         loop {
-            let (token, has_contact) = task.until(|state| check(state, had_contact)).await?;
+            let (version, has_contact) = task.until(|state| check(state, had_contact)).await?;
             if std::mem::replace(&mut had_contact, has_contact) != has_contact {
                 on_contact(has_contact);
             }
-            if let Some(fencing_token) = token {
-                return Ok(LockGuard { task, fencing_token, fence });
+            if let Some(version) = version {
+                let fence = Condition::fence(name, owner, version);
+                return Ok(LockGuard { task, fencing_token: version.index.0, fence });
             }
         }
     }

@@ -35,7 +35,11 @@ impl Txn {
 
     /// Adds a condition.
     pub fn when(mut self, condition: Condition) -> Self {
-        self.0.conditions.push(condition.0);
+        let Condition { key, test, version } = condition;
+        let version =
+            version.map(|version| wire::Condition { key: key.clone(), test: Test::Version(version) });
+        self.0.conditions.push(wire::Condition { key, test });
+        self.0.conditions.extend(version);
         self
     }
 
@@ -67,7 +71,12 @@ impl From<wire::Transaction> for Txn {
 
 /// A condition of a [`Txn`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition(wire::Condition);
+pub struct Condition {
+    key: Bytes,
+    test: Test,
+    /// A version that the key must have as well.
+    version: Option<Version>,
+}
 
 impl Condition {
     /// The key does not exist.
@@ -100,6 +109,12 @@ impl Condition {
         Self::new(key, Test::AtMost(bound))
     }
 
+    /// The key is still the lock that `owner` acquired. Neither test suffices alone: a restore brings the value back, and a
+    /// version could recur after a forced recovery.
+    pub(super) const fn fence(key: Bytes, owner: Bytes, version: Version) -> Self {
+        Self { key, test: Test::Value(owner), version: Some(version) }
+    }
+
     pub(super) fn expect(key: impl AsRef<[u8]>, expect: Expect) -> Self {
         match expect {
             Expect::Absent => Self::absent(key),
@@ -109,7 +124,7 @@ impl Condition {
     }
 
     fn new(key: impl AsRef<[u8]>, test: Test) -> Self {
-        Self(wire::Condition { key: own(key), test })
+        Self { key: own(key), test, version: None }
     }
 }
 

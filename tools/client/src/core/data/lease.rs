@@ -127,6 +127,11 @@ impl Lease {
         if self.has_lapsed(now) { LeaseState::Lost } else { self.state.clone() }
     }
 
+    /// The version of the key, which is known while the lock is held. Renewals keep it.
+    pub(crate) const fn version(&self) -> Option<Version> {
+        self.version
+    }
+
     /// The error of the latest acquisition or renewal, if it failed and is retried.
     pub const fn last_error(&self) -> Option<&Error> {
         self.last_error.as_ref()
