@@ -1,9 +1,9 @@
 //! Disks that fill up, fail or stall under a running node.
 
 use std::fs;
-use std::io::Write as _;
-use std::path::PathBuf;
-use std::process::Command;
+use std::io::{Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 
 use haystack_e2e::metrics::{get, value};
 use haystack_e2e::{Cluster, feed, poll, ports, signal, text};
@@ -16,6 +16,38 @@ fn use_tmpfs(cluster: &mut Cluster, size: &str) {
     let dir = cluster.state_dir("n1");
     cluster
         .wrap("n1", &["unshare", "--map-root-user", "--mount", "sh", "-c", &script, dir.to_str().unwrap()]);
+}
+
+/// An empty XFS on a loop device. It is mounted in a namespace of its own, so it does not outlive a killed test.
+struct Volume {
+    /// Keeps the namespace until its input ends.
+    holder: Child,
+    /// The mount point, as seen from outside the namespace.
+    root: PathBuf,
+}
+
+impl Volume {
+    fn mount(dir: &Path) -> Self {
+        // mkfs.xfs accepts nothing smaller.
+        let script = r#"truncate -s 300M "$0.img"; mkfs.xfs -q -m reflink=1 "$0.img"; mount -o loop "$0.img" "$0"
+            rm "$0.img"; echo; exec cat"#;
+        let mut holder = Command::new("unshare")
+            .args(["--mount", "sh", "-ec", script])
+            .arg(dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        holder.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("cannot mount XFS on a loop device");
+        Self { root: format!("/proc/{}/root{}", holder.id(), dir.display()).into(), holder }
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        // `wait` closes the input first.
+        let _ = self.holder.wait();
+    }
 }
 
 /// Restarts `n1` with a fault in each sync of its log after the 50th.
@@ -102,6 +134,40 @@ fn a_full_disk_refuses_new_data_and_recovers_by_itself() {
     fs::remove_file(ballast).unwrap();
     cluster.until_logged("n1", "healthy again");
     records.extend(load(&cluster, "after", 100));
+    assert_holds(&cluster, &records);
+}
+
+#[test]
+#[ignore = "needs root and xfsprogs: .ci/run runs it"]
+fn a_full_copy_on_write_disk_serves_reads_and_loses_nothing() {
+    let mut cluster = Cluster::durable(1, FLAGS);
+    cluster.stop("n1");
+    let volume = Volume::mount(&cluster.state_dir("n1"));
+    cluster.wrap("n1", &["nsenter", &format!("--mount=/proc/{}/ns/mnt", volume.holder.id())]);
+    cluster.start_all();
+    let mut records = load(&cluster, "before", 100);
+
+    // The copy shares the blocks of the log, so each overwrite needs new ones.
+    let copy = Command::new("cp")
+        .arg("--reflink=always")
+        .args([FIRST_SEGMENT, "copy"].map(|name| volume.root.join(name)))
+        .status();
+    assert!(copy.unwrap().success());
+    let mut filler = fs::File::create(volume.root.join("filler")).unwrap();
+    poll("the log to run out of space", || {
+        // Also takes the space that the node frees for itself. Deletes reach the log even while puts are refused.
+        while filler.write_all(&[0; 4096]).is_ok() {}
+        let deleted = cluster.ctl(&["delete", "absent", "--timeout", "1"]);
+        (deleted.status.code() == Some(3)).then_some(())
+    });
+    cluster.until_logged("n1", "disk is full");
+    assert_holds(&cluster, &records);
+
+    filler.set_len(0).unwrap();
+    poll("a write", || cluster.ctl(&["put", "filler", "x"]).status.success().then_some(()));
+    records.extend(load(&cluster, "after", 100));
+    cluster.kill("n1");
+    cluster.start_all();
     assert_holds(&cluster, &records);
 }
 
