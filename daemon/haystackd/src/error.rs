@@ -144,7 +144,7 @@ pub(crate) enum Failure {
         waited: Duration,
     },
     /// Peers have shown the state directory to be a copy.
-    #[error("{} is a copy: {evidence}. The original cluster is not affected. {}", .dir.display(), advice::for_copy(.dir))]
+    #[error("{} is a copy: {evidence}. {}", .dir.display(), advice::for_copy(.dir))]
     Copy {
         /// The state directory.
         dir: PathBuf,

@@ -4,7 +4,7 @@ use core::net::SocketAddr;
 
 use super::admin::SlotRange;
 use super::directory::{GROUPS_LIMIT, Partition};
-use super::format::{Addr, Fixed, Flag, Many, Maybe, Plain, record};
+use super::format::{Addr, Amount, Fixed, Flag, Many, Maybe, Plain, record};
 use super::maintenance::SyncMark;
 use super::membership::{Beacon, Gossip, GossipBody};
 use crate::ids::{Ballot, Boot, ClusterId, GroupId, HistoryId, LogIndex, NodeId, ViewId};
@@ -90,6 +90,8 @@ pub struct ReplicaPosition {
     pub accepted: Ballot,
     /// The length of its log.
     pub len: LogIndex,
+    /// The number of voters in its view, or 0 if it was a learner or its log is damaged.
+    pub voters: u32,
 }
 
 /// Orders the sources of a partition. The highest has every entry that any of them knows to be decided.
@@ -136,6 +138,7 @@ record!(ReplicaPosition {
     history: Plain,
     view: Plain,
     accepted: Plain,
-    len: Plain
+    len: Plain,
+    voters: Amount
 });
 record!(Inventory { origin: Plain, floor: Plain, replicas: Many::cut(GROUPS_LIMIT, 20, Plain) });

@@ -68,6 +68,14 @@ pub fn first_map(list: &FoundingList, inventories: &Inventories) -> PartitionMap
     map
 }
 
+/// Whether the copies include a majority of a partition's voters. Only then is the best one sure to be current.
+pub fn has_majority(partition: &Partition, inventories: &Inventories) -> bool {
+    let replicas = inventories.values().flat_map(|inventory| &inventory.replicas);
+    let intact: Vec<_> =
+        replicas.filter(|replica| replica.voters > 0 && replica.rank_for(partition).is_some()).collect();
+    intact.iter().map(|replica| replica.voters as usize).max().is_some_and(|voters| 2 * intact.len() > voters)
+}
+
 /// The member that loads a partition. Members with equal copies take turns.
 fn source_of(partition: &Partition, inventories: &Inventories) -> Option<NodeId> {
     let rank = |inventory: &Inventory| {

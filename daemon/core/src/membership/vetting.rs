@@ -18,14 +18,16 @@ const ROUND: Duration = Duration::from_millis(250);
 const PROBATION_ROUNDS: u32 = 8;
 /// How long a peer must keep hearing a duplicate. It reports a process for one second after its exit.
 const DUPLICATE_ROUNDS: u32 = 12;
+/// How long an answer holds if no link or gossip follows. Another process may have the address by then.
+const PASSED_ROUNDS: u32 = 20;
 
 /// How the node's start differs from its previous run.
 #[derive(Clone, Debug, Default)]
 pub struct Situation {
     /// It continues under a stored ID. Other nodes send no inquiries, since peers know nothing about them.
     pub resumes: bool,
-    /// Its address has changed.
-    pub is_relocated: bool,
+    /// Its previous address, if that has changed.
+    pub moved_from: Option<SocketAddr>,
     /// Its configuration names no address that it remembers, as on the hosts of a restore drill.
     pub is_reconfigured: bool,
     /// The peers that must all answer first, because its files were restored in place.
@@ -91,7 +93,8 @@ enum State {
     Asking,
     /// The first and the latest round in which a duplicate was reported.
     Disputed(u32, u32),
-    Passed,
+    /// The round in which it answered.
+    Passed(u32),
     /// A peer has made contact from there, or gossip has reported a member there.
     Trusted,
     Blocked,
@@ -144,7 +147,7 @@ impl Vetting {
     /// Replaces the addresses that the node would contact.
     pub fn set_targets(&mut self, addrs: BTreeMap<SocketAddr, Source>) {
         self.targets.retain(|addr, _| addrs.contains_key(addr));
-        let state = if self.situation.resumes { State::Asking } else { State::Passed };
+        let state = if self.situation.resumes { State::Asking } else { State::Passed(0) };
         for (addr, source) in addrs {
             let new = || {
                 self.next_id = self.next_id.wrapping_add(1);
@@ -159,6 +162,11 @@ impl Vetting {
         self.targets.entry(addr).and_modify(|target| target.state = State::Trusted);
     }
 
+    /// A node has sent something from this address. If it is an awaited witness, it is asked there.
+    pub fn locate_witness(&mut self, node: NodeId, addr: SocketAddr) {
+        self.situation.witnesses.entry(node).and_modify(|at| *at = addr);
+    }
+
     /// A peer link has come up. From now on clients may depend on this node, so a copy elsewhere can no longer stop it.
     pub fn handle_link_up(&mut self, addr: SocketAddr) {
         self.has_linked = true;
@@ -171,8 +179,13 @@ impl Vetting {
         self.round = self.round.saturating_add(1);
         self.next_round = now + if was_held || self.round < PROBATION_ROUNDS { ROUND } else { 2 * ROUND };
         for target in self.targets.values_mut() {
-            // The reporter has gone silent, and must not hold this node for ever.
-            if matches!(target.state, State::Disputed(_, latest) if self.round - latest > DUPLICATE_ROUNDS) {
+            let has_expired = match target.state {
+                // The reporter has gone silent, and must not hold this node for ever.
+                State::Disputed(_, latest) => self.round - latest > DUPLICATE_ROUNDS,
+                State::Passed(round) => self.round - round > PASSED_ROUNDS,
+                State::Asking | State::Trusted | State::Blocked => false,
+            };
+            if has_expired {
                 target.state = State::Asking;
             }
         }
@@ -182,7 +195,9 @@ impl Vetting {
 
     /// When the next round is due.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        (self.is_on_probation() || self.open_targets().next().is_some()).then_some(self.next_round)
+        let expires = |target: &Target| self.situation.resumes && matches!(target.state, State::Passed(_));
+        (self.is_on_probation() || self.open_targets().next().is_some() || self.targets.values().any(expires))
+            .then_some(self.next_round)
     }
 
     /// The address and the round of the inquiry with this token.
@@ -191,21 +206,24 @@ impl Vetting {
         Some((*addr, token as u32))
     }
 
-    /// Takes `peer`'s answer to the inquiry that went to `addr` in `round`.
+    /// Takes the answer to the inquiry that went to `addr` in `round`. `member` is its sender, if the map lists that node.
     pub fn handle_answer(
         &mut self,
         addr: SocketAddr,
         round: u32,
-        peer: NodeId,
+        member: Option<NodeId>,
         finding: Finding,
     ) -> Option<Verdict> {
         let target = self.targets.get_mut(&addr).filter(|target| target.is_open() && !self.has_failed)?;
         let evidence = match (finding, target.state) {
             (Finding::Confirmed | Finding::Unknown | Finding::Held, _) => {
-                target.state = if finding == Finding::Held { State::Asking } else { State::Passed };
+                target.state =
+                    if finding == Finding::Held { State::Asking } else { State::Passed(self.round) };
                 self.confirmed_by.extend((finding == Finding::Confirmed).then_some(target.source));
                 // A new node at a witness's address has replaced it.
-                self.situation.witnesses.retain(|node, at| *node != peer && *at != addr);
+                self.situation
+                    .witnesses
+                    .retain(|node, at| member.map_or(*at != addr, |member| *node != member));
                 return None;
             }
             (Finding::RolledBack, _) if target.source > Source::Remembered => {
@@ -224,7 +242,7 @@ impl Vetting {
                 return None;
             }
             // Of two processes that start together, the one that has moved yields.
-            (Finding::SameId, _) => self.situation.is_relocated.then_some(Evidence::Running(addr)),
+            (Finding::SameId, _) => self.situation.moved_from.map(|_| Evidence::Running(addr)),
             (Finding::ContinuedAt(at), _) => Some(Evidence::Outdated(at)),
             (Finding::RolledBack | Finding::OutdatedPeer, _) => None,
         };
@@ -249,7 +267,7 @@ impl Vetting {
     pub fn withholds(&self, addr: SocketAddr) -> bool {
         self.targets.get(&addr).is_some_and(|target| match target.state {
             State::Trusted => false,
-            State::Passed => self.avoids(target),
+            State::Passed(_) => self.avoids(target),
             State::Asking | State::Disputed(..) | State::Blocked => true,
         })
     }
@@ -277,7 +295,7 @@ impl Vetting {
     }
 
     const fn is_on_probation(&self) -> bool {
-        self.situation.is_relocated && self.round <= PROBATION_ROUNDS
+        self.situation.moved_from.is_some() && self.round <= PROBATION_ROUNDS
     }
 
     fn avoids(&self, target: &Target) -> bool {

@@ -70,8 +70,9 @@ impl Quarantined {
             view,
             accepted,
             len: vote.len,
+            voters: if is_voter && is_intact { start.replicas.len() as u32 } else { 0 },
         };
         // Only an intact voter proves that a partition was empty.
-        (is_voter && is_intact || !store.is_empty()).then_some(Self { position, store })
+        (position.voters > 0 || !store.is_empty()).then_some(Self { position, store })
     }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use haystack_e2e::{Cluster, text};
+use haystack_e2e::{Cluster, poll, text};
 
 use crate::{FLAGS, assert_holds, assert_refuses, copy, files, load, node_id, storage, until_repaired};
 
@@ -12,6 +12,12 @@ const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Copies a running node's state directory at one instant.
 fn snapshot(cluster: &Cluster, name: &str, to: PathBuf) -> PathBuf {
     cluster.signal(name, "STOP");
+    // A thread that is in a system call stops only when that returns.
+    let is_stopped = |task: &PathBuf| {
+        fs::read_to_string(task.join("status")).map_or(true, |status| status.contains("T (stopped)"))
+    };
+    let tasks = PathBuf::from(format!("/proc/{}/task", cluster.pid(name)));
+    poll("all threads to stop", || files(&tasks, "").iter().all(is_stopped).then_some(()));
     copy(&cluster.state_dir(name), &to);
     cluster.signal(name, "CONT");
     to
@@ -126,4 +132,21 @@ fn a_volume_at_the_data_directory_is_refused_with_the_remedy() {
     for name in ["n1", "n2"] {
         assert_refuses(&mut cluster, name, 78, &["Mount the volume at"]);
     }
+}
+
+#[test]
+fn a_fork_of_a_minority_warns_and_fills_its_empty_hosts() {
+    let (production, mut drill) = (Cluster::durable(3, FLAGS), spare_hosts());
+    let records = load(&production, "a", 100);
+    let dir = [drill.state_dir("n1")];
+    poll("a copy that has caught up", || {
+        snapshot(&production, "n1", dir[0].clone());
+        (text(&storage(&["salvage"], &dir, 0).stdout).lines().count() == records.len()).then_some(())
+    });
+    storage(&["fork"], &dir, 0);
+    drill.start_all();
+    drill.until_logged("n1", "may lack acknowledged writes");
+    until_repaired(&drill, "n2");
+    drill.kill("n1");
+    assert_holds(&drill, &records);
 }

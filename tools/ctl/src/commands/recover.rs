@@ -75,7 +75,12 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
     let mut quarantine = Quarantine::default();
     if lost(&view, asked.group, &quarantine).iter().any(|lost| lost.group.group != GroupId::DIRECTORY) {
         connection.set_timeout(context.timeout);
-        quarantine = Quarantine::read(&view, &mut connection);
+        let has_all;
+        (quarantine, has_all) = Quarantine::read(&view, &mut connection);
+        if asked.apply && !has_all {
+            let remedy = "nothing was changed. Fix the cause and retry, or move that node's `quarantine-*` away to do without it";
+            return Err(Failure::new(Exit::Refused, remedy));
+        }
     }
     let lost = lost(&view, asked.group, &quarantine);
     if lost.is_empty() {

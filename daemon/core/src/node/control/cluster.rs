@@ -207,7 +207,6 @@ impl Cluster {
         self.membership.handle_link_up(cx.now, node);
         cx.worker.schedule_memory_review();
         self.profiles.handle_link_up(cx, link, node);
-        self.send_inventory(cx, link);
         self.introduce(cx, link);
         self.events.emit(Event::Peer { node, addr, up: true });
     }
@@ -239,7 +238,10 @@ impl Cluster {
     ) {
         match message {
             PeerMessage::Directory(message) => self.on_directory_message(cx, link, from, message),
-            PeerMessage::Profile(profile) => self.profiles.handle_profile(cx, from, *profile),
+            PeerMessage::Profile(profile) => {
+                profile.witnessed.into_iter().for_each(|mark| self.check_witness(cx, mark));
+                self.profiles.handle_profile(cx, from, *profile);
+            }
             PeerMessage::Inventory(inventory) => self.handle_inventory(cx, from, *inventory),
             PeerMessage::Misaddressed { addr } => self.on_misaddressed(cx.now, from, addr),
             PeerMessage::Beat(beat) => self.membership.handle_beat(cx.now, from, beat),

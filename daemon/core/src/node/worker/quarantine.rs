@@ -61,16 +61,15 @@ impl Quarantine {
         let mut source = self.replicas.swap_remove(at);
         let mut parts = Vec::new();
         for child in map.partitions.iter().rev() {
-            if let Some((history, view, accepted, len)) = source.position.rank_for(child)
+            if let Some((_, view, accepted, len)) = source.position.rank_for(child)
                 && let Some(store) = source.store.divide(len, child.first, child.group)
             {
                 let position = ReplicaPosition {
                     group: child.group,
                     slots: store.slots(),
-                    history,
                     view,
                     accepted,
-                    len,
+                    ..source.position
                 };
                 parts.push(Quarantined { position, store });
             }
@@ -163,6 +162,9 @@ impl Worker {
         old: ViewStart,
     ) {
         let Some(source) = self.quarantine.take(map, partition) else { return };
+        if let State::Read { expires } = &mut self.quarantine.state {
+            *expires = now + KEPT;
+        }
         // The replica may have seen splits that the map lacks. No administrator sees those children, so they come along.
         let rest = source.position.slots.last.0 + 1..=partition.last.0;
         let is_child = |child: &mut Quarantined| {

@@ -266,6 +266,19 @@ fn files_restored_in_place_do_not_vote_until_all_witnesses_have_answered() {
 }
 
 #[test]
+fn a_witness_that_has_moved_is_still_asked() {
+    let mut sim = start(1, 3, 0);
+    sim.stop_load();
+    [0, 2].into_iter().for_each(|at| sim.kill(at));
+    sim.restore_files(0, &sim.disks[0].files.synced());
+    sim.restart(0);
+    sim.pass(SECONDS).unwrap();
+    sim.hosts[2].home = moved(sim.hosts[2].home, 1);
+    sim.restart(2);
+    sim.await_state("it is ready", |sim| sim.node(0).readiness().is_ok()).unwrap();
+}
+
+#[test]
 fn current_files_restored_in_place_are_confirmed_once() {
     let mut sim = start(1, 3, 0);
     let ids = sim.original_ids();

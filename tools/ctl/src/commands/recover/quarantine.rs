@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use haystack_client::{AdminReply, Connection, GroupId, NodeId};
 use haystack_wire::message::admin::ReplicaReport;
+use haystack_wire::message::maintenance::LEVEL_DATA;
 
 use super::target;
 use crate::clock::{self, Limit};
@@ -19,8 +20,9 @@ const READ_MAX: Duration = Duration::from_secs(30 * 60);
 pub(super) struct Quarantine(BTreeMap<NodeId, Vec<ReplicaReport>>);
 
 impl Quarantine {
-    /// Asks every node that has files in quarantine, and warns about those that cannot list them.
-    pub(super) fn read(view: &View, connection: &mut Connection) -> Self {
+    /// Asks every node that has files in quarantine, and warns about those that cannot list them. Also returns whether all
+    /// nodes that support this have answered.
+    pub(super) fn read(view: &View, connection: &mut Connection) -> (Self, bool) {
         let has_files =
             |node: &NodeId| view.condition(Some(*node)).is_some_and(|condition| condition.quarantined > 0);
         let mut found: BTreeMap<_, _> = view
@@ -35,12 +37,17 @@ impl Quarantine {
             names.sort();
             say(&format!("reading the quarantined files of {}", names.join(", ")));
         }
-        let limit = Limit::of(READ_MAX);
+        let (limit, mut has_all) = (Limit::of(READ_MAX), true);
         loop {
             let mut is_complete = true;
             // Nodes that have finished are asked again too, so that they keep the replicas in memory.
             found.retain(|node, reports| {
-                let cause = match connection.read_quarantine(target(view, connection, *node)) {
+                let is_supported = view.condition(Some(*node)).is_some_and(|condition| condition.supported > LEVEL_DATA);
+                let reply = match is_supported {
+                    true => connection.read_quarantine(target(view, connection, *node)),
+                    false => Ok(AdminReply::Refused("it runs version 0.1.0".to_owned())),
+                };
+                let cause = match reply {
                     Ok(AdminReply::Status(status)) => {
                         let replicas = status.groups.iter().flat_map(|group| &group.replicas);
                         *reports = replicas.filter_map(|replica| replica.report).collect();
@@ -52,17 +59,18 @@ impl Quarantine {
                     }
                     Ok(AdminReply::Again(cause) | AdminReply::Refused(cause)) => cause,
                     Ok(other) => format!("unexpected response {other:?}"),
-                    Err(error) => format!("{error}; version 0.1.0 does not support this"),
+                    Err(error) => error.to_string(),
                 };
                 say(&format!(
                     "warning: cannot use the quarantine of {} ({cause}). It may hold newer data, which `haystackd storage \
                      salvage` extracts",
                     view.name_of(*node)
                 ));
+                has_all &= !is_supported;
                 false
             });
             if is_complete {
-                return Self(found);
+                return (Self(found), has_all);
             }
             clock::pause(POLL_PERIOD);
         }

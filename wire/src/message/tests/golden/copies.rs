@@ -30,6 +30,7 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         view: VIEW,
         accepted: Ballot { n: 7, priority: 0, node: B },
         len: LogIndex(9),
+        voters: 3,
     };
     let inventory = Inventory { origin: CLUSTER, floor: HistoryId(4), replicas: vec![replica] };
     let addr = "04 7f000001 1ce8";
@@ -40,7 +41,7 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         ),
         (
             PeerMessage::Inventory(Box::new(inventory)),
-            "18 cc*16 04 01 05 0001 0002 03 02 07 00 bb*16 09".to_owned(),
+            "18 cc*16 04 01 05 0001 0002 03 02 07 00 bb*16 09 03".to_owned(),
         ),
     ]
 }

@@ -176,7 +176,7 @@ impl Cluster {
     /// Introductions use an ordered class, so an older one never overtakes a newer one.
     pub(super) fn introduce(&mut self, cx: &mut Context<'_>, link: LinkId) {
         let message = PeerMessage::Directory(self.bootstrap.introduction());
-        if cx.transport.try_send(cx.now, link, Class::Broadcast, &message) {
+        if self.send_inventory(cx, link) && cx.transport.try_send(cx.now, link, Class::Broadcast, &message) {
             self.unintroduced.remove(&link);
         } else {
             self.stats.drop_backpressure += 1;

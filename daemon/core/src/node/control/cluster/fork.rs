@@ -5,8 +5,9 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::copies::Inventory;
-use haystack_wire::message::directory::FoundingList;
+use haystack_wire::message::directory::{FoundingList, PartitionMap};
 use haystack_wire::message::maintenance::ClusterMode;
+use slog::warn;
 
 use super::Cluster;
 use crate::directory::fork;
@@ -15,14 +16,25 @@ use crate::node::control::Context;
 
 impl Cluster {
     /// The inventory precedes the introduction on an ordered class, so a peer that has only introduced itself has none.
-    pub(super) fn send_inventory(&self, cx: &mut Context<'_>, link: LinkId) {
-        if let Some(own) = self.inventories.get(&self.me()) {
+    /// Returns false if the link is full.
+    pub(super) fn send_inventory(&self, cx: &mut Context<'_>, link: LinkId) -> bool {
+        self.inventories.get(&self.me()).is_none_or(|own| {
             cx.transport.try_send(
                 cx.now,
                 link,
                 Class::Broadcast,
                 &PeerMessage::Inventory(Box::new(own.clone())),
-            );
+            )
+        })
+    }
+
+    /// Warns if the first map of a fork rests on too few copies.
+    pub(super) fn report_missing_copies(&self, map: &PartitionMap) {
+        let count =
+            fork::unloaded(map).filter(|partition| !fork::has_majority(partition, &self.inventories)).count();
+        if count > 0 && !self.inventories.is_empty() && self.fork_waits_for().is_none() {
+            warn!(self.log, "the fork lacks intact copies of a majority of some partitions' replicas, so those may lack \
+                             acknowledged writes; to rule that out, fork the disks of all nodes"; "partitions" => count);
         }
     }
 

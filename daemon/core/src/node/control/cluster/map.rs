@@ -42,6 +42,9 @@ impl Cluster {
         if self.map().is_some_and(|held| held.epoch >= map.epoch) {
             return;
         }
+        if self.map.is_none() {
+            self.report_missing_copies(&map);
+        }
         let map = Arc::new(map);
         let initial_partitions =
             if self.bootstrap.gave_up(map.cluster) { 0 } else { self.bootstrap.partitions_of(map.cluster) };

@@ -10,7 +10,7 @@ use haystack_wire::message::directory::{NODES_LIMIT, PartitionMap};
 use haystack_wire::message::maintenance::{
     ClusterMode, Condition, DiskState, LEVEL_MIN, LEVEL_RESTORE, Profile, SyncMark,
 };
-use haystack_wire::storage::{PeerFacts, Revocation, Witness};
+use haystack_wire::storage::{PeerFacts, Witness};
 
 use crate::node::control::Context;
 use crate::node::worker::Worker;
@@ -81,10 +81,8 @@ impl Profiles {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let is_first = peer.received.replace(profile).is_none();
         cx.worker.set_peer_disk(from, profile.disk);
-        if let (Some(journal), Some(mark)) = (cx.worker.journal_mut(), profile.witnessed)
-            && !journal.covers(mark)
-        {
-            return journal.revoke(Revocation::RolledBack);
+        if cx.worker.journal().is_some_and(Journal::is_closed) {
+            return;
         }
         if profile.cluster == self.cluster {
             if self.marks.len() < NODES_LIMIT || self.marks.contains_key(&from) {

@@ -7,12 +7,13 @@ use haystack_wire::ids::{LinkEnd, NodeId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::copies::{Inquiry, Reference};
 use haystack_wire::message::directory::{NodeInfo, NodeState, PartitionMap};
+use haystack_wire::message::maintenance::SyncMark;
 use haystack_wire::message::membership::{Gossip, GossipBody};
 use haystack_wire::storage::{BOOTS_MAX, Revocation};
 use slog::warn;
 
 use super::Cluster;
-use crate::membership::vetting::{Finding, Situation, Source, Verdict, Vetting};
+use crate::membership::vetting::{Evidence, Finding, Situation, Source, Verdict, Vetting};
 use crate::mutation::mutated;
 use crate::node::control::Context;
 use crate::storage::Journal;
@@ -31,7 +32,9 @@ impl Cluster {
         let known: BTreeSet<SocketAddr> = known.chain(self.bootstrap.members().iter().copied()).collect();
         // A cluster's only initial member has never named another address.
         let is_comparable = self.configured().any(|addr| addr != own_addr)
-            || !self.config.founders.is_empty() && founders.len() > 1;
+            || !self.config.founders.is_empty() && founders.len() > 1
+            // Names may resolve later. A node that sends no inquiries has no other protection until then.
+            || map.is_none() && (self.config.founder_names.len() > 1 || !self.config.unresolved_seeds.is_empty());
         let is_restored = cx.worker.journal().is_some_and(Journal::is_restored);
         let witnesses = records().filter(|record| {
             is_restored
@@ -40,7 +43,10 @@ impl Cluster {
         });
         let situation = Situation {
             resumes: map.is_some(),
-            is_relocated: records().any(|record| record.info.node == me && record.info.addr != own_addr),
+            moved_from: records()
+                .find(|record| record.info.node == me)
+                .map(|own| own.info.addr)
+                .filter(|addr| *addr != own_addr),
             is_reconfigured: is_comparable
                 && !self.configured().chain([own_addr]).any(|addr| known.contains(&addr)),
             witnesses: witnesses.map(|record| (record.info.node, record.info.addr)).collect(),
@@ -50,13 +56,10 @@ impl Cluster {
     }
 
     pub(super) fn send_inquiries(&mut self, cx: &mut Context<'_>) {
-        let was_held = self.vetting.is_held();
         for (to, inquiry) in self.vetting.handle_timeout(cx.now) {
             cx.transport.send_inquiry(to, inquiry);
         }
-        if was_held != self.vetting.is_held() {
-            self.apply_vetting(cx);
-        }
+        self.apply_vetting(cx);
     }
 
     /// Handles gossip that arrives outside any link.
@@ -67,7 +70,9 @@ impl Cluster {
         sender: LinkEnd,
         gossip: Gossip,
     ) {
-        if let Some(inquiry) = Inquiry::from_gossip(&gossip) {
+        let inquiry = Inquiry::from_gossip(&gossip);
+        self.vetting.locate_witness(inquiry.map_or(sender.node, |inquiry| inquiry.node), from);
+        if let Some(inquiry) = inquiry {
             return self.answer_inquiry(cx, from, LinkEnd { node: inquiry.node, ..sender }, inquiry.token);
         }
         let is_duplicate = cx.transport.endpoint().duplicate_of(cx.now, from, sender).is_some();
@@ -137,11 +142,21 @@ impl Cluster {
         self.on_finding(cx, inquiry, peer, finding);
     }
 
+    /// Checks the mark in a peer's profile. That peer may have been down during vetting, or may run version 0.1.0.
+    pub(super) fn check_witness(&self, cx: &mut Context<'_>, mark: SyncMark) {
+        if let Some(journal) = cx.worker.journal_mut().filter(|journal| !journal.covers(mark)) {
+            match self.vetting.situation().moved_from {
+                Some(original) => journal.mark_as_copy(Evidence::Outdated(original)),
+                None => journal.revoke(Revocation::RolledBack),
+            }
+        }
+    }
+
     /// The map for a client, which would follow the addresses in a copied map to the original cluster.
     pub(in crate::node) fn map_for_clients(&self) -> Option<PartitionMap> {
         let mut map = self.map().filter(|_| !self.vetting.is_held())?.clone();
         for NodeInfo { node, addr, .. } in map.nodes.iter_mut().map(|record| &mut record.info) {
-            let is_unvetted = self.vetting.situation().is_relocated && self.vetting.withholds(*addr);
+            let is_unvetted = self.vetting.situation().moved_from.is_some() && self.vetting.withholds(*addr);
             if is_unvetted || self.is_concealed(*addr) {
                 *addr = self.membership.addr_of(*node).unwrap_or(NodeInfo::UNLOCATED);
             }
@@ -187,6 +202,7 @@ impl Cluster {
         // Later sources override earlier ones.
         let mut targets: BTreeMap<SocketAddr, Source> = remembered.collect();
         targets.extend(mapped.map(|record| (record.info.addr, Source::Mapped)));
+        targets.extend(self.vetting.situation().witnesses.values().map(|addr| (*addr, Source::Mapped)));
         targets.extend(self.configured().map(|addr| (addr, Source::Configured)));
         targets.remove(&self.config.advertise);
         self.vetting.set_targets(targets);
@@ -234,7 +250,8 @@ impl Cluster {
         peer: NodeId,
         finding: Finding,
     ) {
-        match (self.vetting.handle_answer(addr, round, peer, finding), cx.worker.journal_mut()) {
+        let member = self.state_of(peer).map(|_| peer);
+        match (self.vetting.handle_answer(addr, round, member, finding), cx.worker.journal_mut()) {
             (Some(Verdict::Copy(evidence)), Some(journal)) => journal.mark_as_copy(evidence),
             (Some(Verdict::RolledBack), Some(journal)) => journal.revoke(Revocation::RolledBack),
             (Some(Verdict::Diverged), _) => {
