@@ -1,6 +1,7 @@
 //! What the parts of the system say to each other. Links carry one message per MSG frame, or a [batch](crate::batch).
 
 pub mod admin;
+pub mod backup;
 pub mod broadcast;
 pub mod client;
 pub mod copies;

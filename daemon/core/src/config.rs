@@ -201,6 +201,11 @@ impl Config {
         self.storage.retention.min(self.memory_limit / 8) / groups.max(1) as u64
     }
 
+    /// Most bytes of old values that the node keeps for backups, beside its memory limit.
+    pub const fn backup_budget(&self) -> u64 {
+        self.memory_limit / 8
+    }
+
     /// The node as others are to know it.
     pub fn info(&self, node: NodeId) -> NodeInfo {
         NodeInfo {

@@ -4,6 +4,7 @@
 //! sent, answered or told goes into a [`Sink`], in order.
 
 mod audit;
+mod backups;
 mod blocked;
 mod changes;
 mod clock;
@@ -55,6 +56,7 @@ use crate::mutation::Mutations;
 use crate::store::{Limits, Remains, Store};
 
 use audit::Audit;
+use backups::Backups;
 use blocked::Blocked;
 use clock::Clock;
 pub use image::Image;
@@ -105,6 +107,8 @@ pub struct Group {
     resolver: Resolver,
     transfer: Transfer,
     audit: Audit,
+    /// `None` unless a backup has used this replica recently.
+    backups: Option<Box<Backups>>,
     /// Set by a decided command that this release does not know. The replica then takes no further part.
     halted: bool,
     /// For group 0 until the map is decided: what to found.
@@ -215,6 +219,7 @@ impl Group {
             resolver: Resolver::default(),
             transfer: Transfer::default(),
             audit: Audit::default(),
+            backups: None,
             halted: false,
             initial_map: None,
             initial_map_proposed: false,
@@ -449,6 +454,7 @@ impl Group {
 
     /// Time has passed.
     pub fn handle_timeout(&mut self, now: Instant, sink: &mut Sink) {
+        self.review_backups(now, sink);
         let state = self.state(now);
         if let Some(election) = &mut self.election {
             election.handle_timeout(now, &state);
@@ -476,7 +482,7 @@ impl Group {
 
     /// When `handle_timeout` is due.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        earliest([
+        let next = earliest([
             self.election.as_ref().and_then(Election::poll_timeout),
             self.broadcast.poll_timeout(),
             self.transfer.poll_timeout(),
@@ -492,7 +498,8 @@ impl Group {
                     self.resolver_deadline(),
                 ])
             }),
-        ])
+        ]);
+        self.backups.as_ref().map_or(next, |backups| earliest([next, backups.poll_timeout()]))
     }
 
     /// Stops leading on purpose: asks a replica that answers to take over, another one at every `turn`.

@@ -149,6 +149,20 @@ pub enum Mutation {
     SplitDropsHistory,
     /// Watches: a change is dropped without invalidating the positions before it.
     HistoryDroppedSilently,
+    /// Backups: a partition resumes as soon as it is frozen, without waiting for the others.
+    ReleasedEarly,
+    /// Backups: a replica confirms a release without checking that it still leads.
+    ReleaseUnconfirmed,
+    /// Backups: a release succeeds although the hold ran out and more was decided.
+    HoldExpiryIgnored,
+    /// Backups: a locked key keeps its old value although its transaction has committed.
+    DecisionsIgnored,
+    /// Backups: an update is applied again under the lock of a duplicate Prepare.
+    BackupIgnoresLockVersion,
+    /// Backups: old values are dropped when their page is sent, before it has arrived.
+    OverlayDroppedEarly,
+    /// Backups: a partition that has lost its frozen state freezes a newer one and continues.
+    OnePartitionRetried,
 }
 
 impl Mutation {
@@ -247,6 +261,17 @@ impl Mutation {
         Self::HistoryDroppedSilently,
     ];
 
+    /// Mutations of point-in-time backups.
+    pub const BACKUPS: [Self; 7] = [
+        Self::ReleasedEarly,
+        Self::ReleaseUnconfirmed,
+        Self::HoldExpiryIgnored,
+        Self::DecisionsIgnored,
+        Self::BackupIgnoresLockVersion,
+        Self::OverlayDroppedEarly,
+        Self::OnePartitionRetried,
+    ];
+
     /// All of them.
     pub fn all() -> impl Iterator<Item = Self> {
         Self::BROADCAST
@@ -256,6 +281,7 @@ impl Mutation {
             .chain(Self::LEASES)
             .chain(Self::DURABILITY)
             .chain(Self::OPERATIONS)
+            .chain(Self::BACKUPS)
     }
 }
 

@@ -67,6 +67,7 @@
 mod activity;
 mod admit;
 mod apply;
+mod backup;
 mod calls;
 mod checkpoint;
 mod digest;
@@ -74,6 +75,7 @@ mod expiry;
 mod frozen;
 mod history;
 mod locks;
+mod overlays;
 mod pending;
 mod read;
 mod records;
@@ -106,7 +108,7 @@ pub use subscriptions::ByPattern;
 pub use tree::Lookup;
 
 use digest::Digest;
-use frozen::Frozen;
+use overlays::Overlays;
 use records::Records;
 use removals::Removals;
 use sessions::Sessions;
@@ -224,9 +226,7 @@ pub struct Store {
     last_change: (LogIndex, u16),
     /// Of the slots, the records and the tables.
     digest: Digest,
-    frozen: Option<Box<Frozen>>,
-    /// A second frozen state, which is being written to disk.
-    checkpoint: Option<Box<Frozen>>,
+    overlays: Overlays,
     stats: StoreStats,
 }
 
@@ -252,8 +252,7 @@ impl Store {
             removals: Removals::default(),
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(group, first, last),
-            frozen: None,
-            checkpoint: None,
+            overlays: Overlays::default(),
             stats: StoreStats::default(),
         }
     }
@@ -328,7 +327,7 @@ impl Store {
 
     /// Bytes kept aside for a snapshot and a checkpoint in progress, beside [`Self::bytes`].
     pub fn overlay_bytes(&self) -> u64 {
-        self.frozen.iter().chain(&self.checkpoint).map(|frozen| frozen.bytes()).sum()
+        self.overlays.snapshot.iter().chain(&self.overlays.checkpoint).map(|frozen| frozen.bytes()).sum()
     }
 
     /// How many sessions are open.

@@ -1,6 +1,9 @@
 //! `haystackctl backup` and `restore` against real daemons.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+#[path = "backup/consistent.rs"]
+mod consistent;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read as _;
@@ -88,9 +91,14 @@ fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() 
     let writer = thread::spawn(move || write_until(options, &acknowledge, &stopped));
     let before = acknowledged.iter().nth(200).into_iter().chain(acknowledged.try_iter()).max().unwrap();
 
-    // The full pipe holds the backup in its first partition's pages while that splits and loses its leader.
-    let mut backup =
-        source.ctl_command(&["backup", "-", "--timeout", "60"]).stdout(Stdio::piped()).spawn().unwrap();
+    // Without a directory to buffer in, the backup falls back to streaming linearizable pages.
+    // The full pipe holds it in its first partition's pages while that splits and loses its leader.
+    let mut backup = source
+        .ctl_command(&["backup", "-", "--timeout", "60"])
+        .env("TMPDIR", "/dev/null")
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let (mut pipe, mut file) = (backup.stdout.take().unwrap(), vec![0; 1000]);
     pipe.read_exact(&mut file).unwrap();
     source.order(&["split", "1", "--wait", "--timeout", "60"]);

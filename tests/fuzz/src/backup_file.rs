@@ -15,7 +15,8 @@ pub fn backup(data: &[u8]) {
         let Ok((records, summary)) = read(&file) else { continue };
         assert_eq!(summary.file_bytes, file.len() as u64, "a part was not read");
         let mut copy = Vec::new();
-        let mut writer = Writer::new(&mut copy, summary.header).expect("memory can be written");
+        let begin = if summary.is_consistent { Writer::consistent } else { Writer::new };
+        let mut writer = begin(&mut copy, summary.header).expect("memory can be written");
         for record in &records {
             writer.add(record).expect("memory can be written");
         }

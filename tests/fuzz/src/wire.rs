@@ -11,6 +11,7 @@ use haystack_wire::datagram::{
 use haystack_wire::frame::{Frame, decode_frames};
 use haystack_wire::ids::{Boot, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyId, KeyRing, Rights, Role, new_cluster_key};
+use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::Command;
 use haystack_wire::message::data::{Call, Decision, Query};
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
@@ -37,6 +38,7 @@ pub fn command(data: &[u8]) {
     decodes::<Command>(data);
     decodes::<Call>(data);
     decodes::<Query>(data);
+    decodes::<BackupRequest>(data);
     decodes::<Decision>(data);
 }
 

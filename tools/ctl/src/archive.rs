@@ -36,7 +36,7 @@ pub(crate) struct Header {
     pub(crate) cluster: ClusterId,
     /// The highest history of any partition. All versions that the cluster has issued lie below the next one.
     pub(crate) history: HistoryId,
-    /// When the backup began, in milliseconds since 1970.
+    /// The instant of a point-in-time backup, or else when it began, in milliseconds since 1970.
     pub(crate) created_ms: u64,
 }
 
@@ -63,6 +63,8 @@ pub(crate) struct Summary {
     pub(crate) id: u64,
     /// The size of the file.
     pub(crate) file_bytes: u64,
+    /// Whether all keys are from one instant, with whole transactions.
+    pub(crate) is_consistent: bool,
 }
 
 /// Why a file is not a usable backup.
@@ -93,6 +95,7 @@ pub(crate) struct Writer<W> {
     checksum: u64,
     file_bytes: u64,
     totals: Totals,
+    is_consistent: bool,
     /// Records that wait for their block.
     pending: Vec<u8>,
 }
@@ -106,12 +109,26 @@ impl<W: Write> Writer<W> {
         preamble.put_u64_le(checksum);
         out.write_all(&preamble)?;
         let file_bytes = preamble.len() as u64;
-        let mut writer =
-            Self { out, header, checksum, file_bytes, totals: Totals::default(), pending: Vec::new() };
+        let mut writer = Self {
+            out,
+            header,
+            checksum,
+            file_bytes,
+            totals: Totals::default(),
+            is_consistent: false,
+            pending: Vec::new(),
+        };
         writer.pending.put_slice(&header.cluster.0);
         writer.pending.put_u64_le(header.history.0);
         writer.pending.put_u64_le(header.created_ms);
         writer.write_block(HEADER)?;
+        Ok(writer)
+    }
+
+    /// The same for a point-in-time backup. Its mark is an empty block of records, which older releases read but never write.
+    pub(crate) fn consistent(out: W, header: Header) -> io::Result<Self> {
+        let mut writer = Self { is_consistent: true, ..Self::new(out, header)? };
+        writer.write_block(RECORDS)?;
         Ok(writer)
     }
 
@@ -150,8 +167,8 @@ impl<W: Write> Writer<W> {
         }
         self.write_block(TRAILER)?;
         self.out.flush()?;
-        let Self { header, totals, checksum: id, file_bytes, .. } = self;
-        Ok(Summary { header, totals, id, file_bytes })
+        let Self { header, totals, checksum: id, file_bytes, is_consistent, .. } = self;
+        Ok(Summary { header, totals, id, file_bytes, is_consistent })
     }
 
     fn write_block(&mut self, kind: u8) -> io::Result<()> {
@@ -181,6 +198,7 @@ pub(crate) struct Reader<R> {
     blocks: Blocks<R>,
     pub(crate) header: Header,
     totals: Totals,
+    is_consistent: bool,
 }
 
 impl<R: Read> Reader<R> {
@@ -193,7 +211,7 @@ impl<R: Read> Reader<R> {
             _ => None,
         };
         let header = header.ok_or(Defect::Damaged(start, "the header is invalid"))?;
-        Ok(Self { blocks, header, totals: Totals::default() })
+        Ok(Self { blocks, header, totals: Totals::default(), is_consistent: false })
     }
 
     /// Reads the next block. Must not be called after the end or an error.
@@ -201,6 +219,7 @@ impl<R: Read> Reader<R> {
         let start = self.blocks.offset;
         match self.blocks.next()? {
             (RECORDS, mut payload) => {
+                self.is_consistent |= payload.is_empty() && self.totals.records == 0;
                 let mut records = Vec::new();
                 while let Ok(flags) = payload.try_get_u8() {
                     if flags & !EXPIRES != 0 {
@@ -232,7 +251,13 @@ impl<R: Read> Reader<R> {
         if !self.blocks.read_up_to(1)?.is_empty() {
             return Err(Defect::Damaged(file_bytes, "data follows the end of the backup"));
         }
-        Ok(Summary { header: self.header, totals, id: self.blocks.checksum, file_bytes })
+        Ok(Summary {
+            header: self.header,
+            totals,
+            id: self.blocks.checksum,
+            file_bytes,
+            is_consistent: self.is_consistent,
+        })
     }
 }
 

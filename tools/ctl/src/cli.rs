@@ -136,7 +136,7 @@ pub(crate) enum Command {
     Load(Load),
     /// Export all keys and values in a format that `load` reads
     Dump(Dump),
-    /// Write all keys and values to a checksummed file, or verify such a file
+    /// Write a point-in-time copy of all keys to a checksummed file, or verify such a file
     Backup(Backup),
     /// Fill a new, empty cluster from a backup, or bring a prefix back into a running one
     Restore(Restore),

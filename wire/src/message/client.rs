@@ -8,6 +8,7 @@ mod codec;
 use bytes::Bytes;
 
 use super::admin::SlotRange;
+use super::backup::BackupReply;
 use super::data::Response;
 use crate::codec::Encode as _;
 use crate::ids::{Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
@@ -268,6 +269,14 @@ pub enum Outcome {
     },
     /// The answer to another call, or to a query.
     Response(Box<Response>),
+    /// The answer to a step of a backup.
+    Backup(Box<BackupReply>),
+}
+
+impl From<BackupReply> for Outcome {
+    fn from(reply: BackupReply) -> Self {
+        Self::Backup(Box::new(reply))
+    }
 }
 
 impl From<Response> for Outcome {
@@ -286,6 +295,7 @@ impl Outcome {
             Self::Page { pairs, .. } => pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum(),
             Self::Executed { decision, .. } => decision.len(),
             Self::Response(response) => response.encoded_len(),
+            Self::Backup(reply) => reply.encoded_len(),
             _ => 0,
         }
     }

@@ -10,6 +10,8 @@ pub const LEVEL_MIN: u32 = 1;
 pub const LEVEL_RESTORE: u32 = 2;
 /// The level that adds expiry, counters, transactions, prefixes and watches.
 pub const LEVEL_DATA: u32 = 3;
+/// The level that adds point-in-time backups.
+pub const LEVEL_BACKUP: u32 = 4;
 /// The highest feature level that this release supports.
 pub const LEVEL_MAX: u32 = 4;
 

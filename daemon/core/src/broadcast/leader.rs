@@ -47,6 +47,8 @@ pub(super) struct Leader {
     /// When followers that need nothing else are told what is decided.
     pub(super) announce_at: Option<Instant>,
     pub(super) announced: Announced,
+    /// See [`Broadcast::hold_decisions`].
+    is_holding: bool,
 }
 
 /// The decided index that the leader's messages carry.
@@ -155,6 +157,7 @@ impl Broadcast {
         self.part = Part::Leader(Leader {
             ballot,
             read_floor: self.len(),
+            is_holding: false,
             adopted_round,
             peers,
             flushed: self.len(),
@@ -237,8 +240,23 @@ impl Broadcast {
             lengths.filter(|length| *length > self.decided && self.is_majority(reached(*length))).max();
         if let Some(decided) = decided {
             self.progress_at = now;
-            self.set_decided(decided.min(self.len()));
+            if !leader.is_holding {
+                self.set_decided(decided.min(self.len()));
+            }
         }
+    }
+
+    /// Stops or resumes deciding, for this leadership. To the protocol, that is the same as delayed acknowledgements.
+    pub fn hold_decisions(&mut self, now: Instant, is_holding: bool) {
+        let Part::Leader(leader) = &mut self.part else { return };
+        leader.is_holding = is_holding;
+        self.advance_decided(now);
+        self.settle(now);
+    }
+
+    /// Whether this leader [holds](Self::hold_decisions) its decisions.
+    pub const fn is_holding(&self) -> bool {
+        matches!(&self.part, Part::Leader(leader) if leader.is_holding)
     }
 
     /// Repairs what a heartbeat shows to be lost. A `len` seen is never an acknowledgement (rule 6).

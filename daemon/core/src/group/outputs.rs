@@ -104,6 +104,7 @@ impl Group {
                 }
                 self.initial_map_proposed = false;
                 self.clock.handle_role_change();
+                self.backups.iter_mut().for_each(|backups| backups.handle_role_change());
                 self.resolver = Resolver::default();
                 self.refuse_waiting(&Refusal::NotLeader, sink);
             }

@@ -31,6 +31,8 @@ pub(super) enum What {
     Items(Vec<Wanted>),
     /// The same, with evidence of removals.
     Observe(Vec<Wanted>),
+    /// Nothing: a backup only needs to know that this replica still leads.
+    Leadership,
     /// The number of keys.
     Count(SlotRange),
     /// A page of keys.
@@ -50,6 +52,7 @@ impl What {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
+            Self::Leadership => 0,
             Self::Count(_) => COUNT_BYTES,
             Self::Items(keys) | Self::Observe(keys) => {
                 keys.iter().map(|wanted| size_of::<Wanted>() + wanted.key.len()).sum()

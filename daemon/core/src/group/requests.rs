@@ -4,6 +4,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::keys::Rights;
+use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{
     BorrowedChange, BorrowedWrite, Outcome, Refusal, Reply, Request, RequestBody,
@@ -26,7 +27,7 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
         RequestBody::Command(bytes) => match Kind::of(bytes) {
             Kind::Command => rights.write,
             Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
-            Kind::Query => rights.read,
+            Kind::Query => rights.read && (rights.admin || !BackupRequest::matches(bytes)),
         },
         RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
     }
@@ -93,10 +94,14 @@ impl Group {
             self.reply(reply_to, id, outcome, sink);
             return Handled::Taken;
         }
-        match self.broadcast.role() {
-            Role::Follower { .. } => return Handled::NotLeader(self.leader_elsewhere()),
-            Role::Leader { ready: false, .. } => return self.refuse(reply_to, id, Refusal::NotReady, sink),
-            Role::Leader { ready: true, .. } => {}
+        match (self.broadcast.role(), &request.body) {
+            (Role::Leader { ready: true, .. }, _) => {}
+            // A frozen state outlasts the leadership.
+            (_, RequestBody::Command(bytes)) if BackupRequest::matches(bytes) => {
+                return self.on_backup(now, reply_to, id, bytes, sink);
+            }
+            (Role::Follower { .. }, _) => return Handled::NotLeader(self.leader_elsewhere()),
+            (Role::Leader { .. }, _) => return self.refuse(reply_to, id, Refusal::NotReady, sink),
         }
         match &request.body {
             RequestBody::Command(query) if Kind::of(query) == Kind::Query => {
@@ -122,6 +127,9 @@ impl Group {
         query: &Bytes,
         sink: &mut Sink,
     ) -> Handled {
+        if BackupRequest::matches(query) {
+            return self.on_backup(now, reply_to, id, query, sink);
+        }
         match decode_whole(query, "query") {
             Ok(Query::Read { keys }) => {
                 return self.on_read(now, reply_to, id, reads::What::Items(keys), sink);
@@ -206,7 +214,7 @@ impl Group {
             || self.store().is_some_and(|store| store.expiring() > 0) && is_conditional()
     }
 
-    fn on_read(
+    pub(super) fn on_read(
         &mut self,
         now: Instant,
         reply_to: ReplyTo,

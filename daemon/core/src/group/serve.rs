@@ -4,6 +4,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::message::backup::BackupReply;
 use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
 use haystack_wire::message::data::{Response, TRANSACTION_BYTES_MAX};
 
@@ -56,6 +57,7 @@ fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outco
                 keys.iter().map(|wanted| store.observe(&wanted.key, wanted.needs_value, time)).collect();
             bounded(Response::Observed { at, keys })
         }
+        What::Leadership => BackupReply::Done.into(),
         What::Count(slots) => {
             store.has_slots(*slots)?;
             Response::Count(store.count(time)).into()

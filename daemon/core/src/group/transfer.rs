@@ -82,7 +82,12 @@ impl Transfer {
 
     /// Frees a state little by little.
     pub(super) fn bury(&mut self, machine: Machine) {
-        self.remains.extend(machine.into_remains());
+        self.free_later(machine.into_remains());
+    }
+
+    /// The same for a part of a state.
+    pub(super) fn free_later(&mut self, remains: Option<Remains>) {
+        self.remains.extend(remains);
     }
 
     /// What is left of states, if the replica itself is let go of.

@@ -264,7 +264,7 @@ impl Source<'_> {
     }
 
     /// Memory by use. The program itself and the allocator's free lists are not included.
-    fn memory(&self) -> [Counter; 8] {
+    fn memory(&self) -> [Counter; 9] {
         let groups = || self.worker.groups();
         let stores = |size: fn(&Store) -> u64| groups().filter_map(Group::store).map(size).sum();
         let gauge = |name, about, count| Counter { name, about, count };
@@ -277,6 +277,7 @@ impl Source<'_> {
                 stores(Store::table_bytes),
             ),
             gauge("snapshots_bytes", "Copy-on-write data of open snapshots.", stores(Store::overlay_bytes)),
+            gauge("backups_bytes", "Old values kept for backups in progress.", stores(Store::backup_bytes)),
             gauge(
                 "log_bytes",
                 "Retained log entries.",

@@ -68,7 +68,9 @@ pub struct Latencies {
 impl Latencies {
     fn record(&mut self, now: Instant, to: ReplyTo, outcome: &Outcome) {
         let kind = match outcome {
-            Outcome::Read { .. } | Outcome::Page { .. } | Outcome::Stale { .. } => &mut self.reads,
+            Outcome::Read { .. } | Outcome::Page { .. } | Outcome::Stale { .. } | Outcome::Backup(_) => {
+                &mut self.reads
+            }
             Outcome::Opened { .. }
             | Outcome::Applied { .. }
             | Outcome::Executed { .. }

@@ -3,6 +3,7 @@
 //! The worker calls no other component. After every input the caller drains [`Worker::poll_output`], because replicas are
 //! split and retired as their outputs pass through it.
 
+mod backups;
 mod dirty;
 mod durability;
 mod histories;
@@ -27,12 +28,13 @@ use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
+use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Response};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::GroupHeartbeat;
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_DATA};
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA};
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
@@ -88,6 +90,8 @@ pub(super) struct Worker {
     integrity: Integrity,
     snapshots: SnapshotScheduler,
     limiter: MemoryLimiter,
+    /// An upper bound on the bytes of the frozen states of backups.
+    backup_bytes: u64,
     stats: Stats,
     faults: Injector,
 }
@@ -117,6 +121,7 @@ impl Worker {
             quarantine: Quarantine::default(),
             integrity: Integrity::default(),
             snapshots: SnapshotScheduler::default(),
+            backup_bytes: 0,
             stats: Stats::default(),
         }
     }
@@ -134,7 +139,7 @@ impl Worker {
             self.dirty.visit(request.group, group);
         }
         let kind = if let RequestBody::Command(bytes) = &request.body { Some(Kind::of(bytes)) } else { None };
-        if kind.is_some_and(|kind| kind != Kind::Command) && !self.allows_calls(request.group) {
+        if kind.is_some_and(|kind| kind != Kind::Command) && !self.level_allows(request) {
             return self.refuse(to, request, Refusal::Malformed);
         }
         let is_command = kind.is_some_and(|kind| kind != Kind::Query);
@@ -170,8 +175,15 @@ impl Worker {
         }
     }
 
-    /// Whether the feature level allows calls and queries. Only a group's leader judges, and may know it from its own log.
-    fn allows_calls(&self, id: GroupId) -> bool {
+    /// Whether the feature level allows a call or query. Only a group's leader judges, and may know it from its own log.
+    fn level_allows(&self, request: &Request) -> bool {
+        let id = request.group;
+        if self.mode.level >= LEVEL_BACKUP {
+            return true;
+        }
+        if matches!(&request.body, RequestBody::Command(bytes) if BackupRequest::matches(bytes)) {
+            return !self.groups.get(&id).is_some_and(Group::leads);
+        }
         let is_unused = |group: &Group| group.leads() && group.store().is_none_or(|store| store.clock() == 0);
         self.mode.level >= LEVEL_DATA || !self.groups.get(&id).is_some_and(is_unused)
     }
@@ -324,6 +336,9 @@ impl Worker {
             self.timers.set(id, group.poll_timeout());
             self.reclaimer.watch(group);
             self.snapshots.watch(now, group);
+            if let growth @ 1.. = group.take_backup_growth() {
+                self.handle_backup_growth(growth);
+            }
         }
         true
     }

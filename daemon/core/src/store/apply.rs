@@ -12,7 +12,7 @@ use haystack_wire::message::data::unstamp;
 use super::Store;
 use super::admit::is_as_expected;
 use super::digest::{Digest, KeyHash};
-use super::frozen::Frozen;
+use super::overlays::Overlays;
 use super::sessions::{Answer, Open, Remembered, Session, Window, window};
 use super::tables::Table;
 use super::tree::{Change, Contents, Lookup, Record};
@@ -104,9 +104,7 @@ impl Store {
     pub(super) fn end(&mut self, id: SessionId) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.stats.sessions_ended += 1;
-        for frozen in self.frozen.iter_mut().chain(&mut self.checkpoint) {
-            frozen.save_touched(id, &session);
-        }
+        self.overlays.save_session(id, &session);
     }
 
     pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
@@ -129,12 +127,8 @@ impl Store {
             Err(refusal) => return self.refuse_slot(refusal),
         };
         let version = Version { group: self.group, index };
-        let mut change = Changing {
-            table: None,
-            key: KeyHash::new(key),
-            version,
-            frozen: [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
-        };
+        let mut change =
+            Changing { table: None, key: KeyHash::new(key), version, overlays: &mut self.overlays };
         let effect = self
             .records
             .update(key, &mut self.digest, |old, digest| change.decide(old, &write.change, digest));
@@ -146,13 +140,7 @@ impl Store {
             return outcome;
         }
         let reply = Remembered { seq, slot, answer: Answer::new(version, effect) };
-        remember(
-            index,
-            session,
-            [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
-            ack_below,
-            reply,
-        )
+        remember(index, session, &mut self.overlays, ack_below, reply)
     }
 
     pub(super) fn fence(&mut self, id: SessionId, seq: u64, slot: Result<Slot, Refusal>) -> Outcome {
@@ -181,13 +169,7 @@ impl Store {
     pub(super) fn remember(&mut self, id: SessionId, ack_below: u64, reply: Remembered) -> Outcome {
         let index = self.current_version().index;
         let session = self.sessions.open(id).expect("the caller has looked it up");
-        remember(
-            index,
-            session,
-            [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
-            ack_below,
-            reply,
-        )
+        remember(index, session, &mut self.overlays, ack_below, reply)
     }
 
     /// Of a session that is not here, the group of the key may know more.
@@ -227,14 +209,12 @@ impl Store {
 fn remember(
     index: LogIndex,
     mut session: Open<'_>,
-    mut frozen: [Option<&mut Frozen>; 2],
+    overlays: &mut Overlays,
     ack_below: u64,
     reply: Remembered,
 ) -> Outcome {
     let outcome = reply.answer.outcome();
-    for frozen in frozen.iter_mut().flatten() {
-        frozen.save_touched(session.id, &session);
-    }
+    overlays.save_session(session.id, &session);
     session.touch(index);
     session.acknowledge(ack_below);
     session.remember(reply);
@@ -246,7 +226,7 @@ pub(super) struct Changing<'s> {
     pub(super) table: Option<Table>,
     pub(super) key: KeyHash,
     pub(super) version: Version,
-    pub(super) frozen: [Option<&'s mut Frozen>; 2],
+    pub(super) overlays: &'s mut Overlays,
 }
 
 impl Changing<'_> {
@@ -291,8 +271,6 @@ impl Changing<'_> {
     pub(super) fn leave(&mut self, old: Option<Record<'_>>, digest: &mut Digest) {
         let Some(old) = old else { return };
         digest.remove_record(self.key, old.value, old.version);
-        for frozen in self.frozen.iter_mut().flatten() {
-            frozen.save_record(self.table, &old);
-        }
+        self.overlays.save_record(self.table, &old);
     }
 }

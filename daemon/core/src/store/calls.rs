@@ -14,7 +14,7 @@ use haystack_wire::message::data::{
 
 use super::Store;
 use super::history::Happened;
-use super::sessions::{Answer, Remembered, Window, window};
+use super::sessions::{Answer, Remembered, Session, Window, window};
 use crate::mutation::mutated;
 
 /// Expired keys that an entry frees for each deadline that it sets.
@@ -36,8 +36,23 @@ pub(super) fn local_keys<'a>(
 }
 
 /// The updates of an encoded decision.
-fn updates_of(decision: &Bytes) -> Vec<Update> {
+pub(super) fn updates_of(decision: &Bytes) -> Vec<Update> {
     decode_whole::<Decision>(decision, "decision").map(|decision| decision.updates).unwrap_or_default()
+}
+
+/// A session's unacknowledged decisions that have updates, with their positions.
+pub(super) fn decisions_of(
+    id: SessionId,
+    session: &Session,
+) -> impl Iterator<Item = (TransactionId, LogIndex, &Bytes)> {
+    session.replies.iter().filter_map(move |reply| match &reply.answer {
+        Answer::Executed(executed) if Decision::has_updates(&executed.1) => Some((
+            TransactionId { session: id, seq: reply.seq, home: reply.slot },
+            executed.0.index,
+            &executed.1,
+        )),
+        _ => None,
+    })
 }
 
 fn too_large() -> Bytes {
@@ -240,20 +255,12 @@ impl Store {
         Response::Recovered { id, updates }.into()
     }
 
-    /// A session's unacknowledged decisions that have updates, with their positions.
+    /// See [`decisions_of`].
     pub(super) fn decisions(
         &self,
         session: SessionId,
     ) -> impl Iterator<Item = (TransactionId, LogIndex, &Bytes)> {
-        let replies = self.sessions.get(session).into_iter().flat_map(|session| &session.replies);
-        replies.filter_map(move |reply| match &reply.answer {
-            Answer::Executed(executed) if Decision::has_updates(&executed.1) => Some((
-                TransactionId { session, seq: reply.seq, home: reply.slot },
-                executed.0.index,
-                &executed.1,
-            )),
-            _ => None,
-        })
+        self.sessions.get(session).into_iter().flat_map(move |found| decisions_of(session, found))
     }
 
     /// The updates that must reach their partitions before a session may end.

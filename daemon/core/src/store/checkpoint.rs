@@ -9,13 +9,13 @@ use super::Store;
 impl Store {
     /// Freezes the state, in which everything below `index` is applied.
     pub fn begin_checkpoint(&mut self, index: LogIndex) {
-        self.checkpoint = Some(self.capture(index));
+        self.overlays.checkpoint = Some(self.capture(index));
     }
 
     /// About `limit` bytes from the start of `part`, and the part to read next. The first is [`Part::Contents`]. Returns `None`
     /// if a split has ended the checkpoint.
     pub fn checkpoint_piece(&self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
-        let frozen = self.checkpoint.as_deref()?;
+        let frozen = self.overlays.checkpoint.as_deref()?;
         Some(match part {
             // Without dividers, all records are one part.
             Part::Contents => (frozen.header.clone().into(), Some(Part::Sessions { after: None, skip: 0 })),
@@ -34,11 +34,11 @@ impl Store {
 
     /// Releases the frozen state.
     pub fn end_checkpoint(&mut self) {
-        self.checkpoint = None;
+        self.overlays.checkpoint = None;
     }
 
     /// Whether so much has changed during the checkpoint that writes must wait for it.
     pub fn is_checkpoint_overrun(&self) -> bool {
-        self.checkpoint.as_ref().is_some_and(|frozen| frozen.bytes() > self.limits.overlay)
+        self.overlays.checkpoint.as_ref().is_some_and(|frozen| frozen.bytes() > self.limits.overlay)
     }
 }

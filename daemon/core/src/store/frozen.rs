@@ -193,7 +193,10 @@ impl Frozen {
 }
 
 /// The next record as it was, or one that came since. Of a record that was kept aside, the present one does not count.
-fn next_frozen<'a>(saved: &mut Peekable<Iter<'a>>, live: &mut Peekable<Walk<'a>>) -> Option<Record<'a>> {
+pub(super) fn next_frozen<'a>(
+    saved: &mut Peekable<Iter<'a>>,
+    live: &mut Peekable<Walk<'a>>,
+) -> Option<Record<'a>> {
     match (saved.peek(), live.peek()) {
         (Some(first), Some(second)) => match first.key.cmp(second.key) {
             Ordering::Less => saved.next(),
@@ -296,12 +299,12 @@ impl Store {
     /// # Panics
     /// If an entry at or after `index` was applied.
     pub fn freeze(&mut self, index: LogIndex) -> FrozenId {
-        if let Some(frozen) = &self.frozen {
+        if let Some(frozen) = &self.overlays.snapshot {
             return frozen.id;
         }
         let frozen = self.capture(index);
         self.stats.frozen += 1;
-        self.frozen.insert(frozen).id
+        self.overlays.snapshot.insert(frozen).id
     }
 
     pub(super) fn capture(&mut self, index: LogIndex) -> Box<Frozen> {
@@ -335,25 +338,25 @@ impl Store {
 
     /// The snapshot that is frozen.
     pub fn frozen(&self) -> Option<FrozenId> {
-        self.frozen.as_ref().map(|frozen| frozen.id)
+        self.overlays.snapshot.as_ref().map(|frozen| frozen.id)
     }
 
     /// Lets go of the frozen snapshot, if there is one.
     pub fn thaw(&mut self) {
-        self.frozen = None;
+        self.overlays.snapshot = None;
     }
 
     /// Drops the snapshot if too much changed since.
     pub(super) fn end_overrun(&mut self) {
-        if self.frozen.as_ref().is_some_and(|frozen| frozen.bytes() > self.limits.overlay) {
-            self.frozen = None;
+        if self.overlays.snapshot.as_ref().is_some_and(|frozen| frozen.bytes() > self.limits.overlay) {
+            self.overlays.snapshot = None;
             self.stats.overrun += 1;
         }
     }
 
     /// The beginning of a part of the frozen snapshot `id`, about `limit` bytes (at most [`CHUNK_LIMIT`]).
     pub fn chunk(&self, id: FrozenId, part: &Part, limit: usize) -> Chunk {
-        let Some(frozen) = self.frozen.as_deref().filter(|frozen| frozen.id == id) else {
+        let Some(frozen) = self.overlays.snapshot.as_deref().filter(|frozen| frozen.id == id) else {
             return Chunk::Gone;
         };
         let (bytes, rest) = self.read_frozen(frozen, part, limit);

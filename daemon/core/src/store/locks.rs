@@ -20,7 +20,7 @@ use crate::mutation::mutated;
 /// Most bytes of keys that one recovery unlocks without an update. The next one unlocks the rest.
 const RELEASE_BYTES_MAX: usize = 64 * 1024;
 
-fn holder(row: &Record<'_>) -> Option<TransactionId> {
+pub(super) fn holder(row: &Record<'_>) -> Option<TransactionId> {
     TransactionId::decode(&mut Reader::new(row.value.get(16..)?)).ok()
 }
 

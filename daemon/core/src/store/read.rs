@@ -13,9 +13,9 @@ use crate::mutation::mutated;
 /// 1 MiB takes about a millisecond). A single larger pair is a page of its own.
 pub const PAGE_LIMIT: usize = 1024 * 1024;
 /// What a pair takes of a page beside key and value: their lengths and the version, at most.
-const PAIR_OVERHEAD: usize = 24;
+pub(super) const PAIR_OVERHEAD: usize = 24;
 /// A client's page skips one expired key for this many bytes of its limit, which is about the same work.
-const BYTES_PER_SKIP: usize = 64;
+pub(super) const BYTES_PER_SKIP: usize = 64;
 
 /// Why a linearizable read must wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +46,11 @@ pub struct Listing<'a> {
     pub limit: usize,
     /// Whether to return values.
     pub values: bool,
+}
+
+/// The time to live of a key that has not expired, rounded up.
+pub(super) fn remaining_ms(deadline: u64, time: u64) -> u64 {
+    deadline.saturating_sub(time).div_ceil(1000).max(1)
 }
 
 impl Store {
@@ -84,7 +89,7 @@ impl Store {
     }
 
     fn ttl_ms(&self, deadline: Option<u64>, time: u64) -> Option<u64> {
-        deadline.map(|deadline| deadline.saturating_sub(time.max(self.clock)).div_ceil(1000).max(1))
+        deadline.map(|deadline| remaining_ms(deadline, time.max(self.clock)))
     }
 
     /// What keeps a key from being read at `time`.

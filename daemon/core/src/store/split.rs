@@ -17,6 +17,7 @@
 use haystack_wire::ids::{GroupId, LogIndex, Slot};
 
 use super::digest::{Digest, KeyHash};
+use super::overlays::Overlays;
 use super::records::Records;
 use super::tables::Table;
 use super::tree::Shape;
@@ -51,8 +52,7 @@ impl Store {
             return None;
         }
         self.stats.splits += 1;
-        self.thaw();
-        self.end_checkpoint();
+        self.overlays = Overlays::default();
         let (old, last) = ((self.first, self.last), Slot(at.0 - 1));
         let (records, mut moved) = self.records.split(at, new);
         let mut tables = Box::new(self.tables.each_mut().map(|rows| {
@@ -83,8 +83,7 @@ impl Store {
             removals: self.removals.clone(),
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(new, at, self.last).with(moved),
-            frozen: None,
-            checkpoint: None,
+            overlays: Overlays::default(),
             stats: StoreStats::default(),
         };
         self.last = last;

@@ -72,7 +72,7 @@ impl Store {
             table,
             key: KeyHash::new(key),
             version: self.current_version(),
-            frozen: [self.frozen.as_deref_mut(), self.checkpoint.as_deref_mut()],
+            overlays: &mut self.overlays,
         };
         let rows = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
         rows.update(key, &mut self.digest, |old, digest| match value {

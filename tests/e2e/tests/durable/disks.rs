@@ -119,6 +119,7 @@ fn a_full_disk_refuses_new_data_and_recovers_by_itself() {
     for advice in [text(&cluster.ctl(&["status"]).stdout), cluster.log("n1")] {
         assert!(advice.contains("or enlarge it") && !advice.contains("delete keys"), "{advice}");
     }
+    cluster.order(&["backup", "--consistent", "/dev/null"]);
 
     let page = get(&metrics, "/metrics").1;
     assert_eq!(

@@ -9,6 +9,7 @@ use haystack_wire::arena::detached;
 use haystack_wire::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::backup::{BackupReply, BackupRequest};
 use haystack_wire::message::client::{Command, Effect, Outcome, Versioned};
 use haystack_wire::message::data::{
     Decision, EventKind, Item, OPERATIONS_MAX, OpResult, Query, Response, UNCOMMITTED, Verdict,
@@ -31,6 +32,7 @@ pub(super) enum Data {
     Transaction(Coordinator),
     Resolve(Ticket),
     Query(Query),
+    Backup(Box<BackupRequest>),
     /// A `Prepare` or `Finish` that the client sends for a transaction.
     Part(Part),
 }
@@ -64,6 +66,7 @@ impl Data {
             Self::Query(Query::List { slots, .. } | Query::Watch { slots, .. } | Query::Count { slots }) => {
                 Some(*slots)
             }
+            Self::Backup(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
         };
         slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) })
@@ -84,7 +87,7 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
             Self::Resolve(_) => false,
-            Self::Query(_) | Self::Part(_) => true,
+            Self::Query(_) | Self::Part(_) | Self::Backup(_) => true,
         }
     }
 
@@ -93,7 +96,7 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
             Self::Part(_) => true,
-            Self::Resolve(_) | Self::Query(_) => false,
+            Self::Resolve(_) | Self::Query(_) | Self::Backup(_) => false,
         }
     }
 
@@ -103,7 +106,7 @@ impl Data {
             Self::Transaction(coordinator) => coordinator.bytes,
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
-            Self::Part(_) => 0,
+            Self::Part(_) | Self::Backup(_) => 0,
         }
     }
 
@@ -118,6 +121,7 @@ impl Data {
             Self::Transaction(coordinator) => coordinator.encode(session, ack_below, is_fencing),
             Self::Resolve(ticket) => fence(ticket.session, ticket.seq, &ticket.key),
             Self::Query(query) => encode_whole(query),
+            Self::Backup(request) => encode_whole(&**request),
             Self::Part(part) => encode_whole(&part.call),
         }
     }
@@ -130,6 +134,7 @@ impl Request {
             Self::Transaction(transaction) => transaction.encoded_len(),
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
+            Self::Backup(_) => 0,
         }
     }
 }
@@ -152,6 +157,7 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
             Err(Invalid::TooManyOperations { count: keys.len(), limit: OPERATIONS_MAX })
         }
         Request::Query(query) => Ok(keys_of(query).try_for_each(|key| data::check_key(key, limits))?),
+        Request::Backup(_) => Ok(()),
     }
 }
 
@@ -216,6 +222,7 @@ impl Client {
             }
             Request::Transaction(transaction) => operation(Data::Transaction(Coordinator::new(transaction))),
             Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
+            Request::Backup(request) => operation(Data::Backup(request)),
             Request::Query(query) => {
                 self.has_watched |= matches!(query, Query::Watch { .. });
                 let mut op = operation(Data::Query(query));
@@ -255,6 +262,9 @@ impl Client {
             (Some(Data::Transaction(_)), outcome) => return self.on_home_outcome(now, key, attempt, outcome),
             (Some(Data::Query(_) | Data::Part(_)), Outcome::Response(response)) => {
                 Some(Answer::Response(take_response(response)))
+            }
+            (Some(Data::Backup(_)), Outcome::Backup(reply)) => {
+                Some(Answer::Backup(core::mem::replace(reply, Box::new(BackupReply::Done))))
             }
             (Some(Data::Resolve(_)), Outcome::Applied { at, effect }) => {
                 Some(Answer::Executed { at: *at, verdict: verdict_of(effect) })

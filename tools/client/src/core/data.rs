@@ -1,13 +1,14 @@
 //! Expiry, transactions, prefixes, watches and named locks, without I/O (docs/internals/operations.md).
 //!
-//! [`Client::submit_data`](super::Client::submit_data) runs one [`Request`]. [`Lister`], [`Watcher`] and [`Lease`] are
-//! *tasks*: state machines that need many requests. A driver runs each of them in the same way:
+//! [`Client::submit_data`](super::Client::submit_data) runs one [`Request`]. [`Lister`], [`Watcher`], [`Lease`] and
+//! [`Backup`] are *tasks*: state machines that need many requests. A driver runs each of them in the same way:
 //!
 //! 1. Once the client has a map, call `poll_request` until it returns `None`. Submit each request with a deadline of the
 //!    usual timeout plus [`Request::wait`].
 //! 2. Pass each outcome to `handle_outcome` with the request's tag. An error from `submit_data` is an outcome too.
 //! 3. Take the task's output. Go back to step 1 after every outcome, after taking output, and at `poll_timeout`.
 
+mod backup;
 mod lease;
 mod lister;
 mod task;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{GroupId, SessionId, Version};
+use haystack_wire::message::backup::{BackupReply, BackupRequest};
 use haystack_wire::message::data::{
     Action, Expiry, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test, Transaction,
     Verdict,
@@ -28,6 +30,7 @@ use thiserror::Error;
 use super::{Limits, OpId};
 use crate::error::{Error, Ticket, Usage};
 
+pub use backup::{Backup, BackupError, BackupOutput};
 pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
 pub use lister::Lister;
 pub use task::{Tag, TaskError};
@@ -52,6 +55,8 @@ pub enum Request {
     /// Queries one partition. Answered by [`Answer::Response`]. It fails with [`Usage::NoPartition`] if no partition has
     /// exactly the slots of a `List`, `Count` or `Watch`, or all keys of a `Read` or `Observe`.
     Query(Query),
+    /// A step of a [`Backup`], which needs feature level 4. Answered by [`Answer::Backup`].
+    Backup(Box<BackupRequest>),
 }
 
 impl Request {
@@ -83,6 +88,8 @@ pub enum Answer {
     NeverApplies,
     /// A `Resolve` came after the session expired. The operation may have been applied, and will not be any more.
     Expired,
+    /// The answer to a step of a backup.
+    Backup(Box<BackupReply>),
 }
 
 /// The end of a [`Request`].

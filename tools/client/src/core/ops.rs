@@ -195,6 +195,7 @@ impl Op {
         match (&self.work, self.work.data()) {
             (Work::User(Operation::Scan { slots, .. }), _)
             | (_, Some(Data::Query(Query::List { slots, .. } | Query::Watch { slots, .. }))) => Some(*slots),
+            (_, Some(Data::Backup(request))) => Some(request.slots),
             _ => None,
         }
     }

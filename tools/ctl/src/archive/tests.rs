@@ -66,6 +66,20 @@ fn the_golden_file_with_expiry_is_written_and_read() {
 }
 
 #[test]
+fn a_consistent_backup_differs_only_by_an_empty_block_of_records() {
+    let mut file = Vec::new();
+    let mut writer = Writer::consistent(&mut file, GOLDEN_HEADER).unwrap();
+    golden_records().iter().for_each(|record| writer.add(record).unwrap());
+    let summary = writer.finish(ranges(2)).unwrap();
+    let with_mark_at = |at| with_checksums(&[&GOLDEN[..at], &[RECORDS], &[0; 12], &GOLDEN[at..]].concat());
+    assert_eq!(file, with_mark_at(RECORDS_AT));
+    assert!(summary.is_consistent);
+    assert_eq!(read(&file).unwrap(), (golden_records(), summary));
+    assert!(!read(GOLDEN).unwrap().1.is_consistent);
+    assert!(!read(&with_mark_at(TRAILER_AT)).unwrap().1.is_consistent);
+}
+
+#[test]
 fn seeds_of_the_fuzz_target_survive() {
     crate::seeds::run("backup", target::backup);
 }

@@ -239,7 +239,8 @@ pub(crate) struct Upgrade {
 #[derive(Debug, StructOpt)]
 enum UpgradeCommand {
     /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards. Level 2
-    /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks
+    /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks; level 4 enables
+    /// point-in-time backups
     Finalize(Plain),
 }
 

@@ -6,7 +6,12 @@ use structopt::StructOpt;
 
 use super::Options;
 
-const HELP: &str = "EXPIRY:
+const HELP: &str = "CONSISTENCY:
+    A backup holds all keys as they were at one instant, with whole transactions. That needs feature level 4 and a key
+    with the rights `r` and `a`, and delays writes for about one round trip. If it is not possible, `backup` warns and
+    reads the keys page by page, without a common instant
+
+EXPIRY:
     A backup stores the remaining time to live. After `restore`, a key or a held lock returns with that time";
 
 /// Arguments of `backup`.
@@ -19,6 +24,9 @@ pub(crate) struct Backup {
     /// Check an existing backup instead; needs no cluster
     #[structopt(long)]
     pub(crate) verify: bool,
+    /// Fail unless the backup is a point-in-time copy; also with --verify
+    #[structopt(long)]
+    pub(crate) consistent: bool,
     /// Replace FILE even if it is not an earlier backup of this cluster
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) force: bool,

@@ -1,15 +1,17 @@
 //! `backup`: writes all keys and values to a checksummed file, or verifies such a file.
 
+mod consistent;
 mod destination;
+mod signals;
 pub(super) mod source;
 
+use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek as _, Write};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use haystack_client::{ClusterId, Connection, PartitionMap, SlotRange};
+use haystack_client::{ClusterId, Connection, Error, PartitionMap, SlotRange};
 use haystack_status::events::time;
 use serde_json::{Value, json};
 
@@ -20,10 +22,15 @@ use crate::cli::Backup;
 use crate::clock::{now, wall};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::signals::{stop_after_cleanup, stop_after_report};
 use crate::{output, units};
+use consistent::Stop;
 use destination::Destination;
+use signals::Signals;
 use source::Source;
+
+const CONSISTENT: &str = "it is consistent (a point-in-time copy)";
+const NOT_CONSISTENT: &str =
+    "it is NOT consistent (it has no common instant, and may hold parts of transactions)";
 
 /// Takes or verifies a backup.
 ///
@@ -31,42 +38,103 @@ use source::Source;
 /// If the backup is incomplete or invalid.
 pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     let start = now();
-    let (summary, message) = if asked.verify {
-        let mut source = Source::open(&asked.file)?;
-        let summary = source.verify(|_| {})?;
-        let (name, cluster) = (source.name(), summary.header.cluster.short());
-        let origin = format!("taken from cluster {cluster} at {}", created(&summary));
-        (summary, format!("{name} is intact: {}, {origin}", describe(summary.totals)))
+    let (summary, name) = if asked.verify { verify(asked) } else { take(asked, context) }?;
+    let contents = describe(summary.totals);
+    let kind = if summary.is_consistent { CONSISTENT } else { NOT_CONSISTENT };
+    say(&if asked.verify {
+        let cluster = summary.header.cluster.short();
+        format!("{name} is intact: {contents}, taken from cluster {cluster} at {}; {kind}", created(&summary))
     } else {
-        let (summary, name) = take(asked, context)?;
-        let seconds = (now() - start).as_secs_f64();
-        (summary, format!("backed up {} to {name} in {seconds:.2} s", describe(summary.totals)))
-    };
-    say(&message);
+        format!("backed up {contents} to {name} in {:.2} s; {kind}", (now() - start).as_secs_f64())
+    });
     if context.json {
         output::json(&shape(&summary, now() - start))?;
     }
     Ok(Exit::Done)
 }
 
+/// Returns the backup and the name of its source.
+fn verify(asked: &Backup) -> Result<(Summary, String), Failure> {
+    let mut source = Source::open(&asked.file)?;
+    let (summary, name) = (source.verify(|_| {})?, source.name());
+    if asked.consistent && !summary.is_consistent {
+        let remedy = "Take another backup with --consistent";
+        return Err(Failure::new(Exit::Refused, format!("{name} is intact, but {NOT_CONSISTENT}. {remedy}")));
+    }
+    Ok((summary, name.to_owned()))
+}
+
 /// Returns the backup and the name of its destination.
-fn take(Backup { file, force, .. }: &Backup, context: &Context) -> Result<(Summary, String), Failure> {
-    // A pipe may block for good, and leaves no temporary file.
-    let interrupted = if file.as_os_str() == "-" { stop_after_report() } else { stop_after_cleanup() }?;
-    let mut destination = Destination::create(file, context.json)?;
+fn take(asked: &Backup, context: &Context) -> Result<(Summary, String), Failure> {
+    let signals = &Signals::install()?;
+    let mut destination = Destination::create(&asked.file, context.json)?;
+    if let Some(temporary) = destination.temporary() {
+        signals.set_temporary(temporary.path());
+    }
     let name = destination.name().to_owned();
-    let summary = context.open().and_then(|mut connection| {
-        if !force && file.as_os_str() != "-" {
-            check_replaceable(
-                file,
-                connection.map().map_err(|error| context.failure(&error, false))?.cluster,
-            )?;
-        }
-        copy(&mut connection, destination.writer(), &interrupted, context)
-    });
-    let summary = summary.map_err(|failure| destination.abandoned(failure))?;
+    let summary =
+        fill(asked, &mut destination, signals, context).map_err(|failure| destination.abandoned(failure))?;
     destination.commit()?;
     Ok((summary, name))
+}
+
+/// Writes a point-in-time backup if possible, and else one without a common instant.
+fn fill(
+    asked: &Backup,
+    destination: &mut Destination,
+    signals: &Signals,
+    context: &Context,
+) -> Result<Summary, Failure> {
+    let connection = &mut context.open()?;
+    if !asked.force && asked.file.as_os_str() != "-" {
+        let map = connection.map().map_err(|error| context.failure(&error, false))?;
+        check_replaceable(&asked.file, map.cluster)?;
+    }
+    let result = match destination.temporary() {
+        Some(temporary) => consistent::write(connection, temporary.as_file(), signals, context),
+        None => spool(connection, destination.writer(), signals, context),
+    };
+    let reason = match result {
+        Ok(summary) => return Ok(summary),
+        Err(Stop::Failed(failure)) => return Err(failure),
+        Err(Stop::Unwritable(error)) => return Err(cannot_write(error)),
+        Err(Stop::Prevented(reason)) => format!("cannot take a consistent backup: {reason}"),
+    };
+    if asked.consistent {
+        return Err(Failure::new(Exit::Refused, reason));
+    }
+    say(&format!(
+        "warning: {reason}. Continuing without a common instant; pass --consistent to fail instead"
+    ));
+    if let Some(temporary) = destination.temporary() {
+        consistent::clear(temporary.as_file()).map_err(cannot_write)?;
+    }
+    copy(connection, destination.writer(), signals, context)
+}
+
+/// Writes a point-in-time backup to a stream through an unnamed file, because a stream cannot take back a failed attempt.
+fn spool(
+    connection: &mut Connection,
+    out: &mut dyn Write,
+    signals: &Signals,
+    context: &Context,
+) -> Result<Summary, Stop> {
+    let no_room = |error| {
+        let directory = std::env::temp_dir();
+        Stop::Prevented(format!(
+            "cannot buffer it in {}: {error}. Name a file instead, or set TMPDIR",
+            directory.display()
+        ))
+    };
+    let mut file = tempfile::tempfile().map_err(no_room)?;
+    let summary = match consistent::write(connection, &file, signals, context) {
+        Err(Stop::Unwritable(error)) => return Err(no_room(error)),
+        result => result?,
+    };
+    file.rewind()?;
+    io::copy(&mut file, out)?;
+    out.flush()?;
+    Ok(summary)
 }
 
 /// Typing `backup` for `restore` must not replace the only copy of the data with an empty cluster's.
@@ -82,42 +150,55 @@ fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
     Err(Failure::usage(format!("{what}. Choose another name, or pass --force to replace it")))
 }
 
+/// Writes a backup without a common instant: each page is a linearizable read of its own.
 fn copy(
     connection: &mut Connection,
     out: &mut dyn Write,
-    interrupted: &AtomicBool,
+    signals: &Signals,
     context: &Context,
 ) -> Result<Summary, Failure> {
-    let cannot_write = |error: io::Error| {
-        Failure::usage(format!("cannot write: {error}. Check the destination and its free space"))
-    };
-    let created = wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
-    let header = Header {
-        cluster: map.cluster,
-        history: map.newest_history(),
-        created_ms: created.as_millis() as u64,
-    };
-    let mut writer = Writer::new(out, header).map_err(cannot_write)?;
+    let mut writer = Writer::new(out, header(&map)).map_err(cannot_write)?;
     // Interleaved pages let a restore keep all partitions busy.
     let mut walk = Walk::new(&slots_of(&map), Order::Interleaved);
     let (mut scanned, mut meter) = (Vec::new(), Meter::new());
-    while let Some((slots, page)) = walk.next(connection).map_err(|(SlotRange { first, last }, error)| {
-        let failure = context.failure(&error, false);
-        Failure { message: format!("cannot read slots {first} to {last}: {}", failure.message), ..failure }
-    })? {
-        if interrupted.load(Ordering::Relaxed) {
-            return Err(Failure::new(Exit::No, "interrupted"));
-        }
+    while let Some((slots, page)) =
+        walk.next(connection).map_err(|(slots, error)| unreadable(slots, &error, context))?
+    {
+        signals.check()?;
         page.records.iter().try_for_each(|(record, _)| writer.add(record)).map_err(cannot_write)?;
         scanned.extend((!page.more).then_some(slots));
         meter.show(|| format!("backed up {} so far", describe(writer.totals())));
     }
-    if !continues(&map, &connection.map().map_err(|error| context.failure(&error, false))?) {
-        let reason = "the cluster was recovered or replaced in the meantime. Run the backup again";
-        return Err(Failure::new(Exit::Refused, reason));
-    }
+    check_history(&map, connection, context)?;
     writer.finish(scanned).map_err(cannot_write)
+}
+
+fn header(map: &PartitionMap) -> Header {
+    let created = wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    Header { cluster: map.cluster, history: map.newest_history(), created_ms: created.as_millis() as u64 }
+}
+
+fn cannot_write(error: impl Display) -> Failure {
+    Failure::usage(format!("cannot write: {error}. Check the destination and its free space"))
+}
+
+fn unreadable(SlotRange { first, last }: SlotRange, error: &Error, context: &Context) -> Failure {
+    context.failure(error, false).prefixed(&format!("cannot read slots {first} to {last}"))
+}
+
+fn check_history(
+    before: &PartitionMap,
+    connection: &mut Connection,
+    context: &Context,
+) -> Result<(), Failure> {
+    if continues(before, &connection.map().map_err(|error| context.failure(&error, false))?) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::Refused,
+        "the cluster was recovered or replaced in the meantime. Run the backup again",
+    ))
 }
 
 /// Whether every slot is still in the history that it had. Otherwise acknowledged writes may be missing.
@@ -144,6 +225,7 @@ pub(super) fn shape(summary: &Summary, elapsed: Duration) -> Value {
         "id": format!("{:016x}", summary.id),
         "cluster": summary.header.cluster.to_string(),
         "created": created(summary),
+        "consistent": summary.is_consistent,
         "keys": summary.totals.records,
         "bytes": summary.totals.bytes,
         "file_bytes": summary.file_bytes,

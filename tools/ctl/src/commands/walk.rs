@@ -68,9 +68,12 @@ impl Pages for Connection {
 }
 
 fn ask(connection: &mut Connection, query: Query) -> Result<Answer, Error> {
-    connection.submit_data(Request::Query(query))?;
+    let op = connection.submit_data(Request::Query(query))?;
     loop {
-        if let Some(completion) = connection.data_completion(connection.timeout())? {
+        // Requests of an abandoned point-in-time backup may still end.
+        if let Some(completion) = connection.data_completion(connection.timeout())?
+            && completion.op == op
+        {
             return completion.outcome;
         }
     }

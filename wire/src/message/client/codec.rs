@@ -107,6 +107,7 @@ tagged!(Outcome {
     8 => Refused(refusal: Plain),
     9 => Executed { at: Plain, decision: Blob(TRANSACTION_BYTES_MAX) },
     10 => Response(response: Boxed),
+    11 => Backup(reply: Boxed),
 });
 
 tagged!(Effect {

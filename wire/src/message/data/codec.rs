@@ -28,7 +28,7 @@ pub enum Kind {
     Command,
     /// A [`Call`].
     Call,
-    /// A [`Query`].
+    /// A [`Query`] or a [`BackupRequest`](crate::message::backup::BackupRequest).
     Query,
 }
 

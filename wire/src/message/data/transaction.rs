@@ -201,7 +201,7 @@ impl Expiry {
 
 impl Change {
     /// The item after this change.
-    fn applied_to(&self, item: Option<Item>) -> Option<Item> {
+    pub fn applied_to(&self, item: Option<Item>) -> Option<Item> {
         let before = item.as_ref().and_then(|item| item.ttl_ms);
         match self {
             Self::Put { value, expiry } => {

@@ -3,6 +3,7 @@
 //! Notation: hexadecimal, `aa*16` for repeated bytes, `'hay'` for ASCII.
 
 mod admin;
+mod backup;
 mod copies;
 mod data;
 mod directory;

@@ -337,7 +337,7 @@ fn run(seed: u64, entries: u64) {
         }
     }
     model.check(&store, 500);
-    let overlay = store.frozen.as_ref().map_or(0, |frozen| Frozen::bytes(frozen));
+    let overlay = store.overlays.snapshot.as_ref().map_or(0, |frozen| Frozen::bytes(frozen));
     assert_eq!(store.overlay_bytes(), overlay);
 }
 

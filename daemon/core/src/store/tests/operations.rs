@@ -425,3 +425,43 @@ fn touching_large_values_is_bounded_per_entry_and_in_flight() {
     let most = (log.store.limits().pinned >> 20) as usize;
     assert!(refused.is_some_and(|admitted| (most - 1..=most).contains(&admitted)), "{refused:?}");
 }
+
+#[test]
+fn a_backup_has_the_deadlines_and_locks_of_its_instant() {
+    let mut log = Log::new();
+    let [expired, expiring, absent, newer] = [0, 1, 2, 3].map(|number| key(true, number));
+    log.run(SECOND, &expired, set("v", Expiry::After(500)));
+    log.run(SECOND, &expiring, set("old", Expiry::After(5000)));
+    let lock = log.prepare(2 * SECOND, &absent);
+    log.store.begin_backup(7, LogIndex(log.next), 3 * SECOND);
+    let page = log.store.backup_page(7, None, usize::MAX).unwrap();
+    let ([entry], [locked]) = (&page.entries[..], &page.locked[..]) else { panic!("{page:?}") };
+    assert_eq!((&entry.key, entry.item.ttl_ms), (&expiring, Some(3000)));
+    assert_eq!((&locked.lock.key, locked.lock.version, &locked.item), (&absent, lock, &None));
+
+    log.call(9 * SECOND, &finish(&absent, lock, "new"));
+    for key in [&expired, &expiring, &newer] {
+        log.run(9 * SECOND, key, set("new", Expiry::Never));
+        log.prepare(9 * SECOND, key);
+    }
+    assert_eq!(log.store.backup_page(7, None, usize::MAX), Some(page));
+}
+
+#[test]
+fn a_backup_keeps_no_old_value_that_its_client_has_acknowledged() {
+    let mut log = Log::new();
+    let mut keys = [0, 1, 2].map(|number| key(true, number));
+    keys.sort();
+    for key in &keys {
+        log.run(SECOND, key, set("old", Expiry::Never));
+    }
+    log.store.begin_backup(7, LogIndex(log.next), SECOND);
+    log.run(SECOND, &keys[0], Action::Delete);
+    assert!(log.store.backup_bytes() > 0);
+    assert_eq!(log.store.backup_page(7, Some(&keys[1]), 1).unwrap().next.as_ref(), Some(&keys[2]));
+    log.run(SECOND, &keys[1], Action::Delete);
+    assert_eq!((log.store.backup_page(7, None, 1), log.store.backup_bytes()), (None, 0));
+    log.store.acknowledge_backup(7);
+    log.run(SECOND, &keys[2], Action::Delete);
+    assert_eq!(log.store.backup_bytes(), 0);
+}

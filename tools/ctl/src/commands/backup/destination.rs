@@ -42,6 +42,14 @@ impl Destination {
         &self.name
     }
 
+    /// The temporary file, unless the destination is a stream.
+    pub(super) const fn temporary(&self) -> Option<&NamedTempFile> {
+        match &self.kind {
+            Kind::Stream(_) => None,
+            Kind::File { temporary, .. } => Some(temporary),
+        }
+    }
+
     pub(super) fn writer(&mut self) -> &mut dyn Write {
         match &mut self.kind {
             Kind::Stream(stream) => stream,

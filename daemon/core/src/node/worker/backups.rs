@@ -1,0 +1,42 @@
+//! Bounds the memory that the frozen states of backups take on this node.
+
+use std::collections::BTreeMap;
+
+use haystack_wire::message::backup::Loss;
+use slog::warn;
+
+use super::Worker;
+use crate::store::Store;
+
+impl Worker {
+    /// Ends the largest backups until the others fit the budget. Writes are never refused for a backup.
+    #[cold]
+    pub(super) fn handle_backup_growth(&mut self, bytes: u64) {
+        let budget = self.config.backup_budget();
+        self.backup_bytes += bytes;
+        if self.backup_bytes <= budget {
+            return;
+        }
+        let mut sizes: BTreeMap<u64, u64> = BTreeMap::new();
+        for group in self.groups.values_mut() {
+            // This count covers the growth of groups that have not been flushed yet.
+            group.take_backup_growth();
+            for (backup, bytes) in group.store().into_iter().flat_map(Store::backups) {
+                *sizes.entry(backup).or_default() += bytes;
+            }
+        }
+        self.backup_bytes = sizes.values().sum();
+        while self.backup_bytes > budget
+            && let Some((&backup, &bytes)) = sizes.iter().max_by_key(|(_, bytes)| **bytes)
+        {
+            warn!(self.log, "point-in-time backup dropped: keys are overwritten faster than it reads them";
+                "bytes" => bytes, "budget_bytes" => budget, "remedy" => "back up at a quieter time, or raise memory_limit");
+            sizes.remove(&backup);
+            self.backup_bytes -= bytes;
+            for (id, group) in self.groups.iter_mut() {
+                group.end_backup(backup, Loss::Overrun);
+                self.dirty.insert(*id);
+            }
+        }
+    }
+}

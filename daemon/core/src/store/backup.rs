@@ -1,0 +1,253 @@
+//! The frozen state of a backup (docs/internals/storage.md#backups).
+//!
+//! Unlike a snapshot, it is read once in key order, so it keeps old values only for keys that the client has yet to receive.
+//! Of the sessions it keeps only the decisions that other partitions may lack.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use haystack_wire::ids::{GroupId, LogIndex, SessionId};
+use haystack_wire::message::backup::{FrozenPage, KeyLock, LockedKey};
+use haystack_wire::message::data::{Item, Listed, TransactionId, Update};
+
+use super::calls::{decisions_of, updates_of};
+use super::frozen::next_frozen;
+use super::locks::holder;
+use super::read::{BYTES_PER_SKIP, PAIR_OVERHEAD, remaining_ms};
+use super::records::Records;
+use super::sessions::Session;
+use super::tables::{Table, leading_number};
+use super::tree::{self, Change, Contents, Record, Shape, Tree};
+use super::{PAGE_LIMIT, RECORD_OVERHEAD, REPLY_OVERHEAD, Remains, Store};
+use crate::mutation::mutated;
+
+/// The keys that the client has received. The order is that of its progress.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Received {
+    Nothing,
+    UpTo(Box<[u8]>),
+    All,
+}
+
+impl Received {
+    fn up_to(key: Option<&[u8]>) -> Self {
+        key.map_or(Self::Nothing, |key| Self::UpTo(key.into()))
+    }
+
+    fn covers(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::UpTo(last) => key <= &**last,
+            Self::All => true,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Backup {
+    id: u64,
+    group: GroupId,
+    /// The entries below this are in the state.
+    index: LogIndex,
+    /// The decided clock, which says which keys had expired.
+    clock: u64,
+    /// The leader's estimate of the clock, from which times to live count.
+    time: u64,
+    received: Received,
+    records: Tree,
+    deadlines: Tree,
+    locks: Tree,
+    decisions: BTreeMap<TransactionId, Bytes>,
+    decision_bytes: u64,
+}
+
+impl Backup {
+    #[cold]
+    pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
+        if !self.includes(old) || self.received.covers(old.key) {
+            return;
+        }
+        let saved = match table {
+            None => &mut self.records,
+            Some(Table::Deadlines) => &mut self.deadlines,
+            Some(Table::Locks) => &mut self.locks,
+            Some(Table::Schedule | Table::History) => return,
+        };
+        saved.put(old.key, old.version, Contents::of(old));
+    }
+
+    #[cold]
+    pub(super) fn save_session(&mut self, id: SessionId, session: &Session) {
+        if session.touched < self.index {
+            for (transaction, _, decision) in decisions_of(id, session) {
+                self.decision_bytes += REPLY_OVERHEAD + decision.len() as u64;
+                self.decisions.insert(transaction, decision.clone());
+            }
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        let trees = [&self.records, &self.deadlines, &self.locks];
+        trees.iter().map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>()
+            + self.decision_bytes
+    }
+
+    /// Whether a row was written before the freeze. One of another group came with an earlier split.
+    fn includes(&self, row: &Record<'_>) -> bool {
+        row.version.group != self.group || row.version.index < self.index
+    }
+
+    /// Drops the old values that have arrived: a page's worth.
+    fn acknowledge(&mut self, received: Received) {
+        for saved in [&mut self.records, &mut self.deadlines, &mut self.locks] {
+            while let Some(row) = saved.iter(None).next().filter(|row| received.covers(row.key)) {
+                let key = row.key.to_vec();
+                saved.update(&key, |_| (Change::Remove, ()));
+            }
+        }
+        self.received = received;
+    }
+
+    fn deadline(&self, store: &Store, key: &[u8]) -> Option<u64> {
+        let live = || store.row(Table::Deadlines, key).filter(|row| self.includes(row));
+        self.deadlines.get(key).or_else(live).map(|row| leading_number(row.value))
+    }
+
+    fn page(&self, store: &Store, after: Option<&[u8]>, limit: usize) -> FrozenPage {
+        let mut records = rows(&self.records, &store.records, after).peekable();
+        let mut locks = rows(&self.locks, store.table(Table::Locks), after).peekable();
+        let mut page = FrozenPage { entries: Vec::new(), locked: Vec::new(), next: None };
+        // Keys and values share one allocation.
+        let mut packed = BytesMut::with_capacity(limit);
+        let mut own = |bytes: &[u8]| {
+            packed.extend_from_slice(bytes);
+            packed.split().freeze()
+        };
+        let mut spent = 0;
+        // A locked key may have no record yet.
+        while let Some(key) = records.peek().into_iter().chain(locks.peek()).map(|row| row.key).min() {
+            let record = records.next_if(|row| row.key == key).filter(|row| self.includes(row));
+            let lock = locks.next_if(|row| row.key == key).filter(|row| self.includes(row));
+            let deadline = self.deadline(store, key);
+            let is_alive = lock.is_some() || deadline.is_none_or(|deadline| deadline > self.clock);
+            let item = record.filter(|_| is_alive).map(|record| Item {
+                value: if record.packed_size() == 0 { record.share() } else { own(record.value) },
+                version: record.version,
+                ttl_ms: deadline.map(|deadline| remaining_ms(deadline, self.time)),
+            });
+            spent +=
+                key.len() + item.as_ref().map_or(BYTES_PER_SKIP, |item| PAIR_OVERHEAD + item.value.len());
+            match lock.and_then(|row| Some((holder(&row)?, row.version))) {
+                Some((transaction, version)) => {
+                    page.locked.push(LockedKey {
+                        transaction,
+                        lock: KeyLock { key: own(key), version },
+                        item,
+                    });
+                }
+                None => page.entries.extend(item.map(|item| Listed { key: own(key), item })),
+            }
+            if spent >= limit {
+                page.next = Some(Bytes::copy_from_slice(key));
+                break;
+            }
+        }
+        page
+    }
+}
+
+/// The frozen rows after a key, and those that were added since.
+fn rows<'a>(saved: &'a Tree, live: &'a Records, after: Option<&[u8]>) -> impl Iterator<Item = Record<'a>> {
+    let (mut saved, mut live) = (saved.iter(after).peekable(), live.iter(after).peekable());
+    std::iter::from_fn(move || next_frozen(&mut saved, &mut live))
+}
+
+impl Store {
+    /// Freezes the state, in which everything below `index` is applied, in constant time. A split ends it.
+    pub fn begin_backup(&mut self, id: u64, index: LogIndex, time: u64) {
+        let tree = || Tree::new(self.group, Shape::DEFAULT);
+        self.overlays.backups.push(Backup {
+            id,
+            group: self.group,
+            index,
+            clock: self.clock,
+            time: time.max(self.clock),
+            received: Received::Nothing,
+            records: tree(),
+            deadlines: tree(),
+            locks: tree(),
+            decisions: BTreeMap::new(),
+            decision_bytes: 0,
+        });
+    }
+
+    /// The backups that are frozen here, and the bytes that each keeps beside [`Self::bytes`].
+    pub fn backups(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.overlays.backups.iter().map(|backup| (backup.id, backup.bytes()))
+    }
+
+    /// The sum of those bytes.
+    pub fn backup_bytes(&self) -> u64 {
+        self.backups().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// About `limit` bytes of the frozen keys after `after`. Returns `None` if they are no longer kept.
+    pub fn backup_page(&mut self, id: u64, after: Option<&[u8]>, limit: usize) -> Option<FrozenPage> {
+        let (at, received) = (self.find_backup(id)?, Received::up_to(after));
+        let drops_early = mutated!(self.limits, OverlayDroppedEarly);
+        if received < self.overlays.backups[at].received && !drops_early {
+            return None;
+        }
+        // The page itself may be lost and requested again, so only what precedes it can go.
+        self.overlays.backups[at].acknowledge(received);
+        let page = self.overlays.backups[at].page(self, after, limit.min(PAGE_LIMIT));
+        if drops_early {
+            self.overlays.backups[at].acknowledge(Received::up_to(page.next.as_deref()));
+        }
+        Some(page)
+    }
+
+    /// The client has all keys. Only decisions are kept from now on.
+    pub fn acknowledge_backup(&mut self, id: u64) {
+        if let Some(at) = self.find_backup(id) {
+            self.overlays.backups[at].acknowledge(Received::All);
+        }
+    }
+
+    /// The updates for `locks` that a transaction had committed when the backup was frozen.
+    pub fn backup_updates(
+        &self,
+        id: u64,
+        transaction: TransactionId,
+        locks: &[KeyLock],
+    ) -> Option<Vec<Update>> {
+        let backup = &self.overlays.backups[self.find_backup(id)?];
+        let live = || {
+            let session =
+                self.sessions.get(transaction.session).filter(|session| session.touched < backup.index)?;
+            decisions_of(transaction.session, session)
+                .find_map(|(of, _, decision)| (of == transaction).then_some(decision))
+        };
+        let decision = backup.decisions.get(&transaction).or_else(live);
+        let mut updates =
+            decision.filter(|_| !mutated!(self.limits, DecisionsIgnored)).map(updates_of).unwrap_or_default();
+        let held: BTreeMap<_, _> = locks.iter().map(|lock| (&lock.key, lock.version)).collect();
+        // Another version is the lock of a duplicate Prepare, taken after the update was applied.
+        let ignores_version = mutated!(self.limits, BackupIgnoresLockVersion);
+        updates.retain(|update| {
+            held.get(&update.key).is_some_and(|held| *held == update.lock || ignores_version)
+        });
+        Some(updates)
+    }
+
+    /// Ends a backup, and returns its old values, which may be too many to free at once.
+    pub fn end_backup(&mut self, id: u64) -> Option<Remains> {
+        let Backup { records, deadlines, locks, .. } = self.overlays.backups.remove(self.find_backup(id)?);
+        let trees = [records, deadlines, locks];
+        trees.iter().any(|tree| tree.len() > 0).then(|| Remains(tree::Remains::of(trees)))
+    }
+
+    fn find_backup(&self, id: u64) -> Option<usize> {
+        self.overlays.backups.iter().position(|backup| backup.id == id)
+    }
+}

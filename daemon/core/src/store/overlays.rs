@@ -1,0 +1,49 @@
+//! The frozen states of a store. Each keeps the old form of whatever changes.
+
+use haystack_wire::ids::SessionId;
+
+use super::backup::Backup;
+use super::frozen::Frozen;
+use super::sessions::Session;
+use super::tables::Table;
+use super::tree::Record;
+
+#[derive(Debug, Default)]
+pub(super) struct Overlays {
+    /// For other replicas.
+    pub(super) snapshot: Option<Box<Frozen>>,
+    /// For the disk.
+    pub(super) checkpoint: Option<Box<Frozen>>,
+    /// For clients.
+    pub(super) backups: Vec<Backup>,
+}
+
+impl Overlays {
+    /// A record, or a row of a table, is about to change.
+    #[inline]
+    pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
+        if let Some(frozen) = &mut self.snapshot {
+            frozen.save_record(table, old);
+        }
+        if let Some(frozen) = &mut self.checkpoint {
+            frozen.save_record(table, old);
+        }
+        for backup in &mut self.backups {
+            backup.save_record(table, old);
+        }
+    }
+
+    /// A session is about to change or end.
+    #[inline]
+    pub(super) fn save_session(&mut self, id: SessionId, session: &Session) {
+        if let Some(frozen) = &mut self.snapshot {
+            frozen.save_touched(id, session);
+        }
+        if let Some(frozen) = &mut self.checkpoint {
+            frozen.save_touched(id, session);
+        }
+        for backup in &mut self.backups {
+            backup.save_session(id, session);
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Point-in-time backups.
+//!
+//! With `HAYSTACK_BACKUPS=N`, the tests of transfers take N backups each at full size. Without faults, all must then be
+//! consistent and no write may take more than 200 ms, which needs a release build and an idle host.
+#![expect(clippy::disallowed_methods, reason = "pauses are measured, and faults scattered, in real time")]
+
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use haystack_client::{BlockingClient, Op, Options, Txn};
+use haystack_e2e::{Cluster, binary, ctl_command, feed, is_whole, json, poll, signal, text};
+use haystack_wire::keys::Rights;
+use haystack_wire::rng::Rng;
+
+use super::{assert_fails, contents, fill, path};
+
+const ACCOUNTS: u64 = 1000;
+const BALANCE: i64 = 1000;
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+struct Load {
+    is_over: AtomicBool,
+    transfers: AtomicU64,
+    /// The longest transfer since this was last taken.
+    longest_us: AtomicU64,
+}
+
+impl Load {
+    fn run(&self, options: Options, seed: u64) {
+        let client = BlockingClient::connect(options.timeout(Duration::from_secs(60))).unwrap();
+        let mut rng = Rng::from_u64(seed);
+        while !self.is_over.load(Relaxed) {
+            let amount = 1 + rng.below(50).cast_signed();
+            let transfer: Txn = [-amount, amount]
+                .into_iter()
+                .map(|by| Op::incr(format!("account/{}", rng.below(ACCOUNTS)), by))
+                .collect();
+            let start = Instant::now();
+            client.txn(transfer).unwrap();
+            self.longest_us.fetch_max(start.elapsed().as_micros() as u64, Relaxed);
+            self.transfers.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Waits for more transfers, and returns the longest since the previous call.
+    fn longest_after(&self, more: u64) -> Duration {
+        let goal = self.transfers.load(Relaxed) + more;
+        poll("transfers", || (self.transfers.load(Relaxed) >= goal).then_some(()));
+        Duration::from_micros(self.longest_us.swap(0, Relaxed))
+    }
+}
+
+fn back_up_transfers(has_faults: bool) {
+    let asked =
+        env::var("HAYSTACK_BACKUPS").ok().map(|count| count.parse().expect("HAYSTACK_BACKUPS is a number"));
+    let (backups, clients, partitions, filler) =
+        asked.map_or((2, 4, 8, 500), |count| (count, 16, 64, 20_000));
+    let mut cluster = Cluster::durable(3, &[&format!("--partitions={partitions}")]);
+    fill(&cluster, filler);
+    let accounts: String = (0..ACCOUNTS).map(|n| format!("account/{n}\t{BALANCE}\n")).collect();
+    assert!(
+        feed(&mut cluster.ctl_command(&["load", "-", "--timeout", "60"]), accounts.as_bytes())
+            .status
+            .success()
+    );
+    let load = Arc::new(Load::default());
+    let spawn = |seed| {
+        let (load, options) = (Arc::clone(&load), cluster.client());
+        thread::spawn(move || load.run(options, seed))
+    };
+    let writers: Vec<_> = (0..clients).map(spawn).collect();
+    // The clients open their sessions.
+    load.longest_after(2 * clients * partitions);
+
+    let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng::from_u64(1));
+    let (mut files, mut between, mut during) = (Vec::new(), Duration::ZERO, Duration::ZERO);
+    for round in 0..backups {
+        between = between.max(load.longest_after(clients * partitions));
+        let file = path(&dir, &round.to_string());
+        let mut command = cluster.ctl_command(&["backup", &file, "--json", "--timeout", "60"]);
+        let backup = command.stdout(Stdio::piped()).spawn().unwrap();
+        if has_faults {
+            thread::sleep(Duration::from_millis(rng.below(80)));
+            if round % 2 == 0 {
+                cluster.order(&["split", &(1 + round / 2).to_string(), "--wait", "--timeout", "60"]);
+            } else {
+                let name = format!("n{}", 1 + round % 3);
+                cluster.kill(&name);
+                cluster.start(&name);
+            }
+            cluster.ask_until(&["status"], is_whole);
+        }
+        let output = backup.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stdout));
+        during = during.max(load.longest_after(4 * clients));
+        files.extend((json(&output)["consistent"] == true).then_some(file));
+    }
+    load.is_over.store(true, Relaxed);
+    writers.into_iter().for_each(|writer| writer.join().unwrap());
+    drop(cluster);
+
+    for file in &files {
+        let target = Cluster::found(1, &["--partitions=1"]);
+        target.order(&["restore", file, "--timeout", "60"]);
+        let restored = contents(&target);
+        let balances = restored.iter().filter(|(key, _)| key.starts_with("account/"));
+        let total: i64 = balances.map(|(_, balance)| balance.parse::<i64>().unwrap()).sum();
+        assert_eq!(
+            (total, restored.len()),
+            (BALANCE * ACCOUNTS.cast_signed(), filler + ACCOUNTS as usize),
+            "{file}"
+        );
+    }
+    println!(
+        "faults: {has_faults}; {} of {backups} backups are consistent and restore the total; {} transfers; the longest took \
+         {during:.1?} during backups and {between:.1?} between them",
+        files.len(),
+        load.transfers.load(Relaxed)
+    );
+    assert!(!files.is_empty());
+    if asked.is_some() && !has_faults {
+        assert!(files.len() == backups && during <= PAUSE_MAX);
+    }
+}
+
+#[test]
+fn transfers_stay_whole_without_faults() {
+    back_up_transfers(false);
+}
+
+#[test]
+fn transfers_stay_whole_under_kills_and_splits() {
+    back_up_transfers(true);
+}
+
+#[test]
+fn a_full_store_gets_a_consistent_backup_unless_the_key_may_only_read() {
+    let cluster =
+        Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=4", "--memory-limit=1MiB"]);
+    let lines: String = (0..2000).map(|n| format!("{n}\t{n:01000}\n")).collect();
+    let load = feed(&mut cluster.ctl_command(&["load", "-", "--timeout", "60"]), lines.as_bytes());
+    assert!(text(&load.stderr).contains("memory limit"), "{}", text(&load.stderr));
+    let dir = tempfile::tempdir().unwrap();
+    let (file, key) = (path(&dir, "backup"), path(&dir, "key"));
+    let back_up = |admin, args: &[&str]| {
+        fs::write(&key, cluster.client_key(Rights { read: true, write: false, admin })).unwrap();
+        ctl_command(&cluster.address("n1"), &["backup", "--key-file", &key, "--timeout", "60"])
+            .args(args)
+            .output()
+            .unwrap()
+    };
+    let keys = contents(&cluster).len();
+    let assert_kind = |is_consistent: bool| {
+        let found = cluster.ask(&["backup", "--verify", &file]);
+        assert_eq!((&found["consistent"], &found["keys"]), (&is_consistent.into(), &keys.into()));
+    };
+
+    fs::write(&file, back_up(true, &["-", "--consistent"]).stdout).unwrap();
+    assert!(cluster.order(&["backup", "--verify", "--consistent", &file]).contains("it is consistent"));
+    assert_fails(&back_up(false, &[&file, "--consistent"]), 3, &["was not written", "`r` and `a`"]);
+    assert_kind(true);
+    assert_fails(
+        &back_up(false, &[&file]),
+        0,
+        &["warning: cannot take a consistent", "`r` and `a`", "NOT consistent"],
+    );
+    assert_kind(false);
+    assert_fails(
+        &cluster.ctl(&["backup", "--verify", "--consistent", &file]),
+        3,
+        &["intact", "NOT consistent"],
+    );
+}
+
+#[test]
+fn no_signal_leaves_a_temporary_file() {
+    let cluster = Cluster::found(1, &["--partitions=2"]);
+    cluster.signal("n1", "STOP");
+    let backups = ["INT", "HUP", "QUIT", "TERM"].map(|name| {
+        let dir = tempfile::tempdir().unwrap();
+        // The tests themselves may run under `nohup`.
+        let mut command = std::process::Command::new("env");
+        command
+            .arg("--default-signal")
+            .arg(binary("haystackctl"))
+            .args(["--connect", &cluster.address("n1")]);
+        let backup = command.args(["backup", &path(&dir, "backup"), "--timeout", "60"]).spawn().unwrap();
+        poll("the temporary file", || fs::read_dir(dir.path()).unwrap().next()).unwrap();
+        (0..2).for_each(|_| signal(backup.id(), name));
+        (backup, dir, name)
+    });
+    for (mut backup, dir, name) in backups {
+        assert_eq!(backup.wait().unwrap().code(), Some(1), "{name}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "{name}");
+    }
+}

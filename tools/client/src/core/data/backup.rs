@@ -1,0 +1,378 @@
+//! Reads all keys as they were at one instant (docs/internals/storage.md#backups).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::backup::{
+    BackupReply, BackupRequest, FrozenPage, HOLD_MAX, LockedKey, Loss, Source, Step,
+};
+use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::{Listed, TransactionId, Update};
+use haystack_wire::message::directory::PartitionMap;
+use thiserror::Error;
+
+use super::task::{RETRY_PAUSE, Tag, contains, is_transient};
+use super::{Answer, Request};
+use crate::error::{Error, Usage};
+
+const ATTEMPTS_MAX: u32 = 8;
+/// The pause between attempts doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A feature level that was just raised reaches all nodes within this time.
+const LEVEL_DELAY: Duration = Duration::from_millis(400);
+/// Most pages and decisions that are in flight or wait for the caller.
+const READS_MAX: usize = 4;
+/// A sixth of the time for which replicas keep an idle state.
+const RENEW_PERIOD: Duration = Duration::from_secs(5);
+
+/// What a [`Backup`] hands out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupOutput {
+    /// An attempt has fixed its instant. Discard the entries of earlier attempts.
+    Begin,
+    /// Some keys, with their times to live at that instant. A value that its partition had yet to apply has the version
+    /// [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
+    Entries(Vec<Listed>),
+    /// Every key was handed out once. These are the slots of the partitions.
+    Complete(Vec<SlotRange>),
+    /// There will be no further attempt.
+    Failed(BackupError),
+}
+
+/// Why there is no point-in-time backup. Except after [`Self::Request`], the keys can probably still be listed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The key lacks a right.
+    #[error("it needs a key with the rights `r` and `a`, because it delays writes briefly")]
+    Forbidden,
+    /// The cluster is below feature level 4.
+    #[error("it needs feature level 4. Upgrade all nodes, then run `haystackctl upgrade finalize`")]
+    FeatureLevel,
+    /// A node ran out of memory for old values.
+    #[error(
+        "keys were overwritten faster than they were read, until their old values filled an eighth of a node's \
+         `memory_limit`. Back up at a quieter time or over a faster link, or raise the limit"
+    )]
+    WriteRate,
+    /// Holds ran out before their release.
+    #[error(
+        "the partitions did not all answer within the {HOLD_MAX:?} for which writes may wait. Back up from a host near \
+         the cluster, or at a quieter time"
+    )]
+    TooSlow,
+    /// Sources kept failing.
+    #[error(
+        "{ATTEMPTS_MAX} attempts were interrupted by failures, splits or moves of partitions. Try again when \
+         `haystackctl status` shows none"
+    )]
+    Unstable,
+    /// A partition cannot be read at all.
+    #[error("cannot read slots {} to {}: {}", .0.first, .0.last, .1)]
+    Request(SlotRange, Error),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The next attempt begins at this time.
+    Waiting(Instant),
+    Probing,
+    Holding,
+    Releasing,
+    Reading {
+        renew_at: Instant,
+    },
+    Over,
+}
+
+#[derive(Debug)]
+struct Part {
+    slots: SlotRange,
+    source: Option<Source>,
+    is_read: bool,
+}
+
+#[derive(Debug)]
+struct Job {
+    part: usize,
+    request: BackupRequest,
+    /// The keys that a `Resolve` is for.
+    locked: Vec<LockedKey>,
+}
+
+impl Job {
+    /// Whether the attempt waits for the answer. A failed renewal matters only if the partition is needed again.
+    const fn is_required(&self) -> bool {
+        !matches!(self.request.step, Step::Renew { .. } | Step::End)
+    }
+}
+
+/// Yields all keys as they were at one instant, with whole transactions. See the [module](super) for how to drive it.
+///
+/// After the last output or [`cancel`](Self::cancel), drive it until it [is idle](Self::is_idle), so that the nodes free
+/// their memory at once. Otherwise they do so after 30 s.
+#[derive(Debug)]
+pub struct Backup {
+    /// Identifies the current attempt.
+    id: u64,
+    page_bytes: u32,
+    phase: Phase,
+    /// Why earlier attempts failed.
+    failures: Vec<BackupError>,
+    parts: Vec<Part>,
+    /// Requests to send at once.
+    urgent: VecDeque<Job>,
+    /// Requests that count towards [`READS_MAX`].
+    reads: VecDeque<Job>,
+    in_flight: BTreeMap<Tag, Job>,
+    /// The required jobs of this attempt that have no answer, queued ones included.
+    unanswered: usize,
+    last_tag: Tag,
+    /// The client was busy, and gets no request until then.
+    retry_at: Option<Instant>,
+    outputs: VecDeque<BackupOutput>,
+}
+
+impl Backup {
+    /// A backup that reads pages of about `page_bytes`. `id` must be random.
+    pub const fn new(id: u64, page_bytes: u32) -> Self {
+        Self {
+            id,
+            page_bytes,
+            phase: Phase::Waiting(Instant::ZERO),
+            failures: Vec::new(),
+            parts: Vec::new(),
+            urgent: VecDeque::new(),
+            reads: VecDeque::new(),
+            in_flight: BTreeMap::new(),
+            unanswered: 0,
+            last_tag: 0,
+            retry_at: None,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Takes the next request to submit.
+    pub fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
+        self.retry_at = self.retry_at.filter(|at| now < *at);
+        match self.phase {
+            _ if self.retry_at.is_some() => return None,
+            Phase::Waiting(at) if at <= now => {
+                let slots = map.partitions.iter().map(|partition| partition.slots());
+                self.parts = slots.map(|slots| Part { slots, source: None, is_read: false }).collect();
+                self.enter(Phase::Probing, &Step::Probe);
+            }
+            Phase::Reading { renew_at } if renew_at <= now => {
+                self.phase = Phase::Reading { renew_at: now + RENEW_PERIOD };
+                // Renewals must not pile up at a partition that does not answer.
+                let renewals =
+                    self.in_flight.values().filter(|job| matches!(job.request.step, Step::Renew { .. }));
+                let pending: BTreeSet<usize> = renewals.map(|job| job.part).collect();
+                for part in (0..self.parts.len()).filter(|part| !pending.contains(part)) {
+                    self.push(part, Step::Renew { is_read: self.parts[part].is_read }, Vec::new());
+                }
+            }
+            _ => {}
+        }
+        let has_room = self.unanswered - self.reads.len() + self.outputs.len() < READS_MAX;
+        let job = self.urgent.pop_front().or_else(|| if has_room { self.reads.pop_front() } else { None })?;
+        let request = Request::Backup(Box::new(job.request.clone()));
+        self.last_tag += 1;
+        self.in_flight.insert(self.last_tag, job);
+        Some((self.last_tag, request))
+    }
+
+    /// Takes the outcome of a request. If a partition loses its frozen state, the whole backup starts again.
+    pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
+        let Some(job) = self.in_flight.remove(&tag) else { return };
+        if !job.is_required() {
+            return;
+        }
+        let (slots, is_probe) = (job.request.slots, self.phase == Phase::Probing);
+        let result = match outcome {
+            Ok(Answer::Backup(reply)) => self.on_reply(job, *reply),
+            Ok(_) => Err(unexpected(slots)),
+            Err(Error::Busy) => {
+                self.retry_at = Some(now + RETRY_PAUSE);
+                return self.urgent.push_back(job);
+            }
+            // The map was out of date. Nothing is held yet, so this does not count as an attempt.
+            Err(Error::Usage(Usage::NoPartition { .. })) if is_probe => {
+                return self.end_attempt(Phase::Waiting(now + RETRY_PAUSE));
+            }
+            Err(Error::Refused(Refusal::Forbidden)) => Err(BackupError::Forbidden),
+            Err(Error::Refused(Refusal::Malformed)) => Err(BackupError::FeatureLevel),
+            Err(error) if !is_probe && is_transient(&error) => Err(BackupError::Unstable),
+            Err(error) => Err(BackupError::Request(slots, error)),
+        };
+        self.unanswered -= 1;
+        match result {
+            Ok(()) if self.unanswered == 0 => self.advance(now),
+            Ok(()) => {}
+            Err(error) => self.fail(error, now),
+        }
+    }
+
+    /// When [`poll_request`](Self::poll_request) has more to do, unless an outcome arrives first.
+    pub const fn poll_timeout(&self) -> Option<Instant> {
+        match (self.retry_at, self.phase) {
+            (Some(at), _) | (_, Phase::Waiting(at) | Phase::Reading { renew_at: at }) => Some(at),
+            _ => None,
+        }
+    }
+
+    /// Takes the next output.
+    pub fn poll_output(&mut self) -> Option<BackupOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// Whether an attempt is about to begin. Only then does [`poll_request`](Self::poll_request) need the newest map.
+    pub const fn needs_map(&self) -> bool {
+        matches!(self.phase, Phase::Waiting(_))
+    }
+
+    /// Gives up, and releases what the partitions hold.
+    pub fn cancel(&mut self) {
+        self.end_attempt(Phase::Over);
+    }
+
+    /// Whether the backup is over and all its requests have ended.
+    pub fn is_idle(&self) -> bool {
+        self.phase == Phase::Over && self.urgent.is_empty() && self.in_flight.is_empty()
+    }
+
+    fn on_reply(
+        &mut self,
+        Job { part, request, locked }: Job,
+        reply: BackupReply,
+    ) -> Result<(), BackupError> {
+        match (request.step, reply) {
+            (Step::Probe | Step::Release, BackupReply::Done) => {}
+            (Step::Hold, BackupReply::Held(source)) => self.parts[part].source = Some(source),
+            (Step::Read { after, .. }, BackupReply::Page(page))
+                if page.next.is_none() || page.next > after =>
+            {
+                self.on_page(part, page)?
+            }
+            (Step::Resolve { .. }, BackupReply::Updates(updates)) => {
+                self.outputs.push_back(BackupOutput::Entries(resolve(locked, &updates)))
+            }
+            (_, BackupReply::Lost(Loss::HoldExpired)) => return Err(BackupError::TooSlow),
+            (_, BackupReply::Lost(Loss::Overrun)) => return Err(BackupError::WriteRate),
+            (_, BackupReply::Lost(_)) => return Err(BackupError::Unstable),
+            _ => return Err(unexpected(request.slots)),
+        }
+        Ok(())
+    }
+
+    fn on_page(
+        &mut self,
+        part: usize,
+        FrozenPage { entries, locked, next }: FrozenPage,
+    ) -> Result<(), BackupError> {
+        self.outputs.push_back(BackupOutput::Entries(entries));
+        let mut transactions: BTreeMap<TransactionId, Vec<LockedKey>> = BTreeMap::new();
+        for key in locked {
+            transactions.entry(key.transaction).or_default().push(key);
+        }
+        for (transaction, locked) in transactions {
+            let home = self.parts.iter().position(|part| contains(part.slots, transaction.home));
+            let home = home.ok_or_else(|| unexpected(self.parts[part].slots))?;
+            let locks = locked.iter().map(|key| key.lock.clone()).collect();
+            self.push(home, Step::Resolve { transaction, locks }, locked);
+        }
+        self.parts[part].is_read = next.is_none();
+        let step = match next {
+            // A copy, or the key would keep its whole page in memory.
+            Some(key) => Step::Read { after: Some(Bytes::copy_from_slice(&key)), limit: self.page_bytes },
+            None => Step::Renew { is_read: true },
+        };
+        self.push(part, step, Vec::new());
+        Ok(())
+    }
+
+    /// All partitions have completed the current phase.
+    fn advance(&mut self, now: Instant) {
+        match self.phase {
+            Phase::Probing => self.enter(Phase::Holding, &Step::Hold),
+            // This is the backup's instant: every state is frozen, and each release will confirm that it was still current.
+            Phase::Holding => self.enter(Phase::Releasing, &Step::Release),
+            Phase::Releasing => {
+                self.outputs.push_back(BackupOutput::Begin);
+                let first = Step::Read { after: None, limit: self.page_bytes };
+                self.enter(Phase::Reading { renew_at: now + RENEW_PERIOD }, &first);
+            }
+            Phase::Reading { .. } => {
+                self.outputs
+                    .push_back(BackupOutput::Complete(self.parts.iter().map(|part| part.slots).collect()));
+                self.end_attempt(Phase::Over);
+            }
+            Phase::Waiting(_) | Phase::Over => {}
+        }
+    }
+
+    fn fail(&mut self, error: BackupError, now: Instant) {
+        let attempts = self.failures.len() as u32 + 1;
+        let pause = match error {
+            _ if attempts == ATTEMPTS_MAX => None,
+            BackupError::Forbidden | BackupError::Request(..) => None,
+            BackupError::FeatureLevel | BackupError::WriteRate if self.failures.contains(&error) => None,
+            BackupError::FeatureLevel => Some(LEVEL_DELAY),
+            _ => Some(PAUSE_MAX.min(RETRY_PAUSE * (1 << attempts))),
+        };
+        self.end_attempt(pause.map_or(Phase::Over, |pause| Phase::Waiting(now + pause)));
+        match pause {
+            Some(_) => self.failures.push(error),
+            None => self.outputs.push_back(BackupOutput::Failed(error)),
+        }
+    }
+
+    fn end_attempt(&mut self, next: Phase) {
+        self.urgent.retain(|job| job.request.step == Step::End);
+        self.in_flight.retain(|_, job| job.request.step == Step::End);
+        self.reads.clear();
+        if matches!(self.phase, Phase::Holding | Phase::Releasing | Phase::Reading { .. }) {
+            self.enter(next, &Step::End);
+        }
+        (self.phase, self.unanswered, self.id) = (next, 0, self.id.wrapping_add(1));
+    }
+
+    /// Begins a phase by sending the same step to every partition.
+    fn enter(&mut self, phase: Phase, step: &Step) {
+        self.phase = phase;
+        (0..self.parts.len()).for_each(|part| self.push(part, step.clone(), Vec::new()));
+    }
+
+    fn push(&mut self, part: usize, step: Step, locked: Vec<LockedKey>) {
+        let Part { slots, source, .. } = self.parts[part];
+        let job = Job { part, request: BackupRequest { step, backup: self.id, slots, source }, locked };
+        self.unanswered += usize::from(job.is_required());
+        match job.request.step {
+            // Partitions take turns, so that all shed old values, and a restore keeps all busy.
+            Step::Read { .. } => self.reads.push_back(job),
+            // Locked keys wait in memory, so they go before further pages.
+            Step::Resolve { .. } => self.reads.push_front(job),
+            _ => self.urgent.push_back(job),
+        }
+    }
+}
+
+/// The locked keys as they are once their transaction's updates are applied.
+fn resolve(locked: Vec<LockedKey>, updates: &[Update]) -> Vec<Listed> {
+    let changes: BTreeMap<_, _> = updates.iter().map(|update| (&update.key, &update.change)).collect();
+    let finish = |LockedKey { lock, item, .. }| {
+        let item = match changes.get(&lock.key) {
+            Some(change) => change.applied_to(item),
+            None => item,
+        };
+        Some(Listed { key: lock.key, item: item? })
+    };
+    locked.into_iter().filter_map(finish).collect()
+}
+
+fn unexpected(slots: SlotRange) -> BackupError {
+    BackupError::Request(slots, Error::Protocol("the answer does not match the request".into()))
+}

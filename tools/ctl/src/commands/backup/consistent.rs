@@ -1,0 +1,138 @@
+//! Writes a point-in-time backup, by driving the client's [`Backup`] task.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::time::{Duration, Instant};
+
+use haystack_client::core::data::{Backup, BackupError, BackupOutput, Tag};
+use haystack_client::{Connection, Error, OpId, PartitionMap};
+use haystack_wire::message::data::Listed;
+
+use super::super::meter::Meter;
+use super::super::walk::record;
+use super::signals::Signals;
+use super::{check_history, describe, header, unreadable};
+use crate::archive::{Summary, Writer};
+use crate::clock::{Limit, now, pause};
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// The four pages in flight take a few milliseconds of a daemon's time.
+const PAGE_BYTES: u32 = 128 * 1024;
+/// How often signals and the task's timer are checked while no answer arrives.
+const POLL_PERIOD: Duration = Duration::from_millis(20);
+/// How long the partitions get to confirm the end of the backup. One that misses it frees its state after a timeout.
+const END_WAIT: Duration = Duration::from_millis(500);
+
+/// Why no point-in-time backup was written.
+pub(super) enum Stop {
+    /// A backup without a common instant may still work.
+    Prevented(String),
+    Unwritable(io::Error),
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Self {
+        Self::Unwritable(error)
+    }
+}
+
+/// Empties a file for another attempt.
+pub(super) fn clear(mut file: &File) -> io::Result<()> {
+    file.set_len(0)?;
+    file.rewind()
+}
+
+/// Writes the backup to `file`. However that ends, the partitions are told to release what they hold.
+pub(super) fn write(
+    connection: &mut Connection,
+    file: &File,
+    signals: &Signals,
+    context: &Context,
+) -> Result<Summary, Stop> {
+    let id = getrandom::u64().map_err(|error| Failure::usage(format!("cannot get random bytes: {error}")))?;
+    let map = connection.map().map_err(|error| context.failure(&error, false))?;
+    let mut driver =
+        Driver { connection, map, task: Backup::new(id, PAGE_BYTES), tags: HashMap::new(), start: now() };
+    let result = driver.run(file, signals, context);
+    driver.task.cancel();
+    let limit = Limit::of(END_WAIT);
+    while !driver.task.is_idle() && !limit.left().is_zero() && driver.step().is_ok() {}
+    result
+}
+
+struct Driver<'a> {
+    connection: &'a mut Connection,
+    map: PartitionMap,
+    task: Backup,
+    tags: HashMap<OpId, Tag>,
+    start: Instant,
+}
+
+impl Driver<'_> {
+    fn run(&mut self, file: &File, signals: &Signals, context: &Context) -> Result<Summary, Stop> {
+        let first_map = self.map.clone();
+        let (mut writer, mut meter) = (Writer::new(file, header(&first_map))?, Meter::new());
+        loop {
+            signals.check()?;
+            match self.task.poll_output() {
+                None => self.step().map_err(|error| context.failure(&error, false))?,
+                Some(BackupOutput::Begin) => {
+                    clear(file)?;
+                    writer = Writer::consistent(file, header(&first_map))?;
+                }
+                Some(BackupOutput::Entries(entries)) => {
+                    for Listed { key, item } in entries {
+                        writer.add(&record(key, item.value, item.ttl_ms))?;
+                    }
+                    meter.show(|| format!("backed up {} so far", describe(writer.totals())));
+                }
+                Some(BackupOutput::Complete(slots)) => {
+                    check_history(&first_map, self.connection, context)?;
+                    return Ok(writer.finish(slots)?);
+                }
+                Some(BackupOutput::Failed(BackupError::Request(slots, error))) => {
+                    return Err(unreadable(slots, &error, context).into());
+                }
+                Some(BackupOutput::Failed(error)) => {
+                    check_history(&first_map, self.connection, context)?;
+                    return Err(Stop::Prevented(error.to_string()));
+                }
+            }
+        }
+    }
+
+    /// Submits the task's requests, and waits briefly for one outcome.
+    fn step(&mut self) -> Result<(), Error> {
+        // Copying the map for every answer would lengthen the hold.
+        if self.task.needs_map() {
+            self.map = self.connection.map()?;
+        }
+        while let Some((tag, request)) = self.task.poll_request(&self.map, self.time()) {
+            match self.connection.submit_data(request) {
+                Ok(op) => drop(self.tags.insert(op, tag)),
+                Err(error) => self.task.handle_outcome(tag, Err(error), self.time()),
+            }
+        }
+        if self.tags.is_empty() {
+            pause(POLL_PERIOD);
+        } else if let Some(completion) = self.connection.data_completion(POLL_PERIOD)?
+            && let Some(tag) = self.tags.remove(&completion.op)
+        {
+            self.task.handle_outcome(tag, completion.outcome, self.time());
+        }
+        Ok(())
+    }
+
+    fn time(&self) -> haystack_wire::Instant {
+        haystack_wire::Instant::ZERO + (now() - self.start)
+    }
+}

@@ -1,0 +1,60 @@
+//! Ends a backup on SIGINT, SIGTERM, SIGHUP or SIGQUIT, without leaving its temporary file.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use haystack_signals::{stop_signals, take_over};
+use signal_hook::consts::SIGQUIT;
+use signal_hook::{iterator, low_level};
+
+use crate::clock::pause;
+use crate::context::say;
+use crate::failure::{Exit, Failure};
+
+/// The time that the backup gets to end in good order. It may be blocked on a full pipe or a silent cluster.
+const GRACE: Duration = Duration::from_secs(1);
+/// The time for its last message, since standard error may be blocked too.
+const MESSAGE_WAIT: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub(super) struct Signals {
+    received: OnceLock<i32>,
+    temporary: OnceLock<PathBuf>,
+}
+
+impl Signals {
+    /// Starts the thread that waits for the first signal. Later ones change nothing.
+    pub(super) fn install() -> Result<Arc<Self>, Failure> {
+        let failed =
+            |error: io::Error| Failure::usage(format!("cannot install the signal handlers: {error}"));
+        let caught = [stop_signals(), vec![SIGQUIT]].concat();
+        let mut incoming = iterator::Signals::new(&caught).map_err(failed)?;
+        take_over(&caught);
+        let signals = Arc::new(Self::default());
+        let shared = Arc::clone(&signals);
+        let wait = move || {
+            let Some(signal) = incoming.forever().next() else { return };
+            shared.received.get_or_init(|| signal);
+            pause(GRACE);
+            // The file is gone if the backup has just removed or renamed it.
+            drop(shared.temporary.get().map(fs::remove_file));
+            drop(thread::Builder::new().spawn(|| say("the backup was interrupted")));
+            pause(MESSAGE_WAIT);
+            low_level::exit(Exit::No as i32);
+        };
+        thread::Builder::new().name("signals".into()).spawn(wait).map_err(failed)?;
+        Ok(signals)
+    }
+
+    /// Names the file to remove if the backup does not end in time.
+    pub(super) fn set_temporary(&self, path: &Path) {
+        self.temporary.get_or_init(|| path.to_owned());
+    }
+
+    /// Fails once a signal has arrived.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        self.received.get().map_or(Ok(()), |_| Err(Failure::new(Exit::No, "interrupted")))
+    }
+}

@@ -1,0 +1,171 @@
+//! Point-in-time backups, which need feature level 4 (docs/internals/storage.md#backups).
+//!
+//! A [`BackupRequest`] travels like a [`Query`](super::data::Query), with a tag that no query has. It is therefore forwarded
+//! like any read, and older releases refuse it as `Malformed`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::MESSAGE_LIMIT;
+use super::admin::SlotRange;
+use super::client::KEY_LIMIT;
+use super::data::{Item, Listed, TransactionId, Update};
+use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use crate::ids::{LogIndex, NodeId, Version};
+
+/// The longest time for which a leader delays decisions for backups.
+pub const HOLD_MAX: Duration = Duration::from_millis(150);
+/// A replica drops a frozen state that no request has named for this long.
+pub const IDLE_MAX: Duration = Duration::from_secs(30);
+
+const KEY: Blob = Blob(KEY_LIMIT);
+/// The elements of a page, which the message bounds.
+const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 3, 3, Plain);
+
+/// One step of a backup in one partition. It needs the rights to read and to administer, and may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupRequest {
+    /// What to do.
+    pub step: Step,
+    /// A random number that identifies the attempt.
+    pub backup: u64,
+    /// The partition's slots.
+    pub slots: SlotRange,
+    /// The answer to [`Step::Hold`], once the client has it. Requests with a source are forwarded there.
+    pub source: Option<Source>,
+}
+
+impl BackupRequest {
+    /// Whether the bytes of a command are such a request, judged by their tag.
+    pub const fn matches(command: &[u8]) -> bool {
+        matches!(command, [40..=46, ..])
+    }
+}
+
+/// What a [`BackupRequest`] asks for. The answer is [`BackupReply::Done`] unless noted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Step {
+    /// Checks that the partition serves reads and could be held.
+    Probe,
+    /// Freezes the state and delays further decisions. Answered by [`BackupReply::Held`].
+    Hold,
+    /// Resumes decisions, and confirms that the frozen state was current until now.
+    Release,
+    /// Reads frozen keys in order. Answered by [`BackupReply::Page`].
+    Read {
+        /// The keys up to this one have arrived, and cannot be read again.
+        after: Option<Bytes>,
+        /// About how many bytes to return.
+        limit: u32,
+    },
+    /// Asks a transaction's home for its frozen decision. Answered by [`BackupReply::Updates`].
+    Resolve {
+        /// The transaction.
+        transaction: TransactionId,
+        /// Some of its locks.
+        locks: Vec<KeyLock>,
+    },
+    /// Keeps the frozen state for another [`IDLE_MAX`].
+    Renew {
+        /// Whether all keys have arrived, so that only decisions are still needed.
+        is_read: bool,
+    },
+    /// Resumes decisions and drops the frozen state.
+    End,
+}
+
+/// Where a partition's state is frozen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// The replica, which led at the time.
+    pub node: NodeId,
+    /// The entries below this are in the state.
+    pub index: LogIndex,
+}
+
+/// A transaction's lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyLock {
+    /// The key.
+    pub key: Bytes,
+    /// The entry that took the lock.
+    pub version: Version,
+}
+
+/// A key whose value in the backup depends on a transaction's decision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockedKey {
+    /// The transaction.
+    pub transaction: TransactionId,
+    /// Its lock.
+    pub lock: KeyLock,
+    /// What is stored under the lock.
+    pub item: Option<Item>,
+}
+
+/// Consecutive keys of a frozen state. Times to live are those at the moment of freezing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FrozenPage {
+    /// The keys that were not locked.
+    pub entries: Vec<Listed>,
+    /// The keys that were.
+    pub locked: Vec<LockedKey>,
+    /// The key to continue after, unless this page is the last. Any page may be empty.
+    pub next: Option<Bytes>,
+}
+
+/// The answer to a [`BackupRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BackupReply {
+    /// The step succeeded.
+    Done,
+    /// The state is frozen.
+    Held(Source),
+    /// A page.
+    Page(FrozenPage),
+    /// The committed updates that apply to the given locks.
+    Updates(Vec<Update>),
+    /// The attempt cannot continue in this partition.
+    Lost(Loss),
+}
+
+/// Why an attempt cannot continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Loss {
+    /// The source failed, lost its leadership before the release, or no longer has the frozen state.
+    Source,
+    /// The hold ran out, and the partition changed before the release.
+    HoldExpired,
+    /// The old values of overwritten keys exceeded the node's budget.
+    Overrun,
+}
+
+tagged!(Step {
+    40 => Probe,
+    41 => Hold,
+    42 => Release,
+    43 => Read { after: Maybe(KEY), limit: Amount },
+    44 => Resolve { transaction: Plain, locks: PAGE },
+    45 => Renew { is_read: Flag },
+    46 => End,
+});
+
+tagged!(BackupReply {
+    1 => Done,
+    2 => Held(source: Plain),
+    3 => Page(page: Plain),
+    4 => Updates(updates: PAGE),
+    5 => Lost(loss: Plain),
+});
+
+tagged!(Loss { 1 => Source, 2 => HoldExpired, 3 => Overrun });
+
+record!(BackupRequest { step: Plain, backup: Fixed, slots: Plain, source: Maybe(Plain) });
+record!(Source { node: Plain, index: Plain });
+record!(KeyLock { key: KEY, version: Plain });
+record!(LockedKey { transaction: Plain, lock: Plain, item: Maybe(Plain) });
+record!(FrozenPage { entries: PAGE, locked: PAGE, next: Maybe(KEY) });
