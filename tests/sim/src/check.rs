@@ -56,6 +56,8 @@ pub enum Property {
     Watch,
     /// Holders of a named lock exclude each other.
     Lock,
+    /// A backup equals the logs at one instant, with whole transactions.
+    Cut,
     /// After healing the cluster makes progress.
     Live,
     /// Nobody is answered with more bytes than it sent before its address is validated.
@@ -90,6 +92,7 @@ impl fmt::Display for Property {
             Self::Listing => "LIST",
             Self::Watch => "WATCH",
             Self::Lock => "LOCK",
+            Self::Cut => "CUT",
             Self::Live => "LIVE",
             Self::Amplification => "AMP",
             Self::Memory => "MEM",

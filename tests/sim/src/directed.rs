@@ -11,7 +11,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
 use crate::durable::schedules as durable;
-use crate::operations::schedules as operations;
+use crate::operations::schedules::{self as operations, backups};
 
 /// A schedule with a name.
 #[derive(Clone, Copy)]
@@ -31,7 +31,7 @@ impl std::fmt::Debug for Schedule {
 
 impl Schedule {
     /// All of them.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 43] = [
         Self::new("decided_before_the_sync", Mutation::DecideUnsynced, schedules::decided_before_the_sync),
         Self::new(
             "a_long_tail_of_an_old_leader",
@@ -136,6 +136,37 @@ impl Schedule {
         Self::new("a_watcher_that_oversleeps", Mutation::HistoryDroppedSilently, |mutations| {
             operations::a_watcher_that_oversleeps(0, mutations)
         }),
+        Self::new(
+            "a_transfer_between_two_holds",
+            Mutation::ReleasedEarly,
+            backups::a_transfer_between_two_holds,
+        ),
+        Self::new("a_hold_that_runs_out", Mutation::HoldExpiryIgnored, backups::a_hold_that_runs_out),
+        Self::new(
+            "a_hold_at_a_deposed_leader",
+            Mutation::ReleaseUnconfirmed,
+            backups::a_hold_at_a_deposed_leader,
+        ),
+        Self::new(
+            "a_backup_between_commit_and_finish",
+            Mutation::DecisionsIgnored,
+            backups::a_backup_between_commit_and_finish,
+        ),
+        Self::new(
+            "a_backup_of_a_duplicate_lock",
+            Mutation::BackupIgnoresLockVersion,
+            backups::a_backup_of_a_duplicate_lock,
+        ),
+        Self::new(
+            "a_backup_page_that_is_lost",
+            Mutation::OverlayDroppedEarly,
+            backups::a_backup_page_that_is_lost,
+        ),
+        Self::new(
+            "a_backup_source_that_dies",
+            Mutation::OnePartitionRetried,
+            backups::a_backup_source_that_dies,
+        ),
     ];
 
     const fn new(name: &'static str, shows: Mutation, play: fn(Mutations) -> Check) -> Self {

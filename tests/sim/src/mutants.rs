@@ -102,6 +102,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
             run(&name, &args)
                 .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
         }),
+        None if Mutation::BACKUPS.contains(&mutation) => None,
         None if Mutation::DURABILITY.contains(&mutation) && by_schedule.is_some() => None,
         None if Mutation::DURABILITY.contains(&mutation) => {
             let search = |kind: &[&str]| {

@@ -1,7 +1,8 @@
-//! Workloads and checkers for expiry, counters, transactions, prefixes, watches and named locks
+//! Workloads and checkers for expiry, counters, transactions, prefixes, watches, named locks and backups
 //! (docs/internals/testing.md#operations).
 
 mod appends;
+mod backups;
 mod bank;
 mod calls;
 mod counters;
@@ -23,6 +24,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use haystack_core::store::Store;
+use haystack_wire::message::backup::IDLE_MAX;
 use haystack_wire::message::data::PATIENCE_MAX_MS;
 
 use crate::actor::Actor;
@@ -48,6 +50,7 @@ const SLACK: u64 = 20 * SECONDS;
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     calls: Vec<Call>,
+    backups: Vec<backups::File>,
     listings: Vec<listings::Listing>,
     watches: Vec<watches::Watch>,
     tenures: Vec<locks::Tenure>,
@@ -123,6 +126,7 @@ impl Cluster {
                 Workload::Bank => user.spawn(false, bank::work),
                 Workload::Appends => user.spawn(false, appends::work),
                 Workload::Locks => user.spawn(false, locks::work),
+                Workload::Backups => user.spawn(false, backups::work),
                 Workload::Mixed => user.spawn(false, mixed::work),
                 Workload::Watches => {
                     user.spawn(true, |io| watches::work(io, host));
@@ -173,6 +177,10 @@ impl Cluster {
         self.nodes().flat_map(|(_, node)| node.groups().filter_map(|group| group.store()))
     }
 
+    fn has_backups(&self) -> bool {
+        self.stores().any(|store| store.backups().next().is_some())
+    }
+
     pub(crate) fn await_unlocked(&mut self) -> Check {
         let patience = u64::from(PATIENCE_MAX_MS) * MILLIS;
         let is_unlocked = self.reach(patience + SLACK, |sim| sim.stores().all(|store| store.locks() == 0))?;
@@ -193,6 +201,8 @@ impl Cluster {
         let ttl = expiry::TTL_MAX_MS * MILLIS;
         let is_freed = self.reach(ttl + SLACK, |sim| sim.stores().all(|store| store.expiring() == 0))?;
         ensure!(is_freed, Expiry, "expired keys are not freed: {}", self.scene());
+        let is_thawed = self.reach(IDLE_MAX.as_nanos() as u64 + SLACK, |sim| !sim.has_backups())?;
+        ensure!(is_thawed, Memory, "the states of abandoned backups are not freed: {}", self.scene());
 
         self.user(self.auditor()).spawn(false, |mut io| async move {
             let appends = io.observed().appends;
@@ -229,6 +239,7 @@ impl Cluster {
         let clocks = Clocks { drift, jumps: observed.jumps.clone() };
         counters::check(&of(Workload::Counters))?;
         bank::check(&of(Workload::Bank))?;
+        backups::check(&observed.backups, &self.record.canons.commits)?;
         appends::check(&of(Workload::Appends))?;
         expiry::check(&of(Workload::Expiry), &clocks)?;
         listings::check(&of(Workload::Listings), &observed.listings)?;

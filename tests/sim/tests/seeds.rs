@@ -43,9 +43,15 @@ fn expiry_transactions_watches_and_locks_keep_their_guarantees() {
         assert!(soak.violations.is_empty(), "{:?}", soak.violations);
         reached.merge(&soak.coverage);
     }
-    for name in
-        ["settled", "keys_expired", "recovered_aborts", "listings", "watches_resumed", "locks_acquired"]
-    {
+    for name in [
+        "settled",
+        "keys_expired",
+        "recovered_aborts",
+        "listings",
+        "watches_resumed",
+        "locks_acquired",
+        "backups",
+    ] {
         assert!(reached.get("operations", name) > 0, "never reached: {name}");
     }
     assert!(reached.get("plans.done", "split") > 0, "nothing was split");

@@ -15,6 +15,7 @@ use haystack_wire::message::view::{StopSign, ViewStart};
 use haystack_wire::slot::slot_of;
 
 use super::canon::{Applied, Canon};
+use super::model::Commit;
 use super::views::Tally;
 use super::{Check, ensure};
 use crate::admin::names;
@@ -34,6 +35,8 @@ pub(crate) struct Canons {
     /// Every partition map that it made.
     maps: BTreeMap<Epoch, PartitionMap>,
     news: News,
+    /// The changes to keys in all groups, in the order in which they were first applied.
+    pub(crate) commits: Vec<Commit>,
 }
 
 /// What the directory's log has come to say since somebody looked.
@@ -58,6 +61,7 @@ impl Canons {
         if !first {
             return Ok(());
         }
+        self.commits.extend(canon.model.take_commit());
         if entry.kind == EntryKind::StopSign {
             let Ok(sign) = decode_whole::<StopSign>(&entry.body, "stop-sign") else {
                 ensure!(false, Log, "{who} applied the end of a view that nobody can read");

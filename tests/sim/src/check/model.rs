@@ -98,6 +98,14 @@ pub(crate) struct Changed {
     pub(crate) time: u64,
 }
 
+/// What one entry changed. A transaction's entry at its home has the changes of all partitions.
+#[derive(Debug)]
+pub(crate) struct Commit {
+    /// The true time at which it was first applied.
+    pub(crate) time: u64,
+    pub(crate) changes: Vec<(Bytes, Change)>,
+}
+
 /// A write that took effect, a CAS that found something else included.
 #[derive(Clone, Debug)]
 pub(crate) struct Effective {
@@ -132,6 +140,8 @@ pub(crate) struct Model {
     /// What each numbered operation did, once and for ever.
     effects: BTreeMap<(SessionId, u64), Outcome>,
     pub(crate) rare: Rare,
+    /// The changes of the last entry, for its [`Commit`].
+    committed: Vec<(Bytes, Change)>,
 }
 
 impl Model {
@@ -152,6 +162,7 @@ impl Model {
             writes: Vec::new(),
             effects: BTreeMap::new(),
             rare: Rare::default(),
+            committed: Vec::new(),
         }
     }
 
@@ -223,6 +234,12 @@ impl Model {
     /// What the operation did, if it ever took effect, or was fenced.
     pub(crate) fn effect(&self, session: SessionId, seq: u64) -> Option<&Outcome> {
         self.effects.get(&(session, seq))
+    }
+
+    /// Takes what the last entry changed.
+    pub(crate) fn take_commit(&mut self) -> Option<Commit> {
+        let changes = std::mem::take(&mut self.committed);
+        (!changes.is_empty()).then(|| Commit { time: crate::run::time(), changes })
     }
 
     /// Applies the next entry.
@@ -368,6 +385,7 @@ impl Model {
         };
         let change = value.map_or(Change::Delete, |value| Change::Put { value, expiry: Expiry::Never });
         self.change(index, key, &change);
+        self.committed.push((key.clone(), change));
         effect
     }
 

@@ -20,11 +20,12 @@ pub(crate) enum Workload {
     Locks,
     Mixed,
     Watches,
+    Backups,
 }
 
 impl Workload {
     /// All of them, with the names that `--without` takes.
-    pub(super) const ALL: [(Self, &str); 8] = [
+    pub(super) const ALL: [(Self, &str); 9] = [
         (Self::Counters, "counters"),
         (Self::Bank, "bank"),
         (Self::Appends, "appends"),
@@ -33,6 +34,7 @@ impl Workload {
         (Self::Locks, "locks"),
         (Self::Mixed, "mixed"),
         (Self::Watches, "watches"),
+        (Self::Backups, "backups"),
     ];
 }
 

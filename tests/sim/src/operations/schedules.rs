@@ -1,5 +1,7 @@
 //! Directed schedules for expiry, transactions, prefixes and watches. Each holds for any seed, which varies only the timing.
 
+pub(crate) mod backups;
+
 use bytes::Bytes;
 use haystack_core::mutation::Mutations;
 use haystack_core::store::Store;
@@ -249,8 +251,12 @@ impl Cluster {
 
     fn transact(&mut self, client: usize, workload: Workload, transaction: Transaction) -> Check {
         self.begin_transaction(client, workload, transaction);
+        self.await_idle(client)
+    }
+
+    fn await_idle(&mut self, client: usize) -> Check {
         let at = self.clients().start + client;
-        self.await_state("a transaction ends", |sim| {
+        self.await_state("a client's tasks end", |sim| {
             sim.hosts[at].actor().and_then(|actor| actor.user.as_ref()).is_some_and(super::User::is_idle)
         })
     }

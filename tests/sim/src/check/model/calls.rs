@@ -72,6 +72,7 @@ impl Model {
         });
         let mut updates = Vec::new();
         for (key, change) in changes {
+            self.committed.push((key.clone(), change.clone()));
             match locked(key) {
                 Some(locked) => updates.push(Update { key: key.clone(), lock: locked.lock, change }),
                 None => self.change(index, key, &change),
@@ -125,6 +126,7 @@ impl Model {
             |key: &Bytes, deadline: &mut u64| *deadline <= self.clock && !self.locks.contains_key(key);
         for (key, _) in self.deadlines.extract_if(.., is_due).collect::<Vec<_>>() {
             self.record(index, &key, EventKind::Expired);
+            self.committed.push((key, Change::Delete));
             self.rare.keys_expired += 1;
         }
     }

@@ -1,0 +1,191 @@
+//! Point-in-time backups beside the other workloads, and their checker.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::Error;
+use haystack_client::core::data::{Answer, Backup, BackupError, BackupOutput, Request, Tag};
+use haystack_wire::Instant;
+use haystack_wire::message::backup::BackupRequest;
+use haystack_wire::message::data::{Item, Listed, UNCOMMITTED};
+use haystack_wire::message::directory::PartitionMap;
+
+use super::bank;
+use super::counters::number_in;
+use super::io::{Driver, Io, Machine};
+use crate::check::model::Commit;
+use crate::check::{Check, Violation, ensure};
+use crate::scenario::{MILLIS, SECONDS};
+
+/// A complete backup.
+#[derive(Debug)]
+pub(crate) struct File {
+    start: u64,
+    /// When the client began to read it. Its instant lies before that.
+    fixed: u64,
+    /// The attempts that got as far as reading.
+    pub(super) attempts: u32,
+    items: BTreeMap<Bytes, Item>,
+}
+
+type Filter = Box<dyn Fn(&BackupRequest) -> bool>;
+
+/// Lets a schedule stop a backup at a chosen step.
+#[derive(Default)]
+pub(super) struct Gate {
+    /// Requests that match wait until this is `None`.
+    pub(super) filter: Option<Filter>,
+    /// Whether they are sent once before they wait, as if the answer were lost.
+    pub(super) loses_answers: bool,
+    pub(super) waiting: Vec<(Tag, Request)>,
+}
+
+struct Gated {
+    backup: Backup,
+    gate: Rc<RefCell<Gate>>,
+    /// Requests whose answers will be lost.
+    doomed: BTreeMap<Tag, Request>,
+    polled: Instant,
+}
+
+impl Machine for Gated {
+    fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
+        self.polled = now;
+        let Gate { filter, loses_answers, waiting } = &mut *self.gate.borrow_mut();
+        let Some(filter) = filter else {
+            return waiting.pop().or_else(|| self.backup.poll_request(map, now));
+        };
+        loop {
+            let (tag, request) = self.backup.poll_request(map, now)?;
+            let is_stopped = matches!(&request, Request::Backup(request) if filter(request));
+            if !is_stopped || *loses_answers {
+                self.doomed.extend(is_stopped.then(|| (tag, request.clone())));
+                return Some((tag, request));
+            }
+            waiting.push((tag, request));
+        }
+    }
+
+    fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
+        match self.doomed.remove(&tag) {
+            Some(request) => self.gate.borrow_mut().waiting.push((tag, request)),
+            None => self.backup.handle_outcome(tag, outcome, now),
+        }
+    }
+
+    fn poll_timeout(&self) -> Option<Instant> {
+        let is_open = self.gate.borrow().waiting.is_empty();
+        if is_open { self.backup.poll_timeout() } else { Some(self.polled + Duration::from_millis(2)) }
+    }
+}
+
+pub(super) async fn work(mut io: Io) -> Check {
+    while io.think().await {
+        let (page_bytes, pause) =
+            (io.dice.magnitude(256, 16 << 10), io.dice.magnitude(MILLIS / 10, 50 * MILLIS));
+        if take(&mut io, page_bytes as u32, pause, Rc::default()).await?.is_err() {
+            io.count("backups_failed");
+        }
+        io.sleep(SECONDS).await;
+    }
+    Ok(())
+}
+
+/// Takes a backup with a pause after each page, and records it.
+pub(super) async fn take(
+    io: &mut Io,
+    page_bytes: u32,
+    pause: u64,
+    gate: Rc<RefCell<Gate>>,
+) -> Result<Result<(), BackupError>, Violation> {
+    let backup = Backup::new(io.unique() << 32, page_bytes);
+    let mut driver = Driver::new(Gated { backup, gate, doomed: BTreeMap::new(), polled: io.local() });
+    let mut file = File { start: io.now(), fixed: 0, attempts: 0, items: BTreeMap::new() };
+    let result = loop {
+        match driver.machine.backup.poll_output() {
+            None => driver.step(io, u64::MAX).await,
+            Some(BackupOutput::Begin) => {
+                (file.fixed, file.attempts, file.items) = (io.now(), file.attempts + 1, BTreeMap::new())
+            }
+            Some(BackupOutput::Entries(entries)) => {
+                for Listed { key, item } in entries {
+                    io.observed().count("backup_updates_resolved", (item.version == UNCOMMITTED).into());
+                    ensure!(
+                        file.items.insert(key.clone(), item).is_none(),
+                        Cut,
+                        "a backup has {key:?} twice"
+                    );
+                }
+                io.sleep(if io.is_active() { pause } else { 0 }).await;
+            }
+            Some(BackupOutput::Complete(_)) => {
+                io.count("backups");
+                io.observed().count("backups_restarted", (file.attempts > 1).into());
+                io.observed().backups.push(file);
+                break Ok(());
+            }
+            Some(BackupOutput::Failed(error)) => {
+                let is_wrong =
+                    matches!(error, BackupError::Forbidden | BackupError::Request(_, Error::Protocol(_)));
+                ensure!(!is_wrong, Integrity, "a backup ended in {error:?}");
+                break Err(error);
+            }
+        }
+    };
+    while !driver.machine.backup.is_idle() {
+        driver.step(io, u64::MAX).await;
+    }
+    Ok(result)
+}
+
+/// Every backup equals the reference logs at one instant of its call, and has the bank's total.
+pub(super) fn check(files: &[File], commits: &[Commit]) -> Check {
+    for file @ File { start, fixed, items, .. } in files {
+        let keys = fewest_differences(file, commits);
+        ensure!(
+            keys.is_empty(),
+            Cut,
+            "a backup equals the logs at no instant from {start} to {fixed} ns; at best it differs in {keys:?}"
+        );
+        let balances: Vec<i64> =
+            (0..bank::ACCOUNTS).map(|number| number_in(items.get(&bank::account(number)))).collect();
+        ensure!(
+            balances.iter().sum::<i64>() == 0,
+            Bank,
+            "a backup from {start} ns has balances that do not add up to 0: {balances:?}"
+        );
+    }
+    Ok(())
+}
+
+/// The keys in which a backup differs from the state that is most like it.
+fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a Bytes> {
+    // Items have the time to live that they were last given, which bounds what remains of it.
+    let mut state: BTreeMap<&Bytes, Option<Item>> = BTreeMap::new();
+    let mut different: BTreeSet<&Bytes> = file.items.keys().collect();
+    let mut candidates = Vec::new();
+    for Commit { time, changes } in commits.iter().take_while(|commit| commit.time <= file.fixed) {
+        if *time >= file.start
+            && candidates.last().is_none_or(|best: &BTreeSet<_>| different.len() < best.len())
+        {
+            candidates.push(different.clone());
+        }
+        for (key, change) in changes {
+            let item = state.entry(key).or_default();
+            *item = change.applied_to(item.take());
+            let is_same = match (file.items.get(key), item) {
+                (Some(saved), Some(item)) => {
+                    saved.value == item.value
+                        && saved.ttl_ms.is_some() == item.ttl_ms.is_some()
+                        && saved.ttl_ms <= item.ttl_ms
+                }
+                (saved, item) => saved.is_none() && item.is_none(),
+            };
+            _ = if is_same { different.remove(key) } else { different.insert(key) };
+        }
+    }
+    candidates.pop().filter(|best| best.len() < different.len()).unwrap_or(different)
+}

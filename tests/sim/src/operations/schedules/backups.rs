@@ -1,0 +1,265 @@
+//! Directed schedules for backups. The first client transfers money, and the second takes the backup.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use haystack_core::mutation::Mutations;
+use haystack_kit::LinkFault;
+use haystack_wire::message::backup::{BackupRequest, Step};
+use haystack_wire::slot::slot_of;
+
+use super::{Transfer, scenario};
+use crate::check::{Check, Violation, ensure};
+use crate::cluster::Cluster;
+use crate::operations::backups::{self, Gate};
+use crate::scenario::{MILLIS, SECONDS};
+
+/// Positions in [`Transfer::accounts`].
+const PARTICIPANT: usize = 0;
+const HOME: usize = 1;
+/// Each page has one key.
+const PAGE_BYTES: u32 = 1;
+const FIRST_PAGE: Step = Step::Read { after: None, limit: PAGE_BYTES };
+
+impl Transfer {
+    fn start(mutations: Mutations) -> Result<Self, Violation> {
+        Self::new(0, scenario(3, mutations), mutations)
+    }
+
+    fn complete(&mut self) -> Check {
+        self.begin(0);
+        self.sim.await_idle(0)
+    }
+
+    /// A gate that stops one step in one account's partition.
+    fn gate(&self, step: Step, account: usize) -> Gate {
+        let slot = slot_of(&self.accounts[account]);
+        let filter = move |request: &BackupRequest| {
+            request.step == step && (request.slots.first..=request.slots.last).contains(&slot)
+        };
+        Gate { filter: Some(Box::new(filter)), ..Gate::default() }
+    }
+
+    /// Begins a backup, and lets it run up to the gate.
+    fn stop_at(&mut self, gate: Gate) -> Result<Rc<RefCell<Gate>>, Violation> {
+        let gate = Rc::new(RefCell::new(gate));
+        self.sim.begin_backup(Rc::clone(&gate));
+        self.sim.step_until("the backup reaches its gate", |_| !gate.borrow().waiting.is_empty())?;
+        // The other partitions get their requests.
+        self.sim.pass(10 * MILLIS)?;
+        Ok(gate)
+    }
+
+    /// Takes a backup that waits at the gate for `act`, and checks it.
+    fn back_up_around(&mut self, gate: Gate, act: impl FnOnce(&mut Self) -> Check) -> Check {
+        let gate = self.stop_at(gate)?;
+        act(self)?;
+        gate.borrow_mut().filter = None;
+        self.sim.await_idle(1)?;
+        self.sim.check_operations()
+    }
+}
+
+impl Cluster {
+    fn begin_backup(&mut self, gate: Rc<RefCell<Gate>>) {
+        self.spawn(1, |mut io| async move {
+            let result = backups::take(&mut io, PAGE_BYTES, 0, gate).await?;
+            ensure!(result.is_ok(), Live, "the backup fails: {result:?}");
+            Ok(())
+        });
+    }
+
+    fn back_up(&mut self) -> Check {
+        self.begin_backup(Rc::default());
+        self.await_idle(1)?;
+        self.check_operations()
+    }
+}
+
+/// A transfer begins between the holds of its two partitions.
+pub(crate) fn a_transfer_between_two_holds(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(transfer.gate(Step::Hold, HOME), |transfer| {
+        transfer.begin(0);
+        transfer.sim.pass(60 * MILLIS)
+    })
+}
+
+/// The first hold runs out, and the transfer completes before the second begins.
+pub(crate) fn a_hold_that_runs_out(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(transfer.gate(Step::Hold, HOME), Transfer::complete)
+}
+
+/// A leader that holds is cut off from its peers, and its successor takes part in a transfer.
+pub(crate) fn a_hold_at_a_deposed_leader(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(transfer.gate(Step::Hold, HOME), |transfer| {
+        let sim = &mut transfer.sim;
+        let leader = sim.leader_of(transfer.participant);
+        sim.daemons().filter(|at| *at != leader).for_each(|at| sim.net.cut_both(leader, at));
+        transfer.complete()
+    })
+}
+
+/// The transfer's client stalls at the commit point, so only the home knows of the participant's new balance.
+pub(crate) fn a_backup_between_commit_and_finish(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    let before = transfer.sim.decisions();
+    transfer.begin(0);
+    transfer.sim.step_until("the home has decided", |sim| sim.decisions() > before)?;
+    let client = transfer.sim.clients().start;
+    transfer.sim.hosts[client].pauses = 1;
+    // By the time that the locked key is read, the lock is gone and the home has forgotten the decision.
+    transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
+        transfer.sim.hosts[client].pauses = 0;
+        transfer.sim.schedule_turn(client);
+        transfer.sim.await_idle(0)?;
+        transfer.complete()
+    })
+}
+
+/// A late copy of a Prepare has locked a key again, which another transfer has changed since.
+pub(crate) fn a_backup_of_a_duplicate_lock(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    let (client, leader) = (transfer.sim.clients().start, transfer.sim.leader_of(transfer.participant));
+    let until = transfer.sim.queue.now() + 2 * SECONDS;
+    transfer.sim.net.inject(client, leader, LinkFault::Clogged(until));
+    transfer.complete()?;
+    transfer.begin(1);
+    transfer.sim.run(until)?;
+    transfer.sim.step_until("the duplicate has locked the key", Cluster::has_locks)?;
+    transfer.sim.back_up()
+}
+
+/// A page is lost, and its key changes before it is requested again.
+pub(crate) fn a_backup_page_that_is_lost(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(
+        Gate { loses_answers: true, ..transfer.gate(FIRST_PAGE, PARTICIPANT) },
+        Transfer::complete,
+    )
+}
+
+/// After a transfer, one partition's frozen state dies with its node.
+pub(crate) fn a_backup_source_that_dies(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
+        transfer.complete()?;
+        transfer.sim.kill(transfer.sim.leader_of(transfer.participant));
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use haystack_core::group::Group;
+    use haystack_core::store::Store;
+    use haystack_wire::message::backup::IDLE_MAX;
+    use haystack_wire::message::plan::Order;
+
+    use super::*;
+    use crate::operations::Workload;
+    use crate::operations::calls::{self, op};
+
+    const IDLE: u64 = IDLE_MAX.as_nanos() as u64;
+
+    fn is_held(sim: &Cluster) -> bool {
+        sim.nodes().any(|(_, node)| node.groups().any(|group| group.broadcast().is_holding()))
+    }
+
+    fn attempts(sim: &Cluster) -> u32 {
+        sim.record.observed.borrow().backups[0].attempts
+    }
+
+    #[test]
+    fn a_killed_client_delays_writes_for_under_200_ms_and_its_memory_is_freed() -> Check {
+        let mut transfer = Transfer::start(Mutations::none())?;
+        let start = transfer.sim.queue.now();
+        transfer.stop_at(transfer.gate(Step::Hold, HOME))?;
+        transfer.sim.kill(transfer.sim.clients().start + 1);
+        assert!(is_held(&transfer.sim));
+        transfer.complete()?;
+        let sim = &mut transfer.sim;
+        let end = sim.record.observed.borrow().calls.last().map(|call| call.end - start);
+        assert!(end.is_some_and(|end| (100 * MILLIS..200 * MILLIS).contains(&end)), "{end:?}");
+        assert!(!is_held(sim) && sim.stores().any(|store| store.backup_bytes() > 0));
+        sim.pass(IDLE)?;
+        assert!(!sim.has_backups());
+        Ok(())
+    }
+
+    #[test]
+    fn old_values_never_exceed_the_budget() -> Check {
+        const LIMIT: u64 = 256 << 10;
+        let mut scenario = scenario(3, Mutations::none());
+        scenario.memory_limit = Some(LIMIT);
+        let mut transfer = Transfer::new(0, scenario, Mutations::none())?;
+        let tag = String::from_utf8_lossy(&transfer.accounts[PARTICIPANT]).into_owned();
+        let overwrite = |transfer: &mut Transfer| {
+            for number in 0..40 {
+                let key = Bytes::from(format!("{{{tag}}}{number}"));
+                transfer.sim.transact(
+                    0,
+                    Workload::Mixed,
+                    calls::all([op(&key, calls::put(vec![0; 4096]))]),
+                )?;
+                for (at, node) in transfer.sim.nodes() {
+                    let bytes: u64 = node.groups().filter_map(Group::store).map(Store::backup_bytes).sum();
+                    // The hosts' limits differ.
+                    assert!(bytes <= (LIMIT << (at % 3)) / 8, "{bytes}");
+                }
+            }
+            Ok(())
+        };
+        overwrite(&mut transfer)?;
+        transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), overwrite)?;
+        assert_eq!(attempts(&transfer.sim), 2);
+        Ok(())
+    }
+
+    #[test]
+    fn a_slow_backup_outlasts_the_idle_limit_and_a_change_of_leader() -> Check {
+        let mut transfer = Transfer::start(Mutations::none())?;
+        transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
+            let (group, sim) = (transfer.participant, &mut transfer.sim);
+            let old = sim.leader_of(group);
+            let node =
+                sim.nodes().find(|(at, _)| *at != old).map(|(_, node)| node.id()).expect("there are three");
+            sim.order(&Order::Lead { group, node })?;
+            sim.await_state("another node leads", |sim| sim.has_leaders() && sim.leader_of(group) != old)?;
+            transfer.complete()?;
+            transfer.sim.pass(IDLE + 5 * SECONDS)
+        })?;
+        assert_eq!((attempts(&transfer.sim), transfer.sim.has_backups()), (1, false));
+        Ok(())
+    }
+
+    #[test]
+    fn a_split_restarts_the_backup() -> Check {
+        let mut transfer = Transfer::start(Mutations::none())?;
+        transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
+            transfer.sim.order(&Order::Split { group: transfer.participant })?;
+            transfer.sim.await_state("the split is done", |sim| {
+                sim.record.canons.map().is_some_and(|map| map.partitions.len() == 4)
+            })?;
+            transfer.complete()
+        })?;
+        assert_eq!((attempts(&transfer.sim), transfer.sim.has_backups()), (2, false));
+        Ok(())
+    }
+
+    #[test]
+    fn simultaneous_and_consecutive_backups_succeed_without_touching_the_logs() -> Check {
+        let sim = &mut Transfer::start(Mutations::none())?.sim;
+        let entries = |sim: &Cluster| sim.record.canons.iter().map(|(_, canon)| canon.len()).sum::<u64>();
+        let before = entries(sim);
+        for _ in 0..10 {
+            (0..3).for_each(|_| sim.begin_backup(Rc::default()));
+            sim.back_up()?;
+        }
+        assert_eq!((entries(sim), sim.has_backups()), (before, false));
+        Ok(())
+    }
+}
