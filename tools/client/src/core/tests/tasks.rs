@@ -224,6 +224,7 @@ impl Locking {
             },
             Request::Resolve(_) => "resolve",
             Request::Query(_) => "watch",
+            Request::Backup(_) => "backup",
         };
         Some((tag, name))
     }
