@@ -187,7 +187,10 @@ impl Actor {
             Waits::Until(_) => false,
             Waits::Answer { op, .. } | Waits::Resolve { op, .. } => of_op(op).is_some_and(lively),
             Waits::Look { key, .. } => of_key(key).is_some_and(lively),
-            Waits::Page { group, .. } => lively(group),
+            // A scan may wait for an abandoned transaction lock, for which UNLOCK has its own, longer bound.
+            Waits::Page { group, .. } => {
+                lively(group) && !record.canons.get(group).is_some_and(|canon| canon.model.has_locks())
+            }
         };
         self.errands.is_empty() && !self.places.iter().any(waits)
     }

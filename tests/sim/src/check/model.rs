@@ -226,6 +226,11 @@ impl Model {
         self.clock > 0
     }
 
+    /// Whether a transaction has locked any key.
+    pub(crate) fn has_locks(&self) -> bool {
+        !self.locks.is_empty()
+    }
+
     /// The end of a view took this position.
     pub(crate) const fn pass(&mut self) {
         self.len += 1;
