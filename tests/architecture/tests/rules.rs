@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const DIRECTIONS: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("daemon/core", &["haystack-wire"]),
-    ("daemon/socket", &["haystack-wire"]),
+    ("wire/socket", &["haystack-wire"]),
     ("daemon/resp", &["haystack-wire", "haystack-client"]),
     ("daemon/script", &["haystack-resp"]),
     (
