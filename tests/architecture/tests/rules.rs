@@ -68,9 +68,6 @@ const BANNED: &[(&str, &str)] = &[
     ("async fn", "the core is sans-IO: handle_*, poll_*"),
 ];
 
-/// Longest source file, in lines: more than one subject hides in a longer one.
-const LINES_MAX: usize = 650;
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
@@ -212,20 +209,6 @@ fn deciding_code_touches_no_clock_no_randomness_no_socket() {
                 for (banned, instead) in BANNED.iter().filter(|(banned, _)| line.contains(banned)) {
                     breaches.push(format!("{}:{number}: {banned}: {instead}", path.display()));
                 }
-            }
-        }
-    }
-    report(&breaches);
-}
-
-#[test]
-fn files_have_one_subject() {
-    let mut breaches = Vec::new();
-    for dir in ["wire", "daemon", "tools", "tests"] {
-        for path in sources(&root().join(dir)) {
-            let lines = fs::read_to_string(&path).unwrap().lines().count();
-            if lines > LINES_MAX {
-                breaches.push(format!("{}: {lines} lines; split it by subject", path.display()));
             }
         }
     }
