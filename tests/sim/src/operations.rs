@@ -210,6 +210,8 @@ impl Cluster {
             io.insist(Workload::Counters, counters::audit()).await?;
             io.insist(Workload::Bank, bank::audit()).await?;
             io.insist(Workload::Appends, appends::audit(appends)).await?;
+            let backup = backups::take(&mut io, 16 << 10, 0, Rc::default()).await?;
+            ensure!(backup.is_ok(), Live, "a backup of the healed cluster fails: {backup:?}");
             listings::list(&mut io, listings::PREFIX.into(), 0).await
         });
         ensure!(

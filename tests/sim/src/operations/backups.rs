@@ -86,8 +86,10 @@ pub(super) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let (page_bytes, pause) =
             (io.dice.magnitude(256, 16 << 10), io.dice.magnitude(MILLIS / 10, 50 * MILLIS));
-        if take(&mut io, page_bytes as u32, pause, Rc::default()).await?.is_err() {
-            io.count("backups_failed");
+        match take(&mut io, page_bytes as u32, pause, Rc::default()).await? {
+            Ok(()) => {}
+            Err(BackupError::Request(..)) => io.count("backups_unavailable"),
+            Err(_) => io.count("backups_prevented"),
         }
         io.sleep(SECONDS).await;
     }
