@@ -1,4 +1,4 @@
-//! What must hold, whatever happens.
+//! The checked properties and their checkers.
 
 pub(crate) mod canon;
 pub(crate) mod canons;
@@ -22,23 +22,23 @@ pub enum Property {
     Linearizable,
     /// Every index of a log has one entry, the same on all replicas.
     Log,
-    /// Promises and accepted rounds never go back, and no ballot leads twice.
+    /// Promises and accepted rounds never decrease, and no ballot is used for two terms of leadership.
     Ballot,
-    /// Every (session, seq) has at most one effect, and its answer is that effect.
+    /// Every (session, seq) has at most one effect, and its reply reports that effect.
     Once,
     /// Every index of a log leads to one state, the same on all replicas.
     Apply,
-    /// Nothing that was read or answered was made up, and values are whole.
+    /// Replies contain only complete values that a client wrote.
     Integrity,
-    /// What is told to have failed never happens.
+    /// A write that is reported as failed never takes effect.
     Definite,
-    /// One cluster is founded, and never another in its place.
+    /// At most one cluster is ever bootstrapped.
     Founding,
     /// One map per epoch, and epochs only grow.
     Configuration,
-    /// Nobody who lives is given up, and after healing all know who is there.
+    /// No live node is removed, and after healing all nodes agree on the members.
     Membership,
-    /// What a durable node says is on its medium, and power cuts alone damage nothing.
+    /// A durable node syncs its votes before it sends them, and power cuts alone corrupt nothing.
     Durable,
     /// No key expires early or returns, and expired keys are freed.
     Expiry,
@@ -60,13 +60,13 @@ pub enum Property {
     Cut,
     /// After healing the cluster makes progress.
     Live,
-    /// Nobody is answered with more bytes than it sent before its address is validated.
+    /// An unvalidated address never receives more bytes than it sent.
     Amplification,
-    /// Byte caps hold.
+    /// Memory limits are respected.
     Memory,
     /// An assertion of the code under test.
     Assertion,
-    /// One seed gives one run.
+    /// The same seed produces the same run.
     Deterministic,
 }
 
@@ -105,9 +105,9 @@ impl fmt::Display for Property {
 /// A property that did not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The violated property.
     pub property: Property,
-    /// What was seen.
+    /// A description of the evidence.
     pub what: String,
 }
 
@@ -123,7 +123,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A numbered operation.
+/// Identifies an operation by its session and sequence number.
 pub(crate) type SessionSeq = (haystack_wire::ids::SessionId, u64);
 
 /// Whether a property held.

@@ -1,10 +1,9 @@
-//! How fast and how rightly memberships and failure detectors see a crash, and what they cost: the very state
-//! machines of the daemon, over a network without links that loses what is sent.
+//! Measures the speed, accuracy and traffic of crash detection, by running the daemon's failure detector and SWIM
+//! directly on a lossy network.
 //!
-//! Heartbeats and gossip are fair-loss. What gossip asks to be sent reliably is sent again until it arrives, as the
-//! perfect link would. Each host has a clock of its own phase, and everything is drawn from one seed. Detectors and
-//! memberships run in separate simulations: the membership so is measured without the help that the heartbeats of
-//! neighbours give it in the daemon.
+//! Heartbeats and gossip are fair-loss. Reliable gossip is retransmitted until it arrives, as a perfect link would do.
+//! Each host's clock has its own offset, and one seed determines the run. The two protocols run in separate
+//! simulations, so SWIM is measured without the help that it gets from heartbeats in the daemon.
 
 mod condition;
 mod gossip;
@@ -26,17 +25,17 @@ use watch::Watcher;
 
 use crate::scenario::{MILLIS, SECONDS};
 
-/// Longest that nodes may take to know each other before the measurement, in seconds.
+/// The maximum time for all nodes to discover each other before the measurement, in seconds.
 const ACQUAINTANCE: u64 = 600;
-/// Time for detectors to measure the loss, and for first news to be spread, in seconds.
+/// Time for detectors to estimate the loss rate and for initial gossip to spread, in seconds.
 const WARM_UP: u64 = 60;
-/// Sizes of which the traffic is told.
+/// The cluster sizes in the traffic table.
 const TRAFFIC_NODES: [usize; 5] = [32, 64, 128, 256, 512];
 
 /// Measures failure detector and membership in virtual time.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Options {
-    /// Draws everything from this seed.
+    /// The random seed.
     #[structopt(long, default_value = "1")]
     seed: u64,
     /// Numbers of nodes.
@@ -53,29 +52,29 @@ pub struct Options {
     scale: f64,
 }
 
-/// One run.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Draws everything.
+    /// The random seed.
     pub seed: u64,
-    /// Nodes.
+    /// The cluster size.
     pub nodes: usize,
-    /// What is wrong all the time.
+    /// The fault that is active throughout the run.
     pub network: Condition,
-    /// Whether nodes crash, one at a time: then the mistakes in between count as well.
+    /// Whether nodes crash, one at a time. False suspicions are counted either way.
     pub crashes: bool,
     /// Simulated seconds that are measured.
     pub seconds: f64,
 }
 
-/// Runs failure detectors: all pairs up to 16 nodes, 16 peers each in more.
+/// Measures the failure detector. Each node monitors at most 16 peers.
 pub fn watch(plan: &Plan) -> Outcome {
     let mut sim = cluster::<Watcher>(plan, 100 * MILLIS, plan.nodes);
     sim.run(Duration::from_secs(WARM_UP));
     measure(sim, plan)
 }
 
-/// Runs memberships.
+/// Measures SWIM.
 pub fn gossip(plan: &Plan) -> Outcome {
     let spread = 50 * MILLIS * plan.nodes as u64;
     let mut sim = cluster::<Gossiper>(plan, spread, Registry::new(plan.seed, plan.nodes));
@@ -92,8 +91,8 @@ pub fn gossip(plan: &Plan) -> Outcome {
     measure(sim, plan)
 }
 
-/// How long a number of nodes is watched for a row, in seconds: failure detectors, memberships with crashes and
-/// without. Enough crashes for a 95th percentile, and no more messages than two minutes for the whole table allow.
+/// Simulated seconds per table row: for the failure detector, for SWIM with crashes, and for SWIM without. They give
+/// enough crashes for a 95th percentile, and keep the whole table within two minutes.
 fn spans(nodes: usize) -> (f64, f64, f64) {
     let hours = match nodes {
         0..=8 => (4.0, 4.0, 4.0),
@@ -104,7 +103,7 @@ fn spans(nodes: usize) -> (f64, f64, f64) {
     (hours.0 * 3_600.0, hours.1 * 3_600.0, hours.2 * 3_600.0)
 }
 
-/// Prints the tables. `Err` is what is wrong with the options.
+/// Prints the tables. `Err` describes an invalid option.
 pub fn tables(options: &Options) -> Result<(), String> {
     let networks = chosen(options)?;
     let has = |part: &str| options.parts.iter().any(|chosen| chosen == part);

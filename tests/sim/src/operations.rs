@@ -43,10 +43,10 @@ pub(crate) use user::User;
 const TOLERATED_DRIFT: u64 = 500;
 /// In a healed cluster, tasks end and watchers catch up within this time.
 const IDLE_WITHIN: u64 = 60 * SECONDS;
-/// What recovery and freeing may take beyond a lock's patience or a key's time to live: a tick period, and a lot more.
+/// Extra time allowed for recovering a timed-out lock or freeing an expired key. It far exceeds a tick period.
 const SLACK: u64 = 20 * SECONDS;
 
-/// What the workloads did and saw. It outlives the clients' processes.
+/// The workloads' recorded history, which survives client crashes.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     calls: Vec<Call>,
@@ -99,13 +99,13 @@ struct Clocks {
 }
 
 impl Clocks {
-    /// How much more than the true time a partition may count between two moments.
+    /// How far a partition's clock may gain on true time between `from` and `to` through clock faults.
     fn excess(&self, from: u64, to: u64) -> u64 {
         let jumps = self.jumps.iter().filter(|(at, _)| (from..=to).contains(at));
         to.saturating_sub(from) * self.drift / 1_000_000 + jumps.map(|(_, nanos)| nanos).sum::<u64>()
     }
 
-    /// The most that a partition may count between two moments. Stamps are whole microseconds.
+    /// The most that a partition's clock may advance between `from` and `to`. Timestamps are whole microseconds.
     fn may_count(&self, from: u64, to: u64) -> u64 {
         to.saturating_sub(from) + self.excess(from, to) + MICROS
     }
@@ -147,7 +147,7 @@ impl Cluster {
         Some(user)
     }
 
-    /// Runs a client's tasks. It may be interrupted within the few round trips of a transaction that it begins.
+    /// Runs a client's tasks. If one begins a transaction, a fault may be scheduled to interrupt it.
     pub(crate) fn user_turn(&mut self, at: usize, actor: &mut Actor) -> Check {
         let (Some(mix), Some(user)) = (self.scenario.operations, &mut actor.user) else { return Ok(()) };
         let (host, now) = (&self.hosts[at], self.queue.now());

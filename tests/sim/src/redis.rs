@@ -24,15 +24,15 @@ pub(crate) use ledger::Ledger;
 /// In a healed cluster, the connections' tasks end within this time.
 const IDLE_WITHIN: u64 = 60 * SECONDS;
 
-/// What the gateways of a seed are like.
+/// The gateway parameters of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Gateways {
-    /// Per gateway.
+    /// Connections per gateway.
     connections: u64,
     timeout: Duration,
-    /// Nanoseconds between two pieces of work of one connection, on average.
+    /// A connection's mean think time, in nanoseconds.
     think: u64,
-    /// Of the workloads.
+    /// The relative frequency of each workload.
     weights: [u32; 5],
     /// The share of pipelines during which the gateway crashes, stalls or is cut off.
     interrupts: Ppm,

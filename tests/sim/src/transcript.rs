@@ -1,8 +1,8 @@
-//! Transcripts: scripts that drive a small cluster step by step in a calm network, with what its processes say.
+//! Transcripts: scripts that drive a small cluster step by step on a fault-free network, and record its messages.
 //!
-//! Lines that begin with `>` are steps, those with `#` are for readers, all others are what came of the step before, with
-//! the milliseconds since. What was lost is shown among the datagrams of links only. A transcript that is played gives
-//! the same text again, so that a change of who says what is seen in a review.
+//! Lines that begin with `>` are steps, and those with `#` are comments. All others are messages caused by the
+//! preceding step, with the elapsed milliseconds. Lost datagrams appear only under the topic `links`. Replaying a
+//! transcript reproduces its text, so protocol changes show up in review.
 
 mod words;
 
@@ -18,9 +18,9 @@ use crate::drill;
 use crate::scenario::MILLIS;
 use words::{Shows, TOPICS, Topic, say};
 
-/// Nanoseconds that every datagram takes, so that times can be read.
+/// The delay of every datagram, in nanoseconds. It is fixed to keep the timestamps readable.
 const DELAY: u64 = MILLIS / 2;
-/// Milliseconds within which a cluster serves.
+/// The time limit of the `serve` step, in milliseconds.
 const PATIENCE: u64 = 10_000;
 
 /// A datagram as it was sent.
@@ -33,10 +33,10 @@ pub(crate) struct Sent {
     pub(crate) lost: bool,
 }
 
-/// Plays a transcript, and gives it as it is now.
+/// Replays a transcript's steps and returns the regenerated text.
 ///
 /// # Errors
-/// What is wrong with a step, with its line.
+/// Describes the first step that failed, with its line number.
 pub fn play(transcript: &str) -> Result<String, String> {
     let mut stage = Stage { sim: None, shows: Shows::default(), between: None, names: BTreeMap::new() };
     let mut text = String::new();
@@ -57,9 +57,9 @@ pub fn play(transcript: &str) -> Result<String, String> {
 struct Stage {
     sim: Option<Cluster>,
     shows: Shows,
-    /// Only what these two say to each other is shown, if that is set.
+    /// If set, only messages between these two hosts are shown.
     between: Option<[usize; 2]>,
-    /// Who is who, of all that ever lived.
+    /// The host name of every node ID seen so far.
     names: BTreeMap<NodeId, String>,
 }
 
@@ -121,7 +121,7 @@ impl Stage {
         found.map(|at| (sim, at)).ok_or_else(|| format!("nobody is called {name}"))
     }
 
-    /// Lets time pass until something is reached, and gives what was said meanwhile, as far as it is wanted.
+    /// Runs until `reached` holds or `millis` have passed, and returns the selected messages.
     fn run(&mut self, millis: u64, reached: impl Fn(&Cluster) -> bool) -> Result<Vec<String>, String> {
         let sim = self.sim()?;
         let since = sim.queue.now();
@@ -160,7 +160,7 @@ fn cut(sim: &mut Cluster, one: usize, other: usize) {
     sim.net.cut_both(one, other);
 }
 
-/// Daemons that are about to start, and a client that does what it is told.
+/// A cluster whose daemons have not started yet, with one scripted client.
 fn empty(count: usize) -> Cluster {
     let mut scenario = drill::calm(count, 1, false);
     scenario.network.link_delay = (Duration::from_nanos(DELAY), Duration::from_nanos(DELAY));

@@ -12,7 +12,7 @@ fn p95(samples: &haystack_sim::membership::Samples) -> f64 {
 }
 
 #[test]
-fn the_failure_detector_sees_a_crash_within_its_goal() {
+fn failure_detector_suspects_a_crashed_node_in_time() {
     for nodes in [3, 5] {
         for (percent, most) in [(0, 0.7), (1, 0.7), (5, 0.9), (10, 1.1), (20, 1.5), (30, 1.8)] {
             let seen = watch(&plan(nodes, Condition::Loss(percent * 10_000), true, 60.0));
@@ -29,7 +29,7 @@ fn the_failure_detector_sees_a_crash_within_its_goal() {
 }
 
 #[test]
-fn the_failure_detector_suspects_nobody_by_independent_loss_or_elsewhere_than_a_cut_is() {
+fn failure_detector_has_no_false_suspicions_under_random_loss_or_one_way_cuts() {
     let networks = [0, 10_000, 50_000, 100_000, 200_000, 300_000].map(Condition::Loss);
     for network in networks.into_iter().chain([Condition::OneWayCuts]) {
         let calm = watch(&plan(5, network, false, 120.0));
@@ -41,17 +41,17 @@ fn the_failure_detector_suspects_nobody_by_independent_loss_or_elsewhere_than_a_
 }
 
 #[test]
-fn mistakes_by_bursts_and_pauses_come_to_an_end() {
+fn false_suspicions_from_bursts_and_pauses_subside() {
     for (network, late) in [(Condition::Bursts, 20), (Condition::Pauses, 4)] {
         let calm = watch(&plan(5, network, false, 240.0));
-        // Nine steps of 200 ms are above a pause, on 20 links.
+        // Each of the 20 links needs at most nine timeout increases of 200 ms to tolerate a pause.
         assert!((20..=9 * 20).contains(&calm.false_suspicions), "{network:?}: {}", calm.false_suspicions);
         assert!(calm.late_suspicions <= late, "{network:?}: {} in the last hour", calm.late_suspicions);
     }
 }
 
 #[test]
-fn the_membership_sees_a_crash_sooner_than_others() {
+fn swim_detects_a_crash_faster_than_memberlist() {
     // memberlist 0.5 at 5 nodes: first detection in 5.0 s at no loss and 6.0 s at 30 %, in the median.
     for (nodes, percent, suspected, dead) in [(5, 0, 2.5, 9.0), (5, 30, 2.5, 15.0), (32, 0, 2.5, 12.0)] {
         let seen = gossip(&plan(nodes, Condition::Loss(percent * 10_000), true, 60.0));
@@ -62,7 +62,7 @@ fn the_membership_sees_a_crash_sooner_than_others() {
 }
 
 #[test]
-fn nobody_who_lives_is_declared_dead() {
+fn no_live_node_is_declared_dead() {
     let networks = [
         Condition::Loss(0),
         Condition::Loss(300_000),
@@ -79,10 +79,10 @@ fn nobody_who_lives_is_declared_dead() {
     }
 }
 
-/// Seeds where newcomers once stayed unknown because their wish to join was lost, or heard of a death from one that had
-/// nobody else to ask.
+/// Regression seeds: a joining node's request is lost, or it learns of a false death from a node that had no peer for
+/// indirect probes.
 #[test]
-fn nobody_who_lives_is_declared_dead_where_others_crash_and_come_back() {
+fn no_live_node_is_declared_dead_while_others_crash_and_restart() {
     let loss = Condition::Loss(300_000);
     let cuts = Condition::OneWayCuts;
     for (nodes, network, seeds) in
@@ -123,7 +123,7 @@ fn traffic_per_node_does_not_grow_with_the_cluster() {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn same_seed_gives_the_same_measurements() {
     let told = |outcome: Outcome| format!("{outcome:?}");
     let run = |seed| {
         let plan = Plan { seed, ..plan(5, Condition::Loss(300_000), true, 30.0) };

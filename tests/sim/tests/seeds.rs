@@ -1,9 +1,9 @@
-//! Whole clusters under faults: a few seeds of what `haystack-sim --seeds N` runs by the thousand.
+//! Whole clusters under faults: the first few seeds of `haystack-sim --seeds N`.
 
 use haystack_sim::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
 
 #[test]
-fn what_must_hold_holds_for_the_first_seeds() {
+fn properties_hold_for_the_first_seeds() {
     let soak = first_seeds(8, &Options::default());
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
     assert_eq!(soak.seeds, 8);
@@ -11,7 +11,7 @@ fn what_must_hold_holds_for_the_first_seeds() {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn same_seed_gives_the_same_trace() {
     let soak = first_seeds(2, &Options { twice: true, ..Options::default() });
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
     let trace = |seed| run(seed, &Options::default()).trace;
@@ -19,14 +19,14 @@ fn one_seed_is_one_run() {
 }
 
 #[test]
-fn what_must_hold_holds_in_consensus_storms() {
+fn properties_hold_in_consensus_storms() {
     let options = Options { profile: Profile::Storm, ..Options::default() };
     let soak = first_seeds(2, &options);
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
 }
 
 #[test]
-fn what_must_hold_holds_while_the_cluster_changes() {
+fn properties_hold_under_membership_churn() {
     let options = Options { profile: Profile::Churn, ..Options::default() };
     let soak = first_seeds(4, &options);
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
@@ -80,14 +80,14 @@ fn safety_holds_at_the_memory_limit() {
 }
 
 #[test]
-fn a_list_of_founders_makes_one_cluster_whatever_happens() {
+fn initial_members_bootstrap_exactly_one_cluster_under_faults() {
     let options = Options { profile: Profile::Founding, ..Options::default() };
     let soak = first_seeds(100, &options);
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
 }
 
 #[test]
-fn a_group_survives_every_change_of_its_views() {
+fn properties_hold_across_random_view_changes() {
     let none = haystack_core::mutation::Mutations::none();
     let (seeds, violations, coverage) = views_soak(1, 1_000, 2, false, none, |run| println!("{run:?}"));
     assert_eq!((seeds, violations), (1_000, 0));
@@ -96,16 +96,16 @@ fn a_group_survives_every_change_of_its_views() {
 }
 
 #[test]
-fn directed_schedules_hold() {
+fn directed_schedules_pass_without_mutations() {
     for schedule in Schedule::ALL {
         let violation = schedule.play(haystack_core::mutation::Mutations::none());
         assert!(violation.is_none(), "{}: {violation:?}", schedule.name);
     }
 }
 
-/// What few seeds come to, or none.
+/// Random seeds rarely or never catch these mutations.
 #[test]
-fn mutations_are_noticed_by_their_directed_schedules() {
+fn directed_schedules_catch_their_mutations() {
     use haystack_core::mutation::Mutations;
     use haystack_sim::check::Property;
     for schedule in Schedule::ALL {
@@ -119,9 +119,9 @@ fn mutations_are_noticed_by_their_directed_schedules() {
     }
 }
 
-/// Mistakes that show within few seeds. `haystack-sim --mutations` looks for all of them.
+/// Covers the mutations that a few seeds catch. `haystack-sim --mutations` covers all.
 #[test]
-fn mutations_are_noticed_within_a_bounded_number_of_seeds() {
+fn mutations_are_caught_within_a_bounded_number_of_seeds() {
     use haystack_core::mutation::{Mutation, Mutations};
     let planted = [
         (Mutation::OverlapTruncates, 40),

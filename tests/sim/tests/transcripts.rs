@@ -1,11 +1,11 @@
-//! Who says what, as it is kept in `transcripts/`.
+//! Compares the protocols' messages with the recordings in `transcripts/`.
 
 use std::path::Path;
 
 use haystack_sim::play_transcript;
 
 #[test]
-fn transcripts_are_as_they_were_kept() {
+fn replayed_transcripts_match_the_recorded_ones() {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("transcripts");
     let mut count = 0;
     for entry in std::fs::read_dir(kept).expect("there are transcripts") {
@@ -15,7 +15,7 @@ fn transcripts_are_as_they_were_kept() {
         let differs = text.lines().zip(played.lines()).position(|(kept, now)| kept != now);
         assert!(
             text == played,
-            "{} is said otherwise from line {:?} on; if that is right: haystack-sim --transcript FILE prints it anew",
+            "{} differs from line {:?} on; if intended, regenerate it with haystack-sim --transcript FILE",
             path.display(),
             differs.map(|at| at + 1)
         );

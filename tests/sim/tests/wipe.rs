@@ -1,4 +1,4 @@
-//! Founders that lost their state directories rejoin the surviving cluster.
+//! Initial members that lost their state directories rejoin the surviving cluster.
 
 use haystack_sim::{Survivors, Wipe};
 
@@ -11,16 +11,16 @@ fn rejoin(survivors: Survivors) {
 }
 
 #[test]
-fn wiped_founders_without_seeds_rejoin() {
+fn wiped_initial_members_rejoin_without_seeds() {
     rejoin(Survivors::Running);
 }
 
 #[test]
-fn wiped_founders_rejoin_members_that_restarted_meanwhile() {
+fn wiped_initial_members_rejoin_peers_that_restarted_meanwhile() {
     rejoin(Survivors::Restarted);
 }
 
 #[test]
-fn wiped_founders_wait_for_paused_seeds() {
+fn wiped_initial_members_wait_for_paused_seeds() {
     rejoin(Survivors::PausedSeeds);
 }

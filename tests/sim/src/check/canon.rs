@@ -1,4 +1,4 @@
-//! One canonical history per group: whoever applies an index first defines it, everyone else is held against it.
+//! A group's reference log. The first replica to apply an index defines it, and all others are compared with it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,37 +23,37 @@ pub(crate) struct Applied {
     pub(crate) body: Bytes,
 }
 
-/// An index of a log.
+/// The log's hash chain and the state's digest after one entry.
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     chain: u64,
     digest: u128,
 }
 
-/// The end of a view at which the state was divided.
+/// A stop-sign at which the partition was split.
 #[derive(Clone, Copy, Debug)]
 struct Border {
     /// The view that begins after it.
     next: ViewId,
-    /// The first slot that was given away.
+    /// The first slot that moved to the new group.
     at: KeySlot,
-    /// The state that is left: whoever passes first defines it.
+    /// The digest of the remaining state, as defined by the first replica to complete the split.
     digest: Option<u128>,
 }
 
-/// The canonical history of one group.
+/// The reference log of one group.
 #[derive(Debug)]
 pub(crate) struct Canon {
     group: GroupId,
-    /// Where it begins, and with which state: that of the group that it was split off.
+    /// The first index: 0, or the position at which the group was split off its parent.
     base: u64,
     first: Cell<Option<u128>>,
-    /// The group that it was split off, and from which slot on.
+    /// The parent group and the first slot taken from it.
     pub(crate) parent: Option<(GroupId, KeySlot)>,
-    /// The last slot that it began with.
+    /// The last slot of the group's initial range.
     pub(crate) reach: KeySlot,
     slots: Vec<Slot>,
-    /// Where views end, by the view that begins there.
+    /// The index of each decided stop-sign, keyed by the view that follows it.
     ends: BTreeMap<ViewId, LogIndex>,
     borders: RefCell<BTreeMap<u64, Border>>,
     pub(crate) model: Model,
@@ -74,12 +74,12 @@ impl Canon {
         }
     }
 
-    /// Entries that somebody has applied, those of the groups that this one was split off included.
+    /// The number of applied entries, including those of parent groups.
     pub(crate) fn len(&self) -> u64 {
         self.base + self.slots.len() as u64
     }
 
-    /// Entries of this group alone.
+    /// The number of applied entries, excluding those of parent groups.
     pub(crate) fn own(&self) -> u64 {
         self.slots.len() as u64
     }
@@ -88,7 +88,7 @@ impl Canon {
         self.slots.get(usize::try_from(index.0.checked_sub(self.base)?).ok()?)
     }
 
-    /// A replica applied an entry.
+    /// Records an entry that a replica applied, or compares it with the recorded one.
     pub(super) fn applied(&mut self, who: &str, entry: &Applied) -> Check {
         let (group, index) = (self.group, entry.index);
         ensure!(
@@ -120,7 +120,7 @@ impl Canon {
         Ok(())
     }
 
-    /// Whether an end of a view at `stop`, after which `next` would begin, is not and will not be decided.
+    /// Whether a stop-sign at `stop` for view `next` can no longer be decided.
     pub(crate) fn has_passed(&self, stop: LogIndex, next: ViewId) -> bool {
         match self.ends.get(&next) {
             Some(decided) => *decided != stop,
@@ -128,7 +128,7 @@ impl Canon {
         }
     }
 
-    /// The end of a view was applied for the first time.
+    /// Records a stop-sign when it is first applied.
     pub(super) fn ended(&mut self, who: &str, stop: LogIndex, sign: &StopSign) -> Check {
         let last = self.ends.last_key_value().map_or(0, |(view, _)| view.0);
         ensure!(
@@ -145,14 +145,14 @@ impl Canon {
         Ok(())
     }
 
-    /// The slots that a group which began with `all` has in a view.
+    /// The group's slots in `view`, given that it started with `all`.
     pub(super) fn slots_in(&self, view: ViewId, all: SlotRange) -> SlotRange {
         let borders = self.borders.borrow();
         let given = borders.values().filter(|border| border.next <= view).map(|border| border.at.0 - 1);
         SlotRange { last: KeySlot(given.min().unwrap_or(all.last.0)), ..all }
     }
 
-    /// Somebody says how a view began: where the one before it ended, with what that had decided.
+    /// Checks that a view starts right after the previous view's stop-sign, with the same hash chain.
     pub(super) fn begins(&self, who: &str, start: &ViewStart) -> Check {
         let Some(stop) = self.ends.get(&start.view) else { return Ok(()) };
         let same = *stop + 1 == start.start && self.slot(*stop).is_some_and(|slot| slot.chain == start.chain);
@@ -167,7 +167,7 @@ impl Canon {
         Ok(())
     }
 
-    /// A group is split off at the end of a view.
+    /// Splits the group at the stop-sign `stop`, and returns the new group's reference log.
     pub(super) fn divide(&mut self, stop: LogIndex, division: Division) -> Self {
         let mut half = Self::new(division.new);
         half.base = stop.0 + 1;
@@ -177,7 +177,7 @@ impl Canon {
         half
     }
 
-    /// A replica that takes part in `view` says that it has this state where everything below `at` is applied.
+    /// Checks the state digest of a replica in `view` that has applied all entries below `at`.
     pub(crate) fn has_state(&self, who: &str, view: ViewId, at: LogIndex, digest: u128) -> Check {
         let Some(last) = at.0.checked_sub(1) else { return Ok(()) };
         let known = if at.0 == self.base {
@@ -206,7 +206,7 @@ impl Canon {
         Ok(())
     }
 
-    /// A client was told that its operation had this effect.
+    /// Checks a write's reply against the effect recorded in the model.
     pub(crate) fn answered(
         &self,
         who: &str,
@@ -237,7 +237,7 @@ impl Canon {
         Ok(())
     }
 
-    /// A client was told that it removed this version of a key: what that was.
+    /// The value that a DELETE reports to have removed. Fails if that version was never written.
     pub(crate) fn written(
         &self,
         who: &str,
@@ -251,7 +251,7 @@ impl Canon {
         })
     }
 
-    /// A client was told that these are the pairs after a key.
+    /// Checks a scan page against the model's state at `at`.
     pub(crate) fn page(
         &self,
         who: &str,
@@ -279,7 +279,7 @@ impl Canon {
         Ok(())
     }
 
-    /// A client was told that its read at `at` found this.
+    /// Checks a read's result against the model's state at `at`.
     pub(crate) fn read(&self, who: &str, key: &[u8], at: LogIndex, found: Option<&Versioned>) -> Check {
         ensure!(at.0 <= self.len(), Log, "{who} read at {at}, which nobody reached");
         let there = self.model.get(key, at.0);

@@ -1,4 +1,4 @@
-//! The canonical histories of all groups, with their views, and what the directory's log makes of them.
+//! The reference logs and views of all groups, and the directory state that follows from them.
 
 use std::collections::BTreeMap;
 
@@ -20,40 +20,40 @@ use super::views::Tally;
 use super::{Check, ensure};
 use crate::admin::names;
 
-/// The canonical histories of all groups.
+/// The reference logs of all groups.
 #[derive(Debug, Default)]
 pub(crate) struct Canons {
     groups: BTreeMap<GroupId, Canon>,
     /// The views of each group.
     views: BTreeMap<GroupId, Tally>,
-    /// What the directory's log says.
+    /// The state that results from the directory's log.
     directory: DirectoryMachine,
     /// Commands of the directory that changed something.
     commands: Vec<DirectoryCommand>,
-    /// How many replicas groups were to have when plans were made.
+    /// The replication factor at the time when each plan was created.
     degrees: BTreeMap<PlanId, u32>,
-    /// Every partition map that it made.
+    /// Every partition map that the directory produced.
     maps: BTreeMap<Epoch, PartitionMap>,
     news: News,
     /// The changes to keys in all groups, in the order in which they were first applied.
     pub(crate) commits: Vec<Commit>,
 }
 
-/// What the directory's log has come to say since somebody looked.
+/// The directory's decisions since the simulator last collected them.
 #[derive(Debug, Default)]
 pub(crate) struct News {
-    /// Processes that it declared gone, but for those that had given everything away.
+    /// Nodes that were removed without a completed drain.
     pub(crate) gone: Vec<NodeId>,
-    /// Processes that had given everything away and are let go of.
+    /// Nodes that were removed after a completed drain.
     pub(crate) released: Vec<NodeId>,
-    /// Processes that it admitted, with others of their names that it did not take for down.
+    /// Newly admitted nodes, each paired with a node of the same name that was still considered up.
     pub(crate) namesakes: Vec<(NodeId, NodeId)>,
-    /// What became of plans.
+    /// Changes to the status of plans.
     pub(crate) plans: Vec<PlanNews>,
 }
 
 impl Canons {
-    /// A replica applied an entry.
+    /// Records an entry that a replica applied, or compares it with the recorded one.
     pub(crate) fn applied(&mut self, who: &str, group: GroupId, entry: &Applied) -> Check {
         let canon = self.groups.entry(group).or_insert_with(|| Canon::new(group));
         let first = entry.index.0 == canon.len();
@@ -79,7 +79,7 @@ impl Canons {
         Ok(())
     }
 
-    /// The directory's log goes on.
+    /// Applies a new entry of the directory's log.
     fn direct(&mut self, who: &str, body: &Bytes) -> Check {
         let before = self.directory.clone();
         let effect = self.directory.execute(body);
@@ -101,7 +101,7 @@ impl Canons {
         ensure!(map.validate().is_ok(), Configuration, "the map of epoch {} is not whole", map.epoch);
         self.maps.insert(map.epoch, map.clone());
         let Some(old) = before.map() else {
-            // Who begins by this map is told by nobody else.
+            // The initial views are defined by the first map, not by a stop-sign.
             for start in firsts(map) {
                 self.views.entry(start.group).or_default().began(who, &start)?;
             }
@@ -119,7 +119,7 @@ impl Canons {
         }
         for new in map.nodes.iter().filter(|record| old.record(record.info.node).is_none()) {
             let others = old.nodes.iter().filter(|other| other.info.name == new.info.name);
-            // The name of one that is drained is free as soon as that is silent.
+            // A draining node's name may be reused as soon as that node stops responding.
             let stays = |state| !matches!(state, NodeState::Down | NodeState::Draining | NodeState::Gone);
             let others = others.filter(|other| stays(other.state));
             self.news.namesakes.extend(others.map(|other| (new.info.node, other.info.node)));
@@ -129,7 +129,7 @@ impl Canons {
         Ok(())
     }
 
-    /// The map says nothing of groups that they did not do before, and never takes anything back.
+    /// Checks that a new map lists only views that have started, and never reverts a view or drops a partition.
     fn follows(&self, old: &PartitionMap, map: &PartitionMap, news: &[PlanNews]) -> Check {
         let directory = (GroupId::DIRECTORY, map.directory.view, None, &map.directory.replicas);
         let partitions = map.partitions.iter().map(|part| {
@@ -180,10 +180,10 @@ impl Canons {
         Ok(())
     }
 
-    /// A view has begun, as somebody says.
+    /// Records a replica's report of a view's start.
     pub(crate) fn began(&mut self, who: &str, start: &ViewStart) -> Check {
         self.views.entry(start.group).or_default().began(who, start)?;
-        // What it says of the log is what the log says.
+        // The reported position must match the reference log.
         self.groups.get(&start.group).map_or(Ok(()), |canon| canon.begins(who, start))
     }
 
@@ -192,7 +192,6 @@ impl Canons {
         self.views.get(&group)
     }
 
-    /// The views of a group, to add to them.
     pub(crate) fn views_mut(&mut self, group: GroupId) -> &mut Tally {
         self.views.entry(group).or_default()
     }
@@ -202,7 +201,7 @@ impl Canons {
         self.views.iter().map(|(group, tally)| (*group, tally))
     }
 
-    /// What the directory has decided.
+    /// The directory's decided state.
     pub(crate) const fn directory(&self) -> &DirectoryMachine {
         &self.directory
     }
@@ -212,7 +211,7 @@ impl Canons {
         &self.commands
     }
 
-    /// The partition map, by the directory's log.
+    /// The newest decided partition map.
     pub(crate) const fn map(&self) -> Option<&PartitionMap> {
         self.directory.map()
     }
@@ -222,33 +221,32 @@ impl Canons {
         self.maps.get(&epoch)
     }
 
-    /// What the directory's log has come to say since the last call.
+    /// Takes the directory's decisions since the last call.
     pub(crate) fn news(&mut self) -> News {
         std::mem::take(&mut self.news)
     }
 
-    /// The group that serves a key, once the directory's log says it.
+    /// The group that serves a key, or `None` before the first map is decided.
     pub(crate) fn group_of(&self, key: &[u8]) -> Option<GroupId> {
         self.map()?.group_of(slot_of(key))
     }
 
-    /// The history of a group, begun if it was not yet: nothing applied is a history too.
+    /// A group's reference log, which is created empty if necessary.
     pub(crate) fn group(&mut self, group: GroupId) -> &Canon {
         self.groups.entry(group).or_insert_with(|| Canon::new(group))
     }
 
-    /// The history of a group, if anything was applied in it.
+    /// A group's reference log, if it has one yet.
     pub(crate) fn get(&self, group: GroupId) -> Option<&Canon> {
         self.groups.get(&group)
     }
 
-    /// All of them.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupId, &Canon)> {
         self.groups.iter().map(|(group, canon)| (*group, canon))
     }
 }
 
-/// The first views of the groups that a founding makes.
+/// The initial views of the groups that the bootstrap creates.
 fn firsts(map: &PartitionMap) -> impl Iterator<Item = ViewStart> + '_ {
     let directory = first_view(GroupId::DIRECTORY, map.directory.replicas.clone(), None);
     let partitions = map.partitions.iter().map(|part| {

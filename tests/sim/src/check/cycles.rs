@@ -4,17 +4,17 @@
 /// Why one transaction precedes another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Edge {
-    /// The other overwrote its write.
+    /// The later transaction overwrote the earlier one's write.
     WriteWrite,
-    /// The other read its write.
+    /// The later transaction read the earlier one's write.
     WriteRead,
-    /// The other overwrote what it read.
+    /// The later transaction overwrote a value that the earlier one read.
     ReadWrite,
-    /// It ended before the other began.
+    /// The earlier transaction ended before the later one began.
     RealTime,
 }
 
-/// The first nodes are transactions. The others are moments, which keep the number of real-time edges linear.
+/// The first vertices are transactions. The rest are points in time, which keep the number of real-time edges linear.
 #[derive(Debug)]
 pub(crate) struct Graph {
     transactions: usize,

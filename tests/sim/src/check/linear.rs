@@ -6,71 +6,64 @@
 //! remembered, so none is explored twice (Wing, Gong; Lowe's memo). Operations of unknown outcome stay pending for
 //! ever, or until it is known that they will not take effect any more.
 //!
-//! Two things keep that small. Values are unique per write: an unknown write whose value nobody saw could only be
-//! overwritten blindly, so it is left out. And unknown deletes that are pending alike are interchangeable: only the
-//! first of them is tried.
+//! Two reductions keep the search small. Every write has a unique value, so a write of unknown outcome whose value was
+//! never observed can be omitted. Pending deletes of unknown outcome are interchangeable, so only the first is tried.
 
 use std::collections::BTreeSet;
 
 use crate::value::Value;
 
-/// What the register may hold.
+/// The register's value, or `None` if it is empty.
 pub(crate) type Held = Option<Value>;
 
-/// What was asked of the register.
+/// A request to the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Read it.
     Get,
-    /// Set it.
     Put(Value),
-    /// Clear it, and say what was there.
+    /// Clears the register and returns its previous value.
     Delete,
-    /// Set it if it holds what is expected.
+    /// Writes `new` if the register holds `expect`.
     Cas {
-        /// What is expected.
         expect: Held,
-        /// What to set.
         new: Value,
     },
 }
 
-/// What was answered.
+/// The reply that the client received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// Nothing, but it may have taken effect.
+    /// No reply; the operation may have taken effect.
     Unknown,
-    /// Done; reads and deletes saw this.
+    /// Success, with the value that a read or delete observed.
     Done(Held),
-    /// The CAS found this instead, and did nothing.
+    /// The CAS failed because the register held this value.
     Mismatch(Held),
 }
 
 /// An operation on the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Call {
-    /// When it was asked.
+    /// The invocation time.
     pub(crate) start: u64,
-    /// When it surely was over: answered, or known not to take effect later.
+    /// The time of the reply, or the time after which the operation is known not to take effect.
     pub(crate) end: Option<u64>,
-    /// What was asked.
     pub(crate) action: Action,
-    /// What was answered.
     pub(crate) answer: Answer,
 }
 
-/// What the search found.
+/// The result of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// There is a linearization.
     Linearizable,
-    /// There is none; up to the return of this call (an index) there was one.
+    /// The history is linearizable only until the call with this index returns.
     Violation(usize),
-    /// More configurations than allowed.
+    /// The search exceeded its budget of configurations.
     TooLarge,
 }
 
-/// Operations pending at once, at most.
+/// The maximum number of concurrently pending operations.
 const PENDING_MOST: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,7 +74,7 @@ struct Configuration {
 
 struct Search<'a> {
     calls: &'a [Call],
-    /// Pending calls by place.
+    /// Pending calls, indexed by their bit in `Configuration::done`.
     places: Vec<Option<usize>>,
     frontier: BTreeSet<Configuration>,
     budget: usize,
@@ -105,7 +98,7 @@ pub(crate) fn search(calls: &[Call], budget: usize) -> Verdict {
     Verdict::Linearizable
 }
 
-/// Calls and returns in time; those of one instant count as overlapping.
+/// Invocations and returns in time order. Simultaneous events count as overlapping.
 fn steps(calls: &[Call]) -> Vec<(u64, bool, usize)> {
     let seen = seen_values(calls);
     let mut steps = Vec::with_capacity(calls.len() * 2);
@@ -137,7 +130,7 @@ fn seen_values(calls: &[Call]) -> BTreeSet<Value> {
     seen.flatten().collect()
 }
 
-/// Whether a call explains nothing that anybody saw.
+/// Whether a call can be omitted: its outcome is unknown and no client observed its effect.
 fn is_idle(call: &Call, seen: &BTreeSet<Value>) -> bool {
     let unknown = call.answer == Answer::Unknown;
     match call.action {
@@ -212,8 +205,8 @@ impl Search<'_> {
     }
 }
 
-/// What the register holds after the call takes effect, if its answer allows that now. Effects of unknown calls that
-/// change nothing are not worth a step.
+/// The register's value after the call, or `None` if the call's reply contradicts `held`. A call of unknown outcome
+/// that would change nothing also gives `None`, to prune the search.
 fn effect(call: &Call, held: Held) -> Option<Held> {
     match (call.action, call.answer) {
         (Action::Get, Answer::Done(saw)) => (saw == held).then_some(held),

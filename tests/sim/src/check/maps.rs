@@ -1,4 +1,4 @@
-//! The partition map as every process holds it: one per epoch, and never an older one again.
+//! Checks each node's partition map: there is one map per epoch, and the epoch never decreases.
 
 use haystack_core::node::Node;
 use haystack_wire::ids::Epoch;
@@ -6,14 +6,14 @@ use haystack_wire::ids::Epoch;
 use super::canons::Canons;
 use super::{Check, ensure};
 
-/// What was seen of one process.
+/// The last map epoch observed on one node.
 #[derive(Debug, Default)]
 pub(crate) struct MapWatch {
     epoch: Epoch,
 }
 
 impl MapWatch {
-    /// Looks at a process after one of its turns.
+    /// Checks a node's map after a loop iteration.
     pub(crate) fn look(&mut self, who: &str, node: &Node, canons: &Canons) -> Check {
         let Some(map) = node.map().filter(|map| map.epoch != self.epoch) else { return Ok(()) };
         ensure!(

@@ -1,4 +1,4 @@
-//! What a durable node has vouched for must be on its medium: a replay of the synced bytes alone has to back it.
+//! Checks that every vote a durable node has sent can be recovered by replaying only its synced bytes.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::canons::Canons;
 use super::{Check, Property, Violation, ensure};
 use crate::disk::Files;
 
-/// What a message says of its sender's replica.
+/// The sender's promise and log position, as stated in a consensus message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Claim {
     view: ViewId,
@@ -53,7 +53,7 @@ impl Claim {
     }
 }
 
-/// The result of a replay.
+/// The state recovered by replaying the synced bytes.
 #[derive(Debug, Default)]
 struct Medium {
     boot: Boot,
@@ -77,18 +77,19 @@ impl Medium {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     pub(crate) node: NodeId,
-    /// Set once its files were damaged or rolled back. Only what it says and what it resumes with is checked then.
+    /// Set once the node's files were corrupted or rolled back. Its votes are then checked only against its state at
+    /// restart.
     pub(crate) is_damaged: bool,
-    /// Whether the medium may have changed since the last replay.
+    /// Whether the synced bytes may have changed since the last replay.
     pub(crate) is_stale: bool,
     medium: Medium,
-    /// The most that it has said as a voter.
+    /// The highest vote that the node has sent in each group.
     vouched: BTreeMap<GroupId, Claim>,
-    /// Each running replica when it entered its round, and whether the medium was seen in that round.
+    /// Each running replica's vote when it entered its accepted round, and whether that round has reached the disk.
     rounds: BTreeMap<GroupId, (Claim, bool)>,
-    /// Replicas that were split off here and not yet seen on the medium, with their parents and first slots.
+    /// Replicas created by a split but not yet on disk, with their parents and first slots.
     children: BTreeMap<GroupId, (GroupId, Slot)>,
-    /// The leases that an ended process had granted: the promise, and until when it must stand.
+    /// Leases granted before a restart: the promise, and the time until which it must be kept.
     leases: BTreeMap<GroupId, (Claim, Instant)>,
 }
 
@@ -106,7 +107,7 @@ impl Ledger {
         }
     }
 
-    /// Replays the medium if it has changed, and checks it against everything known.
+    /// Replays the synced bytes if they have changed, and checks the result against all recorded votes.
     pub(crate) fn refresh(&mut self, disk: &Disk, config: &Config) -> Check {
         if !std::mem::take(&mut self.is_stale) || self.is_damaged {
             return Ok(());
@@ -165,12 +166,12 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether the medium should be replayed after each write, to see how a change reaches it.
+    /// Whether to replay after every disk write, because a split or a new round is still being persisted.
     pub(crate) fn is_watching(&self) -> bool {
         !self.children.is_empty() || self.rounds.values().any(|(_, is_stored)| !is_stored)
     }
 
-    /// Notes a message. Returns whether it is the first of its view or ballot, and not known to be backed.
+    /// Records a sent vote. Returns whether its view or ballot is not yet known to be on disk.
     pub(crate) fn is_news(&mut self, group: GroupId, claim: Claim, votes: bool) -> bool {
         if votes {
             self.vouched.entry(group).and_modify(|known| *known = known.merge(claim)).or_insert(claim);
@@ -182,7 +183,7 @@ impl Ledger {
         self.is_damaged || self.medium.backs(group, claim)
     }
 
-    /// Whether the medium has the entries below `len` of this view, or has gone beyond the view.
+    /// Whether the disk has this view's entries below `len`, or a later view.
     pub(crate) fn holds(&self, group: GroupId, view: ViewId, len: LogIndex) -> bool {
         let holds = |(own, _): &(Claim, _)| own.view > view || own.log.1 >= len;
         self.is_damaged
@@ -224,7 +225,7 @@ impl Ledger {
         }
     }
 
-    /// Looks at the running replicas, once their changes are handed to the log.
+    /// Checks the running replicas after their changes were passed to the write-ahead log.
     pub(crate) fn look(&mut self, who: &str, now: Instant, node: &Node, canons: &Canons) -> Check {
         let mut count = 0;
         for group in node.groups() {

@@ -1,4 +1,4 @@
-//! The dumb state machine: what a data group's log means, written as plainly as can be, to hold the store against.
+//! A deliberately simple model of a partition's state machine, against which the store is checked.
 
 mod calls;
 
@@ -19,11 +19,11 @@ use haystack_wire::slot::slot_of;
 #[derive(Debug, Default)]
 struct Session {
     ack_below: u64,
-    /// With the slots of their keys, with which they go.
+    /// Each reply has the slot of its key, so that it follows the key in a split.
     replies: BTreeMap<u64, (Slot, Outcome)>,
 }
 
-/// What an operation wants of its key.
+/// An operation that has a session and a sequence number.
 #[derive(Clone, Copy, Debug)]
 enum Wants<'a> {
     Write(&'a Write),
@@ -53,20 +53,20 @@ impl<'a> Wants<'a> {
     }
 }
 
-/// How rare things in the log were.
+/// Coverage counters for rare events in the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rare {
     /// Entries answered with the reply of an earlier one.
     pub(crate) duplicates: u64,
-    /// Fences that settled that an operation never applies.
+    /// Fences that ensured that an operation never applies.
     pub(crate) never_applies: u64,
-    /// Fences that found the reply.
+    /// Fences that found their operation already applied.
     pub(crate) resolved: u64,
-    /// Entries of sessions that were gone.
+    /// Entries whose session had expired.
     pub(crate) expired: u64,
     /// Entries behind their session's window.
     pub(crate) below_window: u64,
-    /// Entries that a fence had voided before.
+    /// Entries rejected because of an earlier fence.
     pub(crate) fenced: u64,
     /// Sessions ended by the leader.
     pub(crate) sessions_ended: u64,
@@ -75,15 +75,15 @@ pub(crate) struct Rare {
     pub(crate) keys_expired: u64,
     /// Entries that locked keys.
     pub(crate) prepares: u64,
-    /// Entries that met a locked key.
+    /// Entries refused because a key was locked.
     pub(crate) blocked: u64,
     /// Locks that a split moved.
     pub(crate) locks_split: u64,
     /// Updates that met the lock of a duplicate Prepare.
     pub(crate) duplicate_locks: u64,
-    /// Recoveries that found a decision.
+    /// Transaction recoveries that found a decision.
     pub(crate) recovered_commits: u64,
-    /// Recoveries that found none.
+    /// Transaction recoveries that found no decision.
     pub(crate) recovered_aborts: u64,
     /// Sessions that the leader ended after delivering their decisions.
     pub(crate) decisions_delivered: u64,
@@ -106,7 +106,7 @@ pub(crate) struct Commit {
     pub(crate) changes: Vec<(Bytes, Change)>,
 }
 
-/// A write that took effect, a CAS that found something else included.
+/// An applied write. A CAS that failed its comparison counts too.
 #[derive(Clone, Debug)]
 pub(crate) struct Effective {
     pub(crate) index: u64,
@@ -115,29 +115,29 @@ pub(crate) struct Effective {
     pub(crate) write: Write,
 }
 
-/// The state that a log comes to, with all its past.
+/// The state that results from a log, including all earlier values.
 #[derive(Debug)]
 pub(crate) struct Model {
     group: GroupId,
     len: u64,
-    /// Every value that a key ever had, by the write. Positions run on over groups.
+    /// Every change of each key, in log order. Log indexes continue across splits.
     keys: BTreeMap<Bytes, Vec<Changed>>,
-    /// The highest stamp, in microseconds.
+    /// The highest entry timestamp, in microseconds.
     clock: u64,
     deadlines: BTreeMap<Bytes, u64>,
-    /// With the entries that took them.
+    /// Each locked key's transaction, and the entry that locked it.
     locks: BTreeMap<Bytes, (TransactionId, Version)>,
     /// The transactions that were evaluated.
     pub(crate) executed: BTreeMap<LogIndex, (Transaction, Verdict)>,
-    /// The slots above this one belong to others.
+    /// The last slot that this group owns.
     last: Slot,
-    /// Slots that were given away: from which on, and where in the log.
+    /// Each split's log index, and the first slot that it moved.
     given: Vec<(LogIndex, Slot)>,
     sessions: BTreeMap<SessionId, Session>,
     closed: BTreeSet<SessionId>,
     /// Writes in the order in which they took effect.
     pub(crate) writes: Vec<Effective>,
-    /// What each numbered operation did, once and for ever.
+    /// The final outcome of each operation, by session and sequence number.
     effects: BTreeMap<(SessionId, u64), Outcome>,
     pub(crate) rare: Rare,
     /// The changes of the last entry, for its [`Commit`].
@@ -166,7 +166,7 @@ impl Model {
         }
     }
 
-    /// What is stored under a key where everything below `at` is applied.
+    /// A key's value after applying all entries below `at`.
     pub(crate) fn get(&self, key: &[u8], at: u64) -> Option<Versioned> {
         let past = self.keys.get(key)?;
         let written = past.partition_point(|change| change.version.index.0 < at);
@@ -183,7 +183,7 @@ impl Model {
         self.keys.iter().map(|(key, past)| (key, &past[..]))
     }
 
-    /// The keys after `after` that hold something where everything below `at` is applied, and what.
+    /// The pairs with keys greater than `after`, after applying all entries below `at`.
     pub(crate) fn pairs(&self, after: Option<&[u8]>, at: u64) -> impl Iterator<Item = (&Bytes, Versioned)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.keys
@@ -192,12 +192,12 @@ impl Model {
             .filter_map(move |(key, _)| Some((key, self.get(key, at)?)))
     }
 
-    /// Whether a slot is another group's where everything below `at` is applied.
+    /// Whether a split below index `at` moved the slot to another group.
     fn gave(&self, slot: Slot, at: u64) -> bool {
         self.given.iter().any(|(stop, from)| stop.0 < at && slot >= *from)
     }
 
-    /// The group gives the slots from `at` on to the group `new`, after the entry at `stop`.
+    /// Moves the slots from `at` upwards to the group `new`, after the entry at `stop`.
     pub(crate) fn divide(&mut self, stop: LogIndex, at: Slot, new: GroupId) -> Self {
         let mut half = Self::new(new);
         (half.len, half.last) = (stop.0 + 1, self.last);
@@ -216,12 +216,12 @@ impl Model {
         half
     }
 
-    /// The slots above this one belong to others.
+    /// The last slot that this group owns.
     pub(crate) const fn last(&self) -> Slot {
         self.last
     }
 
-    /// Whether it has used an operation of feature level 3.
+    /// Whether the log contains an operation of feature level 3.
     pub(crate) const fn is_timed(&self) -> bool {
         self.clock > 0
     }
@@ -231,17 +231,17 @@ impl Model {
         !self.locks.is_empty()
     }
 
-    /// The end of a view took this position.
+    /// Skips the index of a stop-sign.
     pub(crate) const fn pass(&mut self) {
         self.len += 1;
     }
 
-    /// What the operation did, if it ever took effect, or was fenced.
+    /// The operation's outcome, if it was applied or fenced.
     pub(crate) fn effect(&self, session: SessionId, seq: u64) -> Option<&Outcome> {
         self.effects.get(&(session, seq))
     }
 
-    /// Takes what the last entry changed.
+    /// Takes the changes made by the last entry.
     pub(crate) fn take_commit(&mut self) -> Option<Commit> {
         let changes = std::mem::take(&mut self.committed);
         (!changes.is_empty()).then(|| Commit { time: crate::run::time(), changes })
@@ -299,12 +299,12 @@ impl Model {
         Outcome::SessionExpired
     }
 
-    /// Whether a client closed this session: then it has all its replies and asks for none any more.
+    /// Whether the client closed this session, which implies that it received all replies.
     pub(crate) fn is_closed(&self, session: SessionId) -> bool {
         self.closed.contains(&session)
     }
 
-    /// A write or a transaction, or a fence in its place.
+    /// Applies a write, transaction or fence at most once per session and sequence number.
     fn numbered(
         &mut self,
         index: u64,

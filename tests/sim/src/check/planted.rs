@@ -1,4 +1,4 @@
-//! Planted violations: each checker must be able to fail.
+//! Feeds known violations to each checker, to show that it can fail.
 
 use bytes::Bytes;
 use haystack_wire::codec::encode_whole;
@@ -69,9 +69,9 @@ fn search_finds_a_lost_write() {
 fn search_finds_a_write_that_is_applied_twice() {
     // Value 1 comes back after value 2 had replaced it.
     broken(&[put(0, 1, 1), put(2, 3, 2), get(4, 5, Some(2)), get(6, 7, Some(1))]);
-    // A delete that is applied again takes a value that was put later.
+    // A delete that is applied twice removes a later value.
     broken(&[put(0, 1, 1), delete(2, 3, Some(1)), put(4, 5, 2), get(6, 7, None)]);
-    // An unknown write may be applied once, whenever, but not twice.
+    // A write of unknown outcome may apply at any time, but only once.
     fine(&[open(0, Action::Put(1)), put(2, 3, 2), get(4, 5, Some(1))]);
     broken(&[open(0, Action::Put(1)), get(1, 2, Some(1)), put(3, 4, 2), get(5, 6, Some(1))]);
 }
@@ -97,7 +97,7 @@ fn search_finds_reordered_cas() {
 }
 
 #[test]
-fn search_finds_an_effect_after_it_was_settled_that_there_is_none_any_more() {
+fn search_finds_a_write_that_applies_after_its_fence() {
     let settled = |end| Call { end: Some(end), ..open(0, Action::Put(1)) };
     fine(&[settled(3), get(2, 5, Some(1)), get(6, 7, Some(1))]);
     fine(&[settled(3), get(4, 5, None), get(6, 7, None)]);
@@ -105,19 +105,19 @@ fn search_finds_an_effect_after_it_was_settled_that_there_is_none_any_more() {
 }
 
 #[test]
-fn search_finds_an_effect_before_it_was_asked_for() {
+fn search_finds_a_write_visible_before_its_invocation() {
     broken(&[get(0, 1, Some(1)), put(2, 3, 1)]);
     broken(&[get(0, 1, Some(1)), open(2, Action::Put(1))]);
 }
 
 #[test]
-fn search_gives_up_beyond_its_budget_and_says_so() {
+fn search_reports_an_exhausted_budget() {
     let many: Vec<Call> = (0..40).map(|n| put(0, 100, n + 1)).chain([get(200, 201, Some(99))]).collect();
     assert_eq!(search(&many, 1000), Verdict::TooLarge);
 }
 
 #[test]
-fn search_bears_many_unknown_outcomes() {
+fn search_handles_many_unknown_outcomes() {
     let mut calls = Vec::new();
     for n in 0..200_u64 {
         let at = n * 10;
@@ -126,13 +126,12 @@ fn search_bears_many_unknown_outcomes() {
         calls.push(put(at + 1, at + 3, n + 1));
         calls.push(get(at + 4, at + 5, if n % 7 == 0 { None } else { Some(n + 1) }));
     }
-    // 200 unknown deletes are more than places; 100 of them are not.
+    // 100 pending deletes fit within `PENDING_MOST`; all 200 would not.
     fine(&calls[..400]);
 }
 
-/// Search against a checker that tries every order: the clever against the dumb.
 #[test]
-fn search_agrees_with_trying_every_order() {
+fn search_agrees_with_brute_force() {
     let mut dice = haystack_kit::Dice::new(1, "planted");
     let mut verdicts = [0; 2];
     for _ in 0..3_000 {
@@ -196,7 +195,7 @@ fn any_order(calls: &[Call], done: &mut Vec<bool>, held: Option<u64>, now: u64) 
             _ => None,
         };
         let Some(after) = after else { continue };
-        // Nothing that must come may have ended before this one begins.
+        // Every answered call that ended before this one began must be placed first.
         let overtakes = calls.iter().zip(done.iter()).enumerate().any(|(other, (call_before, done))| {
             other != at
                 && !*done
@@ -228,7 +227,7 @@ fn judge(mut history: Vec<Placed>) -> Result<(), Property> {
 }
 
 #[test]
-fn witness_finds_a_stale_read() {
+fn position_check_finds_a_stale_read() {
     let history = |at, saw| {
         vec![
             placed(0, 0, 1, of_write(0), Action::Put(1), Answer::Done(None)),
@@ -242,7 +241,7 @@ fn witness_finds_a_stale_read() {
 }
 
 #[test]
-fn witness_finds_a_lost_write() {
+fn position_check_finds_a_lost_write() {
     let history = vec![
         placed(0, 0, 1, of_write(0), Action::Put(1), Answer::Done(None)),
         placed(1, 2, 3, of_read(1), Action::Get, Answer::Done(None)),
@@ -251,7 +250,7 @@ fn witness_finds_a_lost_write() {
 }
 
 #[test]
-fn witness_finds_two_operations_in_one_place() {
+fn position_check_finds_two_writes_at_one_index() {
     let history = vec![
         placed(0, 0, 1, of_write(0), Action::Put(1), Answer::Done(None)),
         placed(1, 2, 3, of_write(0), Action::Put(2), Answer::Done(None)),
@@ -260,7 +259,7 @@ fn witness_finds_two_operations_in_one_place() {
 }
 
 #[test]
-fn witness_finds_an_order_that_time_forbids() {
+fn position_check_finds_a_real_time_order_violation() {
     let history = vec![
         placed(0, 0, 1, of_write(5), Action::Put(1), Answer::Done(None)),
         placed(1, 2, 3, of_write(4), Action::Put(2), Answer::Done(None)),
@@ -269,14 +268,14 @@ fn witness_finds_an_order_that_time_forbids() {
 }
 
 #[test]
-fn witness_finds_an_unknown_write_before_it_was_asked_for() {
+fn position_check_finds_an_unanswered_write_ordered_before_its_invocation() {
     let late = Placed { end: None, ..placed(1, 9, 0, of_write(0), Action::Put(2), Answer::Unknown) };
     let history = vec![placed(0, 0, 1, of_write(5), Action::Put(1), Answer::Done(None)), late];
     assert_eq!(judge(history), Err(Property::Linearizable));
 }
 
 #[test]
-fn witness_finds_reordered_cas() {
+fn position_check_finds_reordered_cas() {
     let cas = |expect, new| Action::Cas { expect, new };
     let history = |answer| {
         vec![
@@ -290,14 +289,14 @@ fn witness_finds_reordered_cas() {
     assert_eq!(judge(history(Answer::Mismatch(Some(1)))), Err(Property::Linearizable));
 }
 
-/// Applies entries one after the other, with the state's digest.
+/// Applies one entry with a fixed state digest.
 fn apply(canons: &mut Canons, group: u32, index: u64, kind: EntryKind, body: Bytes) -> Check {
     let entry = Applied { index: LogIndex(index), kind, chain: index, digest: 7, body };
     canons.applied("somebody", GroupId(group), &entry)
 }
 
 #[test]
-fn a_divided_history_goes_on_in_both_halves_and_each_view_ends_once() {
+fn reference_log_follows_a_split_and_rejects_a_skipped_view() {
     let mut canons = Canons::default();
     let command = |command: &Command| RequestBody::command(command);
     let session = SessionId { group: GroupId(1), index: LogIndex(0) };
@@ -316,12 +315,12 @@ fn a_divided_history_goes_on_in_both_halves_and_each_view_ends_once() {
     apply(&mut canons, 1, 0, EntryKind::Command, command(&Command::OpenSession)).unwrap();
     apply(&mut canons, 1, 1, EntryKind::Command, put.clone()).unwrap();
     apply(&mut canons, 1, 2, EntryKind::StopSign, sign(1)).unwrap();
-    // The same write again: the half that has the key now remembers it, and does it no second time.
+    // The new group inherited the session, so it deduplicates the repeated write.
     apply(&mut canons, 2, 3, EntryKind::Command, put).unwrap();
     let half = canons.get(GroupId(2)).unwrap();
     assert_eq!((half.len(), half.model.rare.duplicates, half.model.writes.len()), (4, 1, 0));
     assert!(half.model.get(&key, 4).is_some());
-    // Both halves begin with states of their own, the same on all replicas.
+    // The split changes the state digest, and all replicas must agree on the new one.
     let old = canons.get(GroupId(1)).unwrap();
     old.has_state("one", ViewId(0), LogIndex(3), 7).unwrap();
     old.has_state("one", ViewId(1), LogIndex(3), 8).unwrap();

@@ -1,4 +1,4 @@
-//! What may only go forward, watched per process and group.
+//! Checks that each replica's view, ballots and log positions never decrease.
 
 use std::collections::BTreeMap;
 
@@ -20,21 +20,21 @@ struct Seen {
     accepted_round: Ballot,
     decided: LogIndex,
     applied: LogIndex,
-    /// The ballot led last, and whether it is still led.
+    /// The last ballot in which the replica was the leader.
     led: Ballot,
     leads: bool,
-    /// Whether it was told how the view began.
+    /// Whether the start of the replica's view has been checked.
     told: bool,
     stop: Option<LogIndex>,
-    /// The view in which it was seen to vote last.
+    /// The last view in which the replica was a voter.
     voted: Option<ViewId>,
-    /// Whether its last turn has brought it into another view.
+    /// Whether the replica entered a new view in its last loop iteration.
     entered: bool,
-    /// How it was when it was looked at last.
+    /// The replica's state at the last check.
     mark: Option<Mark>,
 }
 
-/// All that a replica's checks depend on.
+/// The inputs of a replica's checks, which are skipped while these are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     view: ViewId,
@@ -57,28 +57,28 @@ impl Mark {
     }
 }
 
-/// What a turn of a process has brought.
+/// Events observed in one loop iteration of a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Glance {
-    /// It has begun to lead a group.
+    /// The node became the leader of a group.
     pub(crate) leads: bool,
-    /// The end of a view is in its log that nobody had before.
+    /// A group in which the node is the first to hold a new stop-sign.
     pub(crate) ends: Option<GroupId>,
-    /// It takes part in a view that nobody was in before.
+    /// A group in which the node is the first to enter a new view.
     pub(crate) begins: Option<GroupId>,
 }
 
-/// What was seen of one process.
+/// The last observed state of one node's replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// In the order in which the process tells of them.
+    /// In the order in which the node lists its groups.
     groups: Vec<(GroupId, Seen)>,
-    /// The last view that it had a vote in, whatever became of the replica: it may not vote there again.
+    /// The last view in which the node voted, per group. A recreated replica must not vote in that view again.
     voted: BTreeMap<GroupId, ViewId>,
 }
 
 impl Watch {
-    /// Looks at a process after one of its turns.
+    /// Checks a node's replicas after a loop iteration.
     pub(crate) fn look<'a>(
         &mut self,
         who: &str,
@@ -91,7 +91,7 @@ impl Watch {
             count += 1;
             let mark = Some(Mark::of(group));
             if self.groups.get(at).is_some_and(|(id, seen)| *id == group.id() && seen.mark == mark) {
-                // Most groups do nothing in most turns.
+                // Most groups are unchanged in most iterations.
                 continue;
             }
             self.seat(at, group);
@@ -115,7 +115,7 @@ impl Watch {
         Ok(glance)
     }
 
-    /// Makes the record of a group the one at `at`: replicas come and go, and one that comes again begins anew.
+    /// Moves the group's record to position `at`. A recreated replica gets a fresh record.
     fn seat(&mut self, at: usize, group: &Group) {
         let id = group.id();
         if self.groups.get(at).is_none_or(|(seen, _)| *seen != id) {
@@ -125,7 +125,7 @@ impl Watch {
             }
         }
         let seen = &mut self.groups[at].1;
-        // It went and came within one turn: as a learner, or in a later view.
+        // Detect a replica that was dropped and recreated within one iteration, as a learner or in a later view.
         let comes = !group.votes() || group.view() > seen.view;
         let (broadcast, same) = (group.broadcast(), group.view() == seen.view);
         if comes && (broadcast.decided() < seen.decided || (same && broadcast.promised() < seen.promised)) {
@@ -135,7 +135,7 @@ impl Watch {
 }
 
 impl Seen {
-    /// What may only go forward has done so; true if the replica has begun to lead.
+    /// Checks that view, ballots and decided index have not decreased. Returns whether the replica became the leader.
     fn advance(&mut self, who: &str, group: &Group) -> Result<bool, Violation> {
         let (id, view, broadcast) = (group.id(), group.view(), group.broadcast());
         self.entered = self.view != view;
@@ -146,7 +146,7 @@ impl Seen {
                 "{who} of group {id} went back from view {} to {view}",
                 self.view
             );
-            // Ballots are of one view; positions run on.
+            // Ballots restart in each view, whereas log indexes continue.
             let Self { decided, applied, voted, mark, .. } = *self;
             *self = Self { view, decided, applied, voted, mark, entered: true, ..Self::default() };
         }
@@ -181,7 +181,7 @@ impl Seen {
         Ok(begun)
     }
 
-    /// Holds what the replica says of views and of its state against what others said.
+    /// Compares the replica's view and state with those of the other replicas.
     fn tell(&mut self, who: &str, group: &Group, canons: &mut Canons, glance: &mut Glance) -> Check {
         let (id, view, broadcast) = (group.id(), group.view(), group.broadcast());
         let applied = broadcast.applied();
@@ -218,14 +218,14 @@ impl Seen {
     }
 }
 
-/// The one cluster that may exist.
+/// Checks that at most one cluster is bootstrapped.
 #[derive(Debug, Default)]
 pub(crate) struct Clusters {
     founded: Option<ClusterId>,
 }
 
 impl Clusters {
-    /// Looks at where a process stands.
+    /// Checks the node's cluster ID, once it has one.
     pub(crate) fn look(&mut self, who: &str, node: &Node) -> Check {
         let cluster = match node.map() {
             Some(map) => Some(map.cluster),
@@ -235,8 +235,8 @@ impl Clusters {
         cluster.map_or(Ok(()), |cluster| self.note(who, cluster))
     }
 
-    /// A process belongs to a cluster, or has written to disk that it does. One that ends before that is done has founded
-    /// nothing: nobody was told.
+    /// Records that a node belongs to a cluster, or has persisted that it does. A bootstrap that crashes earlier does
+    /// not count, because no peer has learned of it.
     pub(crate) fn note(&mut self, who: &str, cluster: ClusterId) -> Check {
         let first = *self.founded.get_or_insert(cluster);
         ensure!(first == cluster, Founding, "{who} belongs to {cluster}, where {first} was founded before");

@@ -1,4 +1,4 @@
-//! What is true of a group's views, whoever tells it: each has one beginning, one end and one successor.
+//! Checks that all replicas agree on each view's start, stop-sign and successor.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,17 @@ use haystack_wire::message::view::{StopSign, ViewStart};
 
 use super::{Check, ensure};
 
-/// All views of a group that anybody has spoken of.
+/// All views of a group that any replica has reported.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     views: BTreeMap<ViewId, ViewStart>,
-    /// Stop-signs that were seen in logs, and when first: the view that they end, where, and who votes in the next.
+    /// The time at which each stop-sign first appeared in a log, keyed by its view, its index and the next view's
+    /// voters.
     pub(crate) endings: BTreeMap<(ViewId, LogIndex, Vec<NodeId>), u64>,
 }
 
 impl Tally {
-    /// Somebody says that a view began so.
+    /// Records a view's start, or compares it with the recorded one.
     pub(crate) fn began(&mut self, who: &str, start: &ViewStart) -> Check {
         let known = self.views.entry(start.view).or_insert_with(|| start.clone());
         ensure!(
@@ -33,24 +34,23 @@ impl Tally {
         self.views.last_key_value().map(|(_, start)| start)
     }
 
-    /// How a view began.
     pub(crate) fn view(&self, view: ViewId) -> Option<&ViewStart> {
         self.views.get(&view)
     }
 
-    /// Views that began.
+    /// The number of views that have started.
     pub(crate) fn count(&self) -> u64 {
         self.views.len() as u64
     }
 
-    /// Somebody's log ends a view at `stop`; true if that is new.
+    /// Records a stop-sign seen in a replica's log. Returns whether it is new.
     pub(crate) fn ends(&mut self, now: u64, view: ViewId, stop: LogIndex, sign: StopSign) -> bool {
         let count = self.endings.len();
         self.endings.entry((view, stop, sign.replicas)).or_insert(now);
         self.endings.len() > count
     }
 
-    /// Looks at a replica after a turn.
+    /// Checks that a replica decides nothing after a stop-sign, and leads only with the previous view's entries.
     pub(crate) fn look(&self, who: &str, group: &Group) -> Check {
         let broadcast = group.broadcast();
         if let Some(stop) = broadcast.stop_index() {

@@ -1,39 +1,36 @@
 //! Linearizability by witness: every answer names its position in the group's log, so there is nothing to search.
 //!
-//! The positions are a linearization if (1) no operation stands before one that had ended when it began, and (2) the
-//! register's specification holds along them. That is a proof, for whole groups at once and not only per key.
-//! Unknown outcomes are placed where the log has them; those that the log does not have took no effect.
+//! The positions are a linearization if (1) no operation precedes one that ended before it began, and (2) the
+//! register's specification holds in that order. This covers a whole group, not just one key. An operation of unknown
+//! outcome is placed at its log entry; without an entry it had no effect.
 
 use std::collections::BTreeMap;
 
 use super::linear::{Action, Answer, Held};
 use super::{Check, Property, Violation, ensure};
 
-/// An operation with its place in the order of its group.
+/// An operation with its position in the group's order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Placed {
-    /// Which, for people.
+    /// The operation's number, for error messages.
     pub(crate) op: usize,
-    /// When it was asked.
+    /// The invocation time.
     pub(crate) start: u64,
-    /// When it surely was over.
+    /// The time by which the operation had certainly ended.
     pub(crate) end: Option<u64>,
     /// See [`of_write`] and [`of_read`].
     pub(crate) position: u64,
-    /// The key.
     pub(crate) key: u32,
-    /// What was asked.
     pub(crate) action: Action,
-    /// What was answered.
     pub(crate) answer: Answer,
 }
 
-/// The place of the write at `index`.
+/// The position of the write at `index`.
 pub(crate) const fn of_write(index: u64) -> u64 {
     index * 2 + 1
 }
 
-/// The place of a read of the state in which everything below `at` is applied.
+/// The position of a read that saw all entries below `at`.
 pub(crate) const fn of_read(at: u64) -> u64 {
     at * 2
 }
@@ -44,7 +41,7 @@ pub(crate) fn check(placed: &mut [Placed]) -> Check {
     specification(placed)
 }
 
-/// (1): walks through time with the last position that had been reached by everything that had ended.
+/// Checks real-time order by tracking the highest position among the completed operations.
 fn real_time(placed: &mut [Placed]) -> Check {
     placed.sort_unstable_by_key(|op| (op.start, op.op));
     let mut ends: Vec<(u64, usize)> =
@@ -53,7 +50,7 @@ fn real_time(placed: &mut [Placed]) -> Check {
     let mut ended = ends.into_iter().peekable();
     let mut reached: Option<usize> = None;
     for op in placed.iter() {
-        // Ends at the very moment of the start count as overlapping.
+        // An operation that ends exactly when this one starts counts as overlapping.
         while let Some((_, before)) = ended.next_if(|(end, _)| *end < op.start) {
             if reached.is_none_or(|reached| placed[reached].position < placed[before].position) {
                 reached = Some(before);
@@ -77,7 +74,7 @@ fn real_time(placed: &mut [Placed]) -> Check {
     Ok(())
 }
 
-/// (2): applies the operations to registers in their order.
+/// Checks the replies by applying the operations to registers in position order.
 fn specification(placed: &mut [Placed]) -> Check {
     placed.sort_unstable_by_key(|op| (op.position, op.op));
     let mut registers: BTreeMap<u32, Held> = BTreeMap::new();
@@ -99,7 +96,7 @@ fn specification(placed: &mut [Placed]) -> Check {
     Ok(())
 }
 
-/// What the register holds afterwards, if the answer is right.
+/// The register's next value, or `None` if the reply is wrong.
 fn step(op: &Placed, held: Held) -> Option<Held> {
     let unknown = op.answer == Answer::Unknown;
     match (op.action, op.answer) {

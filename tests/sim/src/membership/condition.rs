@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use haystack_kit::{Bursts, Faults};
 
-/// What is wrong with the network, or with the processes, all the time.
+/// A network or process fault that is active throughout a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Each datagram gets lost by itself, in so many of a million cases.
+    /// Independent datagram loss, in parts per million.
     Loss(u32),
     /// Gilbert-Elliott: each direction of each pair loses 90 % in bursts of 0.25 s every 5 s, in the mean: 4.3 %.
     Bursts,
-    /// Single directions of pairs let nothing through for 30 s; one at a time for each eight nodes.
+    /// One direction of a link drops everything for 30 s. There is one such cut at a time per eight nodes.
     OneWayCuts,
-    /// Each process stands still for 2 s every two minutes, in the mean.
+    /// Each process pauses for 2 s, on average every two minutes.
     Pauses,
 }
 
 impl Condition {
-    /// All that the table shows.
+    /// The conditions that the table shows.
     pub const ALL: [Self; 9] = [
         Self::Loss(0),
         Self::Loss(10_000),

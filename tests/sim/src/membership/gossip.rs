@@ -1,4 +1,4 @@
-//! Memberships that gossip with each other.
+//! Adapts SWIM to the measurement harness.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,9 +14,9 @@ use haystack_wire::rng::Rng;
 
 use super::harness::{Act, Protocol, What};
 
-/// Hosts whose addresses everybody is told.
+/// The number of hosts that every node has as seeds.
 const SEEDS: usize = 3;
-/// Around a gossip: headers of IPv4 and UDP, a long header, the checksum.
+/// Bytes of overhead per gossip message: IPv4 and UDP headers, a long header and the checksum.
 const AROUND: usize = 28 + LONG_HEADER_BYTES + CRC_BYTES;
 
 fn addr(host: usize) -> SocketAddr {
@@ -31,7 +31,7 @@ fn host(addr: SocketAddr) -> usize {
     }
 }
 
-/// What all memberships of a run share.
+/// Maps node IDs to hosts and restart counts, and back.
 pub(super) struct Registry {
     dice: Dice,
     hosts: usize,
@@ -45,11 +45,11 @@ impl Registry {
     }
 }
 
-/// A membership.
+/// One node's SWIM instance.
 pub(super) struct Gossiper(pub(super) Swim);
 
 impl Gossiper {
-    /// How many members are believed to live, this one counted or not.
+    /// The number of members that this node considers alive.
     pub(super) fn living(&self) -> usize {
         self.0.members().filter(|member| member.state == MemberState::Alive).count()
     }
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_have_addresses_of_their_own() {
+    fn host_number_round_trips_through_its_address() {
         assert!((0..1_024).all(|number| host(addr(number)) == number));
     }
 }

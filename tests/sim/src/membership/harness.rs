@@ -10,69 +10,75 @@ use super::tally::Outcome;
 use super::{Condition, Plan};
 use crate::scenario::{MILLIS, SECONDS};
 
-/// Datagrams that wait for a process that stands still: a socket buffer of 208 KiB.
+/// Datagrams queued for a paused process, equivalent to a socket buffer of 208 KiB.
 const SOCKET_DATAGRAMS: usize = 256;
-/// How long a host stays away after a crash.
+/// How long a host stays down after a crash.
 const OUTAGE: u64 = 60 * SECONDS;
-/// From the return of a host to the next crash.
+/// The range of time between a restart and the next crash.
 const CALM: (u64, u64) = (25 * SECONDS, 40 * SECONDS);
-/// How long a process stands still.
+/// How long a process is paused.
 const PAUSE: u64 = 2 * SECONDS;
 /// How long a direction is cut.
 const CUT: u64 = 30 * SECONDS;
-/// One direction is cut at a time for each so many hosts, but one at least.
+/// Hosts per concurrent one-way cut. There is always at least one cut.
 const CUTS_PER: usize = 8;
-/// From pause to pause of a host, in the mean.
+/// The mean interval between a host's pauses.
 const PAUSE_EVERY: u64 = 120 * SECONDS;
-/// What a cut or a return explains in the time after it.
+/// Suspicions within this time after a cut or a restart do not count as false.
 const AFTERMATH: u64 = 2 * SECONDS;
-/// A lost reliable message goes again after this, doubling.
+/// The initial and maximum retransmission delay of a reliable message. It doubles with each attempt.
 const RETRY: (u64, u64) = (20 * MILLIS, SECONDS);
 /// A reliable message to a process that is gone is forgotten after this many attempts: about a minute.
 const RETRIES: u32 = 64;
-/// False deaths that are told one by one.
+/// The maximum number of false deaths that are listed individually.
 const DEATHS_SHOWN: usize = 5;
 
-/// What a process wants, or tells.
+/// An output of the protocol under test.
 pub(super) enum Act<M> {
-    /// Send this.
-    Send { to: usize, message: M, bytes: usize, reliable: bool },
-    /// Something about the process of so many lives on a host.
-    Tell { about: (usize, u32), what: What },
-    /// Two claim one name or identity.
+    Send {
+        to: usize,
+        message: M,
+        bytes: usize,
+        reliable: bool,
+    },
+    /// A report about a peer, which is identified by its host and restart count.
+    Tell {
+        about: (usize, u32),
+        what: What,
+    },
+    /// Two nodes claim the same name or ID.
     Conflict,
-    /// Nothing that matters here.
+    /// An output that is not measured.
     Nothing,
 }
 
-/// What is told.
+/// The reported status of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
-    /// It may have crashed.
+    /// The peer may have crashed.
     Suspect,
-    /// It has.
+    /// The peer is declared dead.
     Dead,
-    /// It hears nothing of the teller.
+    /// The peer receives nothing from the reporting node.
     Deaf,
 }
 
 /// A state machine under test.
 pub(super) trait Protocol: Sized + 'static {
-    /// What they say to each other.
     type Message: Clone;
-    /// What all share at the start.
+    /// State shared by all nodes of a run.
     type Setup;
-    /// Whether the process on a host that returns bears the identity of the one that crashed.
+    /// Whether a restarted process keeps its node ID.
     const SAME: bool;
 
     fn start(setup: &mut Self::Setup, host: usize, life: u32, now: Instant) -> Self;
     fn handle(&mut self, now: Instant, from: usize, message: Self::Message);
     fn handle_timeout(&mut self, now: Instant);
     fn poll_timeout(&self) -> Option<Instant>;
-    /// What others hear first of a process that returned under its old identity.
+    /// The first message that peers receive from a process that restarted with the same ID.
     fn greeting() -> Option<Self::Message>;
     fn poll_act(&mut self, setup: &Self::Setup) -> Option<Act<Self::Message>>;
-    /// Whether this process came to see the crash of another that it is to watch.
+    /// Whether this node has detected the crash, or does not monitor that peer.
     fn knows(&self, setup: &Self::Setup, crashed: (usize, u32)) -> bool;
 }
 
@@ -91,7 +97,7 @@ struct Host {
     /// When it last restarted.
     returned: u64,
     sent: u64,
-    /// When it was declared dead by a peer that was cut off from it and had no third node to ask, and that peer.
+    /// The time and the peer of an unavoidable false death: the peer was cut off and had no third node to ask.
     doubted: Option<(u64, usize)>,
     /// Whether any peer has suspected its crash yet.
     noticed: bool,

@@ -1,11 +1,11 @@
-//! The table: what is measured for how long, and how it is told.
+//! Formats the result tables.
 
 use std::fmt::Write as _;
 
 use super::condition::Condition;
 use super::tally::{Outcome, Samples};
 
-/// What a row of the table says of one detector.
+/// Formats the median and the 95th percentile.
 fn percentiles(samples: &Samples) -> String {
     let cell = |percent| match samples.percentile(percent) {
         Some(seconds) => format!("{seconds:6.2}"),
@@ -19,7 +19,7 @@ fn rate(outcome: &Outcome, count: u64) -> String {
     if count == 0 { format!("{:>8}", "0") } else { format!("{:8.3}", outcome.per_node_hour(count)) }
 }
 
-/// The heading of a table of crashes and mistakes.
+/// The heading of the table of detection times and false positives.
 pub(super) fn heading(nodes: usize) -> String {
     format!(
         "N = {nodes}\n{:8} | {:13} {:17} {:>9} | {:13} {:13} {:17} {:>9}\n\
@@ -48,8 +48,8 @@ pub(super) fn heading(nodes: usize) -> String {
     )
 }
 
-/// A run with crashes, and one without: mistakes teach a failure detector for its life, and a small membership with
-/// a crashed node has nobody left to ask about others.
+/// A run with crashes and one without. False positives are measured in the latter, because a restart resets a
+/// detector's adapted timeouts, and a crash can leave a small cluster without a node for indirect probes.
 pub(super) struct Pair {
     pub(super) crashing: Outcome,
     pub(super) calm: Outcome,
@@ -61,7 +61,7 @@ impl Pair {
     }
 }
 
-/// A row of it; either side may be left out.
+/// A row of the detection table. Either protocol may be omitted.
 pub(super) fn row(network: Condition, watch: Option<&Pair>, gossip: Option<&Pair>) -> String {
     let runs = |pair: &Pair| {
         let hours = pair.calm.node_hours();
@@ -84,7 +84,7 @@ pub(super) fn row(network: Condition, watch: Option<&Pair>, gossip: Option<&Pair
     line + &remarks(watch, gossip)
 }
 
-/// What a row must not keep to itself.
+/// Notes below a row: one-way cuts, missed crashes, conflicts and false deaths.
 fn remarks(watch: Option<&Pair>, gossip: Option<&Pair>) -> String {
     let mut text = String::new();
     let mut say = |said: String| text += &format!("\n{:8} |   {said}", "");

@@ -1,6 +1,6 @@
-//! What a run showed.
+//! The measurements of a run.
 
-/// Spans of time, in nanoseconds.
+/// Durations, in nanoseconds.
 #[derive(Clone, Debug, Default)]
 pub struct Samples(Vec<u64>);
 
@@ -9,17 +9,17 @@ impl Samples {
         self.0.push(span);
     }
 
-    /// How many there are.
+    /// The number of samples.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no samples.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The least span that so many percent do not exceed, in seconds; `None` of none.
+    /// The nearest-rank percentile in seconds, or `None` without samples.
     pub fn percentile(&self, percent: usize) -> Option<f64> {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -28,37 +28,37 @@ impl Samples {
     }
 }
 
-/// What a run showed.
+/// The measurements of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// Simulated seconds that were measured.
     pub seconds: f64,
-    /// Nodes.
+    /// The cluster size.
     pub nodes: usize,
-    /// Crashes.
+    /// The number of injected crashes.
     pub crashes: u64,
-    /// From each crash to each suspicion of it.
+    /// The time from a crash until each node suspects it.
     pub suspected: Samples,
-    /// From each crash to its first suspicion anywhere.
+    /// The time from a crash until the first node suspects it.
     pub first: Samples,
-    /// From each crash to each node's belief that it is dead.
+    /// The time from a crash until each node declares the peer dead.
     pub dead: Samples,
     /// Crashed processes that some node did not suspect (failure detector) or did not believe to be dead (gossip)
     /// before the host returned.
     pub missed: u64,
-    /// Suspicions of processes that lived, each at each node that came to it.
+    /// Suspicions of live processes, counted per suspecting node.
     pub false_suspicions: u64,
-    /// Those of them in the last quarter of the run: after mistakes have taught what they can.
+    /// False suspicions in the last quarter of the run, when timeouts have adapted.
     pub late_suspicions: u64,
-    /// Beliefs of death of processes that lived, each at each node that came to it.
+    /// Live processes declared dead, counted per declaring node.
     pub false_deaths: u64,
-    /// The first few of them: when, in seconds, by which host, and about which.
+    /// The first few false deaths: time in seconds, declaring host and affected host.
     pub deaths: Vec<(f64, usize, usize)>,
-    /// Cuts that the end that is not heard was told of, and the time until then.
+    /// The time from a one-way cut until the sender detects it.
     pub one_way: Samples,
-    /// Words of a one-way cut where there was none: of a burst, say.
+    /// One-way cuts that were reported falsely, for example during a loss burst.
     pub false_one_way: u64,
-    /// Conflicts of names or identities reported; there are none.
+    /// Reported conflicts of names or IDs. Any such report is false.
     pub conflicts: u64,
     /// Messages sent, by all nodes.
     pub messages: u64,
@@ -66,7 +66,7 @@ pub struct Outcome {
     pub bytes: u64,
     /// Messages sent by the busiest node.
     pub busiest: u64,
-    /// Seconds from the first start until all nodes knew all (gossip).
+    /// Seconds from the first start until every node knew every other (SWIM only).
     pub converged: f64,
 }
 
@@ -76,12 +76,12 @@ impl Outcome {
         self.nodes as f64 * self.seconds / 3_600.0
     }
 
-    /// So many, per node-hour.
+    /// Converts a count to a rate per node-hour.
     pub fn per_node_hour(&self, count: u64) -> f64 {
         count as f64 / self.node_hours()
     }
 
-    /// So many, per node and second.
+    /// Converts a count to a rate per node and second.
     pub fn per_node_second(&self, count: u64) -> f64 {
         count as f64 / self.nodes as f64 / self.seconds
     }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_the_nearest_rank() {
+    fn percentiles_use_the_nearest_rank() {
         let mut samples = Samples::default();
         assert_eq!(samples.percentile(50), None);
         (1..=20).rev().for_each(|second| samples.add(second * 1_000_000_000));

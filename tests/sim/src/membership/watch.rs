@@ -1,4 +1,4 @@
-//! Failure detectors that watch each other.
+//! Adapts the failure detector to the measurement harness.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use haystack_wire::message::membership::Beat;
 
 use super::harness::{Act, Protocol, What};
 
-/// Nodes up to which all watch all.
+/// The largest cluster in which every node monitors every other.
 const ALL_PAIRS: usize = 16;
-/// Peers that a node watches in more: its neighbours in a ring. Watching is mutual, since only heartbeats of those
-/// that a node watches itself are for it.
+/// The number of ring neighbours that a node monitors in larger clusters. Monitoring is mutual, because a node accepts
+/// heartbeats only from peers that it monitors.
 const PEERS: usize = 16;
-/// What the link says of the path.
+/// The round-trip time and its variation, as the link would report them.
 const PATH: (Duration, Duration) = (Duration::from_micros(1_200), Duration::from_micros(400));
-/// Around a heartbeat: headers of IPv4 and UDP, a short header, a frame's kind and length, the checksum.
+/// Bytes of overhead per heartbeat: IPv4 and UDP headers, a short header, a frame header and the checksum.
 const AROUND: usize = 28 + SHORT_HEADER_BYTES + 3 + CRC_BYTES;
 
-/// Whom a node among so many watches.
+/// The peers that `host` monitors in a cluster of `hosts` nodes.
 pub(super) fn peers(host: usize, hosts: usize) -> impl Iterator<Item = usize> {
     (0..hosts).filter(move |peer| {
         let apart = host.abs_diff(*peer);
@@ -40,16 +40,16 @@ fn host(node: NodeId) -> usize {
     node.0[..8].iter().fold(0, |host, byte| host << 8 | usize::from(*byte))
 }
 
-/// What detectors hear of each other.
+/// A detector's input from a peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Heard {
     /// A heartbeat.
     Beat(Beat),
-    /// The link's word that another process speaks now under the same identity.
+    /// The link reports that the peer restarted with the same node ID.
     Restarted,
 }
 
-/// A detector; the setup is how many there are.
+/// One node's failure detector. Its `Setup` is the cluster size.
 pub(super) struct Watcher(pub(super) Detector);
 
 impl Protocol for Watcher {
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn watching_is_mutual_and_of_sixteen_at_most() {
+    fn monitoring_is_mutual_and_limited_to_sixteen_peers() {
         for hosts in [2, 3, 5, 16, 17, 18, 32, 128] {
             for host in 0..hosts {
                 assert!(peers(host, hosts).all(|peer| peers(peer, hosts).any(|back| back == host)));

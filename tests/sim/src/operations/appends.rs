@@ -23,7 +23,7 @@ pub(super) fn key(number: u64) -> Bytes {
     format!("l/{number}").into()
 }
 
-/// Reads all lists that so many attempts may have written.
+/// Reads every list that the first `attempts` appends may have written.
 pub(super) fn audit(attempts: u64) -> Transaction {
     calls::all((0..attempts / ROTATION + LISTS).map(|number| op(&key(number), Action::Get)))
 }
@@ -71,7 +71,7 @@ fn versions(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     (1..=list.len()).filter(|len| list[len - 1] == b' ').map(|len| &list[..len])
 }
 
-/// The history is strictly serializable.
+/// Checks that the history is strictly serializable.
 pub(super) fn check(calls: &[&Call]) -> Check {
     let numbered = || calls.iter().copied().enumerate();
     let writers: BTreeMap<(&Bytes, &[u8]), usize> =

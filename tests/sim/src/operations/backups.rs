@@ -24,7 +24,7 @@ use crate::scenario::{MILLIS, SECONDS};
 #[derive(Debug)]
 pub(crate) struct File {
     start: u64,
-    /// When the client began to read it. Its instant lies before that.
+    /// When the client began to read pages. The backup's point in time is earlier.
     fixed: u64,
     /// The attempts that got as far as reading.
     pub(super) attempts: u32,
@@ -38,7 +38,7 @@ type Filter = Box<dyn Fn(&BackupRequest) -> bool>;
 pub(super) struct Gate {
     /// Requests that match wait until this is `None`.
     pub(super) filter: Option<Filter>,
-    /// Whether they are sent once before they wait, as if the answer were lost.
+    /// Whether matching requests are sent once before they wait, to simulate a lost reply.
     pub(super) loses_answers: bool,
     pub(super) waiting: Vec<(Tag, Request)>,
 }
@@ -163,7 +163,7 @@ pub(super) fn check(files: &[File], commits: &[Commit]) -> Check {
     Ok(())
 }
 
-/// The keys in which a backup differs from the state that is most like it.
+/// The keys in which a backup differs from the closest state in the history.
 fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a Bytes> {
     // Items have the time to live that they were last given, which bounds what remains of it.
     let mut state: BTreeMap<&Bytes, Option<Item>> = BTreeMap::new();

@@ -27,7 +27,7 @@ pub(super) fn transfer(io: &Io, payer: &Bytes, payees: &[Bytes], amount: i64) ->
     let total = amount * payees.len() as i64;
     let credits = payees.iter().map(|payee| op(payee, Action::Increment(amount)));
     Transaction {
-        // The second always holds, and identifies the transfer in the log.
+        // The second condition always holds, and identifies the transfer in the log.
         conditions: vec![
             condition(payer, Test::AtLeast(total - CREDIT)),
             condition(payer, Test::AtMost(i64::MAX - io.unique().cast_signed())),

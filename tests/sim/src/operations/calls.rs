@@ -30,7 +30,7 @@ impl Outcome {
         }
     }
 
-    /// What it read, if the conditions held.
+    /// The items that the transaction read, if its conditions held.
     pub(super) fn items(&self) -> impl Iterator<Item = Option<&Item>> {
         self.then().into_iter().flatten().filter_map(|result| match result {
             OpResult::Got(item) => Some(item.as_ref()),
@@ -61,7 +61,7 @@ impl Call {
         ops.iter().zip(results)
     }
 
-    /// The keys that it read, with what they held.
+    /// The keys that the transaction read, with their values.
     pub(super) fn reads(&self) -> impl Iterator<Item = (&Bytes, Option<&Item>)> {
         self.results().filter_map(|(op, result)| match result {
             OpResult::Got(item) => Some((&op.key, item.as_ref())),
@@ -74,7 +74,7 @@ impl Call {
         self.outcome.then().is_some()
     }
 
-    /// Whether its first branch has run, or may.
+    /// Whether the `then` branch has run or may still run.
     pub(super) fn may_apply(&self) -> bool {
         self.has_applied() || self.outcome == Outcome::Unknown
     }
@@ -88,7 +88,7 @@ pub(super) fn condition(key: &Bytes, test: Test) -> Condition {
     Condition { key: key.clone(), test }
 }
 
-/// What a plain PUT does.
+/// The action equivalent to a plain PUT.
 pub(super) fn put(value: impl Into<Bytes>) -> Action {
     Action::Put { value: value.into(), expiry: Expiry::Never }
 }
@@ -98,7 +98,7 @@ pub(super) fn all(ops: impl IntoIterator<Item = Op>) -> Transaction {
     Transaction { then: ops.into_iter().collect(), ..Transaction::default() }
 }
 
-/// What a plain CAS does.
+/// The transaction equivalent to a plain CAS.
 pub(super) fn cas(key: &Bytes, test: Test, value: impl Into<Bytes>) -> Transaction {
     Transaction {
         conditions: vec![condition(key, test)],

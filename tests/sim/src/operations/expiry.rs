@@ -17,7 +17,7 @@ use crate::scenario::MILLIS;
 /// The longest time to live of any workload.
 pub(super) const TTL_MAX_MS: u64 = 8_000;
 const PREFIX: &str = "e/";
-/// Readers choose among so many of the newest keys.
+/// The number of most recent keys from which readers choose.
 const RECENT: usize = 6;
 
 pub(super) fn key(number: u64) -> Bytes {
@@ -88,7 +88,7 @@ pub(super) async fn observe(mut io: Io) -> Check {
     Ok(())
 }
 
-/// Whether a call found its key, if it tells.
+/// Whether a call found its key, or `None` if the outcome does not show that.
 fn found(call: &Call) -> Option<bool> {
     match (&call.outcome, call.transaction.conditions.is_empty()) {
         (Outcome::Done(verdict), false) => Some(matches!(verdict, Verdict::Then(_))),

@@ -1,5 +1,5 @@
-//! What a workload uses to act. Workloads are `async` functions, which their [`User`](super::user::User) polls in virtual
-//! time.
+//! The workloads' interface to the client. Workloads are `async` functions, which their [`User`](super::user::User)
+//! polls in virtual time.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -22,7 +22,7 @@ use crate::check::{Property, Violation};
 use crate::host::Clock;
 use crate::scenario::{MILLIS, SECONDS};
 
-/// Time that a resolve has.
+/// The timeout for resolving an unknown outcome.
 const RESOLVE_PATIENCE: u64 = 3 * SECONDS;
 
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub(super) enum Reply {
     Data(data::Answer),
 }
 
-/// What a task and its user exchange.
+/// State shared between a task and the `User` that polls it.
 #[derive(Debug)]
 pub(super) struct Mailbox {
     pub(super) now: u64,
@@ -47,7 +47,7 @@ pub(super) struct Mailbox {
     pub(super) is_active: bool,
     /// When the task wants to be polled, unless a reply comes first.
     pub(super) wakes: u64,
-    /// With their numbers and deadlines.
+    /// Requests to submit, with their numbers and deadlines.
     pub(super) requests: Vec<(u64, Request, Instant)>,
     pub(super) replies: VecDeque<(u64, Result<Reply, Error>)>,
 }
@@ -115,7 +115,7 @@ impl Io {
         .await;
     }
 
-    /// Pauses between two pieces of work, and says whether there is to be another.
+    /// Sleeps for the think time, and returns whether the workload should continue.
     pub(super) async fn think(&mut self) -> bool {
         let nanos = self.dice.wait(self.mix.think);
         self.sleep(nanos).await;
@@ -157,7 +157,7 @@ impl Io {
         }
     }
 
-    /// Runs a transaction and records it. One that equals a plain operation is often sent as that.
+    /// Runs a transaction and records it. If an equivalent plain operation exists, that is often sent instead.
     pub(super) async fn run(
         &mut self,
         workload: Workload,
@@ -281,7 +281,8 @@ impl<M: Machine> Driver<M> {
             self.tags.insert(io.send(Request::Data(request), deadline), tag);
         }
         let timeout = self.machine.poll_timeout().map_or(u64::MAX, |due| io.clock().when(due));
-        // Time passes in any case, so that a machine which is always due shows as a lack of progress.
+        // Always advance time, so that a machine that is always due fails the liveness check instead of hanging the
+        // run.
         let Some((number, reply)) = io.receive(timeout.min(until).max(io.now() + 1), None).await else {
             return;
         };

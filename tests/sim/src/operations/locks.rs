@@ -73,7 +73,8 @@ pub(super) async fn work(mut io: Io) -> Check {
     Ok(())
 }
 
-/// Renews the newest tenure's lease for a while, and writes. It may stall between checking the lease and writing.
+/// Renews the most recently acquired lock for a while, and writes. The holder may stall between checking its lease and
+/// writing.
 async fn hold(io: &mut Io, driver: &mut Driver<Lease>, write: Transaction, ttl: u64) -> Check {
     let number = io.observed().tenures.len() - 1;
     let ends = io.now() + io.dice.magnitude(10 * MILLIS, 3 * ttl);

@@ -24,7 +24,7 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    /// All of them, with the names that `--without` takes.
+    /// All workloads, with the names that `--without` takes.
     pub(super) const ALL: [(Self, &str); 9] = [
         (Self::Counters, "counters"),
         (Self::Bank, "bank"),
@@ -43,14 +43,14 @@ pub fn workloads() -> impl Iterator<Item = &'static str> {
     Workload::ALL.into_iter().map(|(_, name)| name)
 }
 
-/// What clients do with the operations of feature level 3.
+/// The parameters of the workloads of feature level 3.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mix {
     /// Which of [`Workload::ALL`] every client runs.
     pub(super) workloads: [bool; Workload::ALL.len()],
-    /// Nanoseconds between two pieces of work of one task, on average.
+    /// A task's mean think time, in nanoseconds.
     pub(super) think: u64,
-    /// Time that a request has.
+    /// The range of request timeouts.
     pub(super) patience: (u64, u64),
     /// The share of transactions that are sent as plain operations, of those that can be.
     pub(super) plain: Ppm,
@@ -64,7 +64,7 @@ pub(crate) struct Mix {
     pub(super) has_reference: bool,
 }
 
-/// The draws are a stream of their own, so the faults are those of the same seed without these workloads.
+/// Uses a separate random stream, so that a seed has the same faults with and without these workloads.
 pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let dice = &mut Dice::new(seed, "operations");
     let is_drawn = Workload::ALL.map(|(_, name)| (dice.chance(600_000), enabled(name)));
@@ -93,7 +93,7 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
         load.mix[5] = 0;
     }
     if mix.has_bulk {
-        // With 16 partitions each has the smallest history.
+        // With 16 partitions, each partition's change history has its minimum size.
         (scenario.shape.partitions, load.large) = (16, (1, 100 << 10));
         (scenario.limits, scenario.network.bandwidth) = (Limits::default(), 1_000_000_000);
         // A full page of changes does not fit in the small windows that some seeds have.

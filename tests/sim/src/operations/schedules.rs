@@ -56,14 +56,14 @@ pub(crate) fn an_expiry_before_a_blackout(seed: u64, mutations: Mutations) -> Ch
         let deadline = sim.replica(at, GroupId(1)).and_then(|own| own.reclaim_deadline());
         deadline.is_some_and(|deadline| deadline <= sim.hosts[at].clock.at(now + MILLIS))
     })?;
-    // The tick of the deadline is appended, but reaches no medium.
+    // The tick that expires the key is appended, but never synced.
     sim.daemons().for_each(|at| sim.hosts[at].disk_slowness = 10_000);
     sim.pass(5 * MILLIS)?;
     sim.begin_transaction(0, Workload::Expiry, expiry::read(&key));
     sim.pass(20 * MILLIS)?;
     let synced: Vec<_> = sim.daemons().map(|at| (at, sim.disks[at].files.synced())).collect();
     sim.black_out();
-    // A power cut may keep the write in flight. This one keeps none.
+    // A power cut may preserve unsynced writes, so discard them explicitly.
     for (at, files) in synced {
         (sim.disks[at].files, sim.hosts[at].disk_slowness) = (files, 1);
     }
@@ -205,7 +205,7 @@ pub(crate) fn a_split_behind_a_watcher(seed: u64, mutations: Mutations) -> Check
     sim.finish_operations()
 }
 
-/// More changes than a partition keeps pass a stalled watcher.
+/// While a watcher stalls, more keys change than the partition's history can hold.
 pub(crate) fn a_watcher_that_falls_behind(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(16, mutations);
     scenario.storage = None;

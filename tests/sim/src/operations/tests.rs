@@ -34,7 +34,7 @@ fn a_serial_history_has_no_cycle() {
 }
 
 #[test]
-fn each_kind_of_edge_closes_a_cycle() {
+fn checker_finds_cycles_through_each_kind_of_dependency() {
     let cycles = [
         ("WriteWrite", vec![call(AT_ONCE, &["x+1 ", "y+2 1 "]), call(AT_ONCE, &["x+1 2 ", "y+2 "])]),
         ("WriteRead", vec![call(AT_ONCE, &["x+1 ", "y=2 "]), call(AT_ONCE, &["x=1 ", "y+2 "])]),
@@ -53,7 +53,7 @@ fn a_lost_update_is_found() {
 }
 
 #[test]
-fn an_unknown_transaction_applies_whole_or_not_at_all_and_a_failed_one_never() {
+fn checker_rejects_partial_unanswered_and_applied_failed_transactions() {
     let write = |outcome| Call { outcome, ..call((0, u64::MAX), &["x+1 ", "y+1 "]) };
     let read = |steps: &[&'static str]| call((5, 6), steps);
     assert_eq!(anomaly(&[write(Outcome::Unknown), read(&["x=", "y="])]), None);

@@ -16,7 +16,7 @@ use crate::actor::Record;
 use crate::check::{Check, ensure};
 use crate::host::Clock;
 
-/// Rounds of one turn after which tasks and client count as a busy loop.
+/// More polling rounds than this in one loop iteration count as a busy loop.
 const ROUNDS_MAX: usize = 1_000;
 
 struct Task {
@@ -58,7 +58,7 @@ impl User {
         Self { dice, mix, observed, tasks: Vec::new(), plain, data, has_begun_transaction: false }
     }
 
-    /// Adds a task, which starts in the next turn.
+    /// Adds a task, which starts in the next loop iteration.
     pub(super) fn spawn<F>(&mut self, is_endless: bool, task: impl FnOnce(Io) -> F)
     where
         F: Future<Output = Check> + 'static,
@@ -82,7 +82,7 @@ impl User {
         self.tasks.iter().map(|task| task.mailbox.borrow().wakes).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether all tasks that end have ended.
+    /// Whether all finite tasks have ended.
     pub(super) fn is_idle(&self) -> bool {
         self.tasks.iter().all(|task| task.is_endless)
     }

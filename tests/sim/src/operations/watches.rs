@@ -14,7 +14,7 @@ use crate::check::model::Changed;
 use crate::check::{Check, Property, Violation, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
-/// How long a partition keeps changes, unless it needs their bytes.
+/// How long a partition keeps changes, unless its history's byte limit is reached first.
 pub(super) const HISTORY_AGE: u64 = 300 * SECONDS;
 /// The key whose large values overflow the history.
 pub(super) const BULK_KEY: &str = "z";

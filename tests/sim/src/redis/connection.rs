@@ -16,7 +16,7 @@ use crate::operations::Observed;
 
 pub(super) type Command = Vec<String>;
 
-/// What a task and the driver exchange.
+/// State shared between a task and the driver.
 #[derive(Debug, Default)]
 pub(super) struct Socket {
     pub(super) now: u64,
@@ -37,7 +37,7 @@ pub(super) struct Connection {
     pub(super) observed: Rc<RefCell<Observed>>,
 }
 
-/// The words of a line.
+/// Splits a line into a command's arguments.
 pub(super) fn command(line: &str) -> Command {
     line.split(' ').map(str::to_owned).collect()
 }
@@ -74,7 +74,7 @@ impl Connection {
         RefMut::map(self.observed.borrow_mut(), |observed| &mut observed.redis)
     }
 
-    /// Pauses between two pieces of work, and says whether there is to be another.
+    /// Sleeps for the think time, and returns whether the workload should continue.
     pub(super) async fn think(&mut self) -> bool {
         let until = self.socket.borrow().now + 1 + self.dice.wait(self.settings.think);
         poll_fn(|_| {

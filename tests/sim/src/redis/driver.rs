@@ -26,12 +26,12 @@ use crate::scenario::{MICROS, MILLIS, SECONDS};
 const LATENESS: Duration = Duration::from_millis(60);
 /// A process that wakes later than this was paused, or its clock has jumped.
 const OVERSLEEP: Duration = Duration::from_millis(3);
-/// What an idle connection may keep: two buffers, and room for the words of a request.
+/// The memory that an idle connection may keep: two buffers and a request's argument list.
 const IDLE_BYTES: u64 = 9 << 10;
 const INTERPRETERS: usize = 2;
 const SCRIPT_ABORTS: Ppm = 30_000;
 const SCRIPT_HANGS: Ppm = 3_000;
-/// The share of pieces of input after which the client goes away.
+/// The probability that the client disconnects after a chunk of input.
 const DISCONNECTS: Ppm = 2_000;
 
 type Task = Pin<Box<dyn Future<Output = Check>>>;
@@ -42,7 +42,7 @@ struct Link {
     /// When its next piece of input arrives.
     sends_at: u64,
     received: Vec<u8>,
-    /// When the turn of its oldest unanswered command came.
+    /// When the oldest unanswered command reached the head of the pipeline.
     turn: Option<Instant>,
 }
 
@@ -53,9 +53,9 @@ pub(crate) struct Driver {
     observed: Rc<RefCell<Observed>>,
     links: BTreeMap<ConnectionId, Link>,
     interpreter: Interpreter,
-    /// Each with the time at which it ends.
+    /// Running scripts, each with its completion time.
     scripts: Vec<(u64, CallId, Call)>,
-    /// When it wanted to be woken.
+    /// The wake-up time that the gateway last requested.
     alarm: Option<Instant>,
 }
 
@@ -77,7 +77,7 @@ impl Driver {
         Self { gateway, settings, dice, observed, links, interpreter, scripts, alarm: None }
     }
 
-    /// Opens a connection, whose task starts in the next turn.
+    /// Opens a connection, whose task starts in the next loop iteration.
     pub(super) fn connect<F: Future<Output = Check> + 'static>(
         &mut self,
         task: impl FnOnce(Connection) -> F,
@@ -156,7 +156,7 @@ impl Driver {
                 leaver = leaver.or((is_active && self.dice.chance(DISCONNECTS)).then_some(*id));
             }
         }
-        // Its command may be running, since it leaves when another connection sends.
+        // A client disconnects when another one sends, so its own command may still be running.
         if leaver.is_some()
             && let Some((id, _)) = self.links.pop_first()
         {
@@ -193,7 +193,7 @@ impl Driver {
         Ok(())
     }
 
-    /// When its next turn is due. The gateway must not sleep beyond the time by which it owes a reply.
+    /// The time of the next loop iteration. The gateway must not sleep past a reply's deadline.
     pub(super) fn sleep(&mut self, now: u64, clock: Clock) -> Result<Option<u64>, Violation> {
         let local = clock.at(now);
         let due = self.gateway.poll_timeout(local).map(|due| due.max(local));
@@ -221,7 +221,7 @@ impl Driver {
         Ok(wakes)
     }
 
-    /// Closes the idle connections. They must have held little, and leave nothing.
+    /// Closes the idle connections, and checks that their memory was within its limit and is freed.
     pub(super) fn close(&mut self) -> Check {
         let [connections, bytes, _] = self.gateway.stats().gauges().map(|gauge| gauge.count);
         ensure!(

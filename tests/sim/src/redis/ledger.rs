@@ -1,4 +1,4 @@
-//! What Redis clients wrote and were told. It outlives the gateways' processes.
+//! The Redis clients' writes and replies. This record survives gateway crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ pub(super) const TALLY_WRITES: usize = 20;
 /// The keys of one connection's sequence.
 pub(super) const SEQUENCE_KEYS: usize = 4;
 
-/// What a client knows of its write.
+/// A write's outcome, as known to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     Unknown,
@@ -30,7 +30,7 @@ pub(super) struct Tally {
 #[derive(Debug)]
 pub(super) struct Look {
     pub(super) sequence: usize,
-    /// So many of its writes preceded the read.
+    /// The number of the sequence's writes that preceded the read.
     pub(super) after: usize,
     pub(super) values: Vec<i64>,
 }
@@ -46,9 +46,9 @@ pub(super) struct Scan {
 pub(crate) struct Ledger {
     /// Writes so far in each series of tallied keys. The even ones are counters.
     pub(super) lanes: [usize; 4],
-    /// By lane and number.
+    /// Keyed by the series (an index into `lanes`) and the key's number in it.
     pub(super) tallies: BTreeMap<(usize, usize), Tally>,
-    /// Per connection, the key and fate of each write. A write's value is its position, from 1 on.
+    /// Per connection, the key and outcome of each write. A write's value is its position, starting at 1.
     pub(super) sequences: Vec<Vec<(usize, Fate)>>,
     pub(super) looks: Vec<Look>,
     /// Keys that exist and are never deleted.
@@ -58,7 +58,7 @@ pub(crate) struct Ledger {
 }
 
 impl Tally {
-    /// Compares the fates with how often each write is in the key's value.
+    /// Checks each write's outcome against how often it appears in the key's value.
     pub(super) fn check(&self, key: &str, times: impl Fn(usize) -> usize) -> Check {
         for slot in 0..TALLY_WRITES {
             let (fate, times) = (self.fates.get(slot).copied().unwrap_or(Fate::Never), times(slot));
@@ -90,7 +90,7 @@ impl Ledger {
         coverage.add_all("redis", self.counts.iter().map(|(name, count)| (*name, *count)));
     }
 
-    /// Whoever sees a write of a connection sees all that it had acknowledged before, and none that failed.
+    /// A read that sees a connection's write must see all of its earlier acknowledged writes, and no failed one.
     pub(crate) fn check(&self) -> Check {
         for look @ Look { sequence, after, values } in &self.looks {
             let writes = &self.sequences[*sequence];

@@ -8,7 +8,7 @@ use crate::check::{Check, Violation, ensure};
 
 /// Keys that are always written and deleted together.
 const GROUP: &str = "g/0 g/1 g/2 g/3";
-/// They start absent, so the total is 0. Most transfers delete an account that becomes empty.
+/// Accounts start absent, so the total is 0. Most transfers delete an account that becomes empty.
 const ACCOUNTS: &str = "m/0 m/1 m/2 m/3";
 const STABLE_KEYS_MAX: u64 = 40;
 

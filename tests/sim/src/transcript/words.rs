@@ -1,4 +1,4 @@
-//! What a datagram says, in words for people.
+//! Formats datagrams for transcripts.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
 use haystack_wire::message::view::{ViewMessage, ViewStart};
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 
-/// What people may want to see.
+/// A category of messages that a transcript can show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topic {
     /// Datagrams with their frames.
@@ -27,7 +27,7 @@ pub(super) enum Topic {
     Clients,
 }
 
-/// All of them by name.
+/// The topics, with their names in the `show` step.
 pub(super) const TOPICS: [(&str, Topic); 6] = [
     ("links", Topic::Links),
     ("founding", Topic::Founding),
@@ -37,11 +37,11 @@ pub(super) const TOPICS: [(&str, Topic); 6] = [
     ("clients", Topic::Clients),
 ];
 
-/// What is shown.
+/// Selects the messages that a transcript shows.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shows {
     pub(super) topics: Vec<Topic>,
-    /// Of elections, broadcasts and views only those of this group, if that is set.
+    /// If set, election, broadcast and view messages are shown only for this group.
     pub(super) group: Option<GroupId>,
 }
 
@@ -55,7 +55,7 @@ impl Shows {
     }
 }
 
-/// A message in words.
+/// A formatted message.
 struct Said {
     topic: Topic,
     group: Option<GroupId>,
@@ -64,7 +64,7 @@ struct Said {
 
 type Names = BTreeMap<NodeId, String>;
 
-/// What an unsealed datagram says of these topics.
+/// Formats the selected messages of an unencrypted datagram.
 pub(super) fn say(bytes: &[u8], between_daemons: bool, shows: &Shows, names: &Names) -> Vec<String> {
     match peek(bytes) {
         Ok(Peeked::Short { packet_number, .. }) if bytes.len() > SHORT_HEADER_BYTES + CRC_BYTES => {
@@ -120,7 +120,7 @@ fn read<T: Decode>(payload: &[u8]) -> Option<T> {
     decode_whole(&Bytes::copy_from_slice(payload), "message").ok()
 }
 
-/// The messages of a batch in words, if they are of this kind.
+/// Formats a batch, or returns `None` if its messages do not decode as `T`.
 fn each<T: Clone + Decode>(payload: &[u8], words: fn(T) -> String) -> Option<Vec<String>> {
     batch::messages(&Bytes::copy_from_slice(payload)).map(|message| message.ok().map(words)).collect()
 }

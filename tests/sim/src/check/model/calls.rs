@@ -1,4 +1,4 @@
-//! What the calls of feature level 3 mean. Unlike the store, the model removes a key as soon as it expires.
+//! Models the calls of feature level 3. Unlike the store, the model removes a key as soon as it expires.
 
 use bytes::Bytes;
 use haystack_wire::codec::{decode_whole, encode_whole};

@@ -76,7 +76,7 @@ impl Cluster {
     }
 }
 
-/// A transfer begins between the holds of its two partitions.
+/// A transfer begins when the backup has paused writes in only one of its two partitions.
 pub(crate) fn a_transfer_between_two_holds(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     transfer.back_up_around(transfer.gate(Step::Hold, HOME), |transfer| {
@@ -85,13 +85,13 @@ pub(crate) fn a_transfer_between_two_holds(mutations: Mutations) -> Check {
     })
 }
 
-/// The first hold runs out, and the transfer completes before the second begins.
+/// The backup's write pause expires in one partition, and a transfer completes before it starts in the other.
 pub(crate) fn a_hold_that_runs_out(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     transfer.back_up_around(transfer.gate(Step::Hold, HOME), Transfer::complete)
 }
 
-/// A leader that holds is cut off from its peers, and its successor takes part in a transfer.
+/// A leader that has paused writes for a backup is isolated, and its successor takes part in a transfer.
 pub(crate) fn a_hold_at_a_deposed_leader(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     transfer.back_up_around(transfer.gate(Step::Hold, HOME), |transfer| {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_client_delays_writes_for_under_200_ms_and_its_memory_is_freed() -> Check {
+    fn killed_backup_client_delays_writes_under_200_ms_and_its_memory_is_freed() -> Check {
         let mut transfer = Transfer::start(Mutations::none())?;
         let start = transfer.sim.queue.now();
         transfer.stop_at(transfer.gate(Step::Hold, HOME))?;
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn old_values_never_exceed_the_budget() -> Check {
+    fn values_retained_for_a_backup_stay_within_the_memory_budget() -> Check {
         const LIMIT: u64 = 256 << 10;
         let mut scenario = scenario(3, Mutations::none());
         scenario.memory_limit = Some(LIMIT);
