@@ -185,7 +185,7 @@ pub(crate) enum Failure {
     #[error("{0}")]
     Damaged(String),
     /// `haystackd storage` was given the state directory of a running daemon.
-    #[error("a running haystackd uses {}: stop it first", .dir.display())]
+    #[error("a running haystackd uses {}: check the path, or stop that daemon first", .dir.display())]
     InUse {
         /// The state directory.
         dir: PathBuf,

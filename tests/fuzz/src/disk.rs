@@ -115,9 +115,9 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
-    /// The same for all directories, so that a copy passes for the original.
+    /// The same for all paths, so that a copy passes for the original.
     fn inode(&mut self, path: &str) -> io::Result<u64> {
-        self.dir(path).map(|()| 1)
+        self.dir(path).or_else(|_| self.file(path).map(drop)).map(|()| 1)
     }
 
     fn free_bytes(&mut self) -> io::Result<u64> {

@@ -211,10 +211,9 @@ impl Broadcast {
         let own = self.len();
         let same_round = promised.accepted_round == self.accepted_round;
         let base = if same_round { own.min(promised.len).max(self.decided) } else { self.decided };
-        assert!(
-            base <= promised.len || mutated!(self, AdoptByLength),
-            "what is decided is in the log to adopt"
-        );
+        if base > promised.len && !mutated!(self, AdoptByLength) {
+            return self.contradict();
+        }
         let chain = self.log.chain(base).expect("a base within the log, above what is decided");
         let staged = Staged::on_log(base, chain, promised.len.max(base));
         let Part::Candidate(candidate) = &mut self.part else { return };
@@ -284,6 +283,7 @@ impl Broadcast {
             Fit::Repeated => self.counters.drop_repeated += 1,
             Fit::Gap => self.counters.drop_piece_gap += 1,
             Fit::Full => self.counters.drop_stage_full += 1,
+            Fit::Foreign => return self.contradict(),
         }
         #[cfg(feature = "mutations")]
         self.adopt_unstaged(before);

@@ -34,6 +34,7 @@ pub struct Shortage {
 
 #[derive(Debug, Default)]
 pub(super) struct Durability {
+    is_contradicted: bool,
     /// `None` until the current view, and any snapshot under the log, are on disk.
     pub(super) synced: Option<Vote>,
     /// The first entry that was not handed to the write-ahead log. Compaction stops here.
@@ -47,6 +48,21 @@ pub(super) struct Durability {
 }
 
 impl Broadcast {
+    /// A later ballot's log lacks decided entries. That takes a bug, or disks that were rolled back before their witnesses
+    /// knew. Aborting would repeat at every start, so the replica gives way to the majority that elected the ballot.
+    pub(super) fn contradict(&mut self) {
+        let durability =
+            self.durability.as_mut().expect("a later ballot's log has all decided entries (rules 2 and 4)");
+        durability.is_contradicted = true;
+        self.follow();
+        self.outputs.push_back(super::Output::Contradicted);
+    }
+
+    /// Whether this replica holds decided entries that its group has lost.
+    pub fn is_contradicted(&self) -> bool {
+        self.durability.as_ref().is_some_and(|durability| durability.is_contradicted)
+    }
+
     /// The current vote, synced or not.
     pub fn vote(&self) -> Vote {
         Vote { promised: self.promised, accepted_round: self.accepted_round, len: self.len() }

@@ -286,6 +286,9 @@ impl Broadcast {
             self.accept(AcceptPiece { first, chain: piece.chain, entries: piece.entries }, piece.decided);
             return;
         }
+        if self.accepted_round < ballot && piece.end < self.decided && self.durability.is_some() {
+            return self.contradict();
+        }
         let continues = match snapshot {
             Some(snapshot) => snapshot.index > self.decided,
             None => base >= self.decided && base <= self.len(),
@@ -335,6 +338,7 @@ impl Broadcast {
             Fit::Repeated => self.counters.drop_repeated += 1,
             Fit::Gap => self.counters.drop_piece_gap += 1,
             Fit::Full => self.counters.drop_stage_full += 1,
+            Fit::Foreign => return self.contradict(),
         }
         if let Some(snapshot) = snapshot {
             self.want(from, snapshot);

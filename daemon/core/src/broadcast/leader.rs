@@ -188,7 +188,7 @@ impl Broadcast {
                 return;
             }
         }
-        if promised.decided > self.log.len() {
+        if promised.decided > self.log.len() && self.durability.is_none() {
             // Rule 3. It cannot be as long as every rule is kept, and costs nothing to refuse.
             self.counters.gave_up += 1;
             self.step_down(now);

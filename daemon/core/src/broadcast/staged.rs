@@ -18,6 +18,8 @@ pub(super) enum Fit {
     Gap,
     /// It would be too much.
     Full,
+    /// It does not continue the local log.
+    Foreign,
 }
 
 /// A log from `base` to `end`, perhaps on a snapshot, of which `base..next` is here.
@@ -76,6 +78,9 @@ impl Staged {
         }
         if first + entries.len() as u64 <= next && first != next {
             return Fit::Repeated;
+        }
+        if first == self.base && next == self.base && chain != self.chain {
+            return Fit::Foreign;
         }
         let mut running = chain;
         let mut position = first;
@@ -152,10 +157,12 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "one source in one ballot has one log")]
     fn another_log_is_no_continuation() {
         let mut staged = Staged::on_log(LogIndex(1), chain_of([0]), LogIndex(6));
-        staged.take(LogIndex(1), chain_of([9]), &Entries::from_iter([entry(1)]), 1000);
+        assert_eq!(
+            staged.take(LogIndex(1), chain_of([9]), &Entries::from_iter([entry(1)]), 1000),
+            Fit::Foreign
+        );
     }
 
     #[test]

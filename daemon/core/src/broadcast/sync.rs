@@ -117,6 +117,8 @@ impl Broadcast {
             (None, Some(promised)) => sync_start(promised, leader, len, without_min),
             (None, None) => return,
         };
+        // A follower can have decided more only if disks were rolled back. The Sync then shows that to it.
+        let from = if self.durability.is_some() { from.min(len) } else { from };
         let flow = if from >= self.compacted() {
             let plan = acked.is_none().then_some(Plan { base: from, end: len, snapshot: None });
             Flow::Open(Stream::new(plan, from))

@@ -182,6 +182,8 @@ pub enum Output {
         /// The snapshot.
         snapshot: SnapshotId,
     },
+    /// A later ballot's log lacks entries that are decided here, so other voters were rolled back. Retire this replica.
+    Contradicted,
     /// The role changed.
     Role(Role),
 }

@@ -80,6 +80,11 @@ impl Group {
                 sink.push_back(Out::Broadcast { to, message });
             }
             broadcast::Output::Decided { upto } => self.apply(now, upto, sink),
+            broadcast::Output::Contradicted => {
+                let index = self.broadcast.decided();
+                sink.push_back(Out::Trouble { group: self.id, index, trouble: Trouble::Contradicted });
+                self.retire(Some((self.began(), None)), sink);
+            }
             broadcast::Output::Freeze => self.freeze(now, sink),
             broadcast::Output::Thaw { snapshot } => self.transfer.giving().thaw(snapshot, &mut self.machine),
             broadcast::Output::Fetch { from, snapshot } => {

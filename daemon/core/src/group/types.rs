@@ -149,6 +149,8 @@ pub enum Trouble {
     Diverged,
     /// The replicas differ, and no state has a majority.
     Disagreement,
+    /// The other voters have lost decided entries. The replica goes into quarantine, and is rebuilt.
+    Contradicted,
 }
 
 /// Takes what groups want done, in order.

@@ -322,6 +322,10 @@ impl Control {
                     Trouble::Diverged => {
                         "differs from the majority and is being rebuilt. Check this host's memory, or report a bug"
                     }
+                    Trouble::Contradicted => {
+                        "has acknowledged writes that its peers have lost, as after a revert to older snapshots. It is \
+                         saved in quarantine for `haystackd storage salvage`, and rebuilt"
+                    }
                     Trouble::Disagreement => {
                         "differs from the others, and no state has a majority. Take a backup, and report a bug"
                     }

@@ -228,7 +228,7 @@ impl Journal {
         let has_data =
             group.store().is_some_and(|store| !store.is_empty() || group.broadcast().unapplied_bytes() > 0);
         if let Some(stream) = self.recorder.remove(group.id(), overruled && has_data) {
-            warn!(self.log, "a forced recovery has overruled this replica; saving it in quarantine"; "group" => group.id().0);
+            warn!(self.log, "this replica may hold writes that its group has lost; saving it in quarantine"; "group" => group.id().0);
             self.checkpointer.export(stream, group.began(), group.take_state(now));
         }
     }

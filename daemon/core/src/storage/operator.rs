@@ -16,7 +16,7 @@ pub enum Claim {
     Copy,
 }
 
-/// Records an operator's statement, which replaces an earlier one. Returns whether the node keeps its id.
+/// Records an operator's statement, which replaces an earlier one and cancels a fork. Returns whether the node keeps its id.
 ///
 /// # Errors
 /// If the manifest cannot be read or replaced.
@@ -31,6 +31,10 @@ pub fn claim(disk: &mut dyn Disk, claim: Claim) -> Result<bool, Error> {
     manifest::write(disk, DATA, &contents)?;
     sync_dir(disk, DATA)?;
     stamp::write(disk, false)?;
+    if let Some(marker) = pending_fork(disk)?.map(layout::fork_marker) {
+        disk.remove(&marker).map_err(Error::io("remove", &marker))?;
+        sync_dir(disk, "")?;
+    }
     Ok(contents.revoked.is_none())
 }
 

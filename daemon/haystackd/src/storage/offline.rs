@@ -55,7 +55,10 @@ fn inspect(paths: &[PathBuf]) -> Result<(), Failure> {
 fn open_locked(dir: &Path) -> Result<(FileDisk, File), Failure> {
     let mut disk = FileDisk::new(dir);
     if !storage::has_data(&mut disk).map_err(Failure::storage(dir))? {
-        return Err(Failure::Usage(format!("{}: not the state directory of a durable node", dir.display())));
+        return Err(Failure::Usage(format!(
+            "{}: not the state directory of a durable node, which holds `life` and `data`",
+            dir.display()
+        )));
     }
     Ok((disk, lock(dir)?))
 }
@@ -149,20 +152,19 @@ fn fork(dirs: &[PathBuf]) -> Result<(), Failure> {
             origin.short()
         ));
     }
-    report::print(format_args!(
-        "Fork the copies of all nodes ({}), then start them with `founders` that list all of them and nothing else",
-        Vec::from_iter(nodes).join(", ")
-    ));
+    if nodes.len() > dirs.len() {
+        report::print(format_args!("Fork the copies of all nodes: {}", Vec::from_iter(nodes).join(", ")));
+    }
+    report::print("Start the copies with `founders` that list all of them and nothing else");
     Ok(())
 }
 
 fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
     let (mut disk, _lock) = open_for_writing(dir)?;
-    if let Some(origin) = storage::pending_fork(&mut disk).map_err(Failure::storage(dir))?
-        && life::peek(dir).is_some_and(|life| life.grant.cluster() == Some(origin))
-    {
+    if claim == Claim::Moved && storage::pending_fork(&mut disk).map_err(Failure::storage(dir))?.is_some() {
         return Err(Failure::Usage(format!(
-            "{}: this directory was forked, and needs no claim. To undo that, delete `fork-{origin}` in it",
+            "{}: this directory was forked, and needs no claim. To cancel the fork and rejoin the original cluster as \
+             an empty node, use --copy",
             dir.display()
         )));
     }

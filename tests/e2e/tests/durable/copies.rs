@@ -48,7 +48,7 @@ fn a_restore_drill_is_refused_until_it_is_forked() {
     assert!(files(&oldest, "fork-").is_empty());
     let dirs = [oldest, n2, n3];
     for _ in 0..2 {
-        assert!(text(&storage(&["fork"], &dirs, 0).stdout).contains("(n1, n2, n3)"));
+        assert!(text(&storage(&["fork"], &dirs, 0).stdout).contains("Start the copies"));
     }
     drill.start_all();
     NAMES.iter().for_each(|name| until_repaired(&drill, name));

@@ -210,6 +210,7 @@ impl BroadcastSim {
                     }
                 }
                 Output::Decided { upto } => self.apply(node, upto),
+                Output::Contradicted => panic!("no disk is rolled back"),
                 Output::Freeze => self.freeze(node),
                 Output::Thaw { snapshot } => {
                     if replica.frozen.as_ref().is_some_and(|(id, _)| *id == snapshot) {

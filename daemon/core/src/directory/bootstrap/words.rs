@@ -54,8 +54,8 @@ impl Bootstrap {
             }
             Phase::Standby { cluster } if self.me.node.is_durable() => format!(
                 "standby: this host was part of cluster {} under another id, but no member answers. Start the other \
-                 nodes. If none of them has kept its data, save what `haystackd storage salvage` finds in their state \
-                 directories, run `haystackctl found --abandon-old-data`, and load that or restore a backup",
+                 nodes. If all of them have put their data into quarantine, stop them and run `haystackd storage fork` on \
+                 each. To start empty and restore a backup, run `haystackctl found --abandon-old-data`",
                 cluster.short()
             ),
             Phase::Standby { cluster } => format!(
@@ -146,7 +146,8 @@ impl Bootstrap {
             return format!(
                 "fork: the daemon at {addr} belongs to the original cluster. If it runs on a copy, stop it and run \
                  `haystackd storage fork` there too. Otherwise give the fork addresses of its own, and name only those in \
-                 `founders` and `seeds`"
+                 `founders` and `seeds`. If this node was forked by mistake, stop it and run `haystackd storage claim \
+                 --copy`"
             );
         }
         if self.config.founders.is_empty() && !self.config.founder_names.is_empty() {

@@ -95,7 +95,7 @@ impl Worker {
 
     pub(super) const fn count_trouble(&mut self, trouble: Trouble) {
         match trouble {
-            Trouble::Diverged => self.stats.replicas_diverged += 1,
+            Trouble::Diverged | Trouble::Contradicted => self.stats.replicas_diverged += 1,
             Trouble::Disagreement => self.stats.digest_disagreements += 1,
             Trouble::UnknownCommand => {}
         }

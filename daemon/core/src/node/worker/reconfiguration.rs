@@ -199,8 +199,9 @@ impl Worker {
     /// Removes a replica. `next` is the view that superseded it, if that is known.
     pub(super) fn on_retired(&mut self, now: Instant, id: GroupId, next: Option<ViewStart>) {
         let Some(mut old) = self.groups.remove(&id) else { return };
-        let overruled =
-            old.votes() && next.iter().chain(&self.mapped_view(id)).any(|view| view.history > old.history());
+        let overruled = old.broadcast().is_contradicted()
+            || old.votes()
+                && next.iter().chain(&self.mapped_view(id)).any(|view| view.history > old.history());
         if let Some(journal) = &mut self.journal {
             journal.handle_removed(now, &mut old, overruled);
         }

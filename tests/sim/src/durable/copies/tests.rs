@@ -235,6 +235,31 @@ fn recovery_uses_the_quarantine_after_all_disks_are_reverted() {
     }
 }
 
+/// The newest image is too close to the others for its witness records to expose them.
+#[test]
+fn a_replica_that_an_older_majority_contradicts_is_quarantined_and_rebuilt() {
+    let mut rebuilt = 0;
+    for seed in 0..24 {
+        let mut sim = start(seed, 3, 0);
+        let images = [0, 1].map(|at| sim.disks[at].files.synced());
+        sim.pass(150 * MILLIS).unwrap();
+        let ids = sim.original_ids();
+        (0..3).for_each(|at| sim.kill(at));
+        ([sim.disks[0].files, sim.disks[1].files], sim.copies, sim.unjudged) = (images, 0..3, true);
+        sim.disks.iter_mut().for_each(|disk| disk.ledger = None);
+        (0..2).for_each(|at| sim.restart(at));
+        sim.pass(seed % 3 * 2 * SECONDS).unwrap();
+        sim.restart(2);
+        sim.pass(10 * SECONDS).unwrap();
+        if sim.original_ids() == ids {
+            assert!((0..3).all(|at| sim.node(at).readiness().is_ok() && sim.node(at).groups().count() == 3));
+            rebuilt +=
+                sim.disks[2].files.list("").unwrap().iter().filter(|name| name.contains("overruled")).count();
+        }
+    }
+    assert!(rebuilt > 0);
+}
+
 #[test]
 fn a_copy_with_the_same_inode_numbers_needs_a_claim() {
     let sim = start(1, 3, 0);
