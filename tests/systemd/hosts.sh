@@ -16,7 +16,7 @@ disks=()
 end_hosts() {
   local pid
   for pid in "${init[@]}"; do kill -KILL "$pid" 2>/dev/null || true; done
-  # The kernel ends all processes of a host with its first one. The shell would tell of each.
+  # Killing the init process kills the whole host. Suppress the job messages of the shell.
   wait 2>/dev/null
   [ -z "$cgroups" ] || find "$cgroups" -depth -type d -exec rmdir {} +
   [ "${#disks[@]}" -eq 0 ] || umount --lazy "${disks[@]}"

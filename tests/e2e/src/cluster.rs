@@ -1,4 +1,4 @@
-//! A cluster of daemons that are started, ended and started again one by one, as on hosts of their own.
+//! The daemon launcher: a cluster whose daemons can be started, stopped and restarted individually.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,11 +15,11 @@ use tempfile::TempDir;
 
 use crate::{binary, ctl_command, json, ports, signal, text};
 
-/// Daemons on reserved ports, each with a state directory of its own. They end with this value; after a failed
-/// test their logs stay, and it is said where.
+/// Daemons on reserved ports, each with its own state directory. Dropping the cluster kills them. A failed test keeps
+/// their logs and prints the path.
 #[derive(Debug)]
 pub struct Cluster {
-    /// None only while it is dropped.
+    /// `None` only during `drop`.
     dir: Option<TempDir>,
     /// The cluster key, also in the file `cluster.key`, if datagrams are sealed.
     key: Option<String>,
@@ -33,16 +33,16 @@ pub struct Cluster {
 /// Where a daemon runs.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// Its address, and port, as the others know it.
+    /// The advertised address and port.
     pub addr: String,
-    /// What it listens on: the same, or every address of its host.
+    /// The listen address: `addr` or a wildcard.
     pub listen: String,
-    /// The command that starts another one there; empty for this process's own host.
+    /// A command prefix, such as `nsenter`, that runs the daemon on its host. Empty for the local host.
     pub within: Vec<String>,
 }
 
 impl Place {
-    /// Here, on a reserved port.
+    /// A reserved loopback port.
     fn here() -> Self {
         let addr = ports::address();
         Self { listen: addr.clone(), addr, within: Vec::new() }
@@ -52,17 +52,14 @@ impl Place {
 #[derive(Debug)]
 struct Daemon {
     place: Place,
-    /// What only this one is told.
+    /// Flags in addition to those of the whole cluster.
     flags: Vec<String>,
     /// None while it is stopped.
     process: Option<Child>,
 }
 
 impl Cluster {
-    /// Starts `n1`, `n2`, ..., which found a cluster together, and waits until it is ready.
-    ///
-    /// # Panics
-    /// If they do not.
+    /// Bootstraps a cluster of `n1`, `n2`, ..., and waits until it is ready.
     pub fn found(count: usize, flags: &[&str]) -> Self {
         Self::found_with(binary("haystackd"), Self::reserve_places(count), flags, None)
     }
@@ -86,15 +83,12 @@ impl Cluster {
         (0..count).map(|_| Place::here()).collect()
     }
 
-    /// The same on hosts of their own, and so with a key.
-    ///
-    /// # Panics
-    /// If they do not.
+    /// Bootstraps an encrypted cluster with one daemon at each of `places`.
     pub fn found_at(places: Vec<Place>, flags: &[&str]) -> Self {
         Self::found_with(binary("haystackd"), places, flags, Some(new_cluster_key([7; 32])))
     }
 
-    /// Founders that do not run until [`Cluster::start_all`], so that each can get flags of its own.
+    /// Initial members that do not run until [`Cluster::start_all`], so that each can get its own flags.
     pub fn unstarted(count: usize, flags: &[&str]) -> Self {
         Self::new(binary("haystackd"), Self::reserve_places(count), flags, None)
     }
@@ -128,9 +122,6 @@ impl Cluster {
     }
 
     /// Starts a daemon that joins the cluster, with flags of its own.
-    ///
-    /// # Panics
-    /// If it cannot be started.
     pub fn join_with(&mut self, name: &str, flags: &[&str]) {
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let place = Place::here();
@@ -138,22 +129,18 @@ impl Cluster {
         self.start(name);
     }
 
-    /// Starts a daemon that joins the cluster from a host of its own.
+    /// Starts a daemon at `place` that joins the cluster.
     pub fn join_at(&mut self, name: &str, place: Place) {
         self.daemons.insert(name.to_owned(), Daemon { place, flags: Vec::new(), process: None });
         self.start(name);
     }
 
-    /// Starts a daemon that is known and does not run: a new process in the same state directory, at the same address.
-    ///
-    /// # Panics
-    /// If it cannot be started.
+    /// Starts a stopped daemon with its previous state directory and address.
     pub fn start(&mut self, name: &str) {
         let dir = self.dir.as_ref().unwrap().path();
         let daemon = self.daemons.get_mut(name).unwrap();
         let is_founder = self.founders.contains(&daemon.place.addr);
         let log = File::options().append(true).create(true).open(dir.join(format!("{name}.log"))).unwrap();
-        // It ends with this thread however that ends.
         let process = Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
             .args(&daemon.place.within)
@@ -181,43 +168,28 @@ impl Cluster {
     }
 
     /// Adds flags to every later start of a daemon.
-    ///
-    /// # Panics
-    /// If there is no such daemon.
     pub fn add_flags(&mut self, name: &str, flags: &[&str]) {
         self.daemons.get_mut(name).unwrap().flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
     }
 
     /// Replaces the flags that only this daemon gets.
-    ///
-    /// # Panics
-    /// If there is no such daemon.
     pub fn set_flags(&mut self, name: &str, flags: &[&str]) {
         self.daemons.get_mut(name).unwrap().flags.clear();
         self.add_flags(name, flags);
     }
 
     /// Runs every later start of a daemon through this command, which must end by executing its remaining arguments.
-    ///
-    /// # Panics
-    /// If there is no such daemon.
     pub fn wrap(&mut self, name: &str, command: &[&str]) {
         self.daemons.get_mut(name).unwrap().place.within =
             command.iter().map(|word| (*word).to_owned()).collect();
     }
 
-    /// The process of a daemon.
-    ///
-    /// # Panics
-    /// If it does not run.
+    /// The process ID of a running daemon.
     pub fn pid(&self, name: &str) -> u32 {
         self.daemons[name].process.as_ref().unwrap().id()
     }
 
     /// Waits until a daemon exits by itself, and returns its exit status and its last line.
-    ///
-    /// # Panics
-    /// If that takes a minute.
     pub fn until_exit(&mut self, name: &str) -> (Option<i32>, String) {
         let process = &mut self.daemons.get_mut(name).unwrap().process;
         let status = poll(&format!("{name} to exit"), || process.as_mut().unwrap().try_wait().unwrap());
@@ -226,18 +198,12 @@ impl Cluster {
     }
 
     /// Waits until a daemon has logged a line that contains `text`, and returns the last such line.
-    ///
-    /// # Panics
-    /// If that takes a minute.
     pub fn until_logged(&self, name: &str, text: &str) -> String {
         let last = || self.log(name).lines().rfind(|line| line.contains(text)).map(str::to_owned);
         poll(&format!("{name} to log `{text}`"), last)
     }
 
-    /// Takes a daemon's state directory away while it runs, as a broken disk does.
-    ///
-    /// # Panics
-    /// If it has none.
+    /// Deletes a running daemon's state directory, to imitate a disk failure.
     pub fn lose_disk(&self, name: &str) {
         fs::remove_dir_all(self.state_dir(name)).unwrap();
     }
@@ -248,9 +214,6 @@ impl Cluster {
     }
 
     /// Sends SIGKILL to all daemons before waiting for any.
-    ///
-    /// # Panics
-    /// If that fails.
     pub fn kill_all(&mut self) {
         let mut processes: Vec<Child> =
             self.daemons.values_mut().filter_map(|daemon| daemon.process.take()).collect();
@@ -261,9 +224,6 @@ impl Cluster {
     }
 
     /// Starts all daemons that do not run, and waits until the cluster is ready.
-    ///
-    /// # Panics
-    /// If that takes a minute.
     pub fn start_all(&mut self) {
         let stopped = self.daemons.iter().filter(|(_, daemon)| daemon.process.is_none());
         for name in stopped.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
@@ -272,20 +232,14 @@ impl Cluster {
         self.order(&["wait", "--ready", "--timeout", "60"]);
     }
 
-    /// Ends a daemon by SIGKILL.
-    ///
-    /// # Panics
-    /// If it does not run.
+    /// Kills a daemon with SIGKILL.
     pub fn kill(&mut self, name: &str) {
         let mut process = self.daemons.get_mut(name).unwrap().process.take().unwrap();
         process.kill().unwrap();
         process.wait().unwrap();
     }
 
-    /// Stops a daemon as systemd does, and waits for its end.
-    ///
-    /// # Panics
-    /// If it fails.
+    /// Sends SIGTERM to a daemon, and asserts that it exits successfully.
     pub fn stop(&mut self, name: &str) {
         let mut process = self.daemons.get_mut(name).unwrap().process.take().unwrap();
         signal(process.id(), "TERM");
@@ -294,14 +248,11 @@ impl Cluster {
     }
 
     /// Sends a signal to a daemon.
-    ///
-    /// # Panics
-    /// If it does not run.
     pub fn signal(&self, name: &str, signal: &str) {
         crate::signal(self.pid(name), signal);
     }
 
-    /// The daemons that run.
+    /// The names of the running daemons.
     pub fn running(&self) -> Vec<String> {
         let running = self.daemons.iter().filter(|(_, daemon)| daemon.process.is_some());
         running.map(|(name, _)| name.clone()).collect()
@@ -313,10 +264,7 @@ impl Cluster {
         running.map(|daemon| daemon.place.addr.clone()).collect()
     }
 
-    /// What a client needs to reach the daemons that run.
-    ///
-    /// # Panics
-    /// Never: the key is one.
+    /// Client options with the cluster key and the addresses of the running daemons.
     pub fn client(&self) -> Options {
         let options = Options::new(self.addresses());
         match &self.key {
@@ -326,9 +274,6 @@ impl Cluster {
     }
 
     /// The text of a client key with these rights.
-    ///
-    /// # Panics
-    /// If the cluster has no key.
     pub fn client_key(&self, rights: Rights) -> String {
         KeyRing::from_file_text(self.key.as_ref().unwrap()).unwrap().client_key(rights).unwrap()
     }
@@ -338,30 +283,24 @@ impl Cluster {
         self.daemons[name].place.addr.clone()
     }
 
-    /// The coordinator's name, once there is one that answers.
-    ///
-    /// # Panics
-    /// If there is none for a minute.
+    /// Waits for a responsive coordinator, and returns its name.
     pub fn coordinator(&self) -> String {
         let answer = self.ask_until(&["coordinator"], |answer| answer["coordinator"]["answers"] == true);
         answer["coordinator"]["name"].as_str().unwrap().to_owned()
     }
 
-    /// Waits until a daemon that died is taken for down, and nothing is missing without it.
-    ///
-    /// # Panics
-    /// If that takes a minute.
+    /// Waits until a dead daemon is marked down and its partition replicas have been replaced.
     pub fn until_replaced(&self, name: &str) {
         self.ask_until(&["status"], |status| {
             let rows = status["nodes"].as_array().cloned().unwrap_or_default();
             let empty = |row: &Value| row["state"] == "down" && row["replicas"] == 0;
-            // The directory waits a minute longer for who may come back.
+            // Directory replicas are not checked: their repair waits a minute longer for the node to return.
             let whole = status["deficit"]["replicas"] == 0 && status["plans"]["open"] == 0;
             rows.iter().any(|row| row["name"] == *name && empty(row)) && whole
         });
     }
 
-    /// For how long each daemon has waited for a processor in its life: what a busy machine takes from them.
+    /// The total time that each daemon has waited for a CPU, which shows how overloaded the host is.
     pub fn starved(&self) -> BTreeMap<String, Duration> {
         let waited = |(name, daemon): (&String, &Daemon)| {
             let stat =
@@ -377,20 +316,17 @@ impl Cluster {
         fs::read_to_string(dir.join(format!("{name}.log"))).unwrap()
     }
 
-    /// Leaves the logs and state directories of the daemons where they are.
+    /// Keeps the logs and state directories when the cluster is dropped.
     pub fn keep_logs(&mut self) {
         self.dir.as_mut().unwrap().disable_cleanup(true);
     }
 
     /// `haystackctl` with these arguments, connected to all daemons that run.
-    ///
-    /// # Panics
-    /// If it cannot be started.
     pub fn ctl(&self, args: &[&str]) -> Output {
         self.ctl_command(args).output().unwrap()
     }
 
-    /// The same, not started yet.
+    /// Builds the command that [`Cluster::ctl`] runs.
     pub fn ctl_command(&self, args: &[&str]) -> Command {
         let mut command = ctl_command(&self.addresses().join(","), args);
         if self.key.is_some() {
@@ -399,15 +335,12 @@ impl Cluster {
         command
     }
 
-    /// What `haystackctl` says of one daemon, as JSON.
+    /// Runs `haystackctl --json` against one daemon, and parses the output.
     pub fn ask_at(&self, name: &str, args: &[&str]) -> Value {
         self.ask(&[args, &["--connect", &self.daemons[name].place.addr]].concat())
     }
 
-    /// What `haystackctl` says when it succeeds, as it must.
-    ///
-    /// # Panics
-    /// If it does not.
+    /// Runs `haystackctl`, asserts success, and returns its standard output and error.
     pub fn order(&self, args: &[&str]) -> String {
         let output = self.ctl(args);
         let said = text(&output.stdout) + &text(&output.stderr);
@@ -415,15 +348,12 @@ impl Cluster {
         said
     }
 
-    /// What `haystackctl` prints as JSON, whatever its exit status.
+    /// Runs `haystackctl --json` and parses the output, ignoring the exit status.
     pub fn ask(&self, args: &[&str]) -> Value {
         json(&self.ctl(&[&["--json"], args].concat()))
     }
 
-    /// Asks again and again until the answer is as wanted, and returns it.
-    ///
-    /// # Panics
-    /// If that takes a minute.
+    /// Repeats [`Cluster::ask`] until the output satisfies `wanted`, and returns that output.
     #[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
     pub fn ask_until(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
         let start = Instant::now();
@@ -438,7 +368,7 @@ impl Cluster {
     }
 }
 
-/// Whether by a status every group is led and has all its replicas, and nothing is being moved.
+/// Whether `status` shows a leader and all replicas for every group, and no open plan.
 pub fn is_whole(status: &Value) -> bool {
     let deficit = &status["deficit"];
     let none = |field: &str| deficit[field] == 0 || deficit[field].as_array().is_some_and(Vec::is_empty);
@@ -446,13 +376,10 @@ pub fn is_whole(status: &Value) -> bool {
     missing.into_iter().all(none) && status["plans"]["open"] == 0
 }
 
-/// What takes longer than this has failed; a busy machine is given time.
+/// The timeout of every wait, long enough for a busy host.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Polls for something that sends no event.
-///
-/// # Panics
-/// If it has not happened after a minute.
+/// Calls `check` until it returns a value, for conditions that have no event to wait for.
 #[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
 pub fn poll<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();

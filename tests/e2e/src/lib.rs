@@ -1,7 +1,7 @@
-//! Real daemons on loopback, driven as a user drives them: by the binaries and their output.
+//! Launches real daemons for tests and benchmarks, and drives them through the binaries as a user does.
 //!
-//! Every wait is for an event: a line, an end of a process, an answer.
-#![allow(clippy::unwrap_used, reason = "a test helper that cannot go on fails its test")]
+//! Helpers panic if an operation fails or a wait takes more than a minute.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod cluster;
 pub mod load;
@@ -23,9 +23,6 @@ pub fn root() -> PathBuf {
 }
 
 /// A binary of the workspace, built by the same profile as this test.
-///
-/// # Panics
-/// If it is not built: `tests/run` builds all of them first.
 pub fn binary(name: &str) -> PathBuf {
     let mut dir = std::env::current_exe().unwrap();
     dir.pop();
@@ -54,17 +51,11 @@ pub struct Dev {
 
 impl Dev {
     /// Starts a cluster and waits until it is ready.
-    ///
-    /// # Panics
-    /// If it ends before.
     pub fn start(flags: &[&str]) -> Self {
         Self::start_at(ports::reserve(), flags)
     }
 
     /// The same with this `--port`.
-    ///
-    /// # Panics
-    /// If it ends before it is ready.
     pub fn start_at(port: u16, flags: &[&str]) -> Self {
         let mut child = Command::new(binary("haystackd"))
             .args(["dev", "--port", &port.to_string()])
@@ -89,9 +80,6 @@ impl Dev {
     }
 
     /// The next line of its output.
-    ///
-    /// # Panics
-    /// If there is none.
     pub fn line(&mut self) -> String {
         let mut line = String::new();
         assert!(self.lines.read_line(&mut line).unwrap() > 0, "haystackd dev ended");
@@ -148,7 +136,7 @@ impl Dev {
     }
 }
 
-/// `haystackctl` with these arguments, connected to these addresses, not started yet.
+/// Builds a `haystackctl` command that connects to the addresses in `connect`.
 pub fn ctl_command(connect: &str, args: &[&str]) -> Command {
     let mut command = Command::new(binary("haystackctl"));
     command.args(["--connect", connect]).args(args).stdin(Stdio::null());
@@ -164,44 +152,32 @@ impl Drop for Dev {
 }
 
 /// Sends a signal to a process that this test started.
-///
-/// # Panics
-/// If there is no such process.
 pub fn signal(process: u32, name: &str) {
     let status = Command::new("kill").args(["-s", name, &process.to_string()]).status().unwrap();
     assert!(status.success(), "kill -s {name} {process}");
 }
 
-/// Runs a command to its end with these bytes as its input.
-///
-/// # Panics
-/// If it cannot be started.
+/// Runs a command to completion with `input` as its standard input.
 pub fn feed(command: &mut Command, input: &[u8]) -> Output {
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // A child that ends early closes its input; what it said tells why.
+    // The write fails if the child exits early. Its output then shows the reason.
     let _ = child.stdin.take().unwrap().write_all(input);
     child.wait_with_output().unwrap()
 }
 
-/// What a process printed, as text.
+/// Decodes process output as UTF-8, replacing invalid bytes.
 pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What a process printed, as JSON.
-///
-/// # Panics
-/// If it is none.
+/// Parses a process's standard output as JSON.
 pub fn json(output: &Output) -> serde_json::Value {
     serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {}{}", text(&output.stdout), text(&output.stderr)))
 }
 
-/// Debian's list of words as `load` reads it: every word with the number of its line.
-///
-/// # Panics
-/// If it is not installed.
+/// Debian's word list as input for `haystackctl load`: each word is a key, and its line number the value.
 pub fn word_lines() -> Vec<Vec<u8>> {
     const WORDS: &str = "/usr/share/dict/words";
     let words =

@@ -1,15 +1,14 @@
-//! Clients that keep up a constant load, and write down what they see.
+//! Clients that generate a constant load and record their histories.
 //!
-//! Every client works on all keys at once, with one operation under way on each: a partition that answers late holds up
-//! nobody at the others. An operation begins at its time or, if the last one took longer, right after that; so the rate
-//! is the same all the time unless something is slow.
+//! Each client keeps at most one operation in flight per key, so a slow partition does not delay the others. Operations
+//! start on a fixed schedule, or as soon as a late predecessor completes.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use haystack_client::{Answer as Told, Completion, Connection, Effect, Expect, OpId, Operation as Asked};
+use haystack_client::{Answer as Reply, Completion, Connection, Effect, Expect, OpId, Operation as Request};
 use haystack_client::{Options, Version, Versioned};
 use haystack_wire::rng::Rng;
 
@@ -17,20 +16,20 @@ use crate::linear::{Action, Answer, Operation};
 
 /// How often a client begins an operation on a key.
 pub const PERIOD: Duration = Duration::from_millis(100);
-/// How long an operation may take before its client is told that it failed. Nothing here is to last so long.
+/// The client timeout, longer than any outage that the tests cause.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// What was seen: the history of every key, and the operations that failed, in words.
+/// The clients' observations: each key's history, and all errors.
 #[derive(Debug, Default)]
 pub struct Seen {
     /// Operations by key, in no order.
     pub keys: BTreeMap<String, Vec<Operation>>,
-    /// What clients were told that is no answer.
+    /// A description of each failed operation.
     pub failures: Vec<String>,
 }
 
 impl Seen {
-    /// When operations on each key were answered, in order.
+    /// The sorted completion times of each key's successful operations.
     pub fn answered(&self) -> BTreeMap<&str, Vec<Duration>> {
         let ends = |history: &Vec<Operation>| {
             let mut ends: Vec<Duration> =
@@ -41,7 +40,7 @@ impl Seen {
         self.keys.iter().map(|(key, history)| (key.as_str(), ends(history))).collect()
     }
 
-    /// The longest time between two moments in which no operation on some key was answered.
+    /// The longest interval within `from..to` in which some key had no successful operation.
     pub fn longest_silence(&self, from: Duration, to: Duration) -> Duration {
         let answered = self.answered();
         let silence = answered.values().flat_map(|ends| {
@@ -53,7 +52,7 @@ impl Seen {
     }
 }
 
-/// The clients at work.
+/// The running clients, one thread each.
 #[derive(Debug)]
 pub struct Load {
     clock: Instant,
@@ -67,18 +66,12 @@ fn start() -> Instant {
 
 impl Load {
     /// Starts clients that use these keys, which do not exist yet.
-    ///
-    /// # Panics
-    /// If no daemon answers.
     pub fn start(clients: u64, options: &Options, keys: &[String]) -> Self {
         Self::with_period(clients, options, PERIOD, |_| keys.to_vec())
     }
 
-    /// Starts clients, numbered from 1, that each use keys of their own or shared ones, and begin an operation on each key
-    /// so often; at no period, whenever the last one has ended.
-    ///
-    /// # Panics
-    /// If no daemon answers.
+    /// Starts clients numbered from 1; `keys` maps a client's number to its keys. Each client starts one operation per
+    /// key and `period`, or back to back if `period` is zero.
     pub fn with_period(
         clients: u64,
         options: &Options,
@@ -96,7 +89,7 @@ impl Load {
                 period,
                 connection,
                 slots: slots.collect(),
-                under_way: Vec::new(),
+                in_flight: Vec::new(),
                 written: 0,
                 rng: Rng::from_u64(number),
                 seen: Seen::default(),
@@ -106,15 +99,12 @@ impl Load {
         Self { clock, clients: (1..=clients).map(begin).collect() }
     }
 
-    /// The time by the clock of the histories.
+    /// The time since the load started, which is the time base of the histories.
     pub fn now(&self) -> Duration {
         self.clock.elapsed()
     }
 
-    /// Ends the load, and tells what was seen.
-    ///
-    /// # Panics
-    /// If a client did.
+    /// Stops the clients and merges their observations.
     pub fn stop(self) -> Seen {
         let mut all = Seen::default();
         let (stops, threads): (Vec<_>, Vec<_>) = self.clients.into_iter().unzip();
@@ -130,17 +120,17 @@ impl Load {
     }
 }
 
-/// A key as one client uses it.
+/// One client's state for one key.
 struct Slot {
     key: String,
-    /// What it saw there last, with its version.
+    /// The value and version that the client last observed.
     last: Option<(u64, Version)>,
     /// When the next operation begins.
     due: Duration,
 }
 
-/// An operation under way: its key's place, and what it will be in the history.
-struct UnderWay {
+/// An operation in flight, with its index in `slots` and its pending history entry.
+struct InFlight {
     op: OpId,
     slot: usize,
     operation: Operation,
@@ -152,13 +142,13 @@ struct Client {
     period: Duration,
     connection: Connection,
     slots: Vec<Slot>,
-    under_way: Vec<UnderWay>,
+    in_flight: Vec<InFlight>,
     written: u64,
     rng: Rng,
     seen: Seen,
 }
 
-/// A value is a number that nobody else writes.
+/// Parses a stored value. Every write stores a unique number.
 fn value(found: &Versioned) -> u64 {
     std::str::from_utf8(&found.value).unwrap().parse().unwrap()
 }
@@ -166,9 +156,9 @@ fn value(found: &Versioned) -> u64 {
 impl Client {
     fn run(mut self, stopped: &Receiver<()>) -> Seen {
         let mut ends = false;
-        while !ends || !self.under_way.is_empty() {
+        while !ends || !self.in_flight.is_empty() {
             let now = self.clock.elapsed();
-            let busy = |place: &usize| self.under_way.iter().any(|other| other.slot == *place);
+            let busy = |place: &usize| self.in_flight.iter().any(|other| other.slot == *place);
             let idle: Vec<usize> = (0..self.slots.len()).filter(|place| !busy(place)).collect();
             let due = idle.iter().copied().filter(|place| !ends && self.slots[*place].due <= now);
             for place in due.collect::<Vec<_>>() {
@@ -176,7 +166,7 @@ impl Client {
             }
             let next = idle.iter().map(|place| self.slots[*place].due).filter(|due| *due > now).min();
             let wait = next.map_or(PERIOD, |next| next.saturating_sub(now));
-            if self.under_way.is_empty() {
+            if self.in_flight.is_empty() {
                 ends |= stopped.recv_timeout(wait) == Err(RecvTimeoutError::Disconnected);
                 continue;
             }
@@ -194,23 +184,23 @@ impl Client {
         let slot = &mut self.slots[place];
         let (key, text) = (slot.key.clone(), new.to_string());
         let expect = slot.last.map(|(value, _)| value);
-        let (action, asked) = match self.rng.below(10) {
-            0..4 => (Action::Get, Asked::get(key)),
-            4..7 => (Action::Put(new), Asked::put(key, text)),
-            7 => (Action::Delete, Asked::delete(key)),
+        let (action, request) = match self.rng.below(10) {
+            0..4 => (Action::Get, Request::get(key)),
+            4..7 => (Action::Put(new), Request::put(key, text)),
+            7 => (Action::Delete, Request::delete(key)),
             by_version => {
                 let expected = match slot.last {
                     None => Expect::Absent,
                     Some((_, version)) if by_version == 8 => Expect::Version(version),
                     Some((value, _)) => Expect::Value(value.to_string().into()),
                 };
-                (Action::Cas { expect, new }, Asked::cas(key, expected, text))
+                (Action::Cas { expect, new }, Request::cas(key, expected, text))
             }
         };
         let begun = self.clock.elapsed();
         slot.due = begun.max(slot.due + self.period);
-        let op = self.connection.submit(asked).unwrap();
-        self.under_way.push(UnderWay {
+        let op = self.connection.submit(request).unwrap();
+        self.in_flight.push(InFlight {
             op,
             slot: place,
             operation: Operation { begun, action, ended: None },
@@ -219,12 +209,12 @@ impl Client {
 
     fn end(&mut self, completion: Completion) {
         let now = self.clock.elapsed();
-        let at = self.under_way.iter().position(|other| other.op == completion.op).unwrap();
-        let UnderWay { slot, mut operation, .. } = self.under_way.swap_remove(at);
+        let at = self.in_flight.iter().position(|other| other.op == completion.op).unwrap();
+        let InFlight { slot, mut operation, .. } = self.in_flight.swap_remove(at);
         let slot = &mut self.slots[slot];
         let history = self.seen.keys.entry(slot.key.clone()).or_default();
-        let told = match completion.outcome {
-            Ok(told) => told,
+        let reply = match completion.outcome {
+            Ok(reply) => reply,
             Err(error) => {
                 let after = now - operation.begun;
                 let said = format!("{:?} of {} failed after {after:?}: {error}", operation.action, slot.key);
@@ -236,24 +226,24 @@ impl Client {
             }
         };
         let seen = |found: &Option<Versioned>| found.as_ref().map(|found| (value(found), found.version));
-        let answer = match (&told, operation.action) {
-            (Told::Read { found, .. }, Action::Get) => {
+        let answer = match (&reply, operation.action) {
+            (Reply::Read { found, .. }, Action::Get) => {
                 slot.last = seen(found);
                 Answer::Found(slot.last.map(|(value, _)| value))
             }
-            (Told::Applied { at, effect: Effect::Written }, Action::Put(new) | Action::Cas { new, .. }) => {
+            (Reply::Applied { at, effect: Effect::Written }, Action::Put(new) | Action::Cas { new, .. }) => {
                 slot.last = Some((new, *at));
                 Answer::Written
             }
-            (Told::Applied { effect: Effect::Deleted { previous }, .. }, Action::Delete) => {
+            (Reply::Applied { effect: Effect::Deleted { previous }, .. }, Action::Delete) => {
                 slot.last = None;
                 Answer::Deleted(previous.is_some())
             }
-            (Told::Applied { effect: Effect::Mismatch { actual }, .. }, Action::Cas { .. }) => {
+            (Reply::Applied { effect: Effect::Mismatch { actual }, .. }, Action::Cas { .. }) => {
                 slot.last = seen(actual);
                 Answer::Kept(slot.last.map(|(value, _)| value))
             }
-            _ => panic!("{:?} was answered by {told:?}", operation.action),
+            _ => panic!("{:?} was answered by {reply:?}", operation.action),
         };
         operation.ended = Some((now, answer));
         history.push(operation);

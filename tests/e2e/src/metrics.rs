@@ -1,12 +1,9 @@
-//! A daemon's numbers, read as Prometheus reads them.
+//! Scrapes and parses a daemon's Prometheus metrics.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Asks for a path as Prometheus does: status code and body.
-///
-/// # Panics
-/// If nobody answers in HTTP.
+/// Sends an HTTP GET, and returns the status code and body.
 pub fn get(addr: &str, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(addr).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {addr}\r\nAccept: */*\r\n\r\n").unwrap();
@@ -17,9 +14,6 @@ pub fn get(addr: &str, path: &str) -> (u16, String) {
 }
 
 /// The sum of a metric over all its series whose labels contain `label`.
-///
-/// # Panics
-/// If a value is no number.
 pub fn value(page: &str, name: &str, label: &str) -> f64 {
     let series = page.lines().filter_map(|line| line.strip_prefix(name)?.rsplit_once(' '));
     let mine =

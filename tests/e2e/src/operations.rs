@@ -22,15 +22,15 @@ use crate::{Cluster, poll};
 const PREFIX: &str = "ops/";
 /// The timeout of calls that must succeed.
 const PATIENT: Duration = Duration::from_secs(60);
-/// The timeout of every other writer. It is shorter than a failover, so that outcomes become unknown.
+/// The timeout of half of the writers. It is shorter than a failover, so that outcomes become unknown.
 const IMPATIENT: Duration = Duration::from_millis(250);
-/// What must go on happening for the workload to count as making progress.
+/// The counts that must all keep rising for the workload to make progress.
 const KINDS: [&str; 5] = ["increments", "transfers", "audits", "fenced writes", "events"];
 
-/// How often each thing happened.
+/// Counts of operations and outcomes, by name.
 pub type Figures = BTreeMap<&'static str, u64>;
 
-/// `count` keys that start with `prefix` and lie in equal parts of the slots, in order.
+/// `count` keys that start with `prefix`, one in each of `count` equal slot ranges, in slot order.
 pub fn spread_keys(prefix: &str, count: u16) -> Vec<String> {
     let part = |key: &String| slot_of(key.as_bytes()).0 / (SLOTS / count);
     let key = |wanted| (0..).map(|number| format!("{prefix}{number}")).find(|key| part(key) == wanted);
@@ -132,8 +132,8 @@ impl Run {
 }
 
 impl Worker {
-    /// Pauses, and returns whether to go on.
-    fn goes_on(&self) -> bool {
+    /// Pauses between operations. Returns false once the workload is stopping.
+    fn keep_running(&self) -> bool {
         thread::park_timeout(self.run.pause);
         !self.run.is_over.load(Ordering::Relaxed)
     }

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sockets_of_other_programs_are_noticed() {
+    fn in_use_lists_bound_tcp_and_udp_ports() {
         let first = reserve();
         let _tcp = TcpListener::bind(("127.0.0.1", first)).unwrap();
         let _udp = UdpSocket::bind(("127.0.0.1", first + 1)).unwrap();

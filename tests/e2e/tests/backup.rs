@@ -1,5 +1,5 @@
 //! `haystackctl backup` and `restore` against real daemons.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 #[path = "backup/consistent.rs"]
 mod consistent;
@@ -206,7 +206,7 @@ fn a_restore_resumes_after_a_new_history_was_lost_with_its_only_replica() {
 }
 
 #[test]
-fn unsuitable_files_and_clusters_are_refused_and_keep_serving() {
+fn restore_refuses_unsuitable_files_and_targets_without_blocking_clients() {
     let dir = tempfile::tempdir().unwrap();
     let (file, cut, dump) = (path(&dir, "backup"), path(&dir, "cut"), path(&dir, "dump"));
     let mut cluster = Cluster::found(1, &["--partitions=2"]);

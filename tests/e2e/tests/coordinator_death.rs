@@ -1,5 +1,5 @@
-//! Nine daemons with three replicas of every partition lose their coordinator and two more at once.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Nine daemons with replication factor 3 lose the coordinator and two other nodes at once.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 #![allow(clippy::disallowed_methods, reason = "how long real daemons take is measured in real time")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,8 +11,7 @@ use haystack_e2e::{Cluster, json, text, word_lines};
 use haystack_wire::slot::slot_of;
 use serde_json::Value;
 
-/// No group takes longer than this to serve again; what is aimed at is printed beside it. On a machine that does other
-/// things as well this test is about whether, not about how fast.
+/// The failover timeout. It is generous because the test checks recovery, not speed.
 const SERVES_AGAIN_WITHIN: Duration = Duration::from_secs(10);
 
 /// A key for every partition.
@@ -28,7 +27,7 @@ fn keys(map: &PartitionMap) -> BTreeMap<GroupId, String> {
     keys
 }
 
-/// Writes a key in each group, all at once, and tells how long it took until all were acknowledged.
+/// Writes one key per group concurrently, and returns the time until the last acknowledgement.
 fn write_all(connection: &mut Connection, keys: &BTreeMap<GroupId, String>, groups: &[GroupId]) -> Duration {
     let began = Instant::now();
     for group in groups {
@@ -41,7 +40,8 @@ fn write_all(connection: &mut Connection, keys: &BTreeMap<GroupId, String>, grou
     began.elapsed()
 }
 
-/// The coordinator and two more: one of the directory and one that is not, so that the directory of five lives.
+/// The coordinator, another directory replica and a node outside the directory, which thus keeps three of five
+/// replicas.
 fn victims(map: &PartitionMap, coordinator: NodeId) -> Vec<NodeId> {
     let others = |of_directory: bool| {
         let nodes = map.nodes.iter().map(|record| record.info.node);
@@ -56,7 +56,7 @@ fn name(map: &PartitionMap, node: NodeId) -> String {
     map.record(node).unwrap().info.name.clone()
 }
 
-/// The coordinator that each of these daemons names, asked again until all name one that lives.
+/// Polls the survivors until they agree on a live coordinator, and returns its name.
 fn new_coordinator(cluster: &Cluster, survivors: &[String], dead: &BTreeSet<String>) -> String {
     let deadline = Instant::now() + SERVES_AGAIN_WITHIN;
     loop {
@@ -76,11 +76,11 @@ fn new_coordinator(cluster: &Cluster, survivors: &[String], dead: &BTreeSet<Stri
 }
 
 #[test]
-fn nine_daemons_outlive_their_coordinator_and_two_more() {
+fn nine_daemons_survive_killing_the_coordinator_and_two_others() {
     let began = Instant::now();
-    // What is missing is to be counted, and not to be replaced before.
+    // Repair is delayed so that the test can count the missing replicas.
     let mut cluster = Cluster::found(9, &["--partitions=64", "--repair-after=3600"]);
-    println!("ready {:?} after the first start (aim: below 3 s after the last)", began.elapsed());
+    println!("ready {:?} after the first start", began.elapsed());
 
     let lines = word_lines();
     let dir = tempfile::tempdir().unwrap();
@@ -108,7 +108,7 @@ fn nine_daemons_outlive_their_coordinator_and_two_more() {
     connection.set_timeout(SERVES_AGAIN_WITHIN);
     let took = write_all(&mut connection, &keys, &kept);
     println!(
-        "killed {names:?}: all {} partitions that keep a majority, of {}, serve again after {took:?} (aim: below 1 s)",
+        "killed {names:?}: all {} partitions that keep a majority, of {}, serve again after {took:?}",
         kept.len(),
         all.len()
     );
@@ -117,7 +117,7 @@ fn nine_daemons_outlive_their_coordinator_and_two_more() {
     let next = new_coordinator(&cluster, &survivors, &names);
     println!("every survivor names {next} the coordinator");
 
-    // What is missing, counted from the map.
+    // Compute the expected replica deficit from the partition map.
     let lost = |replicas: &[NodeId]| replicas.iter().filter(|node| dead.contains(node)).count();
     let missing: usize = map.partitions.iter().map(|part| lost(&part.replicas)).sum();
     let short = map.partitions.iter().filter(|part| lost(&part.replicas) > 0).count();

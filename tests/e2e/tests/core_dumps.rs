@@ -1,5 +1,5 @@
 //! Programs that hold keys and data write no core dump, whatever the resource limit allows.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::net::UdpSocket;
 use std::os::unix::process::ExitStatusExt as _;

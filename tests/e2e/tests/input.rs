@@ -1,5 +1,5 @@
 //! `haystackctl` exits 0 only if it read its input as intended and delivered its output.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs::File;
 use std::process::{Command, Stdio};

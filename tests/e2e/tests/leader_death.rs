@@ -1,5 +1,5 @@
-//! A real list of words survives the death of the daemon that leads most of its partitions, in the middle of loading.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Kills the daemon that leads the most partitions while a word list is being loaded.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,7 +26,7 @@ fn busiest(dev: &Dev) -> String {
     led.into_iter().max_by_key(|(_, count)| *count).unwrap().0
 }
 
-/// Waits until at least `least` keys are stored, or the load ended.
+/// Waits until at least `least` keys are stored. Panics if the load finishes first.
 fn wait_for_keys(dev: &Dev, load: &mut Child, least: u64) {
     loop {
         let keys: u64 = partitions(&status(dev)).map(|group| group["keys"].as_u64().unwrap()).sum();
@@ -38,7 +38,7 @@ fn wait_for_keys(dev: &Dev, load: &mut Child, least: u64) {
 }
 
 #[test]
-fn a_word_list_survives_the_death_of_the_busiest_daemon_with_each_key_written_once() {
+fn load_writes_each_key_once_when_the_busiest_leader_is_killed() {
     let lines = word_lines();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("words.tsv");
@@ -65,7 +65,7 @@ fn a_word_list_survives_the_death_of_the_busiest_daemon_with_each_key_written_on
     assert_eq!(dumped.len(), expected.len(), "lines");
     assert!(dumped == expected, "the dump differs from the list");
 
-    // Writes that took effect, at each replica over all partitions: a retry that was applied twice would show.
+    // Each node counts its applied writes, which would reveal a retry that was applied twice.
     for name in dev.daemons.keys().filter(|name| **name != victim) {
         let status = json(&dev.ctl_at(name, &["status", "--json"]));
         let own = &status["answers"][0];

@@ -1,5 +1,5 @@
-//! A cluster looked at from its daemons: what they say agrees, and can be followed while they die.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! The inspection commands: all daemons report the same state, and `events --follow` fails over.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Stdio};
 use haystack_e2e::{Cluster, Dev, ctl_command, json, signal, text};
 use serde_json::Value;
 
-/// The object that a command prints, asked of one daemon.
+/// The JSON output of a command that is sent to one daemon.
 fn seen(dev: &Dev, daemon: &str, args: &[&str]) -> Value {
     json(&dev.ctl_at(daemon, &[&["--json"], args].concat()))
 }
@@ -18,14 +18,14 @@ fn strings<'a>(rows: &'a Value, field: &str) -> BTreeSet<&'a str> {
 }
 
 #[test]
-fn every_daemon_tells_the_same_of_nodes_partitions_coordinator_and_keys() {
+fn all_daemons_report_the_same_members_coordinator_and_key_location() {
     let dev = Dev::start(&["--nodes", "5"]);
     let names: BTreeSet<&str> = dev.daemons.keys().map(String::as_str).collect();
     let coordinator = seen(&dev, "n1", &["coordinator"])["coordinator"].take();
     assert_eq!(coordinator["answers"], true, "{coordinator}");
     let place = seen(&dev, "n1", &["where", "greeting"]);
     for daemon in &names {
-        // Gossip takes a moment to reach everybody.
+        // Wait for gossip to reach this daemon.
         let members = loop {
             let members = seen(&dev, daemon, &["members"]);
             if strings(&members["members"], "member") == BTreeSet::from(["alive"]) {
@@ -56,7 +56,7 @@ fn every_daemon_tells_the_same_of_nodes_partitions_coordinator_and_keys() {
     assert_eq!(dev.stop(), Some(0));
 }
 
-/// `events --follow`, of the first of these daemons at first.
+/// Starts `events --follow`, which begins with the first daemon in `connect`.
 fn follow(connect: &str) -> (Child, BufReader<ChildStdout>) {
     let mut command = ctl_command(connect, &["events", "--follow", "--json"]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -71,8 +71,8 @@ fn next(lines: &mut BufReader<ChildStdout>) -> Value {
 }
 
 #[test]
-fn events_are_followed_beyond_the_death_of_the_daemon_that_tells_them_until_ctrl_c() {
-    // Not of `dev`, which would start the daemon again.
+fn events_follow_fails_over_to_another_daemon_and_exits_on_sigint() {
+    // `haystackd dev` is unsuitable here because it restarts killed daemons.
     let mut cluster = Cluster::found(3, &["--partitions=8"]);
     let (child, mut lines) = follow(&cluster.address("n2"));
     let mut number = 0;
@@ -102,7 +102,7 @@ fn events_are_followed_beyond_the_death_of_the_daemon_that_tells_them_until_ctrl
 }
 
 #[test]
-fn events_end_when_nobody_reads_them_any_more() {
+fn events_follow_exits_when_its_output_is_closed() {
     let dev = Dev::start(&["--nodes", "1"]);
     let (mut child, mut lines) = follow(&dev.connect());
     next(&mut lines);

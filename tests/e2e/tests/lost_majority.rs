@@ -1,5 +1,5 @@
-//! Three of five daemons are lost at once, killed or only stopped, and an administrator goes on with the two others.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Forced recovery with two of five daemons, after the other three are killed or paused.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 #![allow(clippy::disallowed_methods, reason = "real daemons are waited for in real time")]
 
 use std::collections::BTreeSet;
@@ -10,11 +10,11 @@ use haystack_client::{Connection, Error, Options};
 use haystack_e2e::{Dev, json, signal, text};
 use serde_json::Value;
 
-/// A machine that does other things as well is given time.
+/// Long enough for a busy host.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The daemons that are lost: a majority.
 const LOST: [&str; 3] = ["n1", "n3", "n4"];
-/// Those that are left.
+/// The surviving daemons.
 const LEFT: [&str; 2] = ["n2", "n5"];
 
 fn five() -> Dev {
@@ -37,15 +37,15 @@ fn write(connection: &mut Connection, keys: std::ops::Range<u32>, value: &str) {
     }
 }
 
-/// Until `done` is true; between two looks at least one command was run.
+/// Polls until `done` returns true.
 fn until(what: &str, mut done: impl FnMut() -> bool) {
     let since = Instant::now();
     while !done() {
-        assert!(since.elapsed() < PATIENCE, "waited in vain: {what}");
+        assert!(since.elapsed() < PATIENCE, "timed out waiting until {what}");
     }
 }
 
-/// Runs a command at the daemons that are left: its exit status, its output, and what it said.
+/// Runs `haystackctl` against the survivors, and returns its exit status, standard output and standard error.
 fn at_left(dev: &Dev, args: &[&str]) -> (i32, String, String) {
     let connect = LEFT.map(|name| dev.daemons[name].0.clone()).join(",");
     let Output { status, stdout, stderr } =
@@ -53,14 +53,14 @@ fn at_left(dev: &Dev, args: &[&str]) -> (i32, String, String) {
     (status.code().unwrap(), text(&stdout), text(&stderr))
 }
 
-/// Groups that are not served.
+/// The number of groups that `recover` reports as lost.
 fn lost(dev: &Dev) -> usize {
     let (status, out, _) = at_left(dev, &["recover", "--json"]);
     let shape: Value = serde_json::from_str(&out).unwrap();
     if status == 0 { shape["lost"].as_array().unwrap().len() } else { 0 }
 }
 
-/// What clients and administrators are told while there is no majority.
+/// Checks the replies to clients and administrators while there is no majority.
 fn nothing_but_stale_reads_is_served(dev: &Dev) {
     let (status, out, said) = at_left(dev, &["get", "--stale", "key-1"]);
     assert_eq!((status, &*out), (0, "old"), "{said}");
@@ -73,7 +73,7 @@ fn nothing_but_stale_reads_is_served(dev: &Dev) {
     assert!(status == 3 && said.contains("no coordinator"), "{status}: {said}");
 }
 
-/// Recovers everything as an administrator does: looks, is refused, agrees.
+/// Runs `recover` as a dry run, with incomplete flags, and then with both required flags.
 fn recover(dev: &Dev) {
     let (status, out, said) = at_left(dev, &["recover"]);
     assert_eq!(status, 0, "{said}");
@@ -90,8 +90,8 @@ fn recover(dev: &Dev) {
     assert!(status == 3 && said.contains("nothing"), "{status}: {said}");
 }
 
-/// A client from before writes again: it is told once for each partition that the history is another one.
-fn old_clients_are_told(connection: &mut Connection) {
+/// Checks that a client from before the recovery gets `HistoryForked` at most once per partition, and can then write.
+fn assert_old_client_resumes(connection: &mut Connection) {
     let mut told = 0;
     for number in 0..40 {
         match connection.put(key(number), "after") {
@@ -106,14 +106,14 @@ fn old_clients_are_told(connection: &mut Connection) {
     assert!(told <= 4, "told {told} times");
 }
 
-fn has(connection: &mut Connection, keys: std::ops::Range<u32>, value: &str) {
+fn assert_values(connection: &mut Connection, keys: std::ops::Range<u32>, value: &str) {
     for number in keys {
         let found = connection.get(key(number)).unwrap().unwrap_or_else(|| panic!("{number} is lost"));
         assert_eq!(found.value, value, "key {number}");
     }
 }
 
-/// How many replicas every group has, if all are served.
+/// The distinct numbers of live replicas among the groups. A group without a leader counts as 0.
 fn replicas(dev: &Dev) -> BTreeSet<usize> {
     let status = json(&dev.ctl_at(LEFT[0], &["status", "--json"]));
     let groups = status["groups"].as_array().unwrap().iter();
@@ -125,7 +125,7 @@ fn replicas(dev: &Dev) -> BTreeSet<usize> {
 }
 
 #[test]
-fn two_of_five_go_on_after_three_were_killed() {
+fn forced_recovery_restores_service_after_three_of_five_are_killed() {
     let dev = five();
     let mut client = connection(&dev);
     write(&mut client, 0..60, "old");
@@ -135,26 +135,26 @@ fn two_of_five_go_on_after_three_were_killed() {
     until("the loss is seen", || lost(&dev) == 5);
     nothing_but_stale_reads_is_served(&dev);
     recover(&dev);
-    old_clients_are_told(&mut client);
+    assert_old_client_resumes(&mut client);
     has(&mut client, 0..40, "after");
     has(&mut client, 40..60, "old");
-    // The others were started again, and are new processes.
-    until("all five have all again", || replicas(&dev) == BTreeSet::from([5]));
+    // `haystackd dev` has restarted the killed daemons, which rejoin as new nodes.
+    until("every group has five replicas", || replicas(&dev) == BTreeSet::from([5]));
     has(&mut connection(&dev), 0..40, "after");
     assert_eq!(dev.stop(), Some(0));
 }
 
 #[test]
-fn daemons_that_only_slept_do_no_harm_to_what_went_on_without_them() {
+fn paused_majority_rejoins_without_undoing_a_forced_recovery() {
     let dev = five();
     let mut client = connection(&dev);
     write(&mut client, 0..60, "old");
     LOST.iter().for_each(|name| signal(dev.daemons[*name].1, "STOP"));
     until("the loss is seen", || lost(&dev) == 5);
     recover(&dev);
-    old_clients_are_told(&mut client);
+    assert_old_client_resumes(&mut client);
     LOST.iter().for_each(|name| signal(dev.daemons[*name].1, "CONT"));
-    until("all five have all again", || replicas(&dev) == BTreeSet::from([5]));
+    until("every group has five replicas", || replicas(&dev) == BTreeSet::from([5]));
     let mut other = connection(&dev);
     has(&mut other, 0..40, "after");
     has(&mut other, 40..60, "old");

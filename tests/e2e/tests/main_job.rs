@@ -1,10 +1,10 @@
-//! The main job: a local cluster of three daemons answers every operation as documented.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Smoke tests of the basic operations on a local cluster of three daemons.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use haystack_e2e::{Dev, feed, text};
 
 #[test]
-fn the_four_operations_answer_with_their_exit_statuses() {
+fn get_put_cas_and_delete_exit_with_documented_statuses() {
     let dev = Dev::start(&[]);
     let cases: &[(&[&str], i32, Option<&str>)] = &[
         (&["get", "greeting"], 1, None),
@@ -35,13 +35,13 @@ fn the_four_operations_answer_with_their_exit_statuses() {
 }
 
 #[test]
-fn any_bytes_survive_and_every_daemon_answers() {
+fn binary_value_is_readable_through_every_daemon() {
     let dev = Dev::start(&["--nodes", "3"]);
     let value: Vec<u8> = (0..=255).collect();
     let output = feed(&mut dev.ctl_command(&["put", "bytes", "-"]), &value);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     for (addr, _) in dev.daemons.values() {
-        // Whoever is asked: who does not lead forwards.
+        // A daemon that is not the leader forwards the request.
         let mut command = std::process::Command::new(haystack_e2e::binary("haystackctl"));
         let output = command.args(["--connect", addr, "get", "bytes"]).output().unwrap();
         assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
@@ -51,7 +51,7 @@ fn any_bytes_survive_and_every_daemon_answers() {
 }
 
 #[test]
-fn a_cluster_that_is_not_there_is_unreachable_and_says_what_was_tried() {
+fn unreachable_cluster_error_names_the_address() {
     let mut command = std::process::Command::new(haystack_e2e::binary("haystackctl"));
     let output = command.args(["--connect", "127.0.0.1:9", "--timeout", "1", "get", "k"]).output().unwrap();
     assert_eq!(output.status.code(), Some(5));
@@ -59,7 +59,7 @@ fn a_cluster_that_is_not_there_is_unreachable_and_says_what_was_tried() {
 }
 
 #[test]
-fn a_sealed_cluster_answers_only_those_who_hold_a_key() {
+fn encrypted_cluster_serves_only_clients_with_a_key() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("cluster.key");
     let output = std::process::Command::new(haystack_e2e::binary("haystackctl"))

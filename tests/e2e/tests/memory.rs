@@ -1,5 +1,5 @@
 //! Real daemons at their memory limit.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
 }
 
 #[test]
-fn one_hash_tag_fills_the_limit_and_status_and_logs_follow() {
+fn status_and_logs_report_memory_filled_by_one_hash_tag() {
     let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
     fill_and_recover(&cluster, || await_log(&cluster, "n3", "memory is full"));
     assert!(!cluster.log("n1").contains("does not fit"));

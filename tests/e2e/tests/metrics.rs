@@ -1,5 +1,5 @@
-//! A daemon watched from outside while clients work.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! A daemon's HTTP metrics and probes under client load.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -9,18 +9,18 @@ use haystack_e2e::metrics::{get, value};
 use haystack_e2e::{Cluster, feed, ports, text, word_lines};
 
 #[test]
-fn metrics_follow_conventions_and_tell_what_happens_under_load() {
+fn metrics_pass_promtool_and_counters_rise_under_load() {
     let mut cluster = Cluster::found(3, &["--partitions", "4"]);
     let addr = ports::address();
     cluster.join_with("n4", &["--metrics", &addr, "--busy-poll", "1000"]);
-    // The directory must know it before anything can move there.
+    // The directory must admit n4 before replicas can move to it.
     cluster.ask_until(&["status"], |status| {
         let rows = status["nodes"].as_array().cloned().unwrap_or_default();
         rows.iter().any(|row| row["name"] == "n4" && row["state"] == "up")
     });
     cluster.order(&["rebalance", "--wait", "--timeout", "60"]);
     let before = get(&addr, "/metrics").1;
-    // Half of the load is done when the numbers are read, since half of its input has been taken.
+    // Withhold half of the input, so that one scrape happens during the load.
     let connect = cluster.addresses().join(",");
     let mut load = haystack_e2e::ctl_command(&connect, &["load", "-"]);
     let mut load = load.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -38,7 +38,7 @@ fn metrics_follow_conventions_and_tell_what_happens_under_load() {
     let grew = |name: &str, label: &str| value(&after, name, label) - value(&before, name, label);
     assert!(grew("haystack_group_decided_entries_total", "") > 0.0, "{after}");
     assert!(grew("haystack_store_writes_total", "") > 0.0);
-    // A single core has nothing to spare.
+    // Busy polling has no effect on a single core.
     let spared = grew("haystack_driver_sleeps_spared_total", "");
     assert!(spared > 0.0 || available_parallelism().unwrap().get() == 1, "it never polled");
     for peer in ["n1", "n2", "n3"] {
@@ -54,8 +54,8 @@ fn metrics_follow_conventions_and_tell_what_happens_under_load() {
     assert_eq!(get(&addr, "/readyz"), (200, "ok\n".to_owned()));
     assert_eq!(get(&addr, "/nothing").0, 404);
     for page in [before, page, after] {
-        let judged = feed(Command::new("promtool").args(["check", "metrics"]), page.as_bytes());
-        let said = text(&judged.stdout) + &text(&judged.stderr);
-        assert!(judged.status.success() && said.is_empty(), "{said}");
+        let checked = feed(Command::new("promtool").args(["check", "metrics"]), page.as_bytes());
+        let said = text(&checked.stdout) + &text(&checked.stderr);
+        assert!(checked.status.success() && said.is_empty(), "{said}");
     }
 }

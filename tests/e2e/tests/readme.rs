@@ -3,7 +3,7 @@
 //! Lines in `sh` fences run in order against a local cluster like that of `tools/dev`, on free ports. Lines in `console`
 //! fences cannot run here, so only their programs and flags are checked. `tests/systemd/guide` runs those of the
 //! operations guide, and `tests/clients` runs the README's examples for Redis clients.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
 use std::path::Path;
@@ -39,23 +39,22 @@ fn fences(language: &str) -> Vec<String> {
     lines
 }
 
-/// The addresses of the cluster that `tools/dev` starts, which `haystackctl` talks to by itself.
+/// The addresses of the `tools/dev` cluster, which are also the defaults of `haystackctl`.
 const README_ADDRS: [&str; 3] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"];
 
-/// The README names release binaries; these are the same programs as this test was built with.
+/// Replaces `target/release` in a command with the directory of the binaries under test.
 fn here(line: &str) -> String {
     let directory = binary("haystackd").parent().unwrap().display().to_string();
     line.replace("target/release", &directory)
 }
 
-/// The same command for a cluster at other addresses: they take the place of those that the README names, and of those
-/// that `haystackctl` takes where it is told none. Nothing else changes.
+/// Rewrites a command to connect to `addrs` instead of [`README_ADDRS`].
 fn at(addrs: &[&str], line: &str) -> String {
     let mut line = line.to_owned();
     if !line.contains("--connect") {
         line = line.replace("/haystackctl ", &format!("/haystackctl --connect {} ", README_ADDRS.join(",")));
     }
-    // By marks, since the addresses of the one may be among those of the other.
+    // Substitute through placeholders, because the old and new addresses may overlap.
     for (place, addr) in README_ADDRS.iter().enumerate() {
         line = line.replace(addr, &format!("<{place}>"));
     }
@@ -66,7 +65,7 @@ fn at(addrs: &[&str], line: &str) -> String {
 }
 
 #[test]
-fn only_addresses_of_a_command_are_changed() {
+fn command_rewriting_changes_only_addresses() {
     let addrs = ["127.0.0.1:7401", "127.0.0.1:9", "127.0.0.1:8"];
     let all = addrs.join(",");
     assert_eq!(at(&addrs, "cmp a b"), "cmp a b");
@@ -83,7 +82,7 @@ fn every_command_of_the_readme_succeeds() {
     let lines = fences("sh");
     assert!(lines.len() >= 20, "the manual lost its commands");
     fs::create_dir_all(root().join("target")).unwrap();
-    // Free ports, so that a cluster of somebody who tries things out is left alone.
+    // Reserved ports avoid a clash with a developer's own `tools/dev` cluster.
     let dev = Dev::start(&[]);
     let addrs: Vec<&str> = dev.daemons.values().map(|(addr, _)| addr.as_str()).collect();
     for line in lines {
@@ -96,10 +95,10 @@ fn every_command_of_the_readme_succeeds() {
 }
 
 #[test]
-fn every_other_command_of_the_readme_exists_with_its_flags() {
+fn console_blocks_name_existing_programs_and_flags() {
     let guide = pages(&root().join("docs/operations"));
     for line in fences("console") {
-        // Run on real hosts by the test of that guide.
+        // `tests/systemd/guide` runs the commands of the operations guide.
         if guide.lines().any(|known| known == line) {
             continue;
         }

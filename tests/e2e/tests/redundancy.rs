@@ -1,7 +1,7 @@
-//! How long it takes until nothing is missing any more after a daemon died, and where the time goes.
+//! Measures the time to restore all replicas after a daemon is killed.
 //!
-//! `cargo test -p haystack-e2e --test redundancy -- --nocapture` prints the parts.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Run it with `--nocapture` to see the time of each phase.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -26,7 +26,7 @@ fn time_of(event: &Value) -> u64 {
 }
 
 #[test]
-fn a_hundred_mebibytes_in_64_partitions_are_redundant_again_after_a_death() {
+fn replicas_of_100_mib_are_rebuilt_after_a_node_is_killed() {
     let mut cluster = Cluster::found(5, &["--partitions=64"]);
     let mut connection =
         Connection::connect(Options::new(cluster.addresses()).timeout(Duration::from_secs(60))).unwrap();
@@ -37,7 +37,7 @@ fn a_hundred_mebibytes_in_64_partitions_are_redundant_again_after_a_death() {
     }
     let coordinator = cluster.coordinator();
     let victim = cluster.running().into_iter().find(|name| *name != coordinator).unwrap();
-    // Nobody who runs needs a disk.
+    // A running node in memory mode must not depend on its disk.
     cluster.running().iter().for_each(|name| cluster.lose_disk(name));
     let killed = time_of_day();
     cluster.kill(&victim);
@@ -46,7 +46,7 @@ fn a_hundred_mebibytes_in_64_partitions_are_redundant_again_after_a_death() {
     let events = cluster.ctl(&["--connect", &cluster.address(&coordinator), "events", "--json"]);
     let events = text(&events.stdout);
     let events: Vec<Value> = events.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    // The time by this host's clock is rounded, so that what came right after may seem to have come before.
+    // Event times are rounded, so allow 50 ms for an event that appears to precede the kill.
     let after = |event: &Value| (time_of(event) + DAY_MS - killed + 50) % DAY_MS;
     let of_victim = |kind: &str, state: &str| {
         let found = events.iter().find(|event| {

@@ -1,5 +1,5 @@
 //! Rolling restarts under write load, gated as operators and orchestrators gate them.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::net::TcpStream;
 use std::time::Duration;

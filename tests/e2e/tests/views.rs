@@ -1,9 +1,8 @@
-//! Real daemons through every change of who serves what, under constant load, judged from outside: by what clients saw.
+//! Every kind of reconfiguration, requested with `haystackctl` under constant load.
 //!
-//! The cluster is administered as a person does it, by `haystackctl`. No client is ever told of a failure, what all of them
-//! saw is linearizable, and in the end every partition has all its replicas. How much the load suffered is printed:
-//! `cargo test -p haystack-e2e --test views -- --nocapture`.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Clients must see no error and a linearizable history, and every partition must end with all its replicas. Run it
+//! with `--nocapture` to see the effect of each phase on throughput.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,24 +14,24 @@ use haystack_wire::slot::slot_of;
 
 const CLIENTS: u64 = 8;
 const PARTITIONS: u16 = 8;
-/// The partition that is divided, and has a key in each half.
-const DIVIDED: u16 = 7;
+/// The zero-based index of the partition that is split. It has a key in each half.
+const SPLIT: u16 = 7;
 
-/// A key for every partition, and one more for the half of one that gets a partition of its own.
+/// One key per partition, and one for the partition that the split creates.
 fn keys() -> Vec<String> {
     let slots = 16_384 / PARTITIONS;
     let mut wanted: BTreeSet<u16> = (0..2 * PARTITIONS).filter(|half| half % 2 == 0).collect();
-    wanted.insert(2 * DIVIDED + 1);
+    wanted.insert(2 * SPLIT + 1);
     let half = |key: &String| slot_of(key.as_bytes()).0 / (slots / 2);
     (0..).map(|number| format!("key{number}")).filter(|key| wanted.remove(&half(key))).take(9).collect()
 }
 
-/// A part of the course, by the clock of the load.
+/// One step of the test. Times are relative to the start of the load.
 struct Phase {
     name: &'static str,
     from: Duration,
     to: Duration,
-    /// The longest that a daemon waited for a processor in it.
+    /// The longest time that any daemon waited for a CPU during the phase.
     starved: Duration,
 }
 
@@ -54,7 +53,7 @@ impl Course {
     }
 }
 
-/// Newcomers that the directory knows as up.
+/// Starts new daemons, and waits until the directory lists them as up.
 fn join(cluster: &mut Cluster, names: &[&str]) {
     names.iter().for_each(|name| cluster.join(name));
     cluster.ask_until(&["members"], |answer| {
@@ -65,20 +64,20 @@ fn join(cluster: &mut Cluster, names: &[&str]) {
     });
 }
 
-/// Empties a daemon and stops it.
+/// Drains a daemon and stops it.
 fn retire(cluster: &mut Cluster, name: &str) {
     cluster.order(&["drain", name, "--wait"]);
     cluster.stop(name);
 }
 
-/// Kills a daemon and leaves the rest to the cluster.
+/// Kills a daemon, and waits for the automatic repair.
 fn lose(cluster: &mut Cluster, name: &str) {
     cluster.kill(name);
     cluster.until_replaced(name);
 }
 
 #[test]
-fn clients_notice_no_change_of_who_serves_what() {
+fn reconfigurations_under_load_are_linearizable_and_cause_no_client_error() {
     let cluster = Cluster::found(3, &["--partitions=8", "--repair-after=1"]);
     let load = Load::start(CLIENTS, &cluster.client(), &keys());
     let mut course = Course { cluster, load, phases: Vec::new() };
@@ -120,7 +119,7 @@ fn clients_notice_no_change_of_who_serves_what() {
     });
     course.phase("a split", |cluster| {
         // Partitions are numbered from 1.
-        cluster.order(&["split", &(DIVIDED + 1).to_string(), "--wait"]);
+        cluster.order(&["split", &(SPLIT + 1).to_string(), "--wait"]);
     });
     course.phase("5 to 3 daemons", |cluster| {
         let coordinator = cluster.coordinator();
@@ -144,7 +143,7 @@ fn clients_notice_no_change_of_who_serves_what() {
     }
 }
 
-/// How much the load suffered in every phase, and how much of that is the machine's.
+/// Formats each phase's lowest throughput, longest outage and CPU starvation as a table.
 fn report(phases: &[Phase], seen: &Seen) -> String {
     const SECOND: Duration = Duration::from_secs(1);
     let keys = seen.answered();
@@ -159,7 +158,7 @@ fn report(phases: &[Phase], seen: &Seen) -> String {
         let within = |from: Duration, to: Duration| {
             all.partition_point(|end| *end < to) - all.partition_point(|end| *end < from)
         };
-        // Every second that begins at a success, and so every worst one.
+        // Consider each one-second window that starts at a successful operation.
         let begins = all.iter().filter(|end| **end >= *from && **end + SECOND <= *to);
         let worst = begins.map(|begin| within(*begin, *begin + SECOND)).min();
         let worst =

@@ -1,4 +1,4 @@
-//! What a link of ours gets through a long path that loses, beside TCP in the same network.
+//! Compares the goodput of a perfect link and of TCP on a lossy path with high latency.
 
 use std::process::{Command, Stdio};
 
@@ -8,18 +8,17 @@ use crate::network::Network;
 
 /// Rates of loss, in percent, each way.
 const LOSSES: [u32; 4] = [0, 1, 5, 20];
-/// The line, in Mbit/s: what one processor can fill with all ends of it. And its round trip in milliseconds.
+/// The link rate in Mbit/s, low enough for one CPU to saturate, and the round-trip time in milliseconds.
 const RATE: u32 = 20;
 const ROUND_TRIP: u32 = 50;
-/// Bytes of a packet that fills the line.
+/// The size of a full packet, in bytes.
 const PACKET: u32 = 1250;
-/// Seconds that each sender has.
+/// The duration of each measurement.
 const SECONDS: &str = "15";
-/// Who sends, and who receives.
 const SENDER: &str = "n1";
 const RECEIVER: &str = "n2";
 
-/// A program on a host, which ends with this process.
+/// Builds a command that runs on `host` and is killed when this process exits.
 fn on(host: &str, program: &str) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "nsenter", &format!("--net=/run/netns/{host}"), program]);
@@ -66,7 +65,7 @@ pub(crate) fn measure() {
     println!("| loss, each way | TCP CUBIC | TCP BBR | ours | ours to CUBIC | ours to BBR |");
     println!("|---|---|---|---|---|---|");
     for loss in LOSSES {
-        // netem's limit counts what is on its way too, which is half a round trip.
+        // netem's limit includes the packets in flight, which add half a round trip.
         let limit = RATE * ROUND_TRIP * 125 * 3 / 2 / PACKET;
         let netem = format!("delay {}ms rate {RATE}mbit loss random {loss}% limit {limit}", ROUND_TRIP / 2);
         network.shape_sent(SENDER, &netem);

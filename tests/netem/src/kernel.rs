@@ -1,23 +1,23 @@
-//! Whose kernel shapes the network: this host's if it can, or that of a guest.
+//! Chooses a kernel with netem: the host's, or that of a User Mode Linux guest.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use haystack_e2e::root;
 
-/// Set in the guest, which must not look for another one.
+/// Set inside the guest, to prevent it from starting a nested guest.
 const IN_GUEST: &str = "HAYSTACK_GUEST";
 
-/// Where to play.
+/// The kernel that runs the scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// Right here.
+pub(crate) enum Kernel {
+    /// The current kernel.
     Native,
     /// In User Mode Linux.
     Guest,
 }
 
-/// The command that runs others as root of namespaces of their own, which end with it.
+/// A command prefix that runs a program as root in new user, mount, network and PID namespaces.
 pub(crate) fn namespaces() -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare", "--map-root-user", "--mount", "--net", "--pid"]);
@@ -28,26 +28,26 @@ pub(crate) fn namespaces() -> Command {
 /// Looks for a kernel that can shape a network.
 ///
 /// # Errors
-/// If there is none: what to do about it.
-pub(crate) fn find() -> Result<Way, String> {
+/// If no kernel has netem. The message includes the remedy.
+pub(crate) fn find() -> Result<Kernel, String> {
     let mut probe = namespaces();
     let probe = probe.args("tc qdisc add dev lo root netem delay 1ms".split(' '));
     let probed = probe.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
     if probed.is_ok_and(|status| status.success()) {
         let whose = if std::env::var_os(IN_GUEST).is_some() { "the guest's" } else { "this host's" };
-        println!("playing natively: {whose} kernel has netem");
-        return Ok(Way::Native);
+        println!("running natively: {whose} kernel has netem");
+        return Ok(Kernel::Native);
     }
     if std::env::var_os(IN_GUEST).is_none() && has_guest() {
-        println!("playing in User Mode Linux: this host's kernel lacks netem, or allows no namespaces");
-        return Ok(Way::Guest);
+        println!("running in User Mode Linux: this host's kernel lacks netem, or allows no namespaces");
+        return Ok(Kernel::Guest);
     }
     Err("the kernel has no netem (sch_netem), or allows no namespaces; install Debian's user-mode-linux and kmod, \
          whose kernel can, or pass --allow-missing"
         .to_owned())
 }
 
-/// Whether the guest's kernel is there, or can be installed.
+/// Installs User Mode Linux if necessary, and returns whether it is available.
 fn has_guest() -> bool {
     let packages = ["user-mode-linux", "kmod"];
     Command::new(root().join(".ci/debian-packages"))
@@ -56,10 +56,10 @@ fn has_guest() -> bool {
         .is_ok_and(|status| status.success())
 }
 
-/// Runs this program with the same arguments in a guest, in the place of this process.
+/// Replaces this process with a guest that runs the same command line.
 ///
 /// # Returns
-/// Only if that fails: why.
+/// The error message, if `exec` fails.
 pub(crate) fn run_in_guest() -> String {
     let output = crate::suite::output();
     let this = std::env::current_exe().unwrap();

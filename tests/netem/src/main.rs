@@ -1,6 +1,6 @@
-//! Real daemons in a real network that misbehaves: hosts are network namespaces, and `tc netem` shapes what each of them
-//! sends and receives, while clients write down what they see. `tests/netem/run` runs it.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Tests real daemons on a faulty network. Hosts are network namespaces, `tc netem` shapes their traffic, and clients
+//! record their histories. Start it with `tests/netem/run`.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod goodput;
 mod kernel;
@@ -16,25 +16,25 @@ use std::process::ExitCode;
 
 use structopt::StructOpt;
 
-/// Plays faults of real networks to real daemons, and judges what their clients saw
+/// Inject network faults between real daemons, and check the clients' histories
 #[derive(Debug, StructOpt)]
 #[structopt(name = "tests/netem/run")]
 struct Cli {
-    /// Scenarios to play, by name [default: all]
+    /// Scenarios to run [default: all]
     scenarios: Vec<String>,
-    /// Shows the scenarios, and plays none
+    /// List the scenarios and exit
     #[structopt(long)]
     list: bool,
-    /// What the combinations of faults are drawn from
+    /// Seed for the random combinations of faults
     #[structopt(long, default_value = "1")]
     seed: u64,
-    /// Draws ten times as many combinations, and measures goodput beside TCP's
+    /// Run ten seeds, and compare goodput with TCP
     #[structopt(long)]
     all: bool,
-    /// Succeeds without playing anything where the kernel can do nothing of this
+    /// Succeed without running anything if no kernel with netem is available
     #[structopt(long)]
     allow_missing: bool,
-    /// Plays one of them in the namespaces of this process
+    /// Run the scenarios in the current namespaces
     #[structopt(long, hidden = true)]
     here: bool,
 }
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if cli.here {
-        cli.scenarios.iter().for_each(|what| suite::play_here(what, cli.seed));
+        cli.scenarios.iter().for_each(|what| suite::run_here(what, cli.seed));
         return ExitCode::SUCCESS;
     }
     let chosen = match scenarios::choose(&cli.scenarios) {
@@ -54,22 +54,22 @@ fn main() -> ExitCode {
         Err(why) => return fail(&why),
     };
     match kernel::find() {
-        Ok(kernel::Way::Native) => play(&chosen, &cli),
-        Ok(kernel::Way::Guest) => fail(&kernel::run_in_guest()),
+        Ok(kernel::Kernel::Native) => run(&chosen, &cli),
+        Ok(kernel::Kernel::Guest) => fail(&kernel::run_in_guest()),
         Err(why) if cli.allow_missing => {
-            println!("nothing is played: {why}");
+            println!("skipped: {why}");
             ExitCode::SUCCESS
         }
         Err(why) => fail(&why),
     }
 }
 
-fn play(chosen: &[&scenarios::Scenario], cli: &Cli) -> ExitCode {
+fn run(chosen: &[&scenarios::Scenario], cli: &Cli) -> ExitCode {
     let draws = if cli.all { 10 } else { 1 };
     let seeds: Vec<u64> = (cli.seed..).take(draws).collect();
     let measured = if cli.all { suite::measure_goodput() } else { ExitCode::SUCCESS };
-    let played = suite::play(chosen, &seeds);
-    if measured == ExitCode::SUCCESS { played } else { measured }
+    let results = suite::run(chosen, &seeds);
+    if measured == ExitCode::SUCCESS { results } else { measured }
 }
 
 fn fail(why: &str) -> ExitCode {

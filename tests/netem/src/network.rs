@@ -1,5 +1,5 @@
-//! Hosts on a switch: network namespaces with one interface each, on a bridge in a namespace of its own. What a host
-//! sends is shaped at its interface, what it receives at its port of the switch.
+//! Hosts on a switch: network namespaces with one interface each, joined by a bridge. A host's outgoing traffic is
+//! shaped at its interface, and its incoming traffic at its switch port.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -10,7 +10,7 @@ use haystack_e2e::{feed, text};
 pub(crate) const CLIENTS: &str = "clients";
 /// The switch's namespace.
 const SWITCH: &str = "switch";
-/// The longest packet that an interface takes at first, in bytes.
+/// The initial MTU of every interface, in bytes.
 const MTU: u32 = 1500;
 
 /// A line for `ip` or `tc` that changes something in a namespace.
@@ -27,19 +27,19 @@ impl Change {
     }
 }
 
-/// The hosts, all of which reach each other at first.
+/// A set of hosts, initially fully connected.
 #[derive(Debug)]
 pub(crate) struct Network {
-    /// Names by place. The clients' is the last one.
+    /// Host names. The clients' host is last.
     hosts: Vec<String>,
-    /// What is to be changed next.
+    /// Changes that have not been applied yet.
     changes: Vec<Change>,
-    /// What makes everything good again.
-    cures: Vec<Change>,
+    /// The changes that undo the active faults.
+    undos: Vec<Change>,
 }
 
 impl Network {
-    /// Makes hosts `n1`, `n2`, ..., and joins the namespace of this process to them as that of the clients.
+    /// Creates hosts `n1`, `n2`, ..., and attaches this process's namespace as the clients' host.
     ///
     /// # Panics
     /// If the kernel refuses.
@@ -58,7 +58,7 @@ impl Network {
         }
         batch("ip", SWITCH, &switch);
         for (at, host) in hosts.iter().enumerate() {
-            // Neighbours are known for good: a cut of one way must not cut the other by silencing ARP.
+            // Static ARP entries keep a one-way cut from also breaking the other direction.
             let others = (0..hosts.len()).filter(|other| *other != at).map(|other| {
                 format!("neigh add {} lladdr {} nud permanent dev eth0", address(other), mac(other))
             });
@@ -71,7 +71,7 @@ impl Network {
         }
         let ports = hosts.iter().map(|host| format!("qdisc add dev {host} clsact"));
         batch("tc", SWITCH, &lines(ports));
-        Self { hosts, changes: Vec::new(), cures: Vec::new() }
+        Self { hosts, changes: Vec::new(), undos: Vec::new() }
     }
 
     fn place(&self, host: &str) -> usize {
@@ -83,21 +83,20 @@ impl Network {
         address(self.place(host))
     }
 
-    /// Has the daemons' hosts hand packets to the line one by one, as netem wants to lose them: TCP would give it dozens
-    /// in one piece.
+    /// Disables GSO on the daemons' hosts, so that netem drops single TCP packets instead of whole batches.
     pub(crate) fn send_single_packets(&self) {
         for host in self.hosts.iter().filter(|host| *host != CLIENTS) {
             batch("ip", host, "link set eth0 gso_max_segs 1\n");
         }
     }
 
-    /// Shapes what a host sends, by options of `netem`.
+    /// Applies netem options to a host's outgoing traffic.
     pub(crate) fn shape_sent(&mut self, host: &str, netem: &str) {
         self.shape(host, "eth0", netem);
         self.apply();
     }
 
-    /// Shapes what a host receives, by options of `netem`.
+    /// Applies netem options to a host's incoming traffic.
     pub(crate) fn shape_received(&mut self, host: &str, netem: &str) {
         self.shape(SWITCH, host, netem);
         self.apply();
@@ -118,7 +117,7 @@ impl Network {
         self.harm(shape, change(format!("qdisc del dev {device} root")));
     }
 
-    /// Changes a byte in some datagrams that each host sends, in so many of a hundred, and makes UDP's checksum fit.
+    /// Inverts one byte in `percent` % of each host's outgoing datagrams, and recomputes the UDP checksum.
     pub(crate) fn corrupt_all(&mut self, percent: u32) {
         for host in self.hosts.clone() {
             let change = |line: &str| Change::new("tc", &host, line.to_owned());
@@ -135,7 +134,7 @@ impl Network {
         self.apply();
     }
 
-    /// Lets longer packets vanish in the switch, of which nobody is told.
+    /// Makes the switch silently drop packets longer than `bytes`.
     pub(crate) fn limit_packets(&mut self, bytes: u32) {
         for host in self.hosts.clone() {
             let mtu = |bytes| Change::new("ip", SWITCH, format!("link set {host} mtu {bytes}"));
@@ -144,21 +143,21 @@ impl Network {
         self.apply();
     }
 
-    /// Pulls a host's cable, and the host sees it.
+    /// Takes a host's link down, so that the host loses its carrier.
     pub(crate) fn unplug(&mut self, host: &str) {
         let link = |state| Change::new("ip", SWITCH, format!("link set {host} {state}"));
         self.harm(link("down"), link("up"));
         self.apply();
     }
 
-    /// Gives a host another address in the place of the one that it has.
+    /// Replaces a host's IP address.
     pub(crate) fn move_address(&mut self, host: &str) {
         let place = self.place(host);
         let (old, new) = (address(place), Ipv4Addr::new(10, 77, 1, place as u8 + 1));
         for other in self.hosts.iter().filter(|other| *other != host) {
             batch("ip", other, &format!("neigh add {new} lladdr {} nud permanent dev eth0\n", mac(place)));
         }
-        // In this order: with the first address of a network its others go.
+        // Delete first: deleting a subnet's primary address also removes its secondary addresses.
         let own = format!("address del {old}/16 dev eth0\naddress add {new}/16 dev eth0\n");
         batch("ip", host, &own);
     }
@@ -184,7 +183,7 @@ impl Network {
         self.harm(filter("add", &drop), filter("del", ""));
     }
 
-    /// Cuts both directions between the hosts of every pair that is not to be kept. The clients reach everybody.
+    /// Cuts both directions between each pair of daemons for which `keep` is false. Clients still reach every daemon.
     pub(crate) fn cut_all_but(&mut self, keep: impl Fn(&str, &str) -> bool) {
         let hosts: Vec<String> = self.hosts.iter().filter(|host| *host != CLIENTS).cloned().collect();
         for from in &hosts {
@@ -195,22 +194,23 @@ impl Network {
         self.apply();
     }
 
-    /// Changes something for the worse; if it is so already, anew.
-    fn harm(&mut self, change: Change, cure: Change) {
-        if let Some(at) = self.cures.iter().position(|other| *other == cure) {
-            self.changes.push(self.cures.remove(at));
+    /// Queues a fault and records how to undo it. An active fault of the same kind is undone first.
+    fn inject(&mut self, change: Change, undo: Change) {
+        if let Some(at) = self.undos.iter().position(|other| *other == undo) {
+            self.changes.push(self.undos.remove(at));
         }
         self.changes.push(change);
-        self.cures.push(cure);
+        self.undos.push(undo);
     }
 
-    /// Makes everything good, the last first.
+    /// Undoes all faults in reverse order.
     pub(crate) fn heal(&mut self) {
-        self.changes.extend(std::mem::take(&mut self.cures).into_iter().rev());
+        self.changes.extend(std::mem::take(&mut self.undos).into_iter().rev());
         self.apply();
     }
 
-    /// Carries out all changes, those of a namespace together: a process for each would take long on a busy machine.
+    /// Applies the queued changes in one batch per tool and namespace, because a process per change is slow on a busy
+    /// host.
     fn apply(&mut self) {
         while let Some(Change { tool, namespace, .. }) = self.changes.first().cloned() {
             let (now, later): (Vec<Change>, Vec<Change>) = std::mem::take(&mut self.changes)

@@ -1,45 +1,45 @@
-//! What came of the scenarios, as a table.
+//! The table of scenario results.
 
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
 use serde::{Deserialize, Serialize};
 
-/// What came of one fault. Times are in seconds.
+/// The result of one fault. Times are in seconds.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Row {
-    /// What was broken.
+    /// The name of the fault.
     pub(crate) fault: String,
-    /// What was to hold.
+    /// A description of the required behavior.
     pub(crate) expected: String,
-    /// How long it lasted, until all was well again.
+    /// The time from the injection until the cluster was healthy again.
     pub(crate) seconds: f64,
     /// The longest time without a success on some key.
     pub(crate) silence: f64,
-    /// Latency that one operation in a hundred exceeded.
+    /// The 99th percentile of latency.
     pub(crate) p99: f64,
     /// Operations that were answered.
     pub(crate) operations: usize,
-    /// What did not hold.
+    /// The violated requirements. Empty if the test passed.
     pub(crate) problems: Vec<String>,
 }
 
 impl Row {
-    /// What was not even played to its end.
+    /// The result of a scenario that crashed or timed out.
     pub(crate) fn broken(scenario: &str, problem: String) -> Self {
-        let (fault, expected) = (scenario.to_owned(), "to be played to its end".to_owned());
+        let (fault, expected) = (scenario.to_owned(), "runs to completion".to_owned());
         Self { fault, expected, seconds: 0.0, silence: 0.0, p99: 0.0, operations: 0, problems: vec![problem] }
     }
 }
 
-/// The value that this share of the values does not exceed; zero if there are none.
+/// The `share` quantile (0 to 1) of `values`, or zero if there are none.
 pub(crate) fn percentile(mut values: Vec<Duration>, share: f64) -> Duration {
     values.sort_unstable();
     let at = (values.len() as f64 * share) as usize;
     values.get(at.min(values.len().saturating_sub(1))).copied().unwrap_or_default()
 }
 
-/// All rows, for people and for documents.
+/// Formats the results as a Markdown table.
 pub(crate) fn table(rows: &[Row]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);

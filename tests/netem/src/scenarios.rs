@@ -1,48 +1,48 @@
-//! What is played.
+//! The list of scenarios.
 
 mod cuts;
 mod drawn;
 mod hosts;
+mod impairments;
 mod operations;
-mod weather;
 
 use crate::report::Row;
 
-/// A course of faults that one cluster goes through.
+/// A sequence of faults that is applied to one cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scenario {
     /// Its name on the command line.
     pub(crate) name: &'static str,
-    /// What is broken.
+    /// The description that `--list` prints.
     pub(crate) about: &'static str,
-    /// Whether another seed is another course.
+    /// Whether the faults depend on the seed.
     pub(crate) draws: bool,
-    /// Plays it, given a seed.
-    pub(crate) play: fn(u64) -> Vec<Row>,
+    /// Runs the scenario with a seed.
+    pub(crate) run: fn(u64) -> Vec<Row>,
 }
 
-const fn scenario(name: &'static str, about: &'static str, play: fn(u64) -> Vec<Row>) -> Scenario {
-    Scenario { name, about, draws: false, play }
+const fn scenario(name: &'static str, about: &'static str, run: fn(u64) -> Vec<Row>) -> Scenario {
+    Scenario { name, about, draws: false, run }
 }
 
-/// All of them, in their order.
+/// All scenarios, in execution order.
 pub(crate) const ALL: &[Scenario] = &[
-    scenario("loss", "every host loses 1 to 30 % of what it sends and of what it receives", weather::loss),
-    scenario("bursts", "the same shares, some datagrams in a row at a time", weather::bursts),
-    scenario("delay", "long and uneven ways, and datagrams that come late or twice", weather::delay),
-    scenario("corruption", "bytes change on the way, and UDP's checksum fits", weather::corruption),
     scenario(
-        "narrow",
-        "little bandwidth for consensus and a copy of the data; only short packets pass",
-        weather::narrow,
+        "loss",
+        "every host loses 1 to 30 % of what it sends and of what it receives",
+        impairments::loss,
     ),
-    scenario("writers", "64 clients, with and without loss", weather::writers),
+    scenario("bursts", "1 to 30 % loss in bursts", impairments::bursts),
+    scenario("delay", "delay, jitter, reordering and duplication", impairments::delay),
+    scenario("corruption", "corruption with a valid UDP checksum", impairments::corruption),
+    scenario("narrow", "low bandwidth during a snapshot transfer; a small MTU", impairments::narrow),
+    scenario("writers", "64 clients, with and without loss", impairments::writers),
     scenario("one-way", "the leader is not heard, or hears nobody", cuts::one_way),
     scenario("bridge", "two of three hosts reach each other only through the third", cuts::bridge),
     scenario("partial", "five hosts of which few reach each other", cuts::partial),
     scenario("blackout", "no daemon reaches another", hosts::blackout),
     scenario("flapping", "a link comes and goes", hosts::flapping),
-    scenario("pause", "a daemon stands still, and goes on", hosts::pause),
+    scenario("pause", "the leader is paused and resumed", hosts::pause),
     scenario("address", "a host gets another address", hosts::address),
     scenario("clock", "a host's clock is set", hosts::clock),
     scenario(
@@ -53,10 +53,10 @@ pub(crate) const ALL: &[Scenario] = &[
     Scenario { draws: true, ..scenario("drawn", "combinations of faults, drawn from --seed", drawn::drawn) },
 ];
 
-/// The scenarios of these names, or all.
+/// Looks up scenarios by name. An empty list selects all.
 ///
 /// # Errors
-/// If there is none of a name.
+/// If a name is unknown.
 pub(crate) fn choose(names: &[String]) -> Result<Vec<&'static Scenario>, String> {
     let of = |name: &String| {
         let found = ALL.iter().find(|scenario| scenario.name == name);

@@ -1,5 +1,5 @@
-//! Where scenarios are played: a founded cluster on hosts of its own, under constant load by clients that write down what
-//! they see.
+//! The scenario harness: a cluster with one host per daemon, under constant load from clients that record their
+//! histories.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -18,34 +18,33 @@ use serde_json::Value;
 use crate::network::Network;
 use crate::report::{Row, percentile};
 
-/// Clients that work all the time.
+/// The number of clients in the default load.
 const CLIENTS: u64 = 4;
-/// Keys that each works on; as many partitions, or fewer.
+/// Keys per client. No scenario has more partitions, so every partition gets load.
 const KEYS: u16 = 4;
 /// Bytes of a large value.
 const LARGE: usize = 100_000;
-/// Operations without a known end on one key, up to which its history is judged. Where there are any, the scenario has
-/// failed already.
-const OPEN_ENDS: usize = 10;
-/// How often each of many clients begins an operation. Without a pause one processor for all of them and the daemons
-/// would be what is measured.
+/// A key's history is checked only if it has at most this many unknown outcomes. Any unknown outcome already fails the
+/// scenario.
+const UNKNOWN_OUTCOMES_MAX: usize = 10;
+/// The interval between a client's operations in scenarios with many clients. Without it, the CPU would be the
+/// bottleneck.
 const PAUSE_OF_MANY: Duration = Duration::from_millis(400);
-/// A recovery that takes longer is worth a word.
+/// A recovery that takes longer than this is logged.
 const LONG: Duration = Duration::from_secs(5);
-/// Where daemons serve their numbers.
 const METRICS_PORT: u16 = 9742;
 
-/// What must hold while something is broken, and until all is well again.
+/// The requirements from the injection of a fault until the cluster has recovered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
     /// The longest time without a success that any key may see.
     pub(crate) silence: Duration,
-    /// Counters of dropped datagrams, by reason, of which one at least must grow.
+    /// Drop reasons, at least one of whose counters must increase.
     pub(crate) drops: &'static [&'static str],
 }
 
 impl Expected {
-    /// Something is served all the time, but for pauses of so many seconds.
+    /// Allows each key an outage of at most `seconds`.
     pub(crate) const fn silence(seconds: u64) -> Self {
         Self { silence: Duration::from_secs(seconds), drops: &[] }
     }
@@ -61,7 +60,7 @@ impl fmt::Display for Expected {
     }
 }
 
-/// What was broken, by the clock of the load.
+/// An injected fault. Times are relative to the start of the load.
 struct Fault {
     name: String,
     expected: Expected,
@@ -71,7 +70,7 @@ struct Fault {
 }
 
 impl Fault {
-    /// What came of it.
+    /// Checks the clients' observations against this fault's requirements.
     fn row(&self, seen: &Seen) -> Row {
         let answered =
             seen.keys.values().flatten().filter_map(|operation| Some((operation.begun, operation.ended?.0)));
@@ -98,7 +97,7 @@ impl Fault {
     }
 }
 
-/// The stage.
+/// The network, cluster and load of one scenario.
 pub(crate) struct Stage {
     pub(crate) network: Network,
     pub(crate) cluster: Cluster,
@@ -113,13 +112,12 @@ fn keys() -> Vec<String> {
     (0..KEYS).filter_map(key).collect()
 }
 
-/// Clients that begin as many operations in every second.
+/// Starts the default load, which has a constant rate.
 fn steady(cluster: &Cluster) -> Load {
     Load::start(CLIENTS, &cluster.client(), &keys())
 }
 
-/// Clients have processors of their own elsewhere; here they must leave the daemons theirs. So do this thread, and all
-/// that it begins.
+/// Lowers the priority of this thread and of those that it spawns, so that clients do not starve the daemons.
 fn yield_processor() {
     let thread = fs::read_link("/proc/thread-self").unwrap();
     let id = thread.file_name().unwrap();
@@ -143,7 +141,7 @@ fn clock_file(host: &str) -> PathBuf {
     std::env::temp_dir().join(format!("clock-{host}"))
 }
 
-/// The command that starts another one with a host's own clock. Only the time of day is its own, as that alone can be set.
+/// A command prefix that gives a program the host's fake wall clock. The monotonic clock stays real.
 fn clock_of(host: &str) -> Vec<String> {
     let file = clock_file(host);
     if !file.exists() {
@@ -155,24 +153,24 @@ fn clock_of(host: &str) -> Vec<String> {
 }
 
 impl Stage {
-    /// Founds a cluster on so many hosts, and begins a steady load.
+    /// Bootstraps a cluster on `hosts` hosts, and starts the default load.
     pub(crate) fn new(hosts: usize, partitions: u16) -> Self {
         Self::found(hosts, partitions, &|_| Vec::new(), &steady)
     }
 
-    /// The same, where daemons have clocks of their own.
+    /// Like [`Stage::new`], with an adjustable wall clock for each daemon.
     pub(crate) fn with_clocks(hosts: usize, partitions: u16) -> Self {
         Self::found(hosts, partitions, &clock_of, &steady)
     }
 
-    /// The same with many clients, two at each key.
+    /// Like [`Stage::new`], with `clients` clients, two per key.
     pub(crate) fn with_many(hosts: usize, clients: u64) -> Self {
         let keys = |client: u64| vec![format!("key{}", client / 2)];
         let many = |cluster: &Cluster| Load::with_period(clients, &cluster.client(), PAUSE_OF_MANY, keys);
         Self::found(hosts, KEYS, &|_| Vec::new(), &many)
     }
 
-    /// `within` starts a program on a host in a way of its own.
+    /// `within` returns an additional command prefix for a host's daemon.
     fn found(
         hosts: usize,
         partitions: u16,
@@ -198,41 +196,38 @@ impl Stage {
         Self { network, cluster, load, faults: Vec::new() }
     }
 
-    /// Breaks something for a while, heals the network, and waits until all is well.
-    pub(crate) fn fault(&mut self, name: &str, expected: Expected, strike: impl FnOnce(&mut Self)) {
+    /// Injects a fault, heals the network, and waits until the cluster is healthy.
+    pub(crate) fn fault(&mut self, name: &str, expected: Expected, inject: impl FnOnce(&mut Self)) {
         let before = self.dropped(expected);
         let from = self.load.now();
-        strike(self);
+        inject(self);
         self.network.heal();
-        self.until_well();
+        self.until_healthy();
         let to = self.load.now();
         let dropped = self.dropped(expected) - before;
         self.faults.push(Fault { name: name.to_owned(), expected, from, to, dropped });
     }
 
-    /// Waits until every daemon is there, and nothing is missing. If that takes long, what was missing last is told.
-    pub(crate) fn until_well(&self) {
+    /// Waits until the cluster is healthy. After a slow recovery, logs the last reported problems.
+    pub(crate) fn until_healthy(&self) {
         let (begun, missing) = (self.load.now(), RefCell::new(Value::Null));
         self.cluster.ask_until(&["status"], |status| {
-            let is_well = status["health"] == "ok";
-            if !is_well {
+            let is_healthy = status["health"] == "ok";
+            if !is_healthy {
                 missing.replace(status["problems"].clone());
             }
-            is_well
+            is_healthy
         });
         let took = self.load.now() - begun;
         if took > LONG {
-            eprintln!(
-                "  all was well again after {took:.1?} only; the last that was missing: {}",
-                missing.take()
-            );
+            eprintln!("  recovery took {took:.1?}; last problems: {}", missing.take());
         }
     }
 
     /// Writes values that take many datagrams, and reads them back.
     ///
     /// # Panics
-    /// If that fails, or they are not the same.
+    /// If an operation fails or a value differs.
     pub(crate) fn large_values(&self) {
         let mut connection = Connection::connect(self.cluster.client()).unwrap();
         for number in 0..KEYS {
@@ -242,10 +237,10 @@ impl Stage {
         }
     }
 
-    /// Sets the clock of a host that has one of its own, by so many seconds.
+    /// Offsets a host's wall clock by `seconds`. Requires [`Stage::with_clocks`].
     ///
     /// # Panics
-    /// If programs there do not see it.
+    /// If the offset has no effect.
     pub(crate) fn set_clock(&self, host: &str, seconds: i64) {
         let time = |command: &[String]| {
             let seen = Command::new(&command[0]).args(&command[1..]).args(["date", "+%s"]).output().unwrap();
@@ -256,8 +251,8 @@ impl Stage {
         assert!((off - seconds).abs() < 60, "the clock is {off} s off, not {seconds} s");
     }
 
-    /// Lets time pass while something is broken.
-    #[expect(clippy::disallowed_methods, reason = "a fault lasts for a while, and nothing tells its end")]
+    /// Keeps the current faults active for `seconds`.
+    #[expect(clippy::disallowed_methods, reason = "a fault lasts for a fixed time")]
     pub(crate) fn hold(&self, seconds: f64) {
         thread::sleep(Duration::from_secs_f64(seconds));
     }
@@ -273,7 +268,7 @@ impl Stage {
         leader(&answer).unwrap_or_else(|| unreachable!("it was there"))
     }
 
-    /// Datagrams that all daemons dropped for the reasons that are expected.
+    /// The total number of datagrams that the daemons dropped for the reasons in `expected`.
     fn dropped(&self, expected: Expected) -> f64 {
         let reasons = expected.drops.iter();
         let pages = self.cluster.running().into_iter().map(|host| {
@@ -288,15 +283,16 @@ impl Stage {
         reasons.map(of).sum()
     }
 
-    /// Ends the load, and judges what its clients saw.
+    /// Stops the load, and checks the clients' histories.
     pub(crate) fn end(mut self) -> Vec<Row> {
         let seen = self.load.stop();
         let mut rows: Vec<Row> = self.faults.iter().map(|fault| fault.row(&seen)).collect();
-        // What nobody knows the end of stays possible for ever, and the judge has to follow all of it.
+        // An operation with an unknown outcome may take effect at any later time, so many of them make the check too
+        // slow.
         let open =
             |history: &[Operation]| history.iter().filter(|operation| operation.ended.is_none()).count();
-        let judged = seen.keys.iter().filter(|(_, history)| open(history) <= OPEN_ENDS);
-        let unordered = judged.filter_map(|(key, history)| Some((key, linear::check(history).err()?)));
+        let checked = seen.keys.iter().filter(|(_, history)| open(history) <= UNKNOWN_OUTCOMES_MAX);
+        let unordered = checked.filter_map(|(key, history)| Some((key, linear::check(history).err()?)));
         let failures = seen.failures.iter().cloned();
         let broken = unordered.map(|(key, why)| format!("{key} is not linearizable: {why}")).chain(failures);
         if let Some(last) = rows.last_mut() {

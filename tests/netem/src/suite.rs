@@ -1,4 +1,4 @@
-//! The scenarios one after the other, each in a process and namespaces of its own: whatever becomes of it, nothing is left.
+//! Runs the scenarios in sequence, each in its own process and namespaces, so that a failure leaves nothing behind.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -13,9 +13,9 @@ use crate::network::CLIENTS;
 use crate::report::{Row, table};
 use crate::scenarios::{ALL, Scenario};
 
-/// Seconds after which a scenario has failed; a busy machine is given time.
+/// The timeout of a scenario in seconds, long enough for a busy host.
 const LIMIT: &str = "300";
-/// What is measured beside the scenarios.
+/// The pseudo-scenario that measures goodput.
 const GOODPUT: &str = "goodput";
 
 /// Where the logs of failed scenarios are kept: a directory that the guest may write to.
@@ -26,19 +26,19 @@ pub(crate) fn output() -> PathBuf {
     output
 }
 
-/// Plays scenarios, each with these seeds, and prints what came of them.
-pub(crate) fn play(scenarios: &[&Scenario], seeds: &[u64]) -> ExitCode {
+/// Runs each scenario with these seeds, and prints the results.
+pub(crate) fn run(scenarios: &[&Scenario], seeds: &[u64]) -> ExitCode {
     let mut rows = Vec::new();
     for scenario in scenarios {
         println!("{}: {}", scenario.name, scenario.about);
-        // Only some draw anything.
+        // A scenario that ignores the seed runs only once.
         let seeds = if scenario.draws { seeds } else { &seeds[..1] };
         for seed in seeds {
-            let played = play_apart(scenario, *seed);
-            for problem in played.iter().flat_map(|row| &row.problems) {
+            let results = run_isolated(scenario, *seed);
+            for problem in results.iter().flat_map(|row| &row.problems) {
                 println!("  {problem}");
             }
-            rows.extend(played);
+            rows.extend(results);
         }
     }
     println!("\n{}\n", table(&rows));
@@ -47,8 +47,8 @@ pub(crate) fn play(scenarios: &[&Scenario], seeds: &[u64]) -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// This program on a network of its own.
-fn apart(what: &str, seed: u64) -> Command {
+/// Builds a command that runs one scenario in new namespaces.
+fn isolated(what: &str, seed: u64) -> Command {
     let mut command = namespaces();
     command.args(["timeout", "--signal", "KILL", LIMIT]).arg(std::env::current_exe().unwrap());
     command.args([what, "--here", "--seed", &seed.to_string()]).stdin(Stdio::null());
@@ -61,8 +61,8 @@ pub(crate) fn measure_goodput() -> ExitCode {
     if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Plays a scenario in a process of its own.
-fn play_apart(scenario: &Scenario, seed: u64) -> Vec<Row> {
+/// Runs a scenario in a child process, and collects its results.
+fn run_isolated(scenario: &Scenario, seed: u64) -> Vec<Row> {
     let files = std::env::temp_dir().join(format!("haystack-netem-{}", scenario.name));
     fs::create_dir_all(&files).unwrap();
     let mut process =
@@ -80,7 +80,7 @@ fn play_apart(scenario: &Scenario, seed: u64) -> Vec<Row> {
     rows
 }
 
-/// Copies what a failed scenario left.
+/// Saves the logs and state directories of a failed scenario.
 fn keep(files: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);
     let copied = Command::new("cp").arg("-r").args([files, to]).status();
@@ -89,17 +89,16 @@ fn keep(files: &Path, to: &Path) {
     }
 }
 
-/// Plays something in the namespaces of this process: a scenario, with a row of JSON for everything that was broken, or
-/// the measurement of goodput.
-pub(crate) fn play_here(what: &str, seed: u64) {
-    // Names of namespaces are files there.
+/// Runs a scenario or the goodput measurement in the current namespaces. A scenario prints one JSON line per fault.
+pub(crate) fn run_here(what: &str, seed: u64) {
+    // `ip netns` stores namespace names under /run.
     let mounted = Command::new("mount").args(["-t", "tmpfs", CLIENTS, "/run"]).status().unwrap();
     assert!(mounted.success(), "mount: {mounted}");
     if what == GOODPUT {
         return goodput::measure();
     }
     let scenario = ALL.iter().find(|scenario| scenario.name == what).unwrap();
-    for row in (scenario.play)(seed) {
+    for row in (scenario.run)(seed) {
         println!("{}", serde_json::to_string(&row).unwrap());
     }
 }

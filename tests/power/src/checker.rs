@@ -84,7 +84,7 @@ mod tests {
     use crate::event::Report;
 
     #[test]
-    fn a_key_may_only_move_forward() {
+    fn checker_rejects_a_key_that_reverts_to_an_older_write() {
         let write = |number, index| Write { number, index };
         let after_cut = |found| {
             let mut checker = Checker::default();

@@ -25,7 +25,7 @@ const WATCH_PERIOD: Duration = Duration::from_millis(150);
 /// The timeout of an operation.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the host tells the guest.
+/// The settings that the host passes to the guest.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Settings {
     pub(crate) haystackd: PathBuf,

@@ -107,7 +107,7 @@ impl Machine {
         self.dir.join("log")
     }
 
-    /// Adds to a failure where its evidence is.
+    /// Appends the location of the log and the disk images to a failure message.
     pub(crate) fn explain(&self, failure: &dyn Display) -> String {
         format!("{failure}\nThe log and the disk images are in {}", self.dir.display())
     }
@@ -126,8 +126,8 @@ impl Boot {
         self.events.recv_timeout(wait)
     }
 
-    /// Kills the guest's kernel, and returns the events that had still left it. The serial line closes only when all its
-    /// threads are gone, so nothing writes to the disks afterwards.
+    /// Kills the guest's kernel, and returns the events that were still in transit. The serial line closes only when
+    /// all its threads are gone, so nothing writes to the disks afterwards.
     pub(crate) fn cut(self) -> Vec<Event> {
         signal(self.launcher.id(), "TERM");
         self.events.iter().collect()

@@ -3,7 +3,7 @@
 //!
 //! A cut loses the guest's page cache and whatever its kernel had not yet handed to the disk. The disk itself has no volatile
 //! cache and tears no sectors: the simulator covers those.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod checker;
 mod event;

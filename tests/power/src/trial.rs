@@ -13,7 +13,7 @@ use crate::event::{Event, Report};
 use crate::guest::NODES;
 use crate::machine::{Boot, Machine};
 
-/// A boot that has not reached its moment by then has failed.
+/// The timeout for a boot to reach the [`Moment`] of its power cut.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// Acknowledgements that a cut under load waits for, so that it has something to lose.
 const WRITES_MIN: u64 = 500;
@@ -134,7 +134,7 @@ impl<'a> Trial<'a> {
         ))
     }
 
-    /// Boots and cuts the power. Returns how long after the moment.
+    /// Boots the guest and cuts the power. Returns the delay between `moment` and the cut.
     fn boot(&mut self, moment: Moment, is_cached: bool) -> Result<Duration, Violation> {
         let longest = match moment {
             Moment::Bootstrap | Moment::Checkpoint => Duration::from_millis(100),

@@ -13,7 +13,7 @@ use crate::event::{self, Event, Write};
 
 /// Keys, all of which are read after every boot.
 pub(crate) const KEYS: usize = 1024;
-/// Keys written in one boot. The others rest for many boots, until only a checkpoint holds them.
+/// Keys written in one boot. The others stay unchanged for many boots, until only a checkpoint holds them.
 const ACTIVE: usize = 64;
 /// Bytes of a large value. These fill the log, so that checkpoints happen.
 const LARGE: usize = 64 << 10;
@@ -35,7 +35,7 @@ fn value(key: usize, number: u64) -> Vec<u8> {
     word.repeat(len / word.len()).into_bytes()
 }
 
-/// The number of the write that stored `found`, unless none did.
+/// The number of the write that stored `found`, or `None` if no write has that value.
 fn number(key: usize, found: &Versioned) -> Option<u64> {
     let digits = found.value.split(|byte| *byte == b' ').next()?;
     std::str::from_utf8(digits).ok()?.parse().ok().filter(|number| found.value == value(key, *number))
@@ -79,7 +79,7 @@ impl Workload {
                     Ok(answer) => self.handle_answer(key, step, answer, &mut events),
                     Err(error) => {
                         events.push(Event::Log(format!("{step:?} of key {key} failed: {error}")));
-                        // After an unknown outcome, the key rests until the next boot has read it.
+                        // After an unknown outcome, the key is not written again until the next boot has read it.
                         (error.is_definite() || matches!(step, Step::Read)).then_some(step)
                     }
                 };

@@ -1,4 +1,4 @@
-//! Processes that last as long as a measurement.
+//! Child processes that are stopped when a measurement ends.
 
 use std::io;
 use std::path::Path;
@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A process that was told to end and has not by then is ended by force (judgement: etcd takes a second).
+/// The grace period between SIGTERM and SIGKILL. etcd needs about a second.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How often it is asked whether something that takes a while is done.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(10);
 
 /// A process that ends when this is dropped, and also when this program is killed.
@@ -17,12 +17,12 @@ const LOOK: Duration = Duration::from_millis(10);
 pub(crate) struct Process(pub(crate) Child);
 
 impl Process {
-    /// Starts `program`; `shape` adds what else there is to say.
+    /// Starts `program`. `shape` adds arguments and redirections.
     ///
     /// # Errors
-    /// If the system refuses it. A program that is not there ends at once instead.
+    /// If the process cannot be spawned. A missing program exits at once instead.
     pub(crate) fn start(program: &Path, shape: impl FnOnce(&mut Command)) -> io::Result<Self> {
-        // The kernel tells the child when its parent is gone. Only a child can ask for that, so setpriv does.
+        // Only the child can request a signal on its parent's death, so `setpriv` does that.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]).arg(program).stdin(Stdio::null());
         shape(&mut command);
@@ -45,7 +45,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself; its id is its own until it is waited for.
+        // Safe even if the process has exited: its ID is not reused until it is reaped.
         let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
         if !until(PATIENCE, || self.has_ended()) {
             let _ = self.0.kill();
@@ -54,7 +54,7 @@ impl Drop for Process {
     }
 }
 
-/// Waits until what these processes serve is there. False if one ends before, or it takes longer than `limit`.
+/// Waits until `is_there` reports that the service is ready. Returns false if a process exits or `limit` passes first.
 pub(crate) fn serve(processes: &mut [Process], limit: Duration, mut is_there: impl FnMut() -> bool) -> bool {
     let mut there = false;
     until(limit, || {
@@ -64,7 +64,7 @@ pub(crate) fn serve(processes: &mut [Process], limit: Duration, mut is_there: im
     there
 }
 
-/// Memory of a process in MB, by the kernel's name for it (proc(5)).
+/// A memory field of `/proc/PID/status`, in MB.
 ///
 /// # Errors
 /// If it has ended.
@@ -76,7 +76,7 @@ pub(crate) fn memory(process: u32, field: &str) -> Result<f64, String> {
     Ok(kib * 1024.0 / 1e6)
 }
 
-/// What a process has had of a processor so far, all its threads together.
+/// The CPU time of all threads of a process.
 ///
 /// # Errors
 /// If it has ended.
@@ -84,7 +84,7 @@ pub(crate) fn processor_time(process: u32) -> Result<Duration, String> {
     let tasks = format!("/proc/{process}/task");
     let mut total = Duration::ZERO;
     for task in std::fs::read_dir(&tasks).map_err(|error| format!("{tasks}: {error}"))?.flatten() {
-        // Nanoseconds on a processor come first. A thread may have ended in between.
+        // The first field is the CPU time in nanoseconds. The thread may have exited since the listing.
         let told = std::fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
         let nanos = told.split(' ').next().and_then(|nanos| nanos.parse().ok());
         total += Duration::from_nanos(nanos.unwrap_or_default());
@@ -92,13 +92,12 @@ pub(crate) fn processor_time(process: u32) -> Result<Duration, String> {
     Ok(total)
 }
 
-/// Lets this much time pass.
 #[expect(clippy::disallowed_methods, reason = "what happens meanwhile is what is measured")]
 pub(crate) fn pause(duration: Duration) {
     std::thread::sleep(duration);
 }
 
-/// Asks again and again until it is so. False if that takes longer than `limit`.
+/// Polls a condition. Returns false if `limit` passes first.
 #[expect(clippy::disallowed_methods, reason = "other systems tell no one when they are ready")]
 fn until(limit: Duration, mut is_so: impl FnMut() -> bool) -> bool {
     let begin = Instant::now();

@@ -1,4 +1,4 @@
-//! `haystackd dev` as a real cluster of processes: ready, a death, the end, and nothing left.
+//! `haystackd dev`: startup, restarts of killed daemons, shutdown and cleanup.
 
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,7 +20,7 @@ fn cluster(nodes: u16) -> (Daemon, tempfile::TempDir) {
     (Daemon::start(command.env("TMPDIR", temp.path())), temp)
 }
 
-/// The daemons' processes, by the lines that name them.
+/// Parses the daemons' process IDs from the output of `haystackd dev`.
 fn pids(lines: &[String]) -> Vec<u32> {
     lines.iter().filter_map(|line| line.split_once("process ")?.1.parse().ok()).collect()
 }
@@ -30,7 +30,7 @@ fn is_empty(dir: &tempfile::TempDir) -> bool {
 }
 
 #[test]
-fn a_cluster_gets_ready_says_how_to_talk_to_it_and_leaves_nothing() {
+fn dev_prints_usage_when_ready_and_removes_its_files_on_stop() {
     for signal in [Signal::INT, Signal::TERM] {
         let (dev, temp) = cluster(3);
         let lines = dev.until("ready after");
@@ -48,7 +48,7 @@ fn a_cluster_gets_ready_says_how_to_talk_to_it_and_leaves_nothing() {
 }
 
 #[test]
-fn a_sealed_cluster_gets_ready_and_says_which_key_to_use() {
+fn encrypted_dev_cluster_prints_the_key_file_flag() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("key").display().to_string();
     std::fs::write(&file, haystack_wire::keys::new_cluster_key([3; 32])).unwrap();
@@ -59,7 +59,7 @@ fn a_sealed_cluster_gets_ready_and_says_which_key_to_use() {
 }
 
 #[test]
-fn a_cluster_whose_parent_is_killed_leaves_nothing_either() {
+fn sigkill_of_dev_leaves_no_processes_or_files() {
     let (dev, temp) = cluster(3);
     dev.until("ready after");
     dev.signal(Signal::KILL);
@@ -68,7 +68,7 @@ fn a_cluster_whose_parent_is_killed_leaves_nothing_either() {
 }
 
 #[test]
-fn a_cluster_that_is_stopped_before_it_is_ready_leaves_nothing() {
+fn stopping_dev_before_it_is_ready_leaves_no_files() {
     let (dev, temp) = cluster(3);
     dev.until("process");
     dev.signal(Signal::TERM);
@@ -77,14 +77,14 @@ fn a_cluster_that_is_stopped_before_it_is_ready_leaves_nothing() {
 }
 
 #[test]
-fn a_daemon_that_died_is_started_again_and_takes_its_place() {
+fn dev_restarts_a_killed_daemon_and_reports_the_repair() {
     let (dev, _temp) = cluster(3);
     let old = pids(&dev.until("ready after"));
     for (place, name) in ["n1", "n2"].into_iter().enumerate() {
         kill(old[place], Signal::KILL);
-        let told = dev.until(name).pop().unwrap();
-        assert!(told.contains("was killed by SIGKILL") && told.contains("Restarting it"), "{told}");
-        assert!(!told.contains("DATA MAY BE LOST"), "{told}");
+        let line = dev.until(name).pop().unwrap();
+        assert!(line.contains("was killed by SIGKILL") && line.contains("Restarting it"), "{line}");
+        assert!(!line.contains("DATA MAY BE LOST"), "{line}");
         let new = pids(&dev.until("process"));
         assert!(new.len() == 1 && new != [old[place]], "{new:?}");
         dev.until(&format!("every partition has all its replicas again, with {name}"));
@@ -92,17 +92,17 @@ fn a_daemon_that_died_is_started_again_and_takes_its_place() {
 }
 
 #[test]
-fn stops_are_named_until_the_last() {
+fn dev_reports_each_stopped_daemon_and_exits_after_the_last() {
     let (dev, temp) = cluster(3);
     let pids = pids(&dev.until("ready after"));
     kill(pids[1], Signal::TERM);
-    let told = dev.until("n2").pop().unwrap();
-    assert!(told.contains("was stopped by SIGTERM") && told.contains("stays stopped"), "{told}");
+    let line = dev.until("n2").pop().unwrap();
+    assert!(line.contains("was stopped by SIGTERM") && line.contains("stays stopped"), "{line}");
     let outlook = "2 of 3 daemons are left: no data is lost and the cluster is available, but 2 of 2 partitions have a bare majority";
-    assert!(told.contains(outlook), "{told}");
+    assert!(line.contains(outlook), "{line}");
     kill(pids[0], Signal::TERM);
-    let told = dev.until("n1").pop().unwrap();
-    assert!(told.contains("DATA MAY BE LOST: 2 of 2 partitions have no majority"), "{told}");
+    let line = dev.until("n1").pop().unwrap();
+    assert!(line.contains("DATA MAY BE LOST: 2 of 2 partitions have no majority"), "{line}");
     kill(pids[2], Signal::TERM);
     let (status, _, err) = dev.end();
     assert_eq!(status.code(), Some(69));
@@ -111,39 +111,39 @@ fn stops_are_named_until_the_last() {
 }
 
 #[test]
-fn two_deaths_of_five_lose_what_had_both_and_that_is_told() {
+fn dev_warns_of_data_loss_when_two_of_five_daemons_are_killed() {
     let temp = tempfile::tempdir().unwrap();
     let mut command = dev_command(&["--nodes", "5", "--partitions", "10"]);
     let dev = Daemon::start(command.env("TMPDIR", temp.path()));
     let pids = pids(&dev.until("ready after"));
     kill(pids[1], Signal::KILL);
-    let told = dev.until("n2").pop().unwrap();
-    // Each has replicas of six partitions.
+    let line = dev.until("n2").pop().unwrap();
+    // Each daemon holds replicas of six partitions.
     assert!(
-        told.contains(
+        line.contains(
             "no data is lost and the cluster is available, but 6 of 10 partitions have a bare majority"
         ),
-        "{told}"
+        "{line}"
     );
     kill(pids[0], Signal::KILL);
-    let told = dev.until("n1").pop().unwrap();
+    let line = dev.until("n1").pop().unwrap();
     assert!(
-        told.contains("DATA MAY BE LOST") && told.contains("of 10 partitions have no majority"),
-        "{told}"
+        line.contains("DATA MAY BE LOST") && line.contains("of 10 partitions have no majority"),
+        "{line}"
     );
 }
 
 #[test]
-fn a_daemon_that_is_told_to_stop_did_not_end_by_itself() {
+fn dev_names_sigterm_as_the_cause_of_a_stop() {
     let (dev, _temp) = cluster(3);
     let pids = pids(&dev.until("ready after"));
     kill(pids[1], Signal::TERM);
-    let told = dev.until("daemons are left").pop().unwrap();
-    assert!(told.contains("n2 (127.0.0.1:") && told.contains("was stopped by SIGTERM"), "{told}");
+    let line = dev.until("daemons are left").pop().unwrap();
+    assert!(line.contains("n2 (127.0.0.1:") && line.contains("was stopped by SIGTERM"), "{line}");
 }
 
 #[test]
-fn a_port_in_use_ends_it_before_it_begins() {
+fn dev_exits_with_69_if_its_port_is_in_use() {
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let (code, out, err) = outcome(&["dev", "--nodes", "1", "--port", &port]);
@@ -153,7 +153,7 @@ fn a_port_in_use_ends_it_before_it_begins() {
 }
 
 #[test]
-fn wrong_options_are_told_once() {
+fn dev_reports_each_invalid_option_once() {
     assert_eq!(outcome(&["dev", "--nodes", "0"]).0, 2);
     assert_eq!(outcome(&["dev", "--nodes", "3", "--port", "65534"]).0, 2);
     let (code, _, err) = outcome(&["dev", "--nodes", "2", "--replicas", "3"]);

@@ -1,4 +1,4 @@
-//! `haystackd run` and `check-config` as real processes: what they say and how they end.
+//! Output, signal handling and exit statuses of `haystackd run` and `check-config`.
 
 use std::net::UdpSocket;
 use std::os::unix::net::UnixDatagram;
@@ -7,7 +7,7 @@ use crate::support::{Daemon, LIMIT, haystackd, outcome};
 use haystack_e2e::ports;
 use rustix::process::Signal;
 
-/// Arguments of a cluster of one.
+/// The arguments that start a single-node cluster.
 pub(crate) fn alone(port: u16, state: &std::path::Path) -> Vec<String> {
     let addr = format!("127.0.0.1:{port}");
     let state = format!("{}", state.display());
@@ -33,7 +33,7 @@ fn a_wrong_command_line_exits_with_2() {
 }
 
 #[test]
-fn check_config_tells_what_a_file_comes_to_or_what_is_wrong_with_it() {
+fn check_config_prints_effective_settings_or_the_error_location() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("h.toml");
     let path = file.display().to_string();
@@ -49,7 +49,7 @@ fn check_config_tells_what_a_file_comes_to_or_what_is_wrong_with_it() {
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn port_in_use_error_names_the_port() {
     let dir = tempfile::tempdir().unwrap();
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
@@ -60,7 +60,7 @@ fn a_port_in_use_is_named() {
 }
 
 #[test]
-fn a_second_daemon_in_one_state_directory_is_refused_and_told_by_whom() {
+fn locked_state_directory_error_names_the_owning_process() {
     let dir = tempfile::tempdir().unwrap();
     let first = Daemon::start(&mut haystackd(&args(&alone(ports::reserve(), dir.path()))));
     first.logs_until("ready: every partition");
@@ -72,7 +72,7 @@ fn a_second_daemon_in_one_state_directory_is_refused_and_told_by_whom() {
 }
 
 #[test]
-fn systemd_hears_ready_and_stopping_and_a_clean_stop_exits_with_0() {
+fn daemon_notifies_systemd_of_ready_and_stopping_and_exits_with_0() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
@@ -99,7 +99,7 @@ fn systemd_hears_ready_and_stopping_and_a_clean_stop_exits_with_0() {
 }
 
 #[test]
-fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
+fn clean_stop_transfers_leadership_and_the_restarted_daemon_has_no_vote() {
     let dir = tempfile::tempdir().unwrap();
     let addrs = [(); 3].map(|()| ports::address());
     let founders = addrs.join(",");
@@ -130,7 +130,7 @@ fn a_clean_stop_hands_over_warns_and_its_successor_has_no_vote() {
 }
 
 #[test]
-fn a_daemon_that_is_to_leave_holds_nothing_when_it_stops() {
+fn leave_on_stop_drains_unless_too_few_nodes_remain() {
     let dir = tempfile::tempdir().unwrap();
     let addrs = [(); 4].map(|()| ports::address());
     let founders = addrs.join(",");
@@ -148,7 +148,7 @@ fn a_daemon_that_is_to_leave_holds_nothing_when_it_stops() {
     let (status, _, err) = first.end();
     assert_eq!(status.code(), Some(0), "{err}");
     assert!(err.contains("drain complete") && !err.contains("ONE MORE STOP"), "{err}");
-    // The others are needed, and know that it has left.
+    // The three remaining nodes are all needed, so the next one cannot drain.
     let second = daemons.next().unwrap();
     second.logs_until("state: Gone");
     second.signal(Signal::TERM);
@@ -169,14 +169,14 @@ fn logs_can_be_json_lines() {
     let lines = daemon.logs_until("listening");
     assert!(lines.iter().all(|line| line.starts_with('{') && line.ends_with('}')), "{lines:?}");
     assert!(lines.iter().any(|line| line.contains("\"name\":\"n1\"")), "{lines:?}");
-    // Its end by a failure, too: here that of another one in its place.
+    // Fatal errors are JSON too. A second daemon fails on the locked state directory.
     let (code, _, err) = outcome(&args(&list));
     assert_eq!(code, 73);
     assert!(err.lines().all(|line| line.starts_with('{')) && err.contains("\"exit_code\":73"), "{err}");
 }
 
 #[test]
-fn sighup_has_the_configuration_read_again() {
+fn sighup_reloads_the_config() {
     let dir = tempfile::tempdir().unwrap();
     let port = ports::reserve();
     let file = dir.path().join("h.toml");
@@ -195,8 +195,8 @@ fn sighup_has_the_configuration_read_again() {
     daemon.logs_until("invalid log level `loud`");
     write("memory_limit = \"1GiB\"\nzone = \"z\"");
     daemon.signal(Signal::HUP);
-    let told = daemon.logs_until("some changes require a restart");
-    assert!(told.last().unwrap().contains("memory_limit, zone"), "{told:?}");
+    let line = daemon.logs_until("some changes require a restart");
+    assert!(line.last().unwrap().contains("memory_limit, zone"), "{line:?}");
     write("log_level = \"warning\"");
     daemon.signal(Signal::HUP);
     daemon.signal(Signal::TERM);
@@ -205,7 +205,7 @@ fn sighup_has_the_configuration_read_again() {
 }
 
 #[test]
-fn the_watchdog_is_fed_although_nothing_happens() {
+fn idle_daemon_keeps_resetting_the_systemd_watchdog() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();

@@ -23,7 +23,7 @@ fn full_stream() -> (OwnedFd, UnixStream) {
     (writer.into(), reader)
 }
 
-/// Blocks the next write of the life file: opening a FIFO waits for a reader.
+/// Blocks the next write of the identity file: opening a FIFO waits for a reader.
 fn stall_disk(state: &Path) {
     mkfifoat(CWD, state.join("life.next"), Mode::RWXU).unwrap();
 }
@@ -80,7 +80,7 @@ fn blocked_stderr_does_not_prevent_an_error_exit() {
 }
 
 #[test]
-fn a_busy_systemd_does_not_delay_the_start_and_learns_of_it_later() {
+fn full_notify_socket_does_not_block_startup_and_ready_is_sent_later() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let systemd = notify_socket(&mut command, dir.path());

@@ -1,4 +1,4 @@
-//! Real processes to test with: started, listened to line by line, and never left behind.
+//! Child processes whose output is read line by line.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -10,14 +10,14 @@ use rustix::process::{Pid, Signal, kill_process};
 /// A test that waits for longer than this has failed; a slow machine is given time.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-/// A running `haystackd`.
+/// A running process, which is killed when dropped.
 pub(crate) struct Daemon {
     child: Child,
     stdout: Receiver<String>,
     stderr: Receiver<String>,
 }
 
-/// The program under test, with a temporary directory of its own.
+/// Builds a `haystackd` command with piped output.
 pub(crate) fn haystackd(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_haystackd"));
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -25,14 +25,14 @@ pub(crate) fn haystackd(args: &[&str]) -> Command {
     command
 }
 
-/// Runs it to its end: exit code, standard output, standard error.
+/// Runs `haystackd` to completion, and returns its exit status, standard output and standard error.
 pub(crate) fn outcome(args: &[&str]) -> (i32, String, String) {
     let output = haystackd(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap_or(-1), text(output.stdout), text(output.stderr))
 }
 
-/// Sends the lines of `from`; the receiver is disconnected when all who could write are gone.
+/// Forwards the lines of a pipe to a channel, which disconnects when all writers have closed the pipe.
 fn lines(from: impl Read + Send + 'static) -> Receiver<String> {
     let (send, receive) = channel();
     std::thread::spawn(move || {
@@ -80,7 +80,7 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // Its children end when it does.
+        // The daemons of `haystackd dev` exit when their parent dies.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -20,7 +20,7 @@ pub(super) fn open(client: &BlockingClient) {
 
 pub(super) fn transfer(mut worker: Worker) -> Ledger {
     let (keys, mut ledger) = (keys(), Ledger::default());
-    while worker.goes_on() {
+    while worker.keep_running() {
         let from = worker.rng.below(ACCOUNTS as u64) as usize;
         // At least a quarter of the slots away, so with four partitions always in another one.
         let to = (from + 2 + worker.rng.below(ACCOUNTS as u64 - 3) as usize) % ACCOUNTS;
@@ -40,7 +40,7 @@ pub(super) fn transfer(mut worker: Worker) -> Ledger {
 
 pub(super) fn audit(worker: Worker) {
     let keys = keys();
-    while worker.goes_on() {
+    while worker.keep_running() {
         let balances = numbers(&worker.client, &keys);
         assert_eq!(balances.iter().sum::<i64>(), OPENING_BALANCE * ACCOUNTS as i64, "{balances:?}");
         assert!(balances.iter().all(|balance| *balance >= 0), "{balances:?}");

@@ -15,7 +15,7 @@ fn keys() -> Vec<String> {
 
 pub(super) fn increment(mut worker: Worker) -> Seen {
     let (keys, mut seen) = (keys(), Seen::new());
-    while worker.goes_on() {
+    while worker.keep_running() {
         let index = worker.rng.below(keys.len() as u64) as usize;
         let Some(outcome) = worker.settle(Txn::new().then(Op::incr(&keys[index], 1))) else { continue };
         let [OpResult::Number(value)] = outcome.results[..] else { panic!("{outcome:?}") };

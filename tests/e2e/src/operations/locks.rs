@@ -27,7 +27,7 @@ pub(super) fn hold(mut worker: Worker) -> Seen {
         let [OpResult::Number(position)] = outcome.results[..] else { return None };
         Some(position)
     };
-    while worker.goes_on() {
+    while worker.keep_running() {
         let guard = patient.lock(&name, LockOptions::new().ttl(TTL));
         if guard.as_ref().is_err_and(|error| *error == ClientError::LockLost) {
             continue;
@@ -35,7 +35,7 @@ pub(super) fn hold(mut worker: Worker) -> Seen {
         let guard = guard.unwrap();
         let mut positions = Vec::new();
         for write in 0..WRITES_PER_TURN {
-            // As if the lock expired while this process was paused: it writes on, and others take over.
+            // Imitates a lock that expires during a pause: this client keeps writing while another acquires the lock.
             if write == 1 && worker.rng.below(4) == 0 {
                 patient.txn(Txn::new().when(guard.fence()).then(Op::delete(&name))).unwrap();
             }

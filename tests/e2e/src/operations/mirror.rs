@@ -85,7 +85,7 @@ fn follow(worker: &Worker, mut watch: BlockingWatch, copy: &Mutex<Records>, is_o
 
 /// Sets and deletes keys, and lets some expire.
 pub(super) fn churn(mut worker: Worker) {
-    while worker.goes_on() {
+    while worker.keep_running() {
         let (number, value) = (worker.rng.below(32), worker.rng.below(1000).to_string());
         let (key, ttl) =
             (format!("{PREFIX}plain/{number}"), Duration::from_millis(1 + worker.rng.below(300)));

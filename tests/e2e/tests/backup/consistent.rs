@@ -25,7 +25,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 struct Load {
     is_over: AtomicBool,
     transfers: AtomicU64,
-    /// The longest transfer since this was last taken.
+    /// The highest transfer latency since the last reset.
     longest_us: AtomicU64,
 }
 
@@ -128,12 +128,12 @@ fn back_up_transfers(has_faults: bool) {
 }
 
 #[test]
-fn transfers_stay_whole_without_faults() {
+fn backups_keep_transfers_atomic_without_faults() {
     back_up_transfers(false);
 }
 
 #[test]
-fn transfers_stay_whole_under_kills_and_splits() {
+fn backups_keep_transfers_atomic_under_kills_and_splits() {
     back_up_transfers(true);
 }
 
@@ -177,7 +177,7 @@ fn a_full_store_gets_a_consistent_backup_unless_the_key_may_only_read() {
 }
 
 #[test]
-fn no_signal_leaves_a_temporary_file() {
+fn backup_interrupted_by_a_signal_leaves_no_temporary_file() {
     let cluster = Cluster::found(1, &["--partitions=2"]);
     cluster.signal("n1", "STOP");
     let backups = ["INT", "HUP", "QUIT", "TERM"].map(|name| {

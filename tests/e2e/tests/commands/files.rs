@@ -51,7 +51,7 @@ fn a_restore_keeps_the_time_to_live_and_completes_although_keys_expire_meanwhile
     assert!(run(target, "restore -", backup, 0).1.contains("500 keys will expire"));
     assert_records(&ok(target, "dump --json"));
 
-    // It has the key `key`, and `lease` with a time to live of 1 ms.
+    // This backup contains `key`, and `lease` with a time to live of 1 ms.
     let backup = include_bytes!("../../../fuzz/seeds/backup/format-1-expiry");
     let target = &cluster();
     run(target, "restore -", backup, 0);

@@ -134,7 +134,7 @@ fn the_command_does_not_outlive_a_killed_haystackctl_or_supervisor() {
 }
 
 #[test]
-fn a_waiter_and_a_watch_report_an_outage_once_and_a_holder_warns_of_its_release() {
+fn lock_and_watch_report_an_outage_once_and_a_failed_release_warns() {
     let cluster = &cluster();
     ok(cluster, "put job holder --ttl 1h");
     let mut holder =

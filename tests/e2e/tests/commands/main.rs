@@ -1,5 +1,5 @@
 //! The `haystackctl` commands of feature level 3 against real daemons.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod data;
 mod files;

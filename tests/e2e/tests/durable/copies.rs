@@ -28,7 +28,7 @@ fn spare_hosts() -> Cluster {
 }
 
 #[test]
-fn a_restore_drill_is_refused_until_it_is_forked() {
+fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
     let (production, mut drill) = (Cluster::durable(3, FLAGS), spare_hosts());
     let ids = NAMES.map(|name| node_id(&production, name));
     let mut records = load(&production, "early", 200);
@@ -62,7 +62,7 @@ fn a_restore_drill_is_refused_until_it_is_forked() {
 }
 
 #[test]
-fn a_cluster_returns_at_new_addresses_by_itself() {
+fn a_cluster_restarts_at_new_addresses_without_intervention() {
     let (mut old, mut new) = (Cluster::durable(3, FLAGS), spare_hosts());
     let records = load(&old, "a", 100);
     old.kill_all();
@@ -135,7 +135,7 @@ fn a_volume_at_the_data_directory_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn a_fork_of_a_minority_warns_and_fills_its_empty_hosts() {
+fn forking_a_minority_warns_and_replicates_to_the_empty_nodes() {
     let (production, mut drill) = (Cluster::durable(3, FLAGS), spare_hosts());
     let records = load(&production, "a", 100);
     let dir = [drill.state_dir("n1")];

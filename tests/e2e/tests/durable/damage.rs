@@ -28,7 +28,7 @@ fn remove(path: &Path) {
     fs::remove_file(path).unwrap();
 }
 
-/// Damages a file of a killed daemon, and returns the line in which it reports that on its way back.
+/// Kills a daemon, damages one of its files, and returns the log line that reports the damage after the restart.
 fn damage(cluster: &mut Cluster, name: &str, path: &Path, how: fn(&Path)) -> String {
     cluster.kill(name);
     how(path);
@@ -87,7 +87,7 @@ fn damaged_checkpoints_and_a_lost_identity_file_heal_under_the_same_id() {
 }
 
 #[test]
-fn a_copied_directory_needs_a_claim() {
+fn a_copied_state_directory_is_refused_until_storage_claim() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let (records, dir, id) = (load(&cluster, "a", 100), cluster.state_dir("n1"), node_id(&cluster, "n1"));
     let paths = [dir.clone()];
@@ -104,7 +104,7 @@ fn a_copied_directory_needs_a_claim() {
             &[&format!("haystackd storage claim {claim} {}", dir.display())],
         );
         storage(&["claim"], &paths, 2);
-        // The last statement counts.
+        // A later `claim` overrides an earlier one.
         storage(&["claim", "--copy"], &paths, 0);
         assert!(text(&storage(&["salvage"], &paths, 65).stderr).contains("out of date"));
         storage(&["claim", claim], &paths, 0);
@@ -257,7 +257,7 @@ fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
 }
 
 #[test]
-fn a_damaged_only_replica_is_given_up_on_request() {
+fn storage_discard_drops_a_damaged_sole_replica() {
     let mut cluster = Cluster::durable(1, &["--partitions", "2"]);
     let (records, dir) = (load(&cluster, "a", 100), cluster.state_dir("n1"));
     // A log above 256 MiB is checkpointed.

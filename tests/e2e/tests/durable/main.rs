@@ -1,5 +1,5 @@
 //! Durable daemons as real processes: restarts, damaged files and failing disks.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod copies;
 mod damage;
@@ -47,7 +47,7 @@ fn node_id(cluster: &Cluster, name: &str) -> String {
     line.split_once(" id: ").unwrap().1[..8].to_owned()
 }
 
-/// Starts a daemon that must refuse to, with this status and a message that contains these parts.
+/// Asserts that a daemon fails to start, with this exit status and a message that contains all `parts`.
 fn assert_refuses(cluster: &mut Cluster, name: &str, status: i32, parts: &[&str]) {
     cluster.start(name);
     let (code, message) = cluster.until_exit(name);

@@ -51,8 +51,8 @@ fn guarantees_hold_while_daemons_are_killed_in_durable_mode() {
     });
 }
 
-/// Increments these keys in one transaction, and dies without a word after sending `datagrams` datagrams. Returns whether
-/// the transaction was answered before that.
+/// Increments these keys in one transaction, but abandons it after sending `datagrams` datagrams, like a crashed
+/// client. Returns whether the transaction completed before that.
 #[expect(clippy::disallowed_methods, reason = "a test of real daemons runs in real time")]
 fn die_after(cluster: &Cluster, keys: &[String], datagrams: u64) -> bool {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -1,5 +1,5 @@
 //! Expiry, counters, transactions, prefixes, watches and locks, through the client library against real daemons.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod api;
 mod examples;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use haystack_client::{BlockingClient, BlockingWatch, EventKind};
 use haystack_e2e::{Cluster, binary, metrics, poll, ports, text};
 
-/// The timeout of whatever must succeed.
+/// The timeout of calls that must succeed.
 const PATIENCE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 

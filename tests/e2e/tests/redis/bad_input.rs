@@ -1,4 +1,4 @@
-//! Bad input gets a bounded, clear refusal. It costs no leader and ends no daemon.
+//! Bad input gets a clear error, and causes neither a leader change nor a crash.
 
 use haystack_e2e::{Cluster, poll};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -156,7 +156,7 @@ fn a_low_limit_on_open_files_lowers_the_limit_on_connections() {
 #[test]
 fn a_script_that_exceeds_a_limit_has_no_effect() {
     let (time, memory) = ("ran for more than 100 ms", "more than 32 MiB");
-    // Where two limits are near, the speed of the machine decides.
+    // Some scripts approach two limits, and the host's speed decides which they hit first.
     let either = "the script had no effect";
     let cases = [
         ("while true do end", time),

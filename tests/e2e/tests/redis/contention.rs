@@ -28,7 +28,7 @@ fn contend<T: Send>(store: &Store, step: impl Fn(&mut Connection, usize) -> Redi
 }
 
 #[test]
-fn every_append_lands_where_its_reply_says() {
+fn concurrent_appends_land_at_the_offsets_in_their_replies() {
     let store = Store::start(PATIENT);
     let ends = contend(&store, |redis, client| Ok((redis.append::<_, _, usize>("log", client)?, client)));
     let mut expected = vec![0; ends.len()];

@@ -1,5 +1,5 @@
 //! The Redis port of real daemons: against a real Redis server, with a stock client, through faults and with bad input.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod availability;
 mod bad_input;

@@ -1,5 +1,5 @@
 //! Compatibility with the earlier releases. `tests/upgrade` builds them and runs these tests.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod durable;
 
@@ -144,7 +144,7 @@ fn the_old_haystackctl_works_with_new_daemons() {
 
 #[test]
 #[ignore = "needs the earlier releases: run tests/upgrade"]
-fn the_handle_works_with_old_daemons_and_says_what_needs_an_upgrade() {
+fn the_client_works_with_old_daemons_and_reports_features_that_need_an_upgrade() {
     use haystack_client::{BlockingClient, CasOutcome, ClientError, Expect, LockOptions, Op, Resolution};
     use std::time::Duration;
 

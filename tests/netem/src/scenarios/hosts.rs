@@ -1,9 +1,9 @@
-//! What happens to single hosts, or to all at once.
+//! Host faults: outages, pauses, address changes and clock steps.
 
 use crate::report::Row;
 use crate::stage::{Expected, Stage};
 
-/// All links between the daemons at once.
+/// Cuts all links between the daemons at once.
 pub(super) fn blackout(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 4);
     stage.fault("no daemon reaches another, for 5 s", Expected::silence(5 + 4), |stage| {
@@ -13,7 +13,7 @@ pub(super) fn blackout(_: u64) -> Vec<Row> {
     stage.end()
 }
 
-/// A link that comes and goes.
+/// Takes the leader's link down and up repeatedly.
 pub(super) fn flapping(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 1);
     stage.fault("the leader's link fails every other 0.4 s", Expected::silence(5), |stage| {
@@ -28,10 +28,10 @@ pub(super) fn flapping(_: u64) -> Vec<Row> {
     stage.end()
 }
 
-/// A daemon that stands still, and goes on as if nothing had happened.
+/// Pauses the leader with SIGSTOP, and resumes it.
 pub(super) fn pause(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 1);
-    stage.fault("the leader stands still for 4 s", Expected::silence(4), |stage| {
+    stage.fault("the leader is paused for 4 s", Expected::silence(4), |stage| {
         let leader = stage.leader();
         stage.cluster.signal(&leader, "STOP");
         stage.hold(4.0);
@@ -53,12 +53,12 @@ pub(super) fn address(_: u64) -> Vec<Row> {
             problems[0].to_string().contains("advertised address") && problems[1].is_null()
         });
         stage.network.restore_address(&leader);
-        stage.until_well();
+        stage.until_healthy();
     });
     stage.end()
 }
 
-/// Clocks that are set while the daemon runs: forwards, and back before its start.
+/// Steps the leader's wall clock a day ahead, and then a day behind.
 pub(super) fn clock(_: u64) -> Vec<Row> {
     let mut stage = Stage::with_clocks(3, 1);
     for (name, seconds) in [("forwards", 86_400), ("back", -86_400)] {

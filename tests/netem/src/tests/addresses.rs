@@ -72,7 +72,7 @@ fn daemon_metrics_and_client_work_without_ipv6() {
 }
 
 #[test]
-fn daemon_and_client_name_a_firewall() {
+fn daemon_and_client_report_sends_blocked_by_a_firewall() {
     isolated(|| {
         Network::new(1);
         let mut cluster = bootstrap(&["10.77.0.1"], &[]);

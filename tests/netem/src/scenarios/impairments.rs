@@ -1,11 +1,11 @@
-//! Networks that are bad everywhere.
+//! Loss, delay, corruption and bandwidth limits on all links.
 
 use crate::report::Row;
 use crate::stage::{Expected, Stage};
 
 /// Rates of loss, in percent, and the longest pause in seconds that each may cause.
 const LOSSES: [(u32, u64); 5] = [(1, 2), (5, 2), (10, 3), (20, 5), (30, 8)];
-/// Datagrams that a burst of loss takes on average.
+/// The mean length of a loss burst, in datagrams.
 const BURST: f64 = 5.0;
 
 /// Loss of single datagrams.
@@ -20,7 +20,7 @@ pub(super) fn loss(_: u64) -> Vec<Row> {
     stage.end()
 }
 
-/// Loss of several in a row, after the model of Gilbert and Elliott: all is lost in the bad state, nothing in the good one.
+/// Burst loss in the Gilbert-Elliott model: the bad state drops every datagram, and the good state none.
 pub(super) fn bursts(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 4);
     for (percent, pause) in LOSSES {
@@ -34,11 +34,11 @@ pub(super) fn bursts(_: u64) -> Vec<Row> {
     stage.end()
 }
 
-/// Long and uneven ways, and datagrams that come twice.
+/// Delay with jitter and reordering, and then duplication.
 pub(super) fn delay(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 4);
     stage.fault("delay 50 +- 20 ms, reordered", Expected::silence(3), |stage| {
-        // Half at each end of the way.
+        // The sender and the receiver each add half of the delay.
         stage.network.shape_all("delay 25ms 10ms distribution normal reorder 10% 25%");
         stage.hold(5.0);
     });
@@ -49,7 +49,7 @@ pub(super) fn delay(_: u64) -> Vec<Row> {
     stage.end()
 }
 
-/// Bytes that change on the way, behind the back of UDP's checksum.
+/// Corruption that the UDP checksum does not detect.
 pub(super) fn corruption(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 4);
     let expected = Expected { drops: &["not_authentic"], ..Expected::silence(3) };
@@ -60,16 +60,16 @@ pub(super) fn corruption(_: u64) -> Vec<Row> {
     stage.end()
 }
 
-/// Thin and narrow ways: little bandwidth, short datagrams.
+/// Low bandwidth during a snapshot transfer, and then a small path MTU.
 pub(super) fn narrow(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 4);
     stage.large_values();
     stage.fault("1 Mbit/s, while a new process copies 400 kB", Expected::silence(8), |stage| {
-        // Half a second of packets wait for the line at most.
+        // The queue holds at most half a second of packets.
         stage.network.shape_all("rate 1mbit limit 50");
         stage.cluster.stop("n3");
         stage.cluster.start("n3");
-        stage.until_well();
+        stage.until_healthy();
     });
     stage.fault("path MTU 1280, a black hole for more", Expected::silence(2), |stage| {
         stage.network.limit_packets(1280);
@@ -79,7 +79,7 @@ pub(super) fn narrow(_: u64) -> Vec<Row> {
     stage.end()
 }
 
-/// Many clients, in a good and in a bad network.
+/// 64 clients, first without and then with loss.
 pub(super) fn writers(_: u64) -> Vec<Row> {
     let mut stage = Stage::with_many(3, 64);
     stage.fault("64 clients, nothing broken", Expected::silence(3), |stage| stage.hold(8.0));
