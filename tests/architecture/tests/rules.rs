@@ -45,7 +45,14 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("tools/input", &[]),
     (
         "tools/bench",
-        &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket", "haystack-kit"],
+        &[
+            "haystack-wire",
+            "haystack-client",
+            "haystack-core",
+            "haystack-socket",
+            "haystack-kit",
+            "haystack-e2e",
+        ],
     ),
     ("tests/kit", &[]),
 ];

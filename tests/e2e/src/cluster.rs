@@ -1,10 +1,11 @@
 //! The daemon launcher: a cluster whose daemons can be started, stopped and restarted individually.
 
 use std::collections::BTreeMap;
+use std::env::temp_dir;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use haystack_wire::keys::{Rights, new_cluster_key};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::process::PATIENCE;
 use crate::{binary, ctl_command, json, ports, signal, text};
 
 /// Daemons on reserved ports, each with its own state directory. Dropping the cluster kills them. A failed test keeps
@@ -43,9 +45,23 @@ pub struct Place {
 
 impl Place {
     /// A reserved loopback port.
-    fn here() -> Self {
-        let addr = ports::address();
+    pub fn here() -> Self {
+        Self::at(ports::address())
+    }
+
+    /// The given address on the local host.
+    pub fn at(addr: String) -> Self {
         Self { listen: addr.clone(), addr, within: Vec::new() }
+    }
+
+    /// Builds the command that runs a daemon here. The daemon is killed when the thread that spawns it exits.
+    pub fn command(&self, haystackd: &Path, name: &str, state_dir: &Path) -> Command {
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL"]).args(&self.within).arg(haystackd);
+        command.args(["run", "--name", name, "--listen", &self.listen, "--advertise", &self.addr]);
+        command.arg("--state-dir").arg(state_dir).env_remove("NOTIFY_SOCKET");
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        command
     }
 }
 
@@ -90,17 +106,24 @@ impl Cluster {
 
     /// Initial members that do not run until [`Cluster::start_all`], so that each can get its own flags.
     pub fn unstarted(count: usize, flags: &[&str]) -> Self {
-        Self::new(binary("haystackd"), Self::reserve_places(count), flags, None)
+        Self::new(&temp_dir(), binary("haystackd"), Self::reserve_places(count), flags, None)
     }
 
     fn found_with(haystackd: PathBuf, places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {
-        let mut cluster = Self::new(haystackd, places, flags, key);
+        let mut cluster = Self::new(&temp_dir(), haystackd, places, flags, key);
         cluster.start_all();
         cluster
     }
 
-    fn new(haystackd: PathBuf, places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {
-        let dir = tempfile::Builder::new().prefix("haystack-e2e-").tempdir().unwrap();
+    /// Initial members at `places`, not started yet, with their files in a new directory under `parent`.
+    pub fn new(
+        parent: &Path,
+        haystackd: PathBuf,
+        places: Vec<Place>,
+        flags: &[&str],
+        key: Option<String>,
+    ) -> Self {
+        let dir = tempfile::Builder::new().prefix("haystack-e2e-").tempdir_in(parent).unwrap();
         let founders = places.iter().map(|place| place.addr.clone()).collect();
         let mut flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
         if let Some(key) = &key {
@@ -141,26 +164,12 @@ impl Cluster {
         let daemon = self.daemons.get_mut(name).unwrap();
         let is_founder = self.founders.contains(&daemon.place.addr);
         let log = File::options().append(true).create(true).open(dir.join(format!("{name}.log"))).unwrap();
-        let process = Command::new("setpriv")
-            .args(["--pdeathsig", "KILL"])
-            .args(&daemon.place.within)
-            .arg(&self.haystackd)
-            .args([
-                "run",
-                "--name",
-                name,
-                "--listen",
-                &daemon.place.listen,
-                "--advertise",
-                &daemon.place.addr,
-            ])
+        let process = daemon
+            .place
+            .command(&self.haystackd, name, &dir.join(name))
             .args([if is_founder { "--founders" } else { "--seeds" }, &self.founders.join(",")])
-            .arg("--state-dir")
-            .arg(dir.join(name))
             .args(&self.flags)
             .args(&daemon.flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
             .stderr(log)
             .spawn()
             .unwrap();
@@ -187,6 +196,11 @@ impl Cluster {
     /// The process ID of a running daemon.
     pub fn pid(&self, name: &str) -> u32 {
         self.daemons[name].process.as_ref().unwrap().id()
+    }
+
+    /// Whether a daemon that was started has exited by itself.
+    pub fn has_exited(&mut self, name: &str) -> bool {
+        self.daemons.get_mut(name).unwrap().process.as_mut().unwrap().try_wait().unwrap().is_some()
     }
 
     /// Waits until a daemon exits by itself, and returns its exit status and its last line.
@@ -363,7 +377,8 @@ impl Cluster {
                 return answer;
             }
             let late = start.elapsed() > PATIENCE;
-            assert!(!late, "haystackctl {}: not as it should become: {answer}", args.join(" "));
+            assert!(!late, "haystackctl {}: timed out; last output: {answer}", args.join(" "));
+            std::thread::sleep(CTL_POLL_INTERVAL);
         }
     }
 }
@@ -376,8 +391,8 @@ pub fn is_whole(status: &Value) -> bool {
     missing.into_iter().all(none) && status["plans"]["open"] == 0
 }
 
-/// The timeout of every wait, long enough for a busy host.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The pause between polls with `haystackctl`, which would otherwise take a whole core from the other tests.
+const CTL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Calls `check` until it returns a value, for conditions that have no event to wait for.
 #[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
@@ -394,12 +409,7 @@ pub fn poll<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for daemon in self.daemons.values_mut() {
-            if let Some(process) = &mut daemon.process {
-                let _ = process.kill();
-                let _ = process.wait();
-            }
-        }
+        self.kill_all();
         if std::thread::panicking()
             && let Some(dir) = self.dir.take()
         {

@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::Mutex;
 
 const PORTS: Range<u16> = 20_000..32_768;
 /// Ports per lock: enough for the largest `haystackd dev`.
@@ -28,7 +29,14 @@ pub fn reserve() -> u16 {
 
 /// A loopback address with a reserved port.
 pub fn address() -> String {
-    format!("127.0.0.1:{}", reserve())
+    // Blocks are never released, so a block per address would exhaust them.
+    static UNUSED: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut unused = UNUSED.lock().unwrap();
+    if Range::is_empty(&unused) {
+        let first = reserve();
+        *unused = first..first + BLOCK;
+    }
+    format!("127.0.0.1:{}", unused.next().unwrap())
 }
 
 /// An abstract socket name has the scope of a port, the network namespace, and ends with its process (unix(7)).

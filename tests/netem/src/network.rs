@@ -114,14 +114,14 @@ impl Network {
     fn shape(&mut self, namespace: &str, device: &str, netem: &str) {
         let change = |line| Change::new("tc", namespace, line);
         let shape = change(format!("qdisc add dev {device} root netem limit 10000 {netem}"));
-        self.harm(shape, change(format!("qdisc del dev {device} root")));
+        self.inject(shape, change(format!("qdisc del dev {device} root")));
     }
 
     /// Inverts one byte in `percent` % of each host's outgoing datagrams, and recomputes the UDP checksum.
     pub(crate) fn corrupt_all(&mut self, percent: u32) {
         for host in self.hosts.clone() {
             let change = |line: &str| Change::new("tc", &host, line.to_owned());
-            self.harm(change("qdisc add dev eth0 clsact"), change("qdisc del dev eth0 clsact"));
+            self.inject(change("qdisc add dev eth0 clsact"), change("qdisc del dev eth0 clsact"));
             // Byte 46 of the IP packet is the first behind our own header.
             let chance = 100 / percent;
             let filter = format!(
@@ -138,7 +138,7 @@ impl Network {
     pub(crate) fn limit_packets(&mut self, bytes: u32) {
         for host in self.hosts.clone() {
             let mtu = |bytes| Change::new("ip", SWITCH, format!("link set {host} mtu {bytes}"));
-            self.harm(mtu(bytes), mtu(MTU));
+            self.inject(mtu(bytes), mtu(MTU));
         }
         self.apply();
     }
@@ -146,7 +146,7 @@ impl Network {
     /// Takes a host's link down, so that the host loses its carrier.
     pub(crate) fn unplug(&mut self, host: &str) {
         let link = |state| Change::new("ip", SWITCH, format!("link set {host} {state}"));
-        self.harm(link("down"), link("up"));
+        self.inject(link("down"), link("up"));
         self.apply();
     }
 
@@ -180,7 +180,7 @@ impl Network {
             Change::new("tc", SWITCH, line)
         };
         let drop = format!("flower dst_ip {} action drop", self.address(to));
-        self.harm(filter("add", &drop), filter("del", ""));
+        self.inject(filter("add", &drop), filter("del", ""));
     }
 
     /// Cuts both directions between each pair of daemons for which `keep` is false. Clients still reach every daemon.

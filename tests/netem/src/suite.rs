@@ -57,7 +57,7 @@ fn isolated(what: &str, seed: u64) -> Command {
 
 /// Measures goodput, and prints a table.
 pub(crate) fn measure_goodput() -> ExitCode {
-    let status = apart(GOODPUT, 1).status().unwrap();
+    let status = isolated(GOODPUT, 1).status().unwrap();
     if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -66,7 +66,7 @@ fn run_isolated(scenario: &Scenario, seed: u64) -> Vec<Row> {
     let files = std::env::temp_dir().join(format!("haystack-netem-{}", scenario.name));
     fs::create_dir_all(&files).unwrap();
     let mut process =
-        apart(scenario.name, seed).env("TMPDIR", &files).stdout(Stdio::piped()).spawn().unwrap();
+        isolated(scenario.name, seed).env("TMPDIR", &files).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(process.stdout.take().unwrap()).lines();
     let mut rows: Vec<Row> = lines.map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
     let status = process.wait().unwrap();

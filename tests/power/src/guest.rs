@@ -3,11 +3,12 @@
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
 use haystack_client::{AdminTarget, Connection, DEFAULT_PORT, KeyRing, Options, Status};
+use haystack_e2e::Place;
 use haystack_wire::rng::Rng;
 use serde::{Deserialize, Serialize};
 
@@ -72,13 +73,12 @@ fn shell(script: &str) {
 
 /// Starts a daemon with the installed configuration. The flags only keep three daemons on one host apart.
 fn start(settings: &Settings, name: &'static str, address: &str) {
-    let mut daemon = Command::new(&settings.haystackd)
-        .args(["run", "--name", name, "--listen", address, "--advertise", address])
-        .args(["--metrics", &format!("{address}:9742"), "--state-dir", &format!("/run/{name}/haystack")])
+    let mut daemon = Place::at(address.to_owned())
+        .command(&settings.haystackd, name, format!("/run/{name}/haystack").as_ref())
+        .args(["--metrics", &format!("{address}:9742")])
         .arg("--config")
         .arg(settings.config_dir.join("haystackd.toml"))
         .envs(settings.preload.iter().map(|library| ("LD_PRELOAD", library)))
-        .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     thread::spawn(move || {

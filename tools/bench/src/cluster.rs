@@ -1,12 +1,13 @@
-//! Our own system, for the time of a measurement.
+//! Measures the daemons of a `haystackd dev` cluster.
 
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::process::{self, Process};
+use haystack_e2e::Dev;
+
+use crate::process;
 
 /// The daemon beside this program.
 pub(crate) fn haystackd() -> Result<PathBuf, String> {
@@ -22,47 +23,42 @@ pub(crate) fn haystackd() -> Result<PathBuf, String> {
 pub(crate) struct Cluster {
     addresses: Vec<SocketAddr>,
     processes: Vec<u32>,
-    _dev: Process,
+    /// `None` only during `drop`.
+    dev: Option<Dev>,
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // Wait for the daemons to exit, so that they do not disturb the next measurement.
+        self.dev.take().map(Dev::stop);
+    }
 }
 
 impl Cluster {
     /// `haystackd dev` with these flags, once it is ready.
     ///
     /// # Errors
-    /// If it is not built, or does not become ready.
+    /// If it is not built.
     pub(crate) fn start(flags: &[&str]) -> Result<Self, String> {
-        let daemon = haystackd()?;
-        let started = Process::start(&daemon, |command| {
-            command.args(["dev", "--port", "0"]).args(flags).stdout(Stdio::piped());
-            // Otherwise only root may read the memory maps of the daemons.
-            command.env("HAYSTACK_DUMPABLE", "1");
-        });
-        let mut dev = started.map_err(|error| format!("{}: {error}", daemon.display()))?;
-        let output = dev.0.stdout.take().ok_or("no output")?;
-        let mut cluster = Self { addresses: Vec::new(), processes: Vec::new(), _dev: dev };
-        for line in BufReader::new(output).lines() {
-            let line = line.map_err(|error| error.to_string())?;
-            let words: Vec<&str> = line.split_whitespace().collect();
-            if let [_, addr, "process", process] = words[..] {
-                cluster.addresses.push(addr.parse().map_err(|_| format!("no address: {line}"))?);
-                cluster.processes.push(process.parse().map_err(|_| format!("no process: {line}"))?);
-            }
-            if line.starts_with("ready") {
-                return Ok(cluster);
-            }
-        }
-        Err("the cluster exited before it was ready".to_owned())
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "TERM"]).arg(haystackd()?).args(["dev", "--port", "0"]).args(flags);
+        // Otherwise only root may read the memory maps of the daemons.
+        let dev =
+            Dev::spawn(command.env("HAYSTACK_DUMPABLE", "1").stdin(Stdio::null()).stdout(Stdio::piped()));
+        let daemons =
+            dev.daemons.values().map(|(addr, pid)| addr.parse::<SocketAddr>().map(|addr| (addr, *pid)));
+        let (addresses, processes) = daemons.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        Ok(Self { addresses, processes, dev: Some(dev) })
     }
 
-    /// Where its daemons are.
     pub(crate) fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// What the busiest daemon takes of a core when nobody asks for anything, once it has settled.
+    /// The fraction of a core that the busiest daemon uses without load, measured after `settling`.
     ///
     /// # Errors
-    /// If one has ended.
+    /// If a daemon has exited.
     pub(crate) fn idle(&self, settling: Duration, duration: Duration) -> Result<f64, String> {
         let taken =
             || self.processes.iter().copied().map(process::processor_time).collect::<Result<Vec<_>, _>>();
@@ -76,7 +72,7 @@ impl Cluster {
     /// Resident memory of the largest daemon, in MB.
     ///
     /// # Errors
-    /// If one has ended.
+    /// If a daemon has exited.
     pub(crate) fn resident(&self) -> Result<f64, String> {
         let all = self.processes.iter();
         all.copied()

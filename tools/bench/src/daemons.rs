@@ -1,25 +1,23 @@
 //! Three daemons, by default as they are installed: 64 partitions, encrypted. They can be killed and started again.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::net::{SocketAddr, UdpSocket};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use haystack_client::core::Config;
 use haystack_client::{AdminTarget, Connection, KeyRing, Operation, Options, Status};
+use haystack_e2e::Cluster;
 use haystack_wire::keys::new_cluster_key;
 use haystack_wire::slot::slot_of;
-use tempfile::TempDir;
 
 use crate::cluster::haystackd;
-use crate::hosts::{self, Hosts};
+use crate::hosts::{HOSTS, Hosts};
 use crate::keys::Choice;
 use crate::load::{self, Load};
-use crate::process::{Process, serve};
+use crate::process::{memory, until};
 use crate::report::Measured;
 use crate::turns;
 
@@ -33,15 +31,10 @@ const PATIENCE: Duration = Duration::from_secs(1800);
 const ATTEMPT: Duration = Duration::from_millis(100);
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// The processes end before their directory is removed.
 pub(crate) struct Daemons {
-    processes: Vec<Process>,
-    hosts: Hosts,
+    cluster: Cluster,
     addresses: Vec<SocketAddr>,
     keys: KeyRing,
-    /// The flag of a TCP service, and the first of its consecutive ports.
-    service: Option<(&'static str, u16)>,
-    dir: TempDir,
 }
 
 impl Daemons {
@@ -75,6 +68,7 @@ impl Daemons {
         Self::create(Hosts::Loopback, &std::env::temp_dir(), settings, Some(("--metrics", first)), over)
     }
 
+    /// `service` is the flag of a TCP service, and the first of its consecutive ports.
     fn create(
         hosts: Hosts,
         parent: &Path,
@@ -82,73 +76,62 @@ impl Daemons {
         service: Option<(&'static str, u16)>,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        let mut daemons = Self::configure(hosts, parent, settings)
+        let program = haystackd()?;
+        let mut daemons = Self::configure(program, hosts, parent, settings)
             .map_err(|error| format!("{}: {error}", parent.display()))?;
-        daemons.service = service;
+        if let Some((flag, first)) = service {
+            for (name, port) in NAMES.iter().zip(first..) {
+                daemons.cluster.add_flags(name, &[&format!("{flag}=127.0.0.1:{port}")]);
+            }
+        }
         daemons.start(over)?;
         Ok(daemons)
     }
 
-    fn configure(hosts: Hosts, parent: &Path, settings: &str) -> io::Result<Self> {
-        let dir = tempfile::Builder::new().prefix("haystack-bench-").tempdir_in(parent.canonicalize()?)?;
-        // All ports are held until all are known, so that they differ.
-        let sockets = NAMES.iter().map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-        let addresses =
-            (0..).zip(&sockets).map(|(host, socket)| Ok(hosts.addr(host, socket.local_addr()?.port())));
-        let addresses = addresses.collect::<io::Result<Vec<_>>>()?;
+    fn configure(program: PathBuf, hosts: Hosts, parent: &Path, settings: &str) -> io::Result<Self> {
+        // Report an unusable directory as an error, since the launcher would panic.
+        tempfile::tempfile_in(parent)?;
         let mut secret = [0; 32];
         getrandom::fill(&mut secret)?;
         let key = new_cluster_key(secret);
-        let mut file =
-            File::options().write(true).create_new(true).mode(0o600).open(dir.path().join("cluster.key"))?;
-        file.write_all(key.as_bytes())?;
-        let founders: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let config = format!(
-            "founders = {founders:?}\nkey_file = \"cluster.key\"\nlog_level = \"warning\"\n{settings}\n"
-        );
-        fs::write(dir.path().join("haystackd.toml"), config)?;
         let keys = KeyRing::from_file_text(&key).map_err(io::Error::other)?;
-        Ok(Self { processes: Vec::new(), hosts, addresses, keys, service: None, dir })
+        let places = (0..HOSTS).map(|host| hosts.place(host)).collect();
+        let mut cluster = Cluster::new(parent, program, places, &["--log-level=warning"], Some(key));
+        let mut addresses = Vec::new();
+        for name in NAMES {
+            let config = cluster.state_dir(name).with_extension("toml");
+            std::fs::write(&config, settings)?;
+            cluster.add_flags(name, &[&format!("--config={}", config.display())]);
+            addresses.push(cluster.address(name).parse().map_err(io::Error::other)?);
+        }
+        Ok(Self { cluster, addresses, keys })
     }
 
     /// Starts all daemons, and returns once every partition has served a linearizable read.
     pub(crate) fn start(&mut self, over: &AtomicBool) -> Result<(), String> {
-        let program = haystackd()?;
-        for ((name, address), state_dir) in NAMES.iter().zip(&self.addresses).zip(self.state_dirs()) {
-            let service = self
-                .service
-                .map(|(flag, first)| format!("{flag}=127.0.0.1:{}", first + self.processes.len() as u16));
-            let started = self.hosts.start(self.processes.len() as u16, &program, |command| {
-                command.args(["run", "--name", name, "--listen", &address.to_string()]).args(service);
-                command
-                    .arg("--state-dir")
-                    .arg(state_dir)
-                    .arg("--config")
-                    .arg(self.dir.path().join("haystackd.toml"));
-            });
-            self.processes.push(started.map_err(|error| format!("{}: {error}", program.display()))?);
-        }
-        let options = self.options().timeout(ATTEMPT);
-        let serves =
-            serve(&mut self.processes, PATIENCE, || turns::check(over).is_err() || reads_all(&options));
+        NAMES.iter().for_each(|name| self.cluster.start(name));
+        let options = self.cluster.client().timeout(ATTEMPT);
+        let mut serves = false;
+        until(PATIENCE, || {
+            serves = reads_all(&options);
+            serves || turns::check(over).is_err() || NAMES.iter().any(|name| self.cluster.has_exited(name))
+        });
         turns::check(over)?;
         if serves { Ok(()) } else { Err("the cluster did not start; see its log above".to_owned()) }
     }
 
     /// Ends all daemons with SIGKILL.
-    pub(crate) fn kill(&mut self) -> Result<(), String> {
-        let killed = self.processes.iter_mut().try_for_each(|process| process.0.kill());
-        self.processes.clear();
-        killed.map_err(|error| format!("killing a daemon: {error}"))
+    pub(crate) fn kill(&mut self) {
+        self.cluster.kill_all();
     }
 
     /// The resident memory of the largest daemon, in MB.
     pub(crate) fn resident(&self) -> Result<f64, String> {
-        hosts::resident(&self.processes)
+        NAMES.iter().try_fold(0.0, |largest, name| Ok(memory(self.cluster.pid(name), "VmRSS:")?.max(largest)))
     }
 
     pub(crate) fn state_dirs(&self) -> [PathBuf; 3] {
-        NAMES.map(|name| self.dir.path().join(name))
+        NAMES.map(|name| self.cluster.state_dir(name))
     }
 
     /// PUTs to random keys, without a limit or a warm-up.
@@ -185,7 +168,7 @@ impl Daemons {
     pub(crate) fn observer(
         &self,
     ) -> Result<impl FnMut() -> Result<Vec<Status>, String> + Send + use<>, String> {
-        let mut connection = Connection::connect(self.options()).map_err(|error| error.to_string())?;
+        let mut connection = Connection::connect(self.cluster.client()).map_err(|error| error.to_string())?;
         let addresses = self.addresses.clone();
         Ok(move || {
             let statuses =
@@ -193,16 +176,12 @@ impl Daemons {
             statuses.collect::<Result<_, _>>().map_err(|error| format!("asking for the status: {error}"))
         })
     }
-
-    fn options(&self) -> Options {
-        Options::new(self.addresses.iter().map(ToString::to_string)).keys(self.keys.clone())
-    }
 }
 
 impl Drop for Daemons {
     fn drop(&mut self) {
-        // A graceful stop of all nodes would print warnings about the data.
-        let _ = self.kill();
+        // Warnings explain a failed start or a disturbed measurement.
+        self.cluster.running().iter().for_each(|name| eprint!("{}", self.cluster.log(name)));
     }
 }
 

@@ -6,6 +6,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use haystack_e2e::{Place, ports};
+
 use crate::process::Process;
 
 /// The number of hosts. A system's server number `n` runs on host `n % HOSTS`.
@@ -72,6 +74,15 @@ impl Hosts {
     /// The addresses of `count` servers, with consecutive ports from `port` on.
     pub(crate) fn addrs(self, count: u16, port: u16) -> Vec<SocketAddr> {
         (0..count).map(|server| self.addr(server, port + server)).collect()
+    }
+
+    /// A reserved port on the host of a daemon.
+    pub(crate) fn place(self, server: u16) -> Place {
+        let mut place = Place::at(self.addr(server, ports::reserve()).to_string());
+        if self == Self::Namespaces {
+            place.within = vec!["nsenter".to_owned(), format!("--net=/run/netns/n{server}")];
+        }
+        place
     }
 
     /// [`Process::start`] on the host of a server.

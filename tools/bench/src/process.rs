@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// The grace period between SIGTERM and SIGKILL. etcd needs about a second.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A process that ends when this is dropped, and also when this program is killed.
 #[derive(Debug)]
@@ -54,11 +54,11 @@ impl Drop for Process {
     }
 }
 
-/// Waits until `is_there` reports that the service is ready. Returns false if a process exits or `limit` passes first.
-pub(crate) fn serve(processes: &mut [Process], limit: Duration, mut is_there: impl FnMut() -> bool) -> bool {
+/// Waits until `is_ready` reports that the service is ready. Returns false if a process exits or `limit` passes first.
+pub(crate) fn serve(processes: &mut [Process], limit: Duration, mut is_ready: impl FnMut() -> bool) -> bool {
     let mut there = false;
     until(limit, || {
-        there = is_there();
+        there = is_ready();
         there || processes.iter_mut().any(Process::has_ended)
     });
     there
@@ -99,13 +99,13 @@ pub(crate) fn pause(duration: Duration) {
 
 /// Polls a condition. Returns false if `limit` passes first.
 #[expect(clippy::disallowed_methods, reason = "other systems tell no one when they are ready")]
-fn until(limit: Duration, mut is_so: impl FnMut() -> bool) -> bool {
+pub(crate) fn until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let begin = Instant::now();
-    while !is_so() {
+    while !condition() {
         if begin.elapsed() > limit {
             return false;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     true
 }

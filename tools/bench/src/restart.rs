@@ -65,7 +65,7 @@ fn measure_restarts(
     let log = megabytes(counter(&statuses, "storage.wal_bytes") / statuses.len() as u64);
     let on_disk = megabytes(disk_use(daemons));
     let mut restart = |is_cold| {
-        daemons.kill()?;
+        daemons.kill();
         for path in daemons.state_dirs().iter().flat_map(|dir| files(dir)).filter(|_| is_cold) {
             let evicted = File::open(&path).and_then(|file| Ok(fadvise(file, 0, None, Advice::DontNeed)?));
             evicted.map_err(|error| format!("{}: {error}", path.display()))?;

@@ -108,6 +108,7 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
     let partitions = transfer.partitions.to_string();
     let (nodes, replicas) = (NODES.to_string(), REPLICAS.to_string());
     let cluster = Cluster::start(&["--nodes", &nodes, "--replicas", &replicas, "--partitions", &partitions])?;
+    let addresses = cluster.addresses();
     let keys = transfer.bytes / (KEY + transfer.value) as u64;
     let load = |name: &str, shape: (usize, usize), operations, duration| Load {
         name: name.to_owned(),
@@ -120,7 +121,7 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
         mix: load::Mix::Plain(0, 1, 0),
         duration,
         warm_up: Duration::ZERO,
-        client: Config::new(cluster.addresses().to_vec()),
+        client: Config::new(addresses.to_vec()),
     };
     let print = |measured: Measured| {
         eprintln!("{}", measured.line());
@@ -129,12 +130,12 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
     print(load::run(&load("filling", (4, 64), keys, PATIENCE))?);
     let without = print(load::run(&load("PUT, 1 client", (1, 1), u64::MAX, transfer.duration))?);
     let plain = plain(transfer.bytes).map_err(|error| format!("baseline TCP transfer: {error}"))?;
-    let alone = copy(cluster.addresses(), NODES)?;
-    copy(cluster.addresses(), REPLICAS)?;
+    let alone = copy(addresses, NODES)?;
+    copy(addresses, REPLICAS)?;
     let over = AtomicBool::new(false);
     let (copied, during) = thread::scope(|scope| {
         let copying = scope.spawn(|| {
-            let copied = copy(cluster.addresses(), NODES);
+            let copied = copy(addresses, NODES);
             over.store(true, Ordering::Relaxed);
             copied
         });

@@ -1,0 +1,141 @@
+//! Child processes whose output is read line by line.
+
+use std::io::{BufRead as _, BufReader, Read};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::binary;
+
+/// The timeout of every wait, long enough for a busy host.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A running process, which is killed when dropped.
+#[derive(Debug)]
+pub struct Process {
+    /// The underlying handle.
+    pub child: Child,
+    /// Standard output. Empty unless it is piped.
+    pub out: Lines,
+    /// Standard error. Empty unless it is piped.
+    pub err: Lines,
+}
+
+/// Builds a `haystackd` command with piped output.
+pub fn haystackd(args: &[&str]) -> Command {
+    let mut command = Command::new(binary("haystackd"));
+    command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.env_remove("NOTIFY_SOCKET");
+    command
+}
+
+/// Runs `haystackd` to completion, and returns its exit status, standard output and standard error.
+pub fn outcome(args: &[&str]) -> (i32, String, String) {
+    let output = haystackd(args).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (output.status.code().unwrap_or(-1), text(output.stdout), text(output.stderr))
+}
+
+impl Process {
+    /// Spawns `command`.
+    pub fn start(command: &mut Command) -> Self {
+        let mut child = command.spawn().unwrap();
+        Self { out: Lines::of(child.stdout.take()), err: Lines::of(child.stderr.take()), child }
+    }
+
+    /// Sends a signal to the process.
+    pub fn signal(&self, signal: Signal) {
+        kill(self.child.id(), signal);
+    }
+
+    /// Waits for the exit, asserts its status, and returns the remaining standard output and error.
+    #[track_caller]
+    pub fn expect_exit(self, code: i32) -> (String, String) {
+        let (status, out, err) = self.end();
+        assert_eq!(status.code(), Some(code), "{status}: {out}{err}");
+        (out, err)
+    }
+
+    /// Sends SIGTERM, asserts a successful exit, and returns the remaining standard error.
+    #[track_caller]
+    pub fn stop(self) -> String {
+        self.signal(Signal::TERM);
+        self.expect_exit(0).1
+    }
+
+    /// The lines of standard output up to the first one that contains `text`.
+    pub fn until(&self, text: &str) -> Vec<String> {
+        self.out.until(text)
+    }
+
+    /// The lines of standard error up to the first one that contains `text`.
+    pub fn logs_until(&self, text: &str) -> Vec<String> {
+        self.err.until(text)
+    }
+
+    /// Waits until this process and all its descendants, which share its standard error, are gone.
+    pub fn end(mut self) -> (ExitStatus, String, String) {
+        let (out, err) = (self.out.rest(), self.err.rest());
+        (self.child.wait().unwrap(), out, err)
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // The daemons of `haystackd dev` exit when their parent dies.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// The lines of a pipe as they arrive.
+#[derive(Debug)]
+pub struct Lines(Receiver<String>);
+
+impl Lines {
+    /// Reads `pipe` on a new thread. `None` gives no lines.
+    pub fn of(pipe: Option<impl Read + Send + 'static>) -> Self {
+        let (sender, lines) = channel();
+        std::thread::spawn(move || {
+            BufReader::new(pipe?).lines().try_for_each(|line| sender.send(line.ok()?).ok())
+        });
+        Self(lines)
+    }
+
+    /// Waits for the next line.
+    #[track_caller]
+    pub fn next(&self) -> String {
+        self.0.recv_timeout(PATIENCE).unwrap()
+    }
+
+    fn until(&self, text: &str) -> Vec<String> {
+        let mut seen: Vec<String> = Vec::new();
+        while !seen.last().is_some_and(|line| line.contains(text)) {
+            match self.0.recv_timeout(PATIENCE) {
+                Ok(line) => seen.push(line),
+                Err(error) => panic!("waiting for {text:?}: {error}, after\n{}", seen.join("\n")),
+            }
+        }
+        seen
+    }
+
+    /// The remaining lines, once every process has closed the pipe.
+    #[track_caller]
+    pub fn rest(&self) -> String {
+        let mut rest = String::new();
+        loop {
+            match self.0.recv_timeout(PATIENCE) {
+                Ok(line) => rest = rest + &line + "\n",
+                Err(RecvTimeoutError::Disconnected) => return rest,
+                Err(RecvTimeoutError::Timeout) => panic!("the pipe is still open after\n{rest}"),
+            }
+        }
+    }
+}
+
+/// Sends a signal to a process that the test started.
+pub fn kill(pid: u32, signal: Signal) {
+    kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+}

@@ -1,0 +1,216 @@
+//! `restore --prefix` and `--drop-expired`.
+
+use std::fs;
+use std::io::Write as _;
+
+use haystack_client::{BlockingClient, LockOptions, Op, Txn};
+use haystack_e2e::{binary, ctl_command, poll};
+use haystack_wire::keys::Rights;
+use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::*;
+
+pub(super) fn backup(cluster: &Cluster) -> Vec<u8> {
+    let output = command(cluster, "backup -").output().unwrap();
+    checked(&output, 0);
+    output.stdout
+}
+
+/// The same backup as if it had been taken `hours` later: see `docs/reference/backup-format.md`.
+pub(super) fn redated(backup: &[u8], hours: i64) -> Vec<u8> {
+    const FIRST_BLOCK: usize = 28;
+    const CREATED: usize = FIRST_BLOCK + 5 + 24;
+    let word = |file: &[u8], at: usize| u64::from_le_bytes(file[at..at + 8].try_into().unwrap());
+    let mut file = backup.to_vec();
+    let created = word(&file, CREATED).checked_add_signed(hours * 3_600_000).unwrap();
+    file[CREATED..CREATED + 8].copy_from_slice(&created.to_le_bytes());
+    let mut block = FIRST_BLOCK;
+    while block < file.len() {
+        let end = block + 5 + word(&file, block + 1) as u32 as usize;
+        let checksum = xxh3_64_with_seed(&file[block..end], word(&file, block - 8));
+        file[end..end + 8].copy_from_slice(&checksum.to_le_bytes());
+        block = end + 8;
+    }
+    file
+}
+
+/// Returns the JSON object and the standard error of a restore.
+#[track_caller]
+fn restore(cluster: &Cluster, flags: &str, backup: &[u8], status: i32) -> (Value, String) {
+    let (out, said) = run(cluster, format!("restore - --json {flags}").trim(), backup, status);
+    (serde_json::from_str(&out).unwrap(), said)
+}
+
+fn counts<const N: usize>(report: &Value, fields: [&str; N]) -> [u64; N] {
+    fields.map(|field| report[field].as_u64().unwrap())
+}
+
+fn fill(cluster: &Cluster, keys: u64, value: &str) {
+    run(cluster, "load -", (0..keys).map(|n| format!("app/{n:05}\t{value}\n")).collect::<String>(), 0);
+}
+
+fn keys(cluster: &Cluster) -> u64 {
+    ok(cluster, "list app/").lines().count() as u64
+}
+
+#[test]
+fn a_prefix_returns_with_its_expiry_and_existing_keys_are_replaced_only_on_request() {
+    let cluster = &Cluster::durable(1, &["--partitions=4"]);
+    for line in ["put app/lost old --ttl 1h", "put app/changed old", "put apple old"] {
+        ok(cluster, line);
+    }
+    let file = &backup(cluster);
+    for line in ["delete --prefix app", "put app/changed new --ttl 1h", "put app/added new"] {
+        ok(cluster, line);
+    }
+    let watch = spawn(&mut command(cluster, "watch --prefix app"));
+    watch.err.next();
+    assert!(restore(cluster, "--prefix app/", &file[..file.len() - 1], 2).1.contains("truncated"));
+    assert!(restore(cluster, "--prefix app/*", file, 1).1.contains("not a glob"));
+    fails(cluster, "restore - --overwrite", 2, "--prefix");
+    let everything = feed(command(cluster, "restore - --overwrite --prefix").arg(""), file);
+    assert!(checked(&everything, 2).1.contains("--yes"));
+
+    let fields = ["matched", "restored", "kept", "overwritten", "expiring"];
+    let (report, said) = restore(cluster, "--prefix app/", file, 0);
+    assert_eq!(counts(&report, fields), [2, 1, 1, 0, 1]);
+    assert!(said.contains("restored 1 of 2 keys") && said.contains("kept 1 existing key"), "{said}");
+    assert_eq!(watch.out.next(), "put\tapp/lost\told");
+    assert!((3000.0..=3600.0).contains(&ttl(cluster, "app/lost")));
+    assert_eq!(counts(&restore(cluster, "--prefix app/", file, 0).0, fields), [2, 0, 2, 0, 0]);
+    assert_eq!(ok(cluster, "get app/changed"), "new");
+
+    assert_eq!(counts(&restore(cluster, "--prefix app/c --overwrite", file, 0).0, fields), [1, 1, 0, 1, 0]);
+    assert_eq!(watch.out.next(), "put\tapp/changed\told");
+    assert_eq!(ok(cluster, "dump --prefix app/c"), "app/changed\told\n");
+    assert_eq!(ok(cluster, "list"), "app/added\napp/changed\napp/lost\n");
+}
+
+#[test]
+fn a_prefix_restore_loses_no_concurrent_write_and_survives_the_death_of_a_node() {
+    const KEYS: u64 = 10_000;
+    let mut cluster = Cluster::found(3, &["--partitions=3"]);
+    fill(&cluster, KEYS, "old");
+    let file = backup(&cluster);
+    ok(&cluster, "delete --prefix app/");
+    let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
+
+    let mut restore = spawn(&mut command(&cluster, "restore - --prefix app/ --json"));
+    restore.child.stdin.take().unwrap().write_all(&file).unwrap();
+    poll("the first key", || client.get("app/00000").unwrap());
+    cluster.kill("n1");
+    // These writes start at the other end, so they cross those of the restore.
+    let newer: String = (0..KEYS / 2).rev().map(|n| format!("app/{:05}\tnew\n", 2 * n)).collect();
+    run(&cluster, "load -", newer, 0);
+
+    let [restored, kept] =
+        counts(&serde_json::from_str(&restore.expect_exit(0).0).unwrap(), ["restored", "kept"]);
+    assert!(restored + kept == KEYS && kept <= KEYS / 2, "{restored}, {kept}");
+    let expected = (0..KEYS).map(|n| format!("app/{n:05}\t{}", if n % 2 == 0 { "new" } else { "old" }));
+    assert!(ok(&cluster, "dump --prefix app/").lines().eq(expected));
+}
+
+#[test]
+fn a_prefix_restore_that_meets_a_limit_reports_exact_counts_and_can_be_repeated() {
+    let source = &cluster();
+    fill(source, 3000, &"v".repeat(1000));
+    ok(source, &format!("put app/0-large {}", "v".repeat(3000)));
+    let file = &backup(source);
+    let mut cluster = Cluster::unstarted(1, &["--partitions=2", "--durable=true"]);
+    for (limit, status, phrase, expected) in [
+        ("--memory-limit=2MiB", 4, "memory limit", 1..=2999),
+        ("--value-limit=2000", 4, "`app/0-large`", 3000..=3000),
+        ("--value-limit=3000", 0, "restored 1 of 3001", 3001..=3001),
+    ] {
+        cluster.set_flags("n1", &[limit]);
+        cluster.start_all();
+        run(&cluster, "delete --prefix app/0-large", "", 0);
+        let before = keys(&cluster);
+        let (report, said) = restore(&cluster, "--prefix app/", file, status);
+        let after = keys(&cluster);
+        assert!(said.contains(phrase) && expected.contains(&after), "{after} keys: {said}");
+        assert_eq!(
+            counts(&report, ["restored", "kept", "remaining"]),
+            [after - before, before, 3001 - after]
+        );
+        assert_eq!(report["error"].is_object(), status != 0);
+        cluster.stop("n1");
+    }
+}
+
+#[test]
+fn a_restored_lock_does_not_revive_the_fence_of_its_former_holder() {
+    let cluster = &cluster();
+    let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
+    let lock = client.lock("app/lock", LockOptions::new().ttl(10 * PATIENCE)).unwrap();
+    let write = Txn::new().when(lock.fence()).then(Op::put("report", "stale"));
+    let file = &backup(cluster);
+    assert!(client.txn(write.clone()).unwrap().succeeded);
+    lock.release().unwrap();
+
+    assert_eq!(counts(&restore(cluster, "--prefix app/", file, 0).0, ["restored"]), [1]);
+    assert!(!client.txn(write).unwrap().succeeded, "the fence of a released lock holds");
+}
+
+#[test]
+fn a_prefix_restore_needs_only_the_right_to_write() {
+    let cluster = &Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=2"]);
+    fill(cluster, 10, "v");
+    let file = &backup(cluster);
+    ok(cluster, "delete --prefix app/");
+    let key = tempfile::NamedTempFile::new().unwrap();
+    for (rights, status, phrase, expected) in [
+        (Rights { write: false, ..Rights::ALL }, 3, "permission denied", 0),
+        (Rights { write: true, ..Rights::NONE }, 0, "restored 10", 10),
+    ] {
+        fs::write(&key, cluster.client_key(rights)).unwrap();
+        let args = ["restore", "-", "--prefix=app/", "--drop-expired", "--timeout=120", "--key-file"];
+        let (_, said) =
+            checked(&feed(ctl_command(&cluster.address("n1"), &args).arg(key.path()), file), status);
+        assert!(said.contains(phrase) && keys(cluster) == expected, "{said}");
+    }
+}
+
+#[test]
+fn expired_keys_are_counted_and_dropped_on_request() {
+    let source = &cluster();
+    for line in ["put app/expired v --ttl 1h", "put app/live v --ttl 3h", "put app/plain v"] {
+        ok(source, line);
+    }
+    let file = &redated(&backup(source), -2);
+    let fields = ["restored", "expiring", "expired", "dropped"];
+    for (flag, expected, phrase, hours) in [
+        ("", [3, 2, 1, 0], "1 key would have expired", 3.0),
+        ("--drop-expired", [2, 1, 1, 1], "dropped 1 key", 1.0),
+    ] {
+        let target = &cluster();
+        for flags in [flag, &format!("--prefix app/ {flag}")] {
+            let (report, said) = restore(target, flags, file, 0);
+            assert!(counts(&report, fields) == expected && said.contains(phrase), "{report} {said}");
+            assert!((hours - 0.2..=hours).contains(&(ttl(target, "app/live") / 3600.0)));
+            assert_eq!(ok(target, "delete --prefix app/"), format!("{}\n", expected[0]));
+        }
+    }
+
+    // A dropped record does not remove a key that has been renewed.
+    restore(source, "--prefix app/ --overwrite --drop-expired", file, 0);
+    assert_eq!(keys(source), 3);
+    assert!(
+        restore(source, "--prefix app/ --drop-expired", &redated(file, 4), 3).1.contains("age is unknown")
+    );
+}
+
+#[test]
+fn resuming_with_drop_expired_removes_the_keys_that_the_first_run_revived() {
+    let source = &cluster();
+    let login = |n| format!("{{\"key\":\"app/{n:04}\",\"value\":\"{n:0982}\",\"ttl_ms\":3600000}}\n");
+    run(source, "load -", (0..2048).map(login).collect::<String>(), 0);
+    let file = &redated(&backup(source), -2);
+    // The records alone just fit, so the restore begins, and fails near its end.
+    let target = &Cluster::found(1, &["--partitions=2", "--memory-limit=2MiB"]);
+    restore(target, "", file, 4);
+    assert!(restore(target, "--tokens-above 90000000000000000", file, 2).1.contains("lower --tokens-above"));
+    assert_eq!(counts(&restore(target, "--drop-expired", file, 0).0, ["restored", "dropped"]), [0, 2048]);
+    assert_eq!(keys(target), 0);
+}

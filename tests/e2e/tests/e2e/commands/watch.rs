@@ -1,0 +1,70 @@
+//! `watch`.
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::*;
+
+fn token(line: &str) -> &str {
+    line.split_once("resume token: ").unwrap_or_else(|| panic!("no token in: {line}")).1.trim()
+}
+
+#[test]
+fn a_watch_prints_each_change_once_and_resumes_from_any_token() {
+    let cluster = &cluster();
+    let watch = spawn(&mut command(cluster, "watch --prefix app/"));
+    let established = watch.err.next();
+    for (line, event) in [
+        ("put app/a 1", "put\tapp/a\t1"),
+        ("delete app/a", "delete\tapp/a"),
+        ("put app/a 2 --ttl 1ms", "put\tapp/a\t2"),
+        ("put other 1", "expire\tapp/a"),
+    ] {
+        ok(cluster, line);
+        assert_eq!(watch.out.next(), event);
+    }
+    watch.signal(Signal::INT);
+    let (out, stopped) = watch.expect_exit(0);
+    assert_eq!(out, "");
+    let version = ok(cluster, "put app/a 3");
+
+    let resume =
+        |token: &str| spawn(&mut command(cluster, &format!("watch --prefix app/ --json --resume {token}")));
+    let next = |watch: &Process| serde_json::from_str::<Value>(&watch.out.next()).unwrap();
+    let mut missed = next(&resume(token(&stopped)));
+    assert!(missed["resume_token"].take().is_string());
+    assert_eq!(
+        missed,
+        json!({ "event": "put", "key": "app/a", "value": "3", "version": version.trim(), "resume_token": null })
+    );
+    let first = next(&resume(token(&established)));
+    assert_eq!(first["value"], "1");
+    assert_eq!(next(&resume(first["resume_token"].as_str().unwrap()))["event"], "delete");
+
+    // The test itself may run under `nohup`.
+    let plain = command(cluster, "watch k");
+    let watch = spawn(
+        Command::new("env").arg("--default-signal=HUP").arg(plain.get_program()).args(plain.get_args()),
+    );
+    watch.err.next();
+    watch.signal(Signal::HUP);
+    assert!(watch.expect_exit(0).1.contains("stopped watching; resume token: "));
+
+    fails(cluster, &format!("watch app/ --resume {}", token(&stopped)), 2, "another key or prefix");
+    fails(cluster, &format!("watch --prefix app/ --resume {}", &token(&stopped)[1..]), 2, "damaged");
+}
+
+#[test]
+fn a_closed_pipe_ends_an_idle_watch_and_missed_changes_are_an_error() {
+    let cluster = &Cluster::found(1, &["--partitions=16"]);
+    let mut process =
+        command(cluster, "watch k").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let said = Lines::of(process.stderr.take());
+    let established = said.next();
+    drop(process.stdout.take());
+    assert_eq!((said.rest(), process.wait().unwrap().code()), (String::new(), Some(0)));
+
+    // Each of 16 partitions keeps 4 MiB of changes.
+    run(cluster, "load -", format!("k\t{}\n", "v".repeat(1 << 19)).repeat(12), 0);
+    fails(cluster, &format!("watch k --resume {}", token(&established)), 3, "without --resume");
+}

@@ -1,0 +1,7 @@
+//! The `haystackd` process: its command line, signals, exit statuses and host environment.
+
+mod dev;
+mod host;
+mod input;
+mod run;
+mod stalls;

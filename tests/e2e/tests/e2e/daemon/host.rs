@@ -1,0 +1,147 @@
+//! The daemon and its host: late addresses, kernel settings, a hung resolver, terminals.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+
+use rustix::fs::{CWD, Mode, mkfifoat};
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use haystack_e2e::process::{PATIENCE, Process, kill};
+
+const RUN: &str = "exec \"$HAYSTACKD\" run --config h.toml";
+const SINGLE_NODE: &str = "founders = [\"127.0.0.1\"]";
+
+fn write_config(dir: &Path, settings: &str) {
+    let text = format!("state_dir = \"state\"\ninsecure_listen_without_key = \"yes-i-know\"\n{settings}\n");
+    fs::write(dir.join("h.toml"), text).unwrap();
+}
+
+fn configured(settings: &str) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    write_config(dir.path(), settings);
+    dir
+}
+
+/// Runs a shell script in `dir`, in a new network namespace.
+fn isolated(dir: &TempDir, script: &str) -> Process {
+    let script = format!("PATH=$PATH:/usr/sbin:/sbin; ip link set lo up; {script}");
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--net", "sh", "-ec", &script]).current_dir(dir);
+    command.env("HAYSTACKD", haystack_e2e::binary("haystackd")).env("SHELL", "/bin/sh");
+    command.env_remove("NOTIFY_SOCKET");
+    Process::start(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()))
+}
+
+#[test]
+fn a_missing_address_fails_with_a_status_that_systemd_restarts() {
+    for (settings, code) in [
+        ("founders = [\"192.0.2.1\"]\nlisten = \"0.0.0.0\"", 75),
+        ("founders = [\"192.0.2.1\"]\nlisten = \"192.0.2.1\"", 69),
+        ("founders = [\"127.0.0.1\"]\nmetrics = \"192.0.2.1\"", 69),
+    ] {
+        let dir = configured(settings);
+        let (status, _, err) = isolated(&dir, RUN).end();
+        assert_eq!(status.code(), Some(code), "{err}");
+        assert!(err.contains("`ip addr`"), "{err}");
+        assert!(!dir.path().join("state/life").exists(), "a failed start was recorded: {settings}");
+        isolated(&dir, &format!("ip addr add 192.0.2.1/32 dev lo; {RUN}")).logs_until("listening");
+    }
+}
+
+#[test]
+fn the_own_address_is_found_with_and_without_ip_nonlocal_bind() {
+    for (family, prefix, suffix) in [("ipv4", "192.0.2.", "/24"), ("ipv6", "2001:db8::", "/64 nodad")] {
+        let dir = configured(&format!("founders = [\"{prefix}1\", \"{prefix}2\"]\nlisten = \"[::]\""));
+        for nonlocal in [0, 1] {
+            // The wanted address is not the interface's preferred source.
+            let script = format!(
+                "echo {nonlocal} > /proc/sys/net/{family}/ip_nonlocal_bind
+                 ip link add v0 type veth peer name v1; ip link set v0 up; ip link set v1 up
+                 for host in 8 2 9; do ip addr add {prefix}$host{suffix} dev v0; done
+                 exec \"$HAYSTACKD\" check-config h.toml"
+            );
+            let (_, out, err) = isolated(&dir, &script).end();
+            let advertise = out.lines().find(|line| line.starts_with("advertise"));
+            assert!(advertise.is_some_and(|line| line.contains(&format!("{prefix}2"))), "{out}{err}");
+        }
+    }
+}
+
+/// Starts a daemon whose resolver blocks on reading its alias file (hostname(7)), which is a FIFO.
+fn with_hung_resolver(dir: &TempDir) -> Process {
+    mkfifoat(CWD, dir.path().join("aliases"), Mode::RWXU).unwrap();
+    isolated(dir, &format!("export HOSTALIASES=aliases; {RUN}"))
+}
+
+/// Waits until a lookup has started. It hangs until the returned file is dropped.
+fn hung_lookup(dir: &TempDir) -> File {
+    let (sender, receiver) = mpsc::channel();
+    let path = dir.path().join("aliases");
+    std::thread::spawn(move || {
+        let fifo = File::create(&path).unwrap();
+        fs::remove_file(path).unwrap();
+        sender.send(fifo)
+    });
+    receiver.recv_timeout(PATIENCE).unwrap()
+}
+
+#[test]
+fn sigterm_interrupts_a_lookup_at_startup() {
+    let dir = configured("founders = [\"slow\"]");
+    let daemon = with_hung_resolver(&dir);
+    let _lookup = hung_lookup(&dir);
+    daemon.stop();
+}
+
+#[test]
+fn sighup_during_a_lookup_at_startup_reloads_afterwards() {
+    let dir = configured("seeds = [\"slow\"]");
+    let daemon = with_hung_resolver(&dir);
+    let lookup = hung_lookup(&dir);
+    daemon.signal(Signal::HUP);
+    drop(lookup);
+    daemon.logs_until("config reloaded");
+}
+
+#[test]
+fn shutdown_does_not_wait_for_a_lookup() {
+    let dir = configured(SINGLE_NODE);
+    let daemon = with_hung_resolver(&dir);
+    daemon.logs_until("listening");
+    write_config(dir.path(), &format!("{SINGLE_NODE}\nseeds = [\"slow\"]"));
+    daemon.signal(Signal::HUP);
+    let _lookup = hung_lookup(&dir);
+    daemon.stop();
+}
+
+/// Runs a shell command on a pseudo-terminal, which closes when the returned process is killed. Descendants inherit
+/// descriptor 9, so [`Process::end`] waits for all of them.
+fn on_terminal(dir: &TempDir, command: &str) -> Process {
+    isolated(dir, &format!("exec script --quiet --return --command '{command}' /dev/null 9>&2"))
+}
+
+#[test]
+fn sighup_reloads_on_a_terminal() {
+    let dir = configured(SINGLE_NODE);
+    let terminal =
+        on_terminal(&dir, "echo $$; exec setpriv --pdeathsig KILL \"$HAYSTACKD\" run --config h.toml");
+    let pid = terminal.until("listening")[0].trim().parse().unwrap();
+    kill(pid, Signal::HUP);
+    terminal.until("config reloaded");
+    kill(pid, Signal::TERM);
+    assert!(terminal.end().0.success());
+}
+
+#[test]
+fn dev_leaves_nothing_behind_when_its_terminal_closes() {
+    let dir = tempfile::tempdir().unwrap();
+    let terminal = on_terminal(&dir, "export TMPDIR=\"$PWD\"; exec \"$HAYSTACKD\" dev --partitions 2");
+    terminal.until("ready after");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+    terminal.signal(Signal::KILL);
+    terminal.end();
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+}

@@ -1,0 +1,24 @@
+//! End-to-end tests. They form one binary, so that they are linked once and their waits overlap.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod backup;
+mod commands;
+mod coordinator_death;
+mod core_dumps;
+mod daemon;
+mod durable;
+mod input;
+mod inspection;
+mod leader_death;
+mod lost_majority;
+mod memory;
+mod metrics;
+mod operations;
+mod readme;
+mod redis_port;
+mod redundancy;
+mod rolling_restart;
+mod second_cluster;
+mod smoke;
+mod upgrade;
+mod views;

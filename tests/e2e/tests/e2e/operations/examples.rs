@@ -1,0 +1,62 @@
+//! The examples of the client library.
+
+use std::process::{Command, Stdio};
+
+use haystack_e2e::process::Process;
+use haystack_e2e::{Cluster, binary};
+
+fn start(cluster: &Cluster, name: &str, args: &[&str]) -> Process {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL"]).arg(binary(&format!("examples/{name}")));
+    Process::start(command.args(args).args(cluster.addresses()).stdout(Stdio::piped()))
+}
+
+/// The rest of the next output line that contains `text`.
+fn after(example: &Process, text: &str) -> String {
+    example.until(text).pop().unwrap().split_once(text).unwrap().1.to_owned()
+}
+
+fn cluster() -> Cluster {
+    Cluster::found(1, &["--partitions", "4", "--replicas", "1"])
+}
+
+#[test]
+fn leader_election_replaces_a_killed_leader() {
+    let cluster = cluster();
+    let token = |example: &Process| after(example, "leads with token ").parse::<u64>().unwrap();
+    let first = start(&cluster, "leader_election", &["first"]);
+    let first_token = token(&first);
+    let second = start(&cluster, "leader_election", &["second"]);
+    after(&second, "is a candidate");
+    drop(first);
+    assert!(token(&second) > first_token);
+    cluster.ask_until(&["get", "election/last-worker"], |found| found["value"] == "second");
+}
+
+#[test]
+fn config_watcher_follows_changes() {
+    let cluster = cluster();
+    cluster.order(&["put", "config/a", "1"]);
+    let example = start(&cluster, "config_watcher", &[]);
+    assert_eq!(after(&example, ""), r#"{"config/a": "1"}"#);
+    cluster.order(&["put", "config/b", "2"]);
+    assert_eq!(after(&example, ""), r#"{"config/a": "1", "config/b": "2"}"#);
+    cluster.order(&["delete", "config/a"]);
+    assert_eq!(after(&example, ""), r#"{"config/b": "2"}"#);
+}
+
+#[test]
+fn transfer_keeps_the_total() {
+    let cluster = cluster();
+    let example = start(&cluster, "transfer", &[]);
+    assert_eq!(after(&example, "total "), "300");
+    example.expect_exit(0);
+}
+
+#[test]
+fn tour_runs() {
+    let cluster = cluster();
+    let example = start(&cluster, "tour", &[]);
+    assert!(after(&example, "tour/77 is ").starts_with("b\"77\""));
+    example.expect_exit(0);
+}

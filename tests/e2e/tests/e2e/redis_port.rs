@@ -1,0 +1,71 @@
+//! The Redis port of real daemons: against a real Redis server, with a stock client, through faults and with bad input.
+
+mod availability;
+mod bad_input;
+mod contention;
+mod differential;
+mod library;
+mod raw;
+
+use std::net::SocketAddr;
+
+use haystack_e2e::{Cluster, poll, ports};
+use raw::Raw;
+
+const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+/// One hash tag for each of four partitions.
+const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
+/// For tests that are not about time: a busy machine must not fail a command.
+const PATIENT: &[&str] = &["--resp-timeout", "5s"];
+
+fn reserve_address() -> SocketAddr {
+    ports::address().parse().unwrap()
+}
+
+/// Daemons that each hold all four partitions, and the Redis ports of the first three.
+struct Store {
+    cluster: Cluster,
+    ports: [SocketAddr; 3],
+}
+
+impl Store {
+    fn start(flags: &[&str]) -> Self {
+        Self::start_with(3, flags, |_| {})
+    }
+
+    fn start_with(count: usize, flags: &[&str], prepare: impl FnOnce(&mut Cluster)) -> Self {
+        let mut cluster = Cluster::unstarted(
+            count,
+            &[&["--partitions", "4", "--replicas", &count.to_string()], flags].concat(),
+        );
+        let ports = NAMES.map(|name| {
+            let port = reserve_address();
+            cluster.add_flags(name, &["--resp", &port.to_string()]);
+            port
+        });
+        prepare(&mut cluster);
+        cluster.start_all();
+        Self { cluster, ports }
+    }
+
+    fn raw(&self, daemon: usize) -> Raw {
+        Raw::connect(self.ports[daemon])
+    }
+
+    /// A connection of redis-rs, with its default options.
+    fn connect(&self, daemon: usize) -> redis::Connection {
+        redis::Client::open(format!("redis://{}", self.ports[daemon])).unwrap().get_connection().unwrap()
+    }
+
+    /// Makes a daemon the leader of a key's partition.
+    fn lead(&self, key: &str, name: &str) {
+        poll(&format!("{name} to lead {key}"), || {
+            let place = self.cluster.ask(&["where", key]);
+            let leads = place["leader"]["name"] == name;
+            if !leads {
+                self.cluster.ctl(&["transfer-leader", &place["group"].to_string(), name]);
+            }
+            leads.then_some(())
+        });
+    }
+}

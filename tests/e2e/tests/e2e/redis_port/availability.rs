@@ -1,0 +1,149 @@
+//! What clients see when daemons are killed, paused and stopped.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use haystack_e2e::linear::{self, Action, Answer, Operation};
+use haystack_e2e::poll;
+use redis::{Commands, Connection};
+
+use super::raw::encode;
+use super::{NAMES, PATIENT, Store, TAGS};
+
+/// A client's operations on one partition.
+#[derive(Default)]
+struct Seen {
+    counts: Vec<u64>,
+    history: Vec<Operation>,
+    longest: Duration,
+}
+
+/// Increments a counter, and reads or writes a register, until `stop`.
+fn work(mut redis: Connection, client: u64, start: Instant, rounds: &AtomicU64, stop: &AtomicBool) -> Seen {
+    let (tag, mut seen) = (TAGS[client as usize % 4], Seen::default());
+    let (counter, register) = (format!("{tag}counter"), format!("{tag}register"));
+    while !stop.load(Relaxed) {
+        let (round, first) = (rounds.fetch_add(1, Relaxed), start.elapsed());
+        seen.counts.push(redis.incr(&counter, 1).unwrap());
+        let (begun, value) = (start.elapsed(), round << 8 | client);
+        let (action, answer) = if round % 3 == 0 {
+            (Action::Put(value), redis.set(&register, value).map(|()| Answer::Written))
+        } else {
+            (Action::Get, redis.get(&register).map(Answer::Found))
+        };
+        let ended = start.elapsed();
+        seen.history.push(Operation { begun, action, ended: Some((ended, answer.unwrap())) });
+        seen.longest = seen.longest.max(begun - first).max(ended - begun);
+    }
+    seen
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "histories are ordered by real time")]
+fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
+    // Rejoining takes most of the time, and five replicas allow two kills in a row.
+    let mut store = Store::start_with(5, &[], |_| {});
+    let (start, shared) = (Instant::now(), Arc::new((<[AtomicU64; 8]>::default(), AtomicBool::new(false))));
+    let clients = [0, 1, 2, 3, 4, 5, 6, 7].map(|client| {
+        let (redis, shared) = (store.connect(0), Arc::clone(&shared));
+        thread::spawn(move || work(redis, client, start, &shared.0[client as usize], &shared.1))
+    });
+    let until_all_advance = || {
+        for (rounds, client) in shared.0.iter().zip(&clients) {
+            let before = rounds.load(Relaxed);
+            poll("a client to advance", || {
+                assert!(!client.is_finished(), "a client got an error");
+                (rounds.load(Relaxed) > before + 1).then_some(())
+            });
+        }
+    };
+    for kill in 0..20 {
+        let victim = format!("n{}", 2 + kill % 4);
+        store.lead(TAGS[kill / 5], &victim);
+        store.cluster.kill(&victim);
+        until_all_advance();
+        if kill % 2 == 1 {
+            store.cluster.start_all();
+        }
+    }
+    shared.1.store(true, Relaxed);
+    let seen = clients.map(|client| client.join().unwrap());
+
+    for (tag, (one, other)) in TAGS.iter().zip(seen.iter().zip(&seen[4..])) {
+        let mut counts = [&one.counts[..], &other.counts].concat();
+        counts.sort_unstable();
+        assert!(counts.iter().copied().eq(1..=counts.len() as u64), "an increment was lost or repeated");
+        assert_eq!(store.connect(1).get(format!("{tag}counter")), Ok(counts.len()));
+        linear::check(&[&one.history[..], &other.history].concat()).unwrap();
+    }
+    let increments: usize = seen.iter().map(|seen| seen.counts.len()).sum();
+    println!(
+        "{increments} increments; longest wait {:?}",
+        seen.iter().map(|seen| seen.longest).max().unwrap()
+    );
+}
+
+#[test]
+fn an_uncertain_write_keeps_its_connection_and_can_be_resolved() {
+    let store = Store::start(&["--repair-after", "10min"]);
+    let (mut redis, mut applied) = (store.raw(0), 0);
+    let signal = |signal| NAMES[1..].iter().for_each(|name| store.cluster.signal(name, signal));
+    let mut increment = || {
+        let reply = redis.ask(&["INCR", "count"]);
+        applied += u32::from(reply.starts_with(':'));
+        assert_eq!(redis.ask(&["PING"]), "+PONG");
+        reply
+    };
+    // A write is refused for certain if the daemon has noticed the loss before it arrives.
+    let error = poll("an uncertain write", || {
+        store.lead("count", "n1");
+        let first = increment();
+        if first.starts_with("-UNCERTAIN") {
+            return Some(first);
+        }
+        signal("STOP");
+        let reply = increment();
+        signal("CONT");
+        reply.starts_with("-UNCERTAIN").then_some(reply)
+    });
+    let (_, ticket) = error.split_once("HAYSTACK.RESOLVE ").expect(&error);
+    let resolve = ["HAYSTACK.RESOLVE", ticket];
+    let outcome: u32 = poll("an outcome", || redis.ask(&resolve).strip_prefix(':')?.parse().ok());
+    assert_eq!(redis.ask(&["INCR", "count"]), format!(":{}", applied + outcome + 1));
+    assert_eq!(store.raw(0).ask(&resolve), format!(":{outcome}"));
+    assert!(store.raw(1).ask(&resolve).starts_with("-ERR unknown ticket"));
+}
+
+#[test]
+fn a_stopping_daemon_answers_every_command_that_it_applies() {
+    let mut store = Store::start(PATIENT);
+    let keys: Vec<String> = (0..12).map(|client| format!("count{client}")).collect();
+    let client = |(client, key): (usize, &String)| {
+        let (request, replies) = match client % 4 {
+            0 => (encode(&["INCR", key]), 1),
+            1 => (encode(&["INCR", key]).repeat(50), 50),
+            2 => (encode(&["EVAL", "return redis.call('incr', KEYS[1])", "1", key]), 1),
+            _ => (format!("MULTI\nINCR {key}\nSET other 1\nEXEC\n").into(), 4),
+        };
+        let (mut redis, mut answered) = (store.raw(0), 0);
+        thread::spawn(move || {
+            loop {
+                redis.send(&request);
+                for _ in 0..replies {
+                    let Some(reply) = redis.next() else { return answered };
+                    assert!(!reply.line.starts_with("-UNCERTAIN"), "{reply}");
+                    answered += u64::from(reply.to_string().trim_start_matches("*2 ").starts_with(':'));
+                }
+            }
+        })
+    };
+    let clients: Vec<_> = keys.iter().enumerate().map(client).collect();
+    let mut other = store.connect(1);
+    let mut stored = || other.mget::<_, Vec<Option<u64>>>(&keys).unwrap();
+    poll("load", || stored().iter().all(|count| *count > Some(10)).then_some(()));
+    store.cluster.stop("n1");
+    let answered: Vec<_> = clients.into_iter().map(|client| Some(client.join().unwrap())).collect();
+    assert_eq!(stored(), answered);
+}

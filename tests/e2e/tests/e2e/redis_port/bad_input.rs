@@ -1,0 +1,230 @@
+//! Bad input gets a clear error, and causes neither a leader change nor a crash.
+
+use haystack_e2e::{Cluster, poll};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::raw::{Raw, encode};
+use super::{PATIENT, Store};
+
+/// Runs `abuse` against the first daemon, and checks that the cluster is as before.
+fn survives(prepare: impl FnOnce(&mut Cluster), abuse: impl FnOnce(&Store)) {
+    let store = Store::start_with(3, PATIENT, prepare);
+    let leaders = || {
+        let partitions = store.cluster.ask(&["partitions"]);
+        partitions["groups"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|group| group["leader"].to_string())
+            .collect::<Vec<_>>()
+    };
+    let (before, mut bystander) = (leaders(), store.raw(0));
+    assert_eq!(bystander.ask(&["INCR", "bystander"]), ":1");
+    abuse(&store);
+    assert_eq!(bystander.ask(&["INCR", "bystander"]), ":2");
+    assert_eq!(leaders(), before);
+    for daemon in 0..3 {
+        poll("room for a connection", || {
+            (store.raw(daemon).ask(&["GET", "bystander"]) == "$1 2").then_some(())
+        });
+    }
+    let status = std::fs::read_to_string(format!("/proc/{}/status", store.cluster.pid("n1"))).unwrap();
+    let peak = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
+    assert!(peak.parse::<u64>().unwrap() < 512 << 10, "the daemon used {peak} KiB");
+}
+
+#[track_caller]
+fn assert_error(reply: &str, expected: &str) {
+    assert!(reply.starts_with('-') && reply.contains(expected), "expected `{expected}`: {reply:.300}");
+    assert!(reply.len() < 5000, "an error of {} bytes", reply.len());
+}
+
+#[test]
+fn malformed_requests_get_one_error_and_end_their_connection() {
+    let cases: [(&[u8], &str); 12] = [
+        (b"*x\r\n", "invalid multibulk length"),
+        (b"*99999999999\r\n", "invalid multibulk length"),
+        (&[b'*'; 100_000], "invalid multibulk length"),
+        (b"*1\r\n$-1\r\n", "invalid bulk length"),
+        (b"*1\r\n$99999999999\r\n", "invalid bulk length"),
+        (b"*1\r\n*1\r\n", "expected '$', got '*'"),
+        (b"*1\r\n$1\r\nPING\r\n", "longer than announced"),
+        (b"GET \"key\r\n", "unbalanced quotes"),
+        (&[b'x'; 100_000], "too big inline request"),
+        (b"\x16\x03\x01\x02\x00", "does not use TLS"),
+        (b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n", "not an HTTP server"),
+        (b"POST /x HTTP/1.1\r\nContent-Length: 16\r\n\r\n", "not an HTTP server"),
+    ];
+    survives(
+        |_| {},
+        |store| {
+            for (request, expected) in cases {
+                let mut redis = store.raw(0);
+                redis.send(&[request, b"INCR bystander\r\n"].concat());
+                assert_error(&redis.next().unwrap().line, expected);
+                assert!(redis.next().is_none(), "{expected}");
+            }
+        },
+    );
+}
+
+#[test]
+fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() {
+    let (mib, huge, injected) = ("x".repeat(1 << 20), "x".repeat(9 << 20), "x\r\n+OK\r\n");
+    let many: Vec<String> = (0..40_000).map(|number| number.to_string()).collect();
+    let many: Vec<&str> = ["DEL"].into_iter().chain(many.iter().map(String::as_str)).collect();
+    let cases: [(&[&str], &str); 20] = [
+        (&["SET", "k", &huge], "too large"),
+        (&["SET", "k", &huge[..2 << 20]], "value_limit"),
+        (&["SETRANGE", "k", "536870911", "x"], "value_limit"),
+        (&["GET", &mib], "key"),
+        (&many, "too large"),
+        (&many[..20_000], "10000"),
+        (&["MSET", "{k}1", &mib, "{k}2", &mib, "{k}3", &mib, "{k}4", &mib], "the maximum is"),
+        (&["KEYS", &mib], "pattern is longer"),
+        (&["CONFIG", "GET", &mib], "patterns are longer"),
+        (&["INCRBYFLOAT", "k", "1e4000"], "not a valid float"),
+        (&["BGSAVE"], "haystackctl backup"),
+        (&[&mib, &mib], "unknown command"),
+        (&[injected, injected], "x  +OK"),
+        (&["EXPIRE", "k", "1", injected], "x  +OK"),
+        (&["CLIENT", injected], "x  +OK"),
+        (&["HELLO", "2", injected], "x  +OK"),
+        (&["EVAL", "error(ARGV[1])", "0", injected], "x  +OK"),
+        (&["EVAL", "error(ARGV[1])", "0", &mib], "xxx"),
+        (&["EVAL", "return {err = ARGV[1]}", "0", injected], "x  +OK"),
+        (&["EVAL", "return redis.call('get', ARGV[1])", "0", injected], "undeclared key 'x  +OK"),
+    ];
+    survives(
+        |_| {},
+        |store| {
+            let mut redis = store.raw(0);
+            for (request, expected) in cases {
+                assert_error(&redis.ask(request), expected);
+                assert_eq!(redis.ask(&["DBSIZE"]), ":1");
+            }
+        },
+    );
+}
+
+#[test]
+fn a_client_that_never_reads_is_disconnected() {
+    survives(
+        |_| {},
+        |store| {
+            let (mut redis, key) = (store.raw(0), "k".repeat(1000));
+            assert_eq!(redis.ask(&["SET", &key, &"x".repeat(100_000)]), "+OK");
+            let requests = encode(&["GET", &key]).repeat(8192);
+            poll("the connection to end", || (!redis.send(&requests)).then_some(()));
+        },
+    );
+}
+
+/// Opens idle connections up to the limit, and one more. One is open already.
+fn fill(store: &Store, limit: usize) {
+    let open = |_| {
+        let mut redis = store.raw(0);
+        assert_eq!(redis.ask(&["PING"]), "+PONG");
+        redis
+    };
+    let mut idle: Vec<Raw> = (1..limit).map(open).collect();
+    let mut extra = store.raw(0);
+    assert_error(&extra.next().unwrap().line, "max number of clients reached");
+    assert!(extra.next().is_none());
+    assert_eq!(idle[0].ask(&["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]), ":1");
+}
+
+#[test]
+fn the_connection_after_ten_thousand_idle_ones_is_refused() {
+    let limit = getrlimit(Resource::Nofile);
+    assert!(limit.maximum.is_none_or(|files| files >= 11_000), "this test needs `ulimit -Hn` of 11000");
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    survives(|cluster| cluster.wrap("n1", &["prlimit", "--nofile=1024:"]), |store| fill(store, 10_000));
+}
+
+#[test]
+fn a_low_limit_on_open_files_lowers_the_limit_on_connections() {
+    survives(
+        |cluster| cluster.wrap("n1", &["prlimit", "--nofile=256"]),
+        |store| {
+            store.cluster.until_logged("n1", "ulimit -n");
+            fill(store, 32);
+        },
+    );
+}
+
+#[test]
+fn a_script_that_exceeds_a_limit_has_no_effect() {
+    let (time, memory) = ("ran for more than 100 ms", "more than 32 MiB");
+    // Some scripts approach two limits, and the host's speed decides which they hit first.
+    let either = "the script had no effect";
+    let cases = [
+        ("while true do end", time),
+        ("while true do pcall(function() while true do end end) end", time),
+        ("xpcall(error, function() while true do end end)", time),
+        ("while true do redis.call('get', KEYS[1]) end", either),
+        ("string.find(('a'):rep(100), ('a*'):rep(100) .. 'b')", time),
+        ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", either),
+        ("local s = 'x' while true do s = s .. s end", either),
+        ("local s = ('x'):rep(1e3):rep(1e3) table.concat({s, s, s, s, s, s, s, s, s}, s):rep(100)", memory),
+        ("local t = {} while true do t = {t, t} end", either),
+        ("while true do pcall(string.rep, 'x', 2^30) end", time),
+        ("local t = {} for i = 1, 100 do t = {t, t} end return t", either),
+        ("local s = ('x'):rep(1e3):rep(1e3) while true do redis.call('set', KEYS[1], s) end", "ERR"),
+    ];
+    survives(
+        |_| {},
+        |store| {
+            let mut redis = store.raw(0);
+            for (script, expected) in cases {
+                let script = format!("redis.call('set', KEYS[1], 1) {script}");
+                assert_error(&redis.ask(&["EVAL", &script, "1", "k"]), expected);
+                assert_eq!(
+                    redis.ask(&["EVAL", "return redis.call('exists', KEYS[1])", "1", "k"]),
+                    ":0",
+                    "{script}"
+                );
+            }
+        },
+    );
+}
+
+#[test]
+fn a_script_reaches_neither_the_host_nor_later_scripts() {
+    let refused = [
+        ("local function f() return 1 + f() end f()", "stack"),
+        ("local function f() string.gsub('a', 'a', f) end f()", "stack"),
+        ("local t = {} t[1] = t return cjson.encode(t)", "nesting"),
+        ("return cjson.decode(('['):rep(1e5))", "JSON"),
+        ("\x1bLuaQ\0\x01\x04\x08\x04\x08\0", "compiling"),
+        ("return string.dump(function() end)", "dump"),
+        ("return ('').dump(function() end)", "dump"),
+        ("string.upper = nil", "readonly"),
+        ("redis.call = nil", "readonly"),
+        ("leak = 1", "readonly"),
+        ("getmetatable('').__index.upper = nil", "index"),
+        ("getmetatable(_G).__index.tostring = nil", "index"),
+        ("setmetatable(_G, nil)", "protected"),
+        ("setmetatable(string, {})", "setmetatable"),
+        ("rawset(string, 'upper', 1)", "rawset"),
+        ("table.insert(math, 1)", "insert"),
+    ];
+    let absent = "os io require dofile loadfile load loadstring debug package getfenv setfenv newproxy leak";
+    let probe = "return {('a'):upper(), string.upper('b'), tostring(redis.call('echo', 1)), math[1] == nil}";
+    survives(
+        |_| {},
+        |store| {
+            let mut redis = store.raw(0);
+            let mut eval = |script: &str| redis.ask(&["EVAL", script, "0"]);
+            for (script, expected) in refused {
+                assert_error(&eval(script), expected);
+            }
+            assert!(eval("local t = {} t[1] = t return t").ends_with("-ERR reached lua stack limit"));
+            eval("rawset(_G, 'leak', 1) rawset(_G, 'tostring', 1) collectgarbage('stop')");
+            for name in absent.split(' ') {
+                assert_error(&eval(&format!("return {name}")), "nonexistent global variable");
+            }
+            assert_eq!(eval(probe), "*4 $1 A $1 B $1 1 :1");
+        },
+    );
+}

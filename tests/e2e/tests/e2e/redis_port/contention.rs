@@ -1,0 +1,75 @@
+//! Clients of all three daemons work on the same keys, with exact results.
+
+use std::thread;
+
+use redis::{Commands, Connection, ErrorKind, RedisResult, Script, ServerErrorKind};
+
+use super::{PATIENT, Store, TAGS};
+
+const CLIENTS: usize = 6;
+const ROUNDS: usize = 50;
+
+/// Runs `step` [`ROUNDS`] times for each client, and returns all results. Contention may cause `TRYAGAIN`, but rarely.
+fn contend<T: Send>(store: &Store, step: impl Fn(&mut Connection, usize) -> RedisResult<T> + Sync) -> Vec<T> {
+    let client = |client: usize| {
+        let mut redis = store.connect(client % 3);
+        let attempts = std::iter::repeat_with(|| step(&mut redis, client)).take(ROUNDS + 5);
+        let had_no_effect =
+            |error: &redis::RedisError| error.kind() == ErrorKind::Server(ServerErrorKind::TryAgain);
+        let done = attempts.filter(|result| !result.as_ref().is_err_and(had_no_effect));
+        done.take(ROUNDS).map(Result::unwrap).collect::<Vec<T>>()
+    };
+    let results: Vec<T> = thread::scope(|scope| {
+        let clients: Vec<_> = (0..CLIENTS).map(|number| scope.spawn(move || client(number))).collect();
+        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+    });
+    assert_eq!(results.len(), CLIENTS * ROUNDS, "too many commands failed with TRYAGAIN");
+    results
+}
+
+#[test]
+fn concurrent_appends_land_at_the_offsets_in_their_replies() {
+    let store = Store::start(PATIENT);
+    let ends = contend(&store, |redis, client| Ok((redis.append::<_, _, usize>("log", client)?, client)));
+    let mut expected = vec![0; ends.len()];
+    ends.into_iter().for_each(|(end, client)| expected[end - 1] = b'0' + client as u8);
+    assert_eq!(store.connect(0).get("log"), Ok(expected));
+}
+
+#[test]
+fn watch_loops_lose_no_update() {
+    let store = Store::start(PATIENT);
+    contend(&store, |redis, _| {
+        redis::transaction(redis, &["a", "b"], |redis, pipeline| {
+            let (a, b): (Option<i64>, Option<i64>) = redis.mget(&["a", "b"])?;
+            pipeline.set("a", a.unwrap_or(0) + 1).set("b", b.unwrap_or(0) - 1).query::<Option<()>>(redis)
+        })
+    });
+    let total = (CLIENTS * ROUNDS) as i64;
+    assert_eq!(store.connect(0).mget(&["a", "b"]), Ok((total, -total)));
+}
+
+#[test]
+fn a_rate_limiter_admits_exactly_its_limit() {
+    let store = Store::start(PATIENT);
+    let limiter = Script::new(
+        "local used = tonumber(redis.call('get', KEYS[1]) or 0)
+         if used >= tonumber(ARGV[1]) then return 0 end
+         redis.call('set', KEYS[1], used + 1, 'ex', 1000)
+         return used + 1",
+    );
+    let mut admitted = contend(&store, |redis, _| limiter.key("window").arg(200).invoke::<u32>(redis));
+    admitted.retain(|number| *number > 0);
+    admitted.sort_unstable();
+    assert_eq!(admitted, (1..=200).collect::<Vec<_>>());
+}
+
+#[test]
+fn mget_never_sees_a_part_of_an_mset() {
+    let store = Store::start(PATIENT);
+    let seen = contend(&store, |redis, client| {
+        let () = redis.mset(&TAGS.map(|key| (key, client)))?;
+        redis.mget::<_, [usize; 4]>(&TAGS)
+    });
+    assert!(seen.iter().all(|values| *values == [values[0]; 4]), "{seen:?}");
+}

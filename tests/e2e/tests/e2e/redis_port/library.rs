@@ -1,0 +1,87 @@
+//! Ordinary use through redis-rs, and what the port adds to Redis.
+
+use haystack_e2e::text;
+use redis::{Commands, ExistenceCheck, Script, SetExpiry, SetOptions};
+
+use super::raw::Raw;
+use super::{PATIENT, Store};
+
+#[test]
+fn redis_rs_works_in_both_protocols() {
+    let store = Store::start(PATIENT);
+    for protocol in ["resp2", "resp3"] {
+        let client = redis::Client::open(format!("redis://{}/?protocol={protocol}", store.ports[0])).unwrap();
+        let mut redis = client.get_connection().unwrap();
+        let () = redis.flushall().unwrap();
+        let () = redis.set_ex("a", b"\0\xff", 1000).unwrap();
+        assert_eq!(redis.get("a"), Ok(b"\0\xff".to_vec()));
+        assert!((900..=1000).contains(&redis.ttl("a").unwrap()));
+        assert_eq!(redis.get("b"), Ok(None::<String>));
+
+        let mut pipeline = redis::pipe();
+        pipeline.set("b", 1).ignore().incr("b", 2).incr("c", 0.5).mget(&["b", "d"]);
+        assert_eq!(pipeline.query(&mut redis), Ok((3, 0.5, (3, None::<i64>))));
+        assert_eq!(pipeline.atomic().query(&mut redis), Ok((3, 1.0, (3, None::<i64>))));
+
+        let script = Script::new("return redis.call('incrby', KEYS[1], ARGV[1])");
+        assert_eq!(script.key("b").arg(4).invoke(&mut redis), Ok(7));
+        assert_eq!(script.key("b").arg(4).invoke(&mut store.connect(1)), Ok(11));
+
+        let mut keys: Vec<String> = redis.scan().unwrap().map(Result::unwrap).collect();
+        keys.sort();
+        assert_eq!(keys, ["a", "b", "c"]);
+        let refusal = redis.hset::<_, _, _, ()>("h", "f", 1).unwrap_err().to_string();
+        assert!(refusal.contains("does not support hashes"), "{refusal}");
+    }
+}
+
+#[test]
+fn both_protocols_see_the_same_keys() {
+    let store = Store::start(PATIENT);
+    let (mut redis, ctl) = (store.raw(0), |args: &[&str]| text(&store.cluster.ctl(args).stdout));
+    assert_eq!(redis.ask(&["SET", "count", "41", "EX", "1000"]), "+OK");
+    assert_eq!(ctl(&["incr", "count"]).trim(), "42");
+    assert_ne!(ctl(&["ttl", "count"]).trim(), "none");
+    ctl(&["persist", "count"]);
+    assert_eq!(redis.ask(&["TTL", "count"]), ":-1");
+    ctl(&["put", "greeting", "hello"]);
+    assert_eq!(redis.ask(&["MGET", "count", "greeting"]), "*2 $2 42 $5 hello");
+    assert_eq!(redis.ask(&["RENAME", "greeting", "renamed"]), "+OK");
+    assert_eq!(ctl(&["get", "renamed"]).trim(), "hello");
+}
+
+#[test]
+fn each_holder_of_a_lock_gets_a_higher_token() {
+    let store = Store::start(PATIENT);
+    let take = SetOptions::default().conditional_set(ExistenceCheck::NX).with_expiration(SetExpiry::EX(1000));
+    let mut highest = None;
+    for owner in 0..6 {
+        let mut redis = store.connect(owner % 3);
+        assert_eq!(redis.set_options("lock", owner, take.clone()), Ok(true));
+        assert_eq!(redis.set_options("lock", "rival", take.clone()), Ok(false));
+        let mut token =
+            |owner| redis::cmd("HAYSTACK.TOKEN").arg("lock").arg(owner).query(&mut redis).unwrap();
+        let (own, other): (Option<u64>, _) = (token(owner), token(owner + 1));
+        assert!(own > highest && other.is_none(), "{own:?} after {highest:?}; {other:?}");
+        highest = own;
+        assert_eq!(redis::cmd("DELIFEQ").arg("lock").arg(owner).query(&mut redis), Ok(1));
+        store.lead("lock", super::NAMES[owner % 3]);
+    }
+}
+
+#[test]
+fn a_cursor_works_on_every_daemon_and_across_splits() {
+    let store = Store::start(PATIENT);
+    let keys: Vec<String> = (0..2000).map(|number| format!("key{number:04}")).collect();
+    let () = store.connect(0).mset(&keys.iter().map(|key| (key, 1)).collect::<Vec<_>>()).unwrap();
+    let (mut daemons, mut pages) = ([0, 1, 2].map(|daemon| store.raw(daemon)), 0);
+    let found = Raw::scan(|cursor| {
+        pages += 1;
+        // The partition that is being scanned, and one that is still ahead.
+        if let Some((_, partition)) = [(3, "1"), (15, "4")].iter().find(|(page, _)| *page == pages) {
+            store.cluster.order(&["split", partition, "--wait", "--timeout", "60"]);
+        }
+        daemons[pages % 3].call(&["SCAN", cursor, "COUNT", "50"])
+    });
+    assert!(found == keys && (30..100).contains(&pages), "{} keys in {pages} pages", found.len());
+}

@@ -1,0 +1,32 @@
+# shellcheck shell=bash
+# Background jobs for tests/run and .ci/run. Jobs that are still running are stopped when the script exits.
+
+scratch=$(mktemp -d)
+declare -A job_pids
+stop_jobs() {
+  local pid
+  for pid in $(jobs -p); do kill -- "-$pid" 2>/dev/null || kill "$pid" 2>/dev/null || true; done
+  rm -rf "$scratch"
+}
+trap stop_jobs EXIT
+
+# usage: start NAME NICENESS COMMAND... The command may be an exported function.
+start() {
+  # Where the kernel schedules by session, the session's nice value is the one that counts.
+  local script="{ nice > /proc/self/autogroup; } 2>/dev/null || true; TIMEFORMAT='$1 took %0R s'; time \"\$@\""
+  # Bash makes background commands ignore SIGINT, which some tests send.
+  setsid env --default-signal=INT,QUIT nice -n "$2" bash -euo pipefail -c "$script" "$1" "${@:3}" > "$scratch/$1" 2>&1 &
+  job_pids[$1]=$!
+}
+
+# usage: finish NAME... Prints the output of each job until it exits, and fails if any of them failed.
+finish() {
+  local name failed=()
+  for name in "$@"; do
+    printf '\n--- %s\n' "$name"
+    touch "$scratch/$name"
+    tail --lines=+1 --follow --sleep-interval=0.1 --pid="${job_pids[$name]}" "$scratch/$name"
+    wait "${job_pids[$name]}" || failed+=("$name")
+  done
+  [ ${#failed[@]} -eq 0 ] || { echo "FAILED: ${failed[*]}" >&2 && return 1; }
+}
