@@ -1,4 +1,4 @@
-//! What the parts cost by themselves, in batches as a busy wake-up has them:
+//! Microbenchmarks of single components, with the batch size of a busy loop iteration:
 //! `cargo bench --locked --workspace --bench parts`.
 
 #[expect(
@@ -27,7 +27,7 @@ use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{Command, RequestBody, Write};
 use haystack_wire::rng::Rng;
 
-/// Messages, entries or operations of a wake-up.
+/// Messages, entries or operations per loop iteration.
 const BATCH: usize = 64;
 /// Keys in the store.
 const KEYS: u64 = 100_000;
@@ -63,7 +63,7 @@ fn codec_decode(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// Both ends, with the acknowledgement.
+/// Measures sender and receiver together, including the acknowledgement.
 #[divan::bench(args = ["plain", "sealed"])]
 fn link(bencher: Bencher<'_, '_>, kind: &str) {
     let sealed = || KeyRing::from_file_text(&new_cluster_key([7; 32])).expect("a new key is good");
@@ -90,7 +90,7 @@ impl Replicas {
         replicas
     }
 
-    /// Hands messages over until there are none.
+    /// Delivers messages until none is in flight.
     fn settle(&mut self) {
         loop {
             for at in 0..self.all.len() {

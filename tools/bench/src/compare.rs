@@ -39,7 +39,7 @@ const ONE: Clients = (1, 1);
 const MANY: Clients = (64, 1);
 const PIPELINED: Clients = (4, 64);
 
-/// What is measured beside the installed configuration.
+/// A system or configuration under measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Subject {
     Installed,
@@ -76,11 +76,11 @@ impl Workload {
     const YCSB_A: Self = Self { name: "YCSB A (50 % reads)", reads: 50, is_zipfian: true, ..Self::PUT };
     const YCSB_B: Self = Self { name: "YCSB B (95 % reads)", reads: 95, ..Self::YCSB_A };
     const YCSB_C: Self = Self { name: "YCSB C (reads only)", reads: 100, ..Self::YCSB_A };
-    /// Those whose throughput is reported.
+    /// The workloads whose throughput is reported.
     const THROUGHPUT: [Self; 6] =
         [Self::PUT, Self::GET, Self::PIPELINED, Self::YCSB_A, Self::YCSB_B, Self::YCSB_C];
 
-    /// What is measured in turns with the installed configuration and the other systems.
+    /// The additional subjects that this workload is measured on.
     fn beside(self) -> &'static [Subject] {
         use Subject::{BestCase, BusyPoll, Cas, Echo, OnePartition, ReadLease, Relay, ThreePartitions};
         match self {
@@ -125,7 +125,7 @@ struct Bench<'a> {
     port: u16,
     ours: Vec<(Subject, Daemons)>,
     others: Vec<Running>,
-    /// For one client, and batching for many.
+    /// A plain relay for one client, and a batching one for many.
     relays: [Relay; 2],
     echo: Relay,
     over: &'a AtomicBool,
@@ -166,7 +166,7 @@ fn pin() -> Result<usize, String> {
     let allowed =
         sched_getaffinity(None).map_err(|error| format!("cannot read the CPU affinity: {error}"))?;
     let mut set = CpuSet::new();
-    // The last ones: interrupts mostly go to the first.
+    // Take the last cores, because the first usually handles interrupts.
     (0..CpuSet::MAX_CPU)
         .rev()
         .filter(|core| allowed.is_set(*core))
@@ -261,7 +261,7 @@ impl<'a> Bench<'a> {
         };
         Ok(Box::new(move |duration| {
             let measured = floor::run(&name, relay, shape.connections, REQUEST, WARM_UP, duration);
-            // What the kernel lost was sent again.
+            // Datagrams that the kernel dropped were resent, so they are not failures.
             Ok(Measured { failed: 0, ..measured.map_err(|error| error.to_string())? })
         }))
     }

@@ -20,13 +20,6 @@ use syncs::Files;
 /// Keys that PUTs are drawn from.
 const KEYS: u64 = 1_000_000;
 const CLIENTS: usize = 64;
-/// A PUT of one client may take this many syncs longer than in memory mode.
-const SYNCS_MAX: f64 = 1.5;
-/// The least throughput, and the aim, as multiples of etcd's.
-const ETCD_MIN: f64 = 5.0;
-const ETCD_AIM: f64 = 10.0;
-/// The factor by which checkpoints may raise the p99.
-const CHECKPOINT_MAX: f64 = 3.0;
 
 /// PUTs to durable mode, memory mode, etcd and Redis. The last two may not be installed.
 type Row = [Option<Measured>; 4];
@@ -91,7 +84,7 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
             p99(during)
         );
     }
-    print_targets(&single, &sync, &many, &splits);
+    print_ratios(&single, &sync, &many, &splits);
     let splits = splits.iter().flat_map(|(_, split)| [&split.without, &split.during]);
     let all = single.iter().chain(&many).flatten().chain(splits).chain([&fill]);
     println!("\nfailed operations: {}", all.map(|measured| measured.failed).sum::<u64>());
@@ -148,32 +141,20 @@ fn print_row(what: &str, row: &Row, figure: fn(&Measured) -> String) {
     println!("| {what} | {} |", cells.join(" | "));
 }
 
-fn print_targets(single: &Row, sync: &Measured, many: &Row, splits: &[(String, Split)]) {
-    let print = |what: &str, ratio: f64, target: &str, is_met: bool| {
-        println!("| {what} | {ratio:.2} | {target} | {} |", if is_met { "met" } else { "missed" });
-    };
-    println!("\n| ratio | measured | target | |\n|---|---|---|---|");
+fn print_ratios(single: &Row, sync: &Measured, many: &Row, splits: &[(String, Split)]) {
+    println!("\n| ratio | measured |\n|---|---|");
     if let [Some(durable), Some(memory), ..] = single {
         let syncs = (durable.percentile(0.5) - memory.percentile(0.5)) / sync.percentile(0.5);
-        print(
-            "PUT p50 above memory mode, in syncs",
-            syncs,
-            &format!("at most {SYNCS_MAX}"),
-            syncs <= SYNCS_MAX,
-        );
+        println!("| PUT p50 above memory mode, in syncs | {syncs:.2} |");
     }
-    if let [Some(durable), _, Some(etcd), _] = many {
-        let ratio = durable.rate() / etcd.rate();
-        let target = format!("at least {ETCD_MIN}, aim {ETCD_AIM}");
-        print(&format!("PUT, {CLIENTS} clients, to etcd"), ratio, &target, ratio >= ETCD_MIN);
-    }
-    if let [Some(durable), .., Some(redis)] = many {
-        println!("| PUT, {CLIENTS} clients, to Redis | {:.2} | | |", durable.rate() / redis.rate());
+    for (name, other) in ["etcd", "Redis"].iter().zip(&many[2..]) {
+        if let (Some(durable), Some(other)) = (&many[0], other) {
+            println!("| PUT, {CLIENTS} clients, to {name} | {:.2} |", durable.rate() / other.rate());
+        }
     }
     for (clients, Split { without, during }) in splits {
         let ratio = during.percentile(0.99) / without.percentile(0.99);
-        let what = format!("p99 during checkpoints to p99 without, {clients}");
-        print(&what, ratio, &format!("at most {CHECKPOINT_MAX}"), ratio <= CHECKPOINT_MAX);
+        println!("| p99 during checkpoints to p99 without, {clients} | {ratio:.2} |");
     }
 }
 

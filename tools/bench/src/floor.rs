@@ -1,4 +1,4 @@
-//! Drives the relay of [`crate::relay`] with closed-loop clients: what the kernel gives.
+//! Drives the [`crate::relay`] with closed-loop clients, to measure the kernel's cost alone.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,7 +12,7 @@ use crate::process::Process;
 use crate::relay::{self, MARK};
 use crate::report::{Measured, Stopwatch};
 
-/// A request that was not answered for so long was lost by the kernel, and is sent again.
+/// A request without a reply after this time counts as dropped, and is resent.
 const LOST: Duration = Duration::from_millis(200);
 
 /// The relay's three processes, ended when dropped.
@@ -23,7 +23,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Starts leader and followers as processes of this very program, on ports from `port` on.
+    /// Starts the leader and the followers as child processes, on consecutive ports from `port`.
     ///
     /// # Errors
     /// If a process cannot be started or does not answer.
@@ -35,7 +35,7 @@ impl Relay {
         Self { processes: vec![relay(1, &[])?, relay(2, &[])?, relay(0, &leads)?], leader: addrs[0] }.begin()
     }
 
-    /// Starts a lone process that acknowledges whatever comes: the floor of what is sent one way, and of one round trip.
+    /// Starts one process that acknowledges every datagram: the baseline for bulk transfer and for one round trip.
     ///
     /// # Errors
     /// If it cannot be started or does not answer.
@@ -55,7 +55,7 @@ impl Relay {
         socket.set_read_timeout(Some(Duration::from_millis(50)))?;
         let mut buf = [0; 2_048];
         for _ in 0..100 {
-            // Until the relay has bound its sockets the kernel refuses: that is an answer too.
+            // Errors are expected until the relay has bound its sockets.
             let sent = socket.send_to(&[0xff; 128], self.leader);
             if sent.is_ok() && socket.recv_from(&mut buf).is_ok() {
                 return Ok(());
@@ -80,7 +80,7 @@ struct Client {
     sent: Instant,
 }
 
-/// Runs `clients` closed-loop clients, one request of `bytes` each under way, for `duration` after `warm_up`.
+/// Runs `clients` closed-loop clients, each with one request of `bytes` in flight, for `duration` after `warm_up`.
 ///
 /// # Errors
 /// If the sockets fail.
@@ -127,13 +127,13 @@ pub(crate) fn run(
             while let Some((len, _)) = relay::receive(&client.socket, &mut buf)? {
                 if buf[..len].first_chunk::<MARK>() == Some(&client.number.to_be_bytes()) {
                     measured.record(client.sent.elapsed());
-                    // What comes from now on is told by another event.
+                    // A later datagram raises a new event.
                     answered.push(event.token().0);
                     break;
                 }
             }
         }
-        // After all have read, as with ours.
+        // Send only after all clients have read, as the load generator does.
         answered.drain(..).try_for_each(|client| send(&mut all[client]))?;
     }
     measured.took = watch.read(&mut measured);

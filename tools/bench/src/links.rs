@@ -1,4 +1,4 @@
-//! What a link makes of a long path that loses, in virtual time: the same figures in every run.
+//! Link goodput on a long, lossy path. It runs in virtual time, so the figures are reproducible.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use haystack_wire::link::{Congestion, Limits};
 
 use crate::bottleneck::{Line, measure};
 
-/// Chances that a datagram is lost, in hundredths.
+/// Loss rates in percent.
 const LOSSES: [u32; 4] = [0, 1, 5, 20];
 
-/// Prints a table for documents.
+/// Prints the results as a Markdown table.
 pub(crate) fn run(duration: Duration) {
     println!(
         "| loss, both ways | congestion | goodput, Mbit/s | wire bytes per payload byte | class 1 queueing, p99 | \

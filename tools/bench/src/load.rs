@@ -1,4 +1,4 @@
-//! Closed-loop load: every connection keeps so many operations under way, each on a socket of its own.
+//! Closed-loop load: each connection has its own socket, and keeps a fixed number of operations in flight.
 
 mod source;
 
@@ -27,44 +27,40 @@ use crate::turns::{Run, WARM_UP};
 use source::Source;
 pub(crate) use source::{numbered, partner};
 
-/// An operation without an answer for so long has failed.
+/// The timeout of an operation.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// All connections look at their timers so often; between, only those that were spoken to. Shorter sleeps are dear: see
-/// [`nap`](haystack_wire::time::nap).
+/// How often idle connections run their timers. Shorter sleeps are expensive: see [`nap`](haystack_wire::time::nap).
 const TIMERS: Duration = Duration::from_millis(4);
-/// The same where so many bytes are under way on a connection that they may leave at a certain rate.
+/// The timer period for connections that have enough bytes in flight to be paced.
 const PACED_TIMERS: Duration = Duration::from_millis(1);
 const PACED_BYTES: usize = 8 << 10;
-/// So many connections are made at a time: thousands at once, each with a write to every partition, would be a flood.
+/// Connections opened at once. Each writes to every partition, so thousands would flood the cluster.
 const ENTERING: usize = 64;
-/// Bytes of datagrams from which on they are sent without waiting for the end of the turn.
+/// Queued datagram bytes that trigger a send before the end of the loop iteration.
 const GATHERED: usize = 64 << 10;
 /// Longer than a client delays an acknowledgement.
 const LAST_ACKS: Duration = Duration::from_millis(40);
-/// How often the live line is written.
+/// How often the progress line is updated.
 const LIVE: Duration = Duration::from_millis(500);
 
-/// What to run.
+/// The parameters of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
-    /// What is measured, for the report.
+    /// The label in the report.
     pub(crate) name: String,
-    /// Connections.
     pub(crate) connections: usize,
-    /// Operations that each keeps under way.
+    /// Operations in flight per connection.
     pub(crate) outstanding: usize,
     /// Bytes of each value.
     pub(crate) value: usize,
-    /// Different keys.
+    /// The number of distinct keys.
     pub(crate) keys: u64,
     pub(crate) choice: Choice,
-    /// Operations after which it ends, even before its time.
+    /// The load ends after this many operations, or after `duration`.
     pub(crate) operations: u64,
-    /// The operations.
     pub(crate) mix: Mix,
-    /// How long.
     pub(crate) duration: Duration,
-    /// How long it runs before that without being counted.
+    /// Unmeasured time before `duration` starts.
     pub(crate) warm_up: Duration,
     /// How to reach the cluster.
     pub(crate) client: Config,
@@ -73,9 +69,8 @@ pub(crate) struct Load {
 /// The operations of a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Mix {
-    /// Shares of get, put and cas, which add up to anything above 0.
+    /// Relative weights of GET, PUT and CAS. At least one is above 0.
     Plain(u32, u32, u32),
-    /// Increments.
     Increments,
     /// Transactions that put a key and its [`partner`].
     Pairs,
@@ -86,11 +81,11 @@ pub(crate) enum Mix {
 struct Member {
     client: Client,
     socket: UdpSocket,
-    /// What is under way, when each operation was sent, and in which of the places it is: nearly in the order of the answers.
+    /// Operations in flight, with their send times and pipeline slots, roughly in the order of their replies.
     sent: VecDeque<(OpId, Instant, usize)>,
-    /// Each place has a key that it alone writes by CAS: that, and what it holds.
+    /// For each pipeline slot, the key that only it writes by CAS, and that key's current value.
     owned: Vec<(Bytes, Option<Bytes>)>,
-    /// Whether something may have arrived that nobody waits for.
+    /// Whether the socket may hold unread datagrams.
     unread: bool,
 }
 
@@ -98,7 +93,7 @@ struct Member {
 #[derive(Default)]
 struct Mail {
     bytes: Vec<u8>,
-    /// The connection, the other end, and where it lies among the bytes.
+    /// Each datagram's connection, destination and range in the buffer.
     letters: Vec<(usize, SocketAddr, Range<usize>)>,
 }
 
@@ -119,7 +114,7 @@ impl Member {
         relay::receive(&self.socket, buf).map_err(|error| format!("receiving: {error}"))
     }
 
-    /// Takes in all that came, and gives a time after that.
+    /// Reads all pending datagrams, and returns the time afterwards.
     fn drain(&mut self, buf: &mut [u8], now: &dyn Fn() -> Instant) -> Result<Instant, String> {
         while let Some((len, from)) = self.read(buf)? {
             self.client.handle_datagram(now(), from, &mut buf[..len]);
@@ -128,7 +123,7 @@ impl Member {
         Ok(now())
     }
 
-    /// Notes the operations that have ended, and begins another in the place of each if there is a source.
+    /// Records completed operations. If there is a source, replaces each with a new one.
     fn go_on(
         &mut self,
         mut source: Option<&mut Source<'_>>,
@@ -192,7 +187,7 @@ pub(crate) fn run(load: &Load) -> Result<Measured, String> {
     run_until(load, &AtomicBool::new(false))
 }
 
-/// Runs the load to its end, or until it is over.
+/// Runs the load until it completes or `over` is set.
 ///
 /// # Errors
 /// As [`run`].
@@ -238,17 +233,17 @@ fn since(origin: Wall) -> Instant {
 }
 
 struct Fleet {
-    /// The start of the clients' time.
+    /// The origin of the clients' clock.
     origin: Wall,
     poll: Poll,
     members: Vec<Member>,
     rng: Rng,
     inbound: Vec<u8>,
     arrived: Mail,
-    /// Between turns, what the kernel had no room for.
+    /// Datagrams that did not fit into the socket buffer, kept for the next iteration.
     leaving: Mail,
     events: Events,
-    /// How often all look at their timers, and when they did last.
+    /// The timer period of all connections.
     timers: Duration,
     looked: Instant,
 }
@@ -260,7 +255,7 @@ impl Fleet {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(|error| format!("generating a seed: {error}"))?;
         let mut rng = Rng::from_seed(seed);
-        // Drawn, so that what is compared and swapped is there in no other run.
+        // Random, so that the CAS keys do not collide with those of an earlier run.
         let number = rng.below(1 << 39);
         let mut members = Vec::with_capacity(load.connections);
         for token in 0..load.connections {
@@ -275,7 +270,7 @@ impl Fleet {
                 .map_err(|error| format!("watching a socket: {error}"))?;
             let client =
                 Client::new(load.client.clone(), now, rng.fork()).map_err(|error| error.to_string())?;
-            // As long as all other keys.
+            // The CAS keys have the same length as all others.
             let first = number + (token * load.outstanding) as u64;
             let own = |slot: usize| Bytes::from(format!("bench-{:010x}", first + slot as u64));
             members.push(Member {
@@ -312,7 +307,7 @@ impl Fleet {
         let keys: Vec<Bytes> = keys.take(map.partitions.len()).collect();
         for first in (0..self.members.len()).step_by(ENTERING) {
             let last = self.members.len().min(first + ENTERING);
-            // No more at once than will be under way: else all would have buffers for a load that is not theirs.
+            // Stay within the load's pipeline depth, or the connections would grow larger buffers than the load needs.
             for keys in keys.chunks(self.members[0].owned.len()) {
                 self.enter(first..last, keys, over, now)?;
             }
@@ -320,7 +315,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Has some connections write these keys, and waits for that.
+    /// Writes these keys from a batch of connections, and waits for the replies.
     fn enter(
         &mut self,
         members: Range<usize>,
@@ -392,11 +387,10 @@ impl Fleet {
                 shown = Wall::now();
                 measured.took = watch.read(&mut measured);
                 eprint!("\r{}", measured.line());
-                // A terminal that went away ends nothing.
+                // A closed terminal must not end the run.
                 let _ = io::stderr().flush();
             }
         }
-        // After a line that changed.
         let shown = !measured.took.is_zero();
         measured.took = watch.read(&mut measured);
         if shown {
@@ -405,8 +399,8 @@ impl Fleet {
         Ok(measured)
     }
 
-    /// Sends, waits and reads; then each connection that was spoken to takes that in and does what `go_on` says. As in a daemon,
-    /// calls of the system stay among themselves: each drives the program out of the processor's caches.
+    /// One loop iteration: sends, waits, reads, and then calls `go_on` for each connection with input. System calls are
+    /// grouped as in the daemon, because each evicts the processor's caches.
     fn turn(
         &mut self,
         now: &dyn Fn() -> Instant,
@@ -426,8 +420,8 @@ impl Fleet {
         for (place, from, datagram) in arrived.letters.drain(..) {
             let (member, mut at) = (&mut self.members[place], now());
             member.client.handle_datagram(at, from, &mut arrived.bytes[datagram]);
-            // No more is asked for once nothing is awaited: what comes later is told by an event. Whatever else is there is read
-            // with the next answer, or before a timer is obeyed.
+            // Stop reading once no reply is outstanding, which saves a system call. Remaining datagrams are read with
+            // the next reply, or before a timer fires.
             member.unread = true;
             if member.client.is_awaiting() {
                 at = member.drain(&mut self.inbound, now)?;
@@ -454,7 +448,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Takes what a connection has to send, and sends if that makes it much.
+    /// Queues a connection's datagrams, and sends the queue if it is large.
     fn collect(&mut self, member: usize, now: Instant) {
         loop {
             let (client, start) = (&mut self.members[member].client, self.leaving.bytes.len());
@@ -466,12 +460,12 @@ impl Fleet {
         }
     }
 
-    /// Sends what was collected, as far as the kernel has room.
+    /// Sends the queued datagrams that fit into the socket buffers.
     fn send(&mut self) {
         let mut stuck = Mail::default();
         for (member, to, datagram) in self.leaving.letters.drain(..) {
             let datagram = &self.leaving.bytes[datagram];
-            // Refused or unreachable is lost on the way, which the links repair.
+            // A send error counts as packet loss, which the link repairs.
             let sent = self.members[member].socket.send_to(datagram, to);
             if sent.is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
                 stuck.push(member, to, datagram);

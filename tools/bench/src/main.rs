@@ -1,6 +1,6 @@
-//! `haystack-bench`: closed-loop load on a cluster, and the floor that the kernel sets, in one run.
+//! `haystack-bench`: closed-loop benchmarks of a cluster, with baselines from the same run.
 
-// The tests of the links hold their bounds on the same line.
+// The link tests assert their bounds on the same simulated path.
 #[path = "../../../wire/tests/bottleneck/mod.rs"]
 mod bottleneck;
 mod cluster;
@@ -43,7 +43,7 @@ use structopt::StructOpt;
 use hosts::Hosts;
 use keys::Choice;
 
-/// That of the daemon, so that a client's part in what is measured is as small.
+/// The daemon's allocator, which keeps the load generator's overhead low.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

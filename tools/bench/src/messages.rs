@@ -1,4 +1,4 @@
-//! What a message costs beyond itself: bytes on the wire, and the time of both ends of its link.
+//! The overhead of a message: bytes on the wire, and processor time at both ends of its link.
 
 use haystack_wire::frame::Class;
 use haystack_wire::keys::{KeyRing, new_cluster_key};
@@ -10,19 +10,18 @@ use bytes::Bytes;
 
 use crate::bottleneck::{address, endpoints};
 
-/// Bytes of the messages that are weighed, and of those that are timed.
+/// The message sizes for measuring bytes and time.
 const WEIGHED: usize = 100;
 const TIMED: usize = 128;
-/// Messages that are sent at once when time is taken, how often, and in how many runs, of which the median counts: each is so
-/// short that other programs interrupt few.
+/// Messages per batch, batches per run, and runs. The median run is reported; runs are short, so few are preempted.
 const AT_ONCE: usize = 256;
 const TURNS: usize = 4;
 const RUNS: usize = 999;
 
-/// Longer than an acknowledgement waits where round trips take no time, and shorter than a probe timeout.
+/// Longer than the ACK delay at zero round-trip time, and shorter than a probe timeout.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Two ends with nothing between them.
+/// Two endpoints that exchange datagrams in memory.
 pub(crate) struct Ends {
     endpoints: [Endpoint; 2],
     link: LinkId,
@@ -35,17 +34,17 @@ impl Ends {
         let endpoints = endpoints(Limits::default(), keys, &mut Rng::from_u64(1));
         let mut ends = Self { endpoints, link: LinkId(0), now: Instant::ZERO, datagram: Vec::new() };
         ends.endpoints[0].connect(ends.now, address(1));
-        // The handshake, first credits, and acknowledgements that wait for company.
+        // Complete the handshake, the initial credit and delayed ACKs.
         for _ in 0..10 {
             ends.turn();
         }
         ends
     }
 
-    /// Carries over what both have to say, and returns how many bytes the first datagram had.
+    /// Exchanges all pending datagrams, and returns the size of the first.
     fn turn(&mut self) -> Option<usize> {
         let first = self.exchange();
-        // An acknowledgement that waits for company comes before anybody misses it.
+        // Let delayed ACKs go out before a probe timeout fires.
         self.now += PAUSE;
         self.exchange();
         first
@@ -73,7 +72,7 @@ impl Ends {
         first
     }
 
-    /// Sends so many messages at once, and returns how many bytes the first datagram had.
+    /// Sends `count` messages at once, and returns the size of the first datagram.
     pub(crate) fn send(&mut self, count: usize, message: &Bytes) -> usize {
         for _ in 0..count {
             let taken = self.endpoints[0].send(self.now, self.link, Class::Client, message.clone());
@@ -82,7 +81,7 @@ impl Ends {
         self.turn().expect("there is something to say")
     }
 
-    /// Nanoseconds that both ends take for a message among others.
+    /// Nanoseconds per message of a batch, for sender and receiver together.
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
     fn time(&mut self) -> u128 {
         let message = Bytes::from(vec![7; TIMED]);
@@ -98,7 +97,7 @@ impl Ends {
     }
 }
 
-/// Prints a table for documents.
+/// Prints the results as a Markdown table.
 pub(crate) fn run() {
     let keys = KeyRing::from_file_text(&new_cluster_key([7; 32])).expect("a new key is good");
     println!(

@@ -45,16 +45,15 @@ pub(crate) fn run(dir: Option<&Path>, port: u16, duration: Duration) -> Result<(
     drop(etcd);
     let [before, during] = expiry::measure(&ours, CLIENTS, KEYS, duration, over)?;
 
-    println!("\n| workload | measured | compared with | ratio | target | |\n|---|---|---|---|---|---|");
-    print_rates("increments of one key, to PUTs of it", [&increments, &puts], 0.9);
-    print_rates("two-key transactions across partitions, to etcd", [&pairs, &etcd_pairs], 2.0);
-    print_p99s("write to watcher, 1,000 watchers of their own keys, to etcd", [&own_key, &etcd_own_key], 1.0);
-    print_p99s("write to watcher, 1,000 watchers of one key, to etcd", [&one_key, &etcd_one_key], 1.0);
-    print_p99s("PUT while 1M keys expire, to before", [&during, &before], 3.0);
-    let [hot, etcd_hot] = [&hot_pairs, &etcd_hot_pairs].map(|measured| measured.rate() / 1e3);
-    println!(
-        "| two-key transactions that contend for {HOT_KEYS} pairs of keys, to etcd | {hot:.1}k/s | {etcd_hot:.1}k/s | {:.2} | | |",
-        hot / etcd_hot
+    println!("\n| workload | measured | compared with | ratio |\n|---|---|---|---|");
+    print_rates("increments of one key, to PUTs of it", [&increments, &puts]);
+    print_rates("two-key transactions across partitions, to etcd", [&pairs, &etcd_pairs]);
+    print_p99s("write to watcher, 1,000 watchers of their own keys, to etcd", [&own_key, &etcd_own_key]);
+    print_p99s("write to watcher, 1,000 watchers of one key, to etcd", [&one_key, &etcd_one_key]);
+    print_p99s("PUT while 1M keys expire, to before", [&during, &before]);
+    print_rates(
+        &format!("two-key transactions on {HOT_KEYS} pairs of keys, to etcd"),
+        [&hot_pairs, &etcd_hot_pairs],
     );
     println!("\nthe expired keys were freed in {:.1} s", during.took.as_secs_f64());
     let failed: u64 =
@@ -108,31 +107,12 @@ impl Systems<'_> {
     }
 }
 
-fn print_row(what: &str, figures: [String; 2], ratio: f64, target: &str, is_met: bool) {
-    let verdict = if is_met { "met" } else { "missed" };
-    println!("| {what} | {} | {ratio:.2} | {target} | {verdict} |", figures.join(" | "));
+fn print_rates(what: &str, pair: [&Measured; 2]) {
+    let [ours, other] = pair.map(|measured| measured.rate() / 1e3);
+    println!("| {what} | {ours:.1}k/s | {other:.1}k/s | {:.2} |", ours / other);
 }
 
-fn print_rates(what: &str, pair: [&Measured; 2], min: f64) {
-    let rates = pair.map(Measured::rate);
-    let ratio = rates[0] / rates[1];
-    print_row(
-        what,
-        rates.map(|rate| format!("{:.1}k/s", rate / 1e3)),
-        ratio,
-        &format!("at least {min}"),
-        ratio >= min,
-    );
-}
-
-fn print_p99s(what: &str, pair: [&Measured; 2], max: f64) {
-    let p99s = pair.map(|measured| measured.percentile(0.99));
-    let (what, ratio) = (format!("p99 of {what}"), p99s[0] / p99s[1]);
-    print_row(
-        &what,
-        p99s.map(|p99| format!("{:.2} ms", p99 / 1e3)),
-        ratio,
-        &format!("below {max}"),
-        ratio < max,
-    );
+fn print_p99s(what: &str, pair: [&Measured; 2]) {
+    let [ours, other] = pair.map(|measured| measured.percentile(0.99) / 1e3);
+    println!("| p99 of {what} | {ours:.2} ms | {other:.2} ms | {:.2} |", ours / other);
 }

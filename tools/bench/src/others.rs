@@ -18,7 +18,7 @@ use crate::report::Measured;
 use crate::watch::{Audience, Watched};
 pub(crate) use drive::{Operation, Shape};
 
-/// A system that does not serve by then is taken for broken (judgement: etcd elects within two seconds).
+/// The start-up timeout. etcd elects a leader within two seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// A file system in memory, which every Linux has.
 pub(crate) const MEMORY: &str = "/dev/shm";
@@ -26,18 +26,18 @@ pub(crate) const MEMORY: &str = "/dev/shm";
 /// A system to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Other {
-    /// One Redis, which nobody replicates.
+    /// An unreplicated Redis.
     Redis,
     /// Redis with two replicas; a write counts once one of them has it, too.
     RedisWait,
     /// Redis Cluster with a primary on each host, each replicated like [`Self::RedisWait`].
     RedisCluster,
-    /// Three members of etcd, asked at the one that leads.
+    /// Three etcd members, with all requests sent to the leader.
     Etcd,
 }
 
 impl Other {
-    /// All of them, with the number of ports that each uses.
+    /// Every system, with the number of ports that it uses.
     pub(crate) const ALL: [(Self, u16); 4] = [
         (Self::Redis, 1),
         (Self::RedisWait, HOSTS),
@@ -45,15 +45,15 @@ impl Other {
         (Self::Etcd, 2 * HOSTS),
     ];
 
-    /// Starts it with its data in memory and ports from `port` on. None if it is not installed.
+    /// Starts the system in memory, on consecutive ports from `port`. Returns `None` if it is not installed.
     ///
     /// # Errors
-    /// If it is, and does not serve.
+    /// If it does not become ready.
     pub(crate) fn start(self, hosts: Hosts, port: u16) -> Result<Option<Running>, String> {
         self.start_in(hosts, Path::new(MEMORY), port, false)
     }
 
-    /// Starts it on loopback. It syncs every write to files in `parent`.
+    /// Starts the system on loopback, syncing every write to files in `parent`.
     pub(crate) fn start_durable(self, parent: &Path, port: u16) -> Result<Option<Running>, String> {
         self.start_in(Hosts::Loopback, parent, port, true)
     }
@@ -98,7 +98,7 @@ impl Other {
 /// Closed-loop load on a Redis port of ours.
 ///
 /// # Errors
-/// If an operation fails, or it is over.
+/// If an operation fails, or `over` is set.
 pub(crate) fn load_redis_port(
     name: &str,
     port: u16,
@@ -114,12 +114,12 @@ fn installed(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|directory| directory.join(program)).find(|file| file.is_file())
 }
 
-/// A system for the time of the measurement. Its processes end before its directory goes.
+/// A running system. On drop, its processes end before its directory is removed.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) system: Other,
     pub(crate) name: String,
-    /// With the name of the product.
+    /// The product's name and version.
     pub(crate) version: String,
     /// The primaries, or the members of etcd.
     servers: Vec<SocketAddr>,
@@ -128,10 +128,10 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Closed-loop load on it.
+    /// Runs a closed-loop load against the system.
     ///
     /// # Errors
-    /// If an operation fails, or it is over.
+    /// If an operation fails, or `over` is set.
     pub(crate) fn load(&self, what: &str, shape: &Shape, over: &AtomicBool) -> Result<Measured, String> {
         let name = format!("{}: {what}", self.name);
         match self.system {
@@ -156,7 +156,7 @@ impl Running {
     /// Resident memory of its fullest host, in MB.
     ///
     /// # Errors
-    /// If one has ended.
+    /// If a process has exited.
     pub(crate) fn resident(&self) -> Result<f64, String> {
         hosts::resident(&self.processes)
     }

@@ -36,8 +36,8 @@ pub(crate) fn run(port: u16, partitions: u32, duration: Duration) -> Result<(), 
     let daemons = Daemons::with_metrics_ports(&format!("partitions = {partitions}"), port, over)?;
     daemons.fill(KEYS, Choice::Sequential, over)?;
     let puts = load::in_turns(Load { duration, ..daemons.puts("PUT", (64, 1), KEYS) }, over)?;
-    // The pages' time passes only in their own turns, but a daemon's shared result also ages in the others. The pages of a
-    // daemon therefore ask together.
+    // A daemon's cached result also ages during the turns without pages. Its pages therefore send their requests
+    // together, so that they share one result as they would in real time.
     let (elapsed, sent) = (Cell::new(Duration::ZERO), Cell::new(0));
     let watched: Run<'_> = Box::new(|turn| {
         elapsed.set(elapsed.get() + turn);

@@ -1,6 +1,5 @@
-//! The path of an operation without the kernel: client, leader and followers in one thread, with datagrams handed over
-//! in memory and a clock that only counts. What is left is our own work, the same in every run: run it under
-//! `valgrind --tool=callgrind` to see where it goes.
+//! The path of an operation without the kernel: client, leader and followers run on one thread in virtual time. The
+//! work is deterministic, so `valgrind --tool=callgrind` can profile it exactly.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -18,20 +17,17 @@ use slog::{Logger, o};
 
 use crate::load::numbered;
 
-/// Daemons.
 const NODES: usize = 3;
-/// The way of a datagram, and what passes between two turns of a timer.
+/// The one-way delay of a datagram, which is also the clock's step.
 const WAY: Duration = Duration::from_micros(20);
-/// Simulated time within which the cluster serves, and an operation is answered.
+/// The timeout for bootstrap and for each operation, in virtual time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What to run.
+/// The parameters of a run.
 pub(crate) struct Path {
-    /// Operations in all.
     pub(crate) operations: u64,
-    /// Clients.
     pub(crate) clients: usize,
-    /// Operations that each keeps under way.
+    /// Operations in flight per client.
     pub(crate) outstanding: usize,
     /// Bytes of each value.
     pub(crate) value: usize,
@@ -88,7 +84,7 @@ impl World {
         })
     }
 
-    /// One turn of everybody: all that has arrived, then what time brings, then all that is to be sent.
+    /// One loop iteration of every process: input, timers, then output.
     fn turn(&mut self) {
         self.now += WAY;
         for _ in 0..self.mail.len() {
@@ -130,7 +126,7 @@ impl World {
         }
     }
 
-    /// Runs operations to their end; how many failed.
+    /// Runs operations to completion, and returns how many failed.
     fn run(&mut self, path: &Path, operations: u64) -> Result<u64, String> {
         let (mut begun, mut done, mut failed) = (0, 0, 0);
         let value = Bytes::from(vec![b'v'; path.value]);
@@ -162,14 +158,14 @@ impl World {
     }
 }
 
-/// Runs the operations, and prints what each took.
+/// Runs the operations, and prints the time per operation.
 ///
 /// # Errors
-/// If one fails.
+/// If an operation fails.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run(path: &Path) -> Result<(), String> {
     let mut world = World::new(path)?;
-    // Links, sessions and maps are there before anything is measured.
+    // Warm up links, sessions and maps.
     let failed = world.run(path, 1_000.min(path.operations))?;
     let (begin, before) = (Wall::now(), world.datagrams);
     let failed = failed + world.run(path, path.operations)?;

@@ -19,11 +19,11 @@ const PIPELINE: usize = 16;
 const TURN_FACTOR: f64 = 3.0;
 /// Sizes the first turn. The later ones follow the measured rate.
 const FIRST_RATE: f64 = 20_000.0;
-/// The least ratios of SET in memory mode to Redis, by their columns.
-const TARGETS: [(usize, usize, &str, f64); 3] = [
-    (0, 2, "unreplicated Redis", 0.5),
-    (3, 4, "Redis with `WAIT 1`, both by our generator", 1.0),
-    (0, 4, "Redis with `WAIT 1`, ours by `redis-benchmark`", 1.0),
+/// The ratios of SET in memory mode to Redis, by their columns.
+const RATIOS: [(usize, usize, &str); 3] = [
+    (0, 2, "unreplicated Redis"),
+    (3, 4, "Redis with `WAIT 1`, both by our generator"),
+    (0, 4, "Redis with `WAIT 1`, ours by `redis-benchmark`"),
 ];
 
 fn benchmark<'a>(name: String, port: u16, command: &'a str, pipeline: usize) -> Run<'a> {
@@ -105,13 +105,9 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
         };
         println!("| {what} | {} |", [0, 1, 2, 3, 4].map(cell).join(" | "));
     }
-    println!("\n| SET in memory mode, to | measured | target | |\n|---|---|---|---|");
-    for (ours, theirs, other, least) in TARGETS {
-        let ratio = rows[0].1[ours].rate() / rows[0].1[theirs].rate();
-        println!(
-            "| {other} | {ratio:.2} | at least {least} | {} |",
-            if ratio >= least { "met" } else { "missed" }
-        );
+    println!("\n| SET in memory mode, to | measured |\n|---|---|");
+    for (ours, theirs, other) in RATIOS {
+        println!("| {other} | {:.2} |", rows[0].1[ours].rate() / rows[0].1[theirs].rate());
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The floor: the datagrams of a replicated write, and nothing else.
+//! The baseline: the datagrams of a replicated write, and nothing else.
 //!
 //! client -> leader -> two followers -> leader -> client, on bare mio sockets with no protocol at all: no
 //! checksum, no sequence, no state. Whatever a store on this kernel does costs at least this much.
@@ -17,9 +17,9 @@ use mio::{Events, Interest, Poll, Token};
 const LOOPBACK_BATCH_BYTES: usize = 16_000;
 /// The largest batch for any other follower: an MTU of 1,500 bytes, less the IPv4 and UDP headers.
 const ETHERNET_BATCH_BYTES: usize = 1_472;
-/// Bytes of a request's mark, which the answer carries back.
+/// The size of a request ID, which the reply echoes.
 pub(crate) const MARK: usize = 8;
-/// Bytes of a follower's acknowledgement and of the answer: what a real one needs at least.
+/// The size of an acknowledgement and of a reply: the minimum for a real protocol.
 const ACK_BYTES: usize = 40;
 const SOCKET: Token = Token(0);
 
@@ -37,7 +37,7 @@ impl Pending {
         self.first + self.batches.len() as u64 - 1
     }
 
-    /// Takes the requests of a batch out, once.
+    /// Removes a batch's requests. A second call returns none.
     fn take(&mut self, number: u64) -> Vec<(SocketAddr, [u8; MARK])> {
         let Some(at) = number.checked_sub(self.first) else { return Vec::new() };
         let taken = self.batches.get_mut(at as usize).map(std::mem::take).unwrap_or_default();
@@ -49,7 +49,7 @@ impl Pending {
     }
 }
 
-/// A bound socket with room for bursts, set as those of the client library are.
+/// Binds a socket with the client library's options and buffer sizes.
 pub(crate) fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
     let socket = socket2::Socket::new(socket2::Domain::for_address(addr), socket2::Type::DGRAM, None)?;
     socket.set_recv_buffer_size(4 << 20)?;
@@ -66,7 +66,7 @@ fn watch(socket: &mut impl Source) -> io::Result<Poll> {
     Ok(poll)
 }
 
-/// Sends a datagram; what the kernel does not take is lost, as on any wire.
+/// Sends a datagram. One that the kernel refuses is dropped.
 pub(crate) fn send(socket: &UdpSocket, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
     match socket.send_to(bytes, to) {
         Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
@@ -79,7 +79,7 @@ pub(crate) fn receive(socket: &UdpSocket, buf: &mut [u8]) -> io::Result<Option<(
     if_any(socket.recv_from(buf))
 }
 
-/// What was received, unless that was nothing: the other end may not be there yet, or no longer.
+/// Maps the errors of an empty socket and of an absent peer to `None`.
 pub(crate) fn if_any<T>(received: io::Result<T>) -> io::Result<Option<T>> {
     match received {
         Ok(received) => Ok(Some(received)),
@@ -90,7 +90,7 @@ pub(crate) fn if_any<T>(received: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// A follower: acknowledges whatever comes, for ever.
+/// Runs a follower, which acknowledges every datagram.
 pub(crate) fn follower(listen: SocketAddr) -> io::Result<()> {
     let mut socket = bind(listen)?;
     let mut poll = watch(&mut socket)?;
@@ -106,9 +106,8 @@ pub(crate) fn follower(listen: SocketAddr) -> io::Result<()> {
     }
 }
 
-/// The leader: relays what clients send to the followers and answers with the first acknowledgement, which with
-/// its own makes a majority of three. `batch` gathers all requests of one wake-up into one datagram, or a few. As daemons
-/// do, it takes in all that came, and sends all that this leads to, in as few calls as the kernel allows.
+/// Runs the leader, which relays requests to the followers and replies after the first acknowledgement. With `batch`,
+/// the requests of one iteration share datagrams. It batches system calls as the daemon does.
 pub(crate) fn leader(listen: SocketAddr, followers: &[SocketAddr], batch: bool) -> io::Result<()> {
     let mut socket = Socket::bind(listen)?;
     let mut poll = watch(&mut socket)?;
@@ -153,15 +152,15 @@ fn batch_limit(followers: &[SocketAddr]) -> usize {
     if is_local { LOOPBACK_BATCH_BYTES } else { ETHERNET_BATCH_BYTES }
 }
 
-/// What the leader sends at the end of a turn.
+/// The leader's output of one loop iteration.
 #[derive(Default)]
 struct Mail {
-    /// To clients.
+    /// Replies to clients.
     answers: Vec<(SocketAddr, [u8; MARK])>,
-    /// To followers, and where it lies among the bytes.
+    /// Datagrams to followers, as ranges in the buffer.
     letters: Vec<(SocketAddr, Range<usize>)>,
     bytes: Vec<u8>,
-    /// Where the datagram begins that still grows, and whose requests are in it.
+    /// The offset of the datagram that is being filled.
     open: usize,
     gathered: Vec<(SocketAddr, [u8; MARK])>,
 }
@@ -186,7 +185,7 @@ impl Mail {
         self.bytes.extend_from_slice(request);
     }
 
-    /// What was gathered goes to the followers.
+    /// Completes the open batch, and queues it for the followers.
     fn seal(&mut self, pending: &mut Pending, followers: &[SocketAddr]) {
         if self.gathered.is_empty() {
             return;

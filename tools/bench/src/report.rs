@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// Longest latency that is told apart, in nanoseconds: a minute.
+/// The histogram's upper bound in nanoseconds: a minute.
 const LONGEST: u64 = 60_000_000_000;
 
-/// The time of a run, of which a first part does not count.
+/// Times a run, excluding its warm-up.
 pub(crate) struct Stopwatch {
     begin: Instant,
-    /// Zero once it is over.
+    /// Zero after the warm-up.
     warm_up: Duration,
 }
 
@@ -21,7 +21,7 @@ impl Stopwatch {
         Self { begin: Instant::now(), warm_up }
     }
 
-    /// The time that counts so far. Where that begins, the answers that `measured` has are forgotten; its failures stay.
+    /// The measured time so far. When the warm-up ends, it clears the latencies in `measured` but keeps the failures.
     pub(crate) fn read(&mut self, measured: &mut Measured) -> Duration {
         let elapsed = self.begin.elapsed();
         if self.warm_up.is_zero() {
@@ -39,7 +39,6 @@ impl Stopwatch {
 /// What one run measured.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    /// What ran.
     pub(crate) name: String,
     /// Operations answered.
     pub(crate) done: u64,
@@ -60,18 +59,18 @@ impl Measured {
         Self { name: name.to_owned(), done: 0, failed: 0, took: Duration::ZERO, latency }
     }
 
-    /// Takes one answer in.
+    /// Records one reply.
     pub(crate) fn record(&mut self, latency: Duration) {
         self.done += 1;
         self.latency.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(LONGEST));
     }
 
-    /// Adds what another part of the same run measured.
+    /// Merges another turn of the same run.
     pub(crate) fn add(&mut self, part: &Self) {
         self.done += part.done;
         self.failed += part.failed;
         self.took += part.took;
-        // Both have the same bounds, so that nothing is too large.
+        // Both histograms have the same bounds, so this cannot fail.
         let _ = self.latency.add(&part.latency);
     }
 
@@ -91,7 +90,7 @@ impl Measured {
         self.latency.value_at_quantile(quantile) as f64 / 1e3
     }
 
-    /// One line for people.
+    /// A one-line summary.
     pub(crate) fn line(&self) -> String {
         format!(
             "{:<28} {:>10.0} op/s   p50 {:>8.1} us   p99 {:>8.1} us   p99.9 {:>8.1} us   max {:>9.1} us   failed {}",
@@ -119,7 +118,7 @@ pub(crate) fn machine() -> String {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CpuTime {
     total: u64,
-    /// What a hypervisor gave to other guests while this one had work.
+    /// Steal time: ticks that the hypervisor gave to other guests.
     stolen: u64,
 }
 
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_the_warm_up_are_forgotten_once_and_failures_never() {
+    fn the_end_of_the_warm_up_clears_replies_and_keeps_failures() {
         let (mut watch, mut measured) = (Stopwatch::start(Duration::from_nanos(1)), Measured::new(""));
         measured.record(Duration::from_secs(1));
         measured.failed = 1;

@@ -43,12 +43,11 @@ pub(crate) fn run(dir: &Path, sizes: &[u64], overwrites: u64) -> Result<(), Stri
     println!("{}; {}\n", machine(), file_system(dir));
     println!("| records | on disk | log | restart | per million records | restart, page cache emptied |");
     println!("|---|---|---|---|---|---|\n{}", restarts.join("\n"));
-    println!("\ntarget: linear, aim 10 s for 10 million records");
     if let Some(row) = disk_use {
         println!(
-            "\n| writes | state S | peak on disk | final | bound: S + 2W + a checkpoint | | failed operations |"
+            "\n| writes | state S | peak on disk | final | bound: S + 2W + a checkpoint | failed operations |"
         );
-        println!("|---|---|---|---|---|---|---|\n{row}");
+        println!("|---|---|---|---|---|---|\n{row}");
     }
     Ok(())
 }
@@ -105,9 +104,8 @@ fn overwrite(daemons: &Daemons, records: u64, times: u64, over: &AtomicBool) -> 
     let (peak, sizes) = (peak.max(last), partitions(daemons)?.into_iter().map(|(_, bytes)| bytes));
     let (state, largest): (u64, u64) = (sizes.clone().sum(), sizes.max().unwrap_or(0));
     let bound = state + 2 * state.max(StorageLimits::default().log_min) + largest;
-    let verdict = if peak <= bound { "met" } else { "missed" };
     let cells = [state, peak, last, bound].map(megabytes).join(" | ");
-    Ok(format!("| {} | {cells} | {verdict} | {} |", measured.done, measured.failed))
+    Ok(format!("| {} | {cells} | {} |", measured.done, measured.failed))
 }
 
 /// Each partition's number of keys, and its size.

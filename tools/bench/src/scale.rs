@@ -15,15 +15,15 @@ const PARTITIONS: [u32; 4] = [1, 8, 64, 512];
 const CLIENTS: [usize; 4] = [10, 100, 1_000, 10_000];
 /// Bytes of a value.
 const VALUES: [usize; 6] = [10, 100, 1 << 10, 10 << 10, 100 << 10, 1 << 20];
-/// Clients where their number is not what is measured.
+/// The number of clients while another parameter varies.
 const CLIENTS_ELSE: usize = 64;
-/// Of the longest values so many are under way, at most.
+/// The number of clients while the value size varies.
 const CLIENTS_FEW: usize = 16;
-/// Bytes of a value where that is not what is measured.
+/// The value size while another parameter varies.
 const VALUE_ELSE: usize = 100;
 /// Bytes of all values together, at most.
 const STORED: usize = 128 << 20;
-/// A new cluster is busy for a moment: leaders are elected, and maps spread (judgement).
+/// Time for a new cluster to elect leaders and distribute the map.
 const SETTLING: Duration = Duration::from_secs(2);
 
 /// Measures everything and prints the tables.
@@ -79,7 +79,7 @@ fn put(cluster: &Cluster, clients: usize, value: usize, duration: Duration) -> R
     Ok(measured)
 }
 
-/// Operations per second, and the latency that one of a hundred exceeds.
+/// The formatted throughput and p99.
 fn told(measured: &Measured) -> (String, String) {
     (format!("{:.1}k/s", measured.rate() / 1e3), format!("{:.2} ms", measured.percentile(0.99) / 1e3))
 }

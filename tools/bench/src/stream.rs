@@ -1,5 +1,5 @@
-//! What a link makes of a real path between two hosts: one end sends as much as the link takes, the other counts. Both read
-//! and send as the event loop of a daemon does.
+//! Link goodput on a real path between two hosts. The sender saturates the link, and both ends use the daemon's I/O
+//! pattern.
 
 use std::io::{self, Read as _};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,14 +19,14 @@ use mio::{Events, Interest, Poll, Token};
 use crate::process::{self, Process};
 use crate::relay;
 
-/// Datagrams taken, and sent, in a turn, as in a daemon.
+/// Datagrams received and sent per loop iteration, as in the daemon.
 const TURN: usize = 512;
-/// Datagrams under one reading of the clock, likewise.
+/// Datagrams per clock reading, as in the daemon.
 const BATCH: usize = 16;
 
-/// Bytes of a message where bulk is measured: a piece of a state that is copied has about as many.
+/// The message size for bulk transfer: about that of a snapshot piece.
 const BULK: usize = 128 << 10;
-/// Both ends have met, and ended, within this time beyond what is measured.
+/// Extra time allowed for connecting and closing.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// One end of the link.
@@ -35,18 +35,17 @@ pub(crate) struct Stream {
     pub(crate) listen: SocketAddr,
     /// The other end, if this one sends.
     pub(crate) to: Option<SocketAddr>,
-    /// What limits how much is on its way.
     pub(crate) congestion: Congestion,
     /// Bytes of each message.
     pub(crate) message: usize,
-    /// How long is counted, from the moment on when the link is up.
+    /// The measured time, from when the link is up.
     pub(crate) duration: Duration,
 }
 
 /// Measures a link between two processes on this host, on ports from `port` on, in bytes per second.
 ///
 /// # Errors
-/// If they cannot be started, or do not meet.
+/// If the processes cannot start or connect.
 pub(crate) fn measure(port: u16, duration: Duration) -> io::Result<f64> {
     let program = std::env::current_exe()?;
     let addr = |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port + offset)).to_string();
@@ -71,7 +70,7 @@ pub(crate) fn measure(port: u16, duration: Duration) -> io::Result<f64> {
     Ok(megabits * 1e6 / 8.0)
 }
 
-/// Sends or counts for as long as is asked for; the end that counts prints Mbit/s.
+/// Runs one end. The receiver prints the goodput in Mbit/s.
 ///
 /// # Errors
 /// If there is no socket, or it fails.
@@ -101,10 +100,9 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
     }
     let message = Bytes::from(vec![7; stream.message]);
     let (mut intake, mut outflow) = (Intake::default(), Outflow::default());
-    // The link, when counting ends, and bytes until then.
     let (mut up, mut delivered) = (None, 0);
     loop {
-        // It may have slept.
+        // Polling may have slept.
         now = clock();
         for count in 1..=TURN {
             relay::if_any(intake.fill(&socket))?;

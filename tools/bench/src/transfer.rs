@@ -1,4 +1,4 @@
-//! A state that is copied to a newcomer, beside a plain copy of as many bytes, and what clients feel of it.
+//! A snapshot transfer to a learner, compared with a plain TCP copy, and its effect on client latency.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -17,25 +17,24 @@ use crate::report::Measured;
 
 /// Replicas of every partition.
 const REPLICAS: usize = 3;
-/// Nodes: one more, the newcomer.
+/// One more node than replicas, to receive the copies.
 const NODES: usize = REPLICAS + 1;
 /// Bytes that the plain copy writes and reads at a time.
 const PIECE: usize = 256 << 10;
-/// How often it is asked whether the copy is done.
+/// How often the transfer's progress is polled.
 const LOOK: Duration = Duration::from_millis(10);
 /// A copy that takes longer has failed.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// Bytes of the keys that the load makes.
 const KEY: usize = 16;
 
-/// What is copied.
+/// The parameters of a transfer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     /// Bytes of keys and values together.
     pub(crate) bytes: u64,
     /// Bytes of each value.
     pub(crate) value: usize,
-    /// Partitions that they are divided into.
     pub(crate) partitions: u32,
     /// How long clients are measured without a copy.
     pub(crate) duration: Duration,
@@ -67,14 +66,14 @@ fn plain(bytes: u64) -> Result<Duration, std::io::Error> {
 
 /// The newest map that any daemon has: the others learn of it within a second.
 fn newest_map(addresses: &[SocketAddr]) -> Result<PartitionMap, String> {
-    // A connection that asks for nothing else keeps the map that it has.
+    // An idle connection does not refresh its map, so open a new one.
     let ask = |addr: &SocketAddr| Connection::open(Options::new([addr.to_string()]))?.map();
     let maps: Result<Vec<PartitionMap>, _> = addresses.iter().map(ask).collect();
     let newest = maps.map_err(|error| error.to_string())?.into_iter().max_by_key(|map| map.epoch);
     newest.ok_or_else(|| "there is no daemon".to_owned())
 }
 
-/// Orders so many replicas and waits until every partition has them.
+/// Sets the replication factor, and waits until every partition has reached it.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 fn copy(addresses: &[SocketAddr], replicas: usize) -> Result<Duration, String> {
     let mut ctl = std::env::current_exe().map_err(|error| error.to_string())?;
@@ -144,21 +143,21 @@ pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
     });
     let (copied, during) = (copied.map_err(|_| "the transfer thread panicked")??, print(during?));
     let rate = |took: Duration| transfer.bytes as f64 / 1e6 / took.as_secs_f64();
-    println!("| measurement | baseline | haystack | ratio | target |");
-    println!("|---|---|---|---|---|");
+    println!("| measurement | baseline | haystack | ratio |");
+    println!("|---|---|---|---|");
     for (name, took) in [("idle", alone), ("with one client", copied)] {
         println!(
-            "| transfer of {} MB, {name}: TCP, snapshot | {:.0} MB/s | {:.0} MB/s | {:.0} % | |",
+            "| transfer of {} MB, {name}: TCP, snapshot | {:.0} MB/s | {:.0} MB/s | {:.0} % |",
             transfer.bytes / 1_000_000,
             rate(plain),
             rate(took),
             100.0 * rate(took) / rate(plain),
         );
     }
-    for (name, quantile, aim) in [("p50", 0.5, ""), ("p99", 0.99, "3")] {
+    for (name, quantile) in [("p50", 0.5), ("p99", 0.99)] {
         let (before, while_copying) = (without.percentile(quantile), during.percentile(quantile));
         let ratio = while_copying / before;
-        println!("| PUT {name} | {before:.0} us | {while_copying:.0} us | {ratio:.2} | {aim} |");
+        println!("| PUT {name} | {before:.0} us | {while_copying:.0} us | {ratio:.2} |");
     }
     println!("\nfailed operations: {}", without.failed + during.failed);
     Ok(())

@@ -9,15 +9,15 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::report::Measured;
 
-/// Each measurement is made in so many parts at least, in turns with those that it is compared with.
+/// The minimum number of turns per measurement.
 const TURNS: u32 = 20;
-/// A longer one has more parts and not longer ones: only so do ratios become steadier.
+/// The longest turn. A longer measurement gets more turns, which makes the ratios steadier.
 const TURN: Duration = Duration::from_millis(100);
-/// Each part runs for so long before it counts. Systems put work off, etcd its commits for 100 ms: without this they would do it
-/// in the time of the next one.
+/// The unmeasured start of each turn. Systems defer work (etcd its commits, by 100 ms), which must not count against
+/// the next system.
 pub(crate) const WARM_UP: Duration = Duration::from_millis(100);
 
-/// Something to measure, for as long as is said.
+/// Measures one system for the given time.
 pub(crate) type Run<'a> = Box<dyn Fn(Duration) -> Result<Measured, String> + 'a>;
 
 /// Returns a flag that a signal sets. Every measurement watches it, so that processes and files are cleaned up.
@@ -44,7 +44,7 @@ pub(crate) fn alternate(
     let (mut order, mut rng) = ((0..runs.len()).collect::<Vec<_>>(), Rng::from_u64(0));
     let turns = TURNS.max(duration.div_duration_f64(TURN) as u32);
     for _ in 0..turns {
-        // Drawn anew, so that none always comes after the same one.
+        // Shuffle, so that no system always follows the same other.
         rng.shuffle(&mut order);
         for at in order.iter().copied() {
             let measured = runs[at](duration / turns);
@@ -60,7 +60,7 @@ pub(crate) fn alternate(
     Ok(all)
 }
 
-/// As many measurements as are wanted.
+/// Converts the measurements into an array of the expected length.
 pub(crate) fn exactly<const N: usize>(measured: Vec<Measured>) -> Result<[Measured; N], String> {
     measured.try_into().map_err(|_| "a measurement is missing".to_owned())
 }

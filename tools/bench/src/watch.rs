@@ -12,7 +12,7 @@ use crate::turns::{self, Run, WARM_UP};
 
 /// Connections of watchers. The writer has one more.
 pub(crate) const CONNECTIONS: usize = 10;
-/// Watchers on each.
+/// Watchers per connection.
 pub(crate) const PER_CONNECTION: usize = 100;
 const WATCHERS: usize = CONNECTIONS * PER_CONNECTION;
 /// A system that keeps a watcher waiting for this long is broken.
@@ -44,7 +44,7 @@ impl Audience {
     }
 }
 
-/// What has arrived.
+/// The result of one poll.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Arrived {
     pub(crate) events: usize,
@@ -56,7 +56,7 @@ pub(crate) trait Watched {
     /// Sends a write.
     fn write(&mut self, key: &[u8]) -> Result<(), String>;
 
-    /// Waits briefly for input, and takes it in.
+    /// Waits briefly for input, and processes it.
     fn poll(&mut self) -> Result<Arrived, String>;
 }
 

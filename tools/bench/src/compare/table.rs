@@ -6,29 +6,27 @@ use crate::others::Other;
 const REDIS: Subject = Subject::Other(Other::RedisWait);
 const ETCD: Subject = Subject::Other(Other::Etcd);
 
-/// Ratios of throughput: a name, the workload, the two subjects, the least that is required, and the aim.
-const TARGETS: [(&str, Workload, [Subject; 2], f64, f64); 7] = {
+/// Ratios of throughput: a name, the workload, and the two subjects.
+const RATIOS: [(&str, Workload, [Subject; 2]); 7] = {
     use Subject::{BestCase, Installed, OnePartition, ThreePartitions};
     [
         (
             "Pipelined PUT, one partition, to 10,000 keys in order",
             Workload::PIPELINED,
             [OnePartition, BestCase],
-            0.65,
-            0.85,
         ),
-        ("PUT, 64 clients, 64 partitions to 3", Workload::PUT, [Installed, ThreePartitions], 0.9, 0.97),
-        ("GET, 64 clients, 64 partitions to 3", Workload::GET, [Installed, ThreePartitions], 0.9, 0.97),
-        ("Pipelined PUT, 64 partitions to 3", Workload::PIPELINED, [Installed, ThreePartitions], 0.9, 0.97),
-        ("PUT, 64 clients, to `WAIT 1`", Workload::PUT, [Installed, REDIS], 1.5, 2.5),
-        ("PUT, 64 clients, to etcd", Workload::PUT, [Installed, ETCD], 6.0, 12.0),
-        ("Pipelined PUT, to `WAIT 1`", Workload::PIPELINED, [Installed, REDIS], 1.3, 3.0),
+        ("PUT, 64 clients, 64 partitions to 3", Workload::PUT, [Installed, ThreePartitions]),
+        ("GET, 64 clients, 64 partitions to 3", Workload::GET, [Installed, ThreePartitions]),
+        ("Pipelined PUT, 64 partitions to 3", Workload::PIPELINED, [Installed, ThreePartitions]),
+        ("PUT, 64 clients, to `WAIT 1`", Workload::PUT, [Installed, REDIS]),
+        ("PUT, 64 clients, to etcd", Workload::PUT, [Installed, ETCD]),
+        ("Pipelined PUT, to `WAIT 1`", Workload::PIPELINED, [Installed, REDIS]),
     ]
 };
 
 pub(super) fn render(results: &Results) -> String {
     let failed: u64 = results.measured.iter().map(|(.., measured)| measured.failed).sum();
-    let tables = [systems(results), configurations(results), options(results), targets(results)];
+    let tables = [systems(results), configurations(results), options(results), ratios(results)];
     format!("{}\n\n{}\nfailed operations: {failed}\n", results.setup, tables.join("\n"))
 }
 
@@ -118,24 +116,21 @@ fn options(results: &Results) -> String {
     .concat()
 }
 
-fn targets(results: &Results) -> String {
-    let mut table = head(&["Ratio", "Measured", "Required", "Aim"]);
-    let mut add =
-        |name: &str, [ours, theirs]: [Option<f64>; 2], is_upper: bool, bound: f64, aim: Option<f64>| {
-            let Some(ratio) = ours.zip(theirs).map(|(ours, theirs)| ours / theirs) else { return };
-            let (is_met, word) = if is_upper { (ratio <= bound, "most") } else { (ratio >= bound, "least") };
-            let ratio = if is_met { format!("{ratio:.2}") } else { format!("**{ratio:.2}**, missed") };
-            table +=
-                &row(name, [Some(ratio), Some(format!("At {word} {bound}")), aim.map(|aim| aim.to_string())]);
-        };
-    for (name, workload, subjects, least, aim) in TARGETS {
-        add(name, subjects.map(|subject| results.rate(workload, subject)), false, least, Some(aim));
+fn ratios(results: &Results) -> String {
+    let mut table = head(&["Ratio", "Measured"]);
+    let mut add = |name: &str, [ours, theirs]: [Option<f64>; 2]| {
+        table.extend(
+            ours.zip(theirs).map(|(ours, theirs)| row(name, [Some(format!("{:.2}", ours / theirs))])),
+        );
+    };
+    for (name, workload, subjects) in RATIOS {
+        add(name, subjects.map(|subject| results.rate(workload, subject)));
     }
     let p50 = [Subject::Installed, Subject::Relay].map(|it| latency(results, Workload::PUT_ONE, it, 0.5));
-    add("PUT p50, 1 client, to the UDP relay", p50, true, 1.45, Some(1.15));
+    add("PUT p50, 1 client, to the UDP relay", p50);
     let records = [Subject::Installed, Subject::Other(Other::Redis)]
         .map(|subject| Some(memory(results, subject, 1)? - memory(results, subject, 0)?));
-    add("Memory per record, to the unreplicated server", records, true, 0.85, None);
+    add("Memory per record, to the unreplicated server", records);
     table
 }
 
@@ -147,19 +142,16 @@ mod tests {
     use crate::report::Measured;
 
     #[test]
-    fn a_missed_target_stands_out_and_one_without_its_peer_is_left_out() {
+    fn a_ratio_is_omitted_unless_both_subjects_were_measured() {
         let put = |subject, done| {
             (Workload::PUT, subject, Measured { done, took: Duration::from_secs(1), ..Measured::new("") })
         };
         let measured =
             vec![put(Subject::Installed, 900), put(Subject::ThreePartitions, 900), put(REDIS, 750)];
-        let table = targets(&Results { measured, ..Results::default() });
+        let table = ratios(&Results { measured, ..Results::default() });
         assert_eq!(
             table.lines().skip(2).collect::<Vec<_>>(),
-            [
-                "| PUT, 64 clients, 64 partitions to 3 | 1.00 | At least 0.9 | 0.97 |",
-                "| PUT, 64 clients, to `WAIT 1` | **1.20**, missed | At least 1.5 | 2.5 |",
-            ]
+            ["| PUT, 64 clients, 64 partitions to 3 | 1.00 |", "| PUT, 64 clients, to `WAIT 1` | 1.20 |",]
         );
     }
 }

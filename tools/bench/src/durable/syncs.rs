@@ -1,4 +1,4 @@
-//! The floor of a durable write: concurrent writers that each overwrite a page of their own file and sync it.
+//! The baseline for a durable write: concurrent writers that each overwrite a page of their own file and sync it.
 
 use std::fs::File;
 use std::io;

@@ -13,17 +13,17 @@ use super::Load;
 
 /// Bytes of a key.
 const KEY: usize = 16;
-/// Bytes of memory that keys and values are written into before more is asked for.
+/// The size of the allocations that keys and values share.
 const PIECE: usize = 4 << 10;
 
-/// Where operations come from.
+/// Generates operations.
 pub(super) struct Source<'l> {
     pub(super) load: &'l Load,
     rng: Rng,
     pub(super) counter: u64,
-    /// Many keys and values share a piece of memory.
+    /// The current shared allocation.
     piece: BytesMut,
-    /// What every PUT writes.
+    /// The value of every PUT.
     usual: Bytes,
 }
 
@@ -33,7 +33,7 @@ impl<'l> Source<'l> {
         Self { load, rng, counter: 0, piece: BytesMut::new(), usual: vec![b'1'; load.value].into() }
     }
 
-    /// The next operation of a place, which owns a key.
+    /// The next operation of a pipeline slot, which has its own key for CAS.
     pub(super) fn next(
         &mut self,
         (get, put, cas): (u32, u32, u32),
@@ -78,7 +78,7 @@ impl<'l> Source<'l> {
         }
     }
 
-    /// A value unlike those before.
+    /// A unique value.
     fn value(&mut self) -> Bytes {
         self.reserve(self.load.value);
         self.piece.extend_from_slice(&self.counter.to_be_bytes());
@@ -89,7 +89,7 @@ impl<'l> Source<'l> {
 
 /// The key with a number of up to eight digits.
 pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
-    // As a number: bytes that are written one by one stall whoever reads them together.
+    // Build the digits in a register: bytewise stores would stall the next wide load.
     let mut digits = u64::from_be_bytes(*b"00000000");
     for place in 0..8 {
         if number == 0 {

@@ -19,7 +19,7 @@ use crate::daemons::VALUE;
 use crate::relay;
 use crate::watch::{Arrived, Audience, CONNECTIONS, PATIENCE, PER_CONNECTION, Watched};
 
-/// How often all connections look at their timers.
+/// How often all connections run their timers.
 const TIMERS: Duration = Duration::from_millis(4);
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
@@ -60,7 +60,7 @@ impl Connection {
 
     fn send(&mut self, now: Instant, buf: &mut Vec<u8>) {
         while let Some(transmit) = self.client.poll_transmit(now, buf) {
-            // The links repair what the kernel refuses.
+            // A send error counts as packet loss, which the link repairs.
             let _ = self.socket.send_to(buf, transmit.to);
         }
     }
@@ -69,7 +69,7 @@ impl Connection {
 pub(super) struct Watchers {
     poll: Poll,
     events: Events,
-    /// The last one writes.
+    /// The watchers' connections, then the writer's.
     connections: Vec<Connection>,
     origin: Wall,
     next_timers: Instant,

@@ -1,4 +1,4 @@
-//! Closed-loop load on a system that speaks over TCP, in the pattern of [`mod@crate::load`].
+//! Closed-loop load over TCP, with the same structure as [`mod@crate::load`].
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -15,59 +15,55 @@ use crate::keys::Choice;
 use crate::load::numbered;
 use crate::report::{Measured, Stopwatch};
 
-/// Nothing heard for so long means that the system has stopped.
+/// A system that sends nothing for this long has failed.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Bytes read at a time.
 const PIECE: usize = 64 << 10;
 
-/// What is asked of a key.
+/// The operation on each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
-    /// Its value.
     Get,
-    /// To take a new value.
     Put,
-    /// To take a new value together with its [partner](crate::load::partner), atomically.
+    /// Atomically writes the key and its [partner](crate::load::partner).
     PutPair,
 }
 
-/// How requests and answers look on one connection.
+/// The client side of a wire protocol, for one connection.
 pub(crate) trait Dialect {
     /// Appends a request to `out`. Requests are counted from 0.
     fn ask(&mut self, operation: Operation, key: &[u8], value: &[u8], out: &mut Vec<u8>);
 
-    /// What was asked since the last time goes out now.
+    /// Ends the batch of requests that is about to be sent.
     fn seal(&mut self, _out: &mut Vec<u8>) {}
 
-    /// Takes in the whole answers at the start of `inbound`: adds the requests that are done to `done`, and what is to be
-    /// said to that to `out`. Gives how many bytes it took.
+    /// Parses the complete replies at the start of `inbound`. Adds completed requests to `done` and protocol responses
+    /// to `out`, and returns the bytes consumed.
     ///
     /// # Errors
     /// If a request failed.
     fn hear(&mut self, inbound: &[u8], out: &mut Vec<u8>, done: &mut Vec<u64>) -> Result<usize, String>;
 }
 
-/// What to run.
+/// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     /// Clients. Each has a connection to every shard.
     pub(crate) connections: usize,
-    /// Operations that each keeps under way.
+    /// Operations in flight per client.
     pub(crate) outstanding: usize,
-    /// What they do.
     pub(crate) operation: Operation,
     /// The percentage of operations that are reads instead.
     pub(crate) reads: u32,
     /// Bytes of each value.
     pub(crate) value: usize,
-    /// Different keys.
+    /// The number of distinct keys.
     pub(crate) keys: u64,
     pub(crate) choice: Choice,
-    /// Operations after which it ends, even before its time.
+    /// The load ends after this many operations, or after `duration`.
     pub(crate) operations: u64,
-    /// How long.
     pub(crate) duration: Duration,
-    /// How long it runs before that without being counted.
+    /// Unmeasured time before `duration` starts.
     pub(crate) warm_up: Duration,
 }
 
@@ -75,7 +71,7 @@ struct Connection<D> {
     stream: TcpStream,
     dialect: D,
     asked: u64,
-    /// What is under way, and since when: nearly in the order of the answers.
+    /// Requests in flight with their send times, roughly in the order of their replies.
     sent: VecDeque<(u64, Instant)>,
     out: Vec<u8>,
     inbound: Vec<u8>,
@@ -93,7 +89,7 @@ impl<D: Dialect> Connection<D> {
         while !self.out.is_empty() {
             match self.stream.write(&self.out) {
                 Ok(written) => drop(self.out.drain(..written)),
-                // The poller says when there is room again.
+                // The poller reports when the socket is writable again.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
@@ -101,7 +97,7 @@ impl<D: Dialect> Connection<D> {
         Ok(())
     }
 
-    /// Takes in what has arrived, and the requests that it answers.
+    /// Reads pending input, and collects the completed requests.
     fn hear(&mut self, piece: &mut [u8], done: &mut Vec<u64>) -> Result<(), String> {
         loop {
             let len = match self.stream.read(piece) {
@@ -111,7 +107,7 @@ impl<D: Dialect> Connection<D> {
                 Err(error) => return Err(error.to_string()),
             };
             self.inbound.extend_from_slice(&piece[..len]);
-            // Less than there was room for was all (epoll(7)): no second call to learn so.
+            // A short read has drained the socket (epoll(7)), so no second call is needed.
             if len < piece.len() {
                 break;
             }
@@ -131,7 +127,7 @@ pub(super) fn shard_of(key: &[u8], shards: usize) -> usize {
     if shards == 1 { 0 } else { usize::from(slot_of(key).0) * shards / usize::from(SLOTS) }
 }
 
-/// Runs the load to its end, or until it is over. Every connection speaks a new dialect.
+/// Runs the load until it completes or `over` is set. Each connection has its own protocol state.
 ///
 /// # Errors
 /// If the system cannot be reached, or fails an operation.
@@ -179,7 +175,8 @@ pub(crate) fn run<D: Dialect>(
         if strangers == 0 && is_over && measured.took.is_zero() {
             measured.took = watch.read(&mut measured);
         }
-        // Answers that are due are waited for, and do not count: others would be measured while the system works on them.
+        // Drain outstanding replies without counting them, or this system would still be busy during the next one's
+        // turn.
         let is_ending = !measured.took.is_zero();
         if is_ending && all.iter().all(|connection| connection.sent.is_empty()) {
             return Ok(measured);
@@ -211,7 +208,7 @@ pub(crate) fn run<D: Dialect>(
                 }
             }
         }
-        // After all have read, as with ours.
+        // Send only after all clients have read, as the native load generator does.
         for event in &events {
             let first = event.token().0 / shards * shards;
             all[first..first + shards].iter_mut().try_for_each(Connection::flush).map_err(told)?;

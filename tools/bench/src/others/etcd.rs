@@ -34,18 +34,19 @@ const END_HEADERS: u8 = 4;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 /// More than a run receives, so that no more needs to be granted.
 const WINDOW: u32 = (1 << 31) - 1;
-/// What a connection grants before it says anything.
+/// A connection's default flow-control window.
 const WINDOW_AT_FIRST: u32 = 65_535;
-/// The headers of a call, by their places in the static table of RFC 7541 and in the one that [`Grpc::headers`] fills.
+/// The headers of a repeated call, as indexes into HPACK's static table (RFC 7541) and the dynamic one that
+/// [`Grpc::headers`] fills.
 const AGAIN: [u8; 6] = [0x83, 0x86, 0xc1, 0xc0, 0xbf, 0xbe];
 
-/// What one connection says and hears.
+/// The gRPC state of one connection.
 #[derive(Default)]
 pub(crate) struct Grpc {
     asked: u32,
-    /// The call whose headers the other side has in its table.
+    /// The call whose headers are in the server's dynamic table.
     known: Option<Operation>,
-    /// Streams on which a message came, but not yet the end.
+    /// Streams that have delivered a message but have not ended.
     answered: BTreeSet<u32>,
 }
 
@@ -73,7 +74,7 @@ fn field(number: u8, bytes: &[u8], out: &mut Vec<u8>) {
 /// The complete headers of a call.
 fn header_block(path: &str) -> Vec<u8> {
     let mut block = AGAIN[..2].to_vec();
-    // Names by their places in the static table, but for `te`, which is not there.
+    // Header names are static table indexes, except `te`, which has none.
     for (name, value) in
         [(&b"\x44"[..], path), (b"\x41", "etcd"), (b"\x5f", "application/grpc"), (b"\x40\x02te", "trailers")]
     {
@@ -90,7 +91,7 @@ fn message(encoded: &[u8]) -> Vec<u8> {
 }
 
 impl Grpc {
-    /// The headers of a call: whole the first time, by their places in the other side's table from then on.
+    /// The headers of a call: literal the first time, and indexed afterwards.
     fn headers(&mut self, operation: Operation) -> Vec<u8> {
         if self.known.replace(operation) == Some(operation) {
             return AGAIN.to_vec();
@@ -103,7 +104,7 @@ impl Grpc {
         header_block(path)
     }
 
-    /// Says what every connection begins with.
+    /// Appends the connection preface.
     fn greet(out: &mut Vec<u8>) {
         out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         let mut setting = INITIAL_WINDOW_SIZE.to_be_bytes().to_vec();
@@ -173,7 +174,7 @@ impl Dialect for Grpc {
 /// Three members with their data in `directory`.
 ///
 /// # Errors
-/// If they do not serve within a while.
+/// If they do not become ready in time.
 pub(super) fn start(
     program: &Path,
     hosts: Hosts,
@@ -200,10 +201,10 @@ pub(super) fn start(
     Ok(processes)
 }
 
-/// Where clients meet the member that leads.
+/// The leader's client address.
 ///
 /// # Errors
-/// If none does.
+/// If there is no leader.
 pub(super) fn leader(members: &[SocketAddr]) -> Result<SocketAddr, String> {
     let leader = members.iter().copied().find(|member| leads(*member).unwrap_or(false));
     leader.ok_or_else(|| format!("etcd has no leader among {members:?}: are the ports free?"))
@@ -223,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_sent_whole_once() {
+    fn repeated_calls_send_indexed_headers() {
         let mut grpc = Grpc::default();
         let first = grpc.headers(Operation::Put);
         assert!(first.len() > 50 && first.starts_with(&[0x83, 0x86, 0x44, 20]));
@@ -245,7 +246,7 @@ mod tests {
         assert_eq!((out.len(), done.len()), (HEADER + HEADER + 8, 0));
         assert_eq!(grpc.hear(&inbound[whole..], &mut out, &mut done), Ok(HEADER + 1));
         assert_eq!(done, [1]);
-        // Status alone.
+        // A status without a message is a failed call.
         grpc.hear(&inbound[whole..], &mut out, &mut done).unwrap_err();
     }
 }

@@ -12,11 +12,11 @@ use crate::hosts::{HOSTS, Hosts};
 use crate::load::numbered;
 use crate::process::{Process, serve};
 
-/// What one connection says and hears.
+/// The RESP state of one connection.
 pub(crate) struct Resp {
     /// Whether a write counts only once a replica has it. One WAIT goes with all writes that are sent together.
     wait: bool,
-    /// Writes asked since the last WAIT.
+    /// Writes sent since the last WAIT.
     asked: u64,
     /// Writes done at the primary, which no WAIT has answered yet.
     local: u64,
@@ -24,7 +24,6 @@ pub(crate) struct Resp {
 }
 
 impl Resp {
-    /// A new connection's.
     pub(crate) const fn new(wait: bool) -> Self {
         Self { wait, asked: 0, local: 0, answered: 0 }
     }
@@ -101,7 +100,7 @@ pub(super) struct Servers<'a> {
     pub(super) hosts: Hosts,
     pub(super) port: u16,
     pub(super) directory: &'a Path,
-    /// Whether each syncs every write.
+    /// Whether the servers sync every write.
     pub(super) durable: bool,
 }
 
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_heard_when_all_of_it_is_there() {
+    fn a_bulk_reply_is_parsed_only_when_complete() {
         let (mut resp, mut done) = (Resp::new(false), Vec::new());
         assert_eq!(resp.hear(b"$-1\r\n$4\r\nab\r\n\r", &mut Vec::new(), &mut done), Ok(5));
         assert_eq!(resp.hear(b"$4\r\nab\r\n\r\n+OK\r\n", &mut Vec::new(), &mut done), Ok(15));

@@ -56,7 +56,7 @@ impl Connection {
 pub(crate) struct Watchers {
     poll: Poll,
     events: Events,
-    /// The last one writes.
+    /// The watchers' connections, then the writer's.
     connections: Vec<Connection>,
     piece: Vec<u8>,
 }
