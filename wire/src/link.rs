@@ -1,10 +1,10 @@
-//! Perfect links over UDP, without I/O: bytes and time in, bytes and times out.
+//! Perfect links over UDP, without I/O: the caller supplies datagrams and time, and polls for datagrams and deadlines.
 //!
 //! Per pair of processes a link holds (Cachin, Guerraoui, Rodrigues, section 2.4): PL1 reliable delivery (if neither
 //! crashes, every message arrives, however long the network misbehaves), PL2 no duplication, PL3 no creation; and
 //! FIFO order within classes 1 and 3.
 //!
-//! # Life of a link
+//! # Handshake
 //!
 //! ```text
 //! initiator                                   responder
@@ -15,50 +15,52 @@
 //!   | any short datagram                 ---->  |  third leg: only now an older association is replaced
 //! ```
 //!
-//! A *session* belongs to two processes and holds message sequences and what was received; an *association* belongs to
-//! one handshake and holds keys, connection ids, packet numbers and the path. The WELCOME names the session that
-//! the responder holds with the initiator. If the initiator holds the same, both go on with it, and nothing is
-//! delivered twice or left out. If it holds another one of which it never heard anything, the responder never
-//! took that one up, and its messages go over into the new one. Otherwise one end has ended the session
-//! (the idle link of a client, a close): both begin a new one, and both layers above are told by
-//! [`LinkEvent::Down`] and [`LinkEvent::Up`]. The lowest bit of the responder's connection id, as the initiator writes
-//! it, tells which of the two it is, so that every datagram can stand for the third leg, whichever is lost. A long
-//! CONFIRM is therefore never sent.
+//! A *session* between two processes holds the message sequences. An *association* results from one handshake and holds
+//! keys, connection IDs, packet numbers and path state. The WELCOME names the responder's current session with the
+//! initiator, and there are three cases:
+//!
+//! - The initiator has the same session. Both resume it, so no message is lost or duplicated.
+//! - The initiator has another session, in which it never received a packet. The responder never started that session,
+//!   so its messages can safely move to the new one.
+//! - Otherwise one end has closed the session. Both start a new one, and report [`LinkEvent::Down`] and
+//!   [`LinkEvent::Up`].
+//!
+//! The initiator signals a new session in the lowest bit of the responder's connection ID. Any short datagram can
+//! therefore serve as the third leg, and CONFIRM is never sent.
 //!
 //! The session's number is part of the responder's random, so both ends know it without another message.
 //!
-//! Two processes that call each other at once: the HELLO of the lower node id wins, the other one is ignored while its
-//! receiver calls itself. A third leg that finds the session changed since its WELCOME is dropped, so that even
-//! crossed handshakes never mix two sessions.
+//! In a simultaneous open, the HELLO from the lower node ID wins. A third leg is dropped if the session has changed
+//! since its WELCOME, so even crossed handshakes never mix two sessions.
 //!
-//! # Ends
+//! # Termination
 //!
 //! Links between peers end only by [`Endpoint::gone`] or [`Endpoint::close`], or when the other end breaks the
 //! rules: a timeout would break PL1 between correct processes. Links of clients end after five idle minutes.
 
 mod accept;
-mod answer;
 mod assembly;
-mod call;
 mod config;
 mod congestion;
 mod endpoint;
-mod follow;
 mod gossip;
 mod half_open;
 mod handshake;
-mod hint;
 mod inbox;
 mod incomplete;
+mod initiator;
 mod key_limit;
-mod life;
+mod lifecycle;
 mod loss;
+mod migration;
 mod mtu;
 mod path;
 mod ranges;
 mod ready;
 mod recv;
 mod rekey;
+mod reset;
+mod responder;
 mod rtt;
 mod send;
 mod session;
@@ -83,7 +85,7 @@ use crate::ids::LinkEnd;
 use crate::keys::Role;
 use crate::time::{Duration, Instant};
 
-/// A link, as its endpoint names it. Never used again for another.
+/// Identifies a link within its endpoint. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
@@ -92,30 +94,30 @@ pub struct LinkId(pub u64);
 pub enum DownReason {
     /// The other end closed it.
     Closed,
-    /// [`Endpoint::close`].
+    /// Closed locally by [`Endpoint::close`].
     ClosedHere,
-    /// The link of a client, and nothing new was heard for too long: see [`Limits::client_idle`].
+    /// A client link received nothing for [`Limits::client_idle`].
     Idle,
-    /// [`Endpoint::gone`].
+    /// The remote process was declared dead with [`Endpoint::gone`].
     Gone,
     /// The other end had ended the session, and a new one has begun.
     Replaced,
-    /// The other end, or this one in its eyes, broke the rules of the wire.
+    /// One of the two ends violated the wire protocol.
     Violation,
 }
 
 /// What happened on a link. Events come in the order in which they happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
-    /// A session with a process began, with all sequences at 0. Nothing of an earlier one follows.
+    /// A session started, with all sequences at 0. No event of an earlier session follows.
     Up {
         /// The link.
         link: LinkId,
         /// The process at the other end.
         remote: LinkEnd,
-        /// What it is, proven by the key of its handshake.
+        /// The remote's role, authenticated by the handshake key.
         role: Role,
-        /// Where it is.
+        /// The remote's address.
         addr: SocketAddr,
     },
     /// The session ended; the id is never used again.
@@ -124,9 +126,9 @@ pub enum LinkEvent {
         link: LinkId,
         /// The process at the other end.
         remote: LinkEnd,
-        /// Messages sent of which it is not known whether they arrived.
+        /// Number of unacknowledged messages, which may or may not have arrived.
         unacked: u64,
-        /// Why.
+        /// Why the session ended.
         reason: DownReason,
     },
     /// A message, exactly once; in order on classes 1 and 3.
@@ -135,7 +137,7 @@ pub enum LinkEvent {
         link: LinkId,
         /// The class it was sent in.
         class: Class,
-        /// The message. A slice of a chunk shared with others: copy what is kept for long.
+        /// The message. It shares a buffer with others, so copy it for long-term storage.
         message: Bytes,
     },
     /// A fair-loss message: perhaps lost, never repeated within an association.
@@ -152,28 +154,28 @@ pub enum LinkEvent {
         /// The class.
         class: Class,
     },
-    /// A message of [`Endpoint::send_gossip`]: perhaps repeated, perhaps old.
+    /// A message from [`Endpoint::send_gossip`]. It may be a duplicate or a replay.
     Gossip {
-        /// Where it seems to come from. Nothing proves that the sender is there.
+        /// The source address, which is not validated.
         from: SocketAddr,
-        /// Who sealed it.
+        /// The process that sealed the message.
         sender: LinkEnd,
-        /// The message, a copy of its own.
+        /// The message, in its own allocation.
         message: Bytes,
     },
 }
 
-/// Why a message was not taken.
+/// Why a message was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SendError {
-    /// The window is full. Nothing happened; [`LinkEvent::Writable`] follows when there is room. A client may also get nothing
-    /// for what all clients hold ([`Limits::unacknowledged_bytes`]): then no event follows.
+    /// The window is full; [`LinkEvent::Writable`] follows when there is room. Also returned, without a later event,
+    /// when clients together reach [`Limits::unacknowledged_bytes`].
     #[error("the window is full")]
     WouldBlock,
     /// There is no such link any more.
     #[error("the link is closed")]
     Gone,
-    /// Over the class's limit: would never be taken. Between a client and a daemon all classes but the clients' take nothing.
+    /// The message exceeds its class's size limit, or uses a peer-only class on a client link. Retrying cannot help.
     #[error("the message is longer than its class allows")]
     TooLong,
 }
@@ -183,11 +185,11 @@ pub enum SendError {
 pub struct Remote {
     /// The process.
     pub end: LinkEnd,
-    /// What it is.
+    /// Whether the remote is a peer or a client.
     pub role: Role,
-    /// Where it is, or was last.
+    /// The last known address.
     pub addr: SocketAddr,
-    /// When a packet above all before last arrived: replays do not keep a dead process alive.
+    /// Arrival time of the highest-numbered packet, so replays cannot make a dead process look alive.
     pub last_heard: Instant,
     /// Smoothed round trip; 100 ms before the first sample.
     pub srtt: Duration,
@@ -197,9 +199,9 @@ pub struct Remote {
     pub loss_ppm: u32,
     /// Whether there is an association; without one, messages wait.
     pub established: bool,
-    /// Bytes of datagrams that came from it over this link.
+    /// Datagram bytes received on this link.
     pub bytes_in: u64,
-    /// Bytes of datagrams that were handed out for it over this link.
+    /// Datagram bytes sent on this link.
     pub bytes_out: u64,
 }
 

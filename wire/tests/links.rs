@@ -12,7 +12,7 @@ fn by(congestion: Congestion) -> Limits {
     Limits { congestion, ..Limits::default() }
 }
 
-/// Fills lines that lose so much, and compares with the least goodput in Mbit/s and the most bytes on the line for one.
+/// Checks each `(loss rate, minimum goodput in Mbit/s, maximum bytes sent per byte delivered)`.
 fn hold(congestion: Congestion, bounds: [(f64, f64, f64); 4]) {
     let measured = bounds.map(|(loss, ..)| measure(Line::long(loss), [by(congestion)], TIME)[0].clone());
     println!("{measured:#?}");
@@ -23,20 +23,20 @@ fn hold(congestion: Congestion, bounds: [(f64, f64, f64); 4]) {
 }
 
 #[test]
-fn cubic_fills_a_clean_path_and_yields_to_loss() {
+fn cubic_saturates_a_clean_path_and_backs_off_under_loss() {
     hold(Congestion::Cubic, [(0.0, 90.0, 1.10), (0.01, 2.6, 1.11), (0.05, 0.75, 1.16), (0.2, 0.17, 1.45)]);
 }
 
 #[test]
-fn the_model_does_not_yield_to_losses_by_chance() {
+fn model_controller_keeps_goodput_under_random_loss() {
     let bounds = [(0.0, 90.0), (0.01, 88.0), (0.05, 80.0), (0.2, 55.0)];
     hold(Congestion::Model, bounds.map(|(loss, least)| (loss, least, 1.10 / (1.0 - loss))));
 }
 
 #[test]
-fn class_1_leaves_within_two_milliseconds_beside_a_saturating_class_3() {
+fn consensus_messages_are_sent_within_2_ms_during_bulk_transfer() {
     for congestion in [Congestion::Cubic, Congestion::Model] {
-        // A few are later while the link begins, which in a short run is more than one in a hundred.
+        // Startup delays a few messages, which exceeds 1 % in a short run.
         for (time, percentile) in [(TIME / 4, 95), (TIME, 99)] {
             let [measured] = measure(Line::long(0.0), [by(congestion)], time);
             assert!(measured.held.percentile(percentile) <= Duration::from_millis(2), "{measured:?}");
@@ -45,7 +45,7 @@ fn class_1_leaves_within_two_milliseconds_beside_a_saturating_class_3() {
 }
 
 #[test]
-fn the_model_keeps_no_queue_that_class_1_would_wait_in() {
+fn model_controller_keeps_queueing_delay_low() {
     let slow = Line { rate: 125_000, queue: 64_000, ..Line::long(0.0) };
     // At 1 Mbit/s a packet alone takes 12 ms.
     for (line, most) in [(Line::long(0.0), 15), (slow, 50)] {
@@ -55,7 +55,7 @@ fn the_model_keeps_no_queue_that_class_1_would_wait_in() {
     }
 }
 
-/// Links that fill one line together, and the least that each must have of it, in Mbit/s.
+/// Runs competing links over one bottleneck and asserts that each gets `least` Mbit/s.
 fn share<const LINKS: usize>(all: [Congestion; LINKS], least: f64) -> [Measured; LINKS] {
     let measured = measure(Line::long(0.0), all.map(by), TIME);
     assert!(measured.iter().all(|link| link.goodput >= least), "{all:?}: {measured:#?}");
@@ -64,7 +64,7 @@ fn share<const LINKS: usize>(all: [Congestion; LINKS], least: f64) -> [Measured;
 }
 
 #[test]
-fn links_share_a_line() {
+fn competing_links_share_the_bottleneck() {
     share([Congestion::Cubic, Congestion::Model], 15.0);
     share([Congestion::Cubic; 2], 30.0);
     let two = share([Congestion::Model; 2], 30.0);
@@ -73,7 +73,7 @@ fn links_share_a_line() {
 }
 
 #[test]
-fn packets_that_overtake_each_other_are_no_losses() {
+fn reordering_does_not_reduce_goodput() {
     for congestion in [Congestion::Cubic, Congestion::Model] {
         for jitter in [1, 20] {
             let line = Line { jitter: Duration::from_millis(jitter), ..Line::long(0.0) };

@@ -1,4 +1,4 @@
-//! Taking messages from the layer above, as far as the bounds allow.
+//! Queues outgoing messages, subject to flow control.
 
 use bytes::Bytes;
 
@@ -12,10 +12,10 @@ use crate::keys::Role;
 use crate::time::Instant;
 
 impl Endpoint {
-    /// Takes a message; nothing that was taken is dropped before the link ends.
+    /// Queues a message for reliable delivery. It is never dropped while the link exists.
     ///
     /// # Errors
-    /// If it was not taken. Nothing has happened then.
+    /// If the message is refused. Nothing is queued.
     pub fn send(
         &mut self,
         _now: Instant,
@@ -26,12 +26,11 @@ impl Endpoint {
         self.accept(link, class, message.len(), |link| link.send[class.index()].push(message))
     }
 
-    /// As [`Endpoint::send`] on [`Class::Client`], for a client's requests and all that it is told. The message is written where
-    /// it waits, and only if it is taken. It joins those that have not left yet in a [batch](crate::batch), if the other end
-    /// reads such; it never waits for others.
+    /// Like [`Endpoint::send`] on [`Class::Client`], but encodes directly into the send queue. The message joins unsent
+    /// ones in a [batch](crate::batch) if the remote supports batches. It is never delayed to fill a batch.
     ///
     /// # Errors
-    /// If it was not taken. Nothing has happened then.
+    /// If the message is refused. Nothing is queued.
     pub fn send_batched(&mut self, link: LinkId, message: &impl Encode) -> Result<(), SendError> {
         self.accept_batched(link, Class::Client, Features::BATCHES, message)
     }
@@ -39,7 +38,7 @@ impl Endpoint {
     /// Like [`Self::send_batched`], for a peer and on [`Class::Broadcast`], whose order it keeps.
     ///
     /// # Errors
-    /// If it was not taken. Nothing has happened then.
+    /// If the message is refused. Nothing is queued.
     pub fn send_batched_to_peer(&mut self, link: LinkId, message: &impl Encode) -> Result<(), SendError> {
         self.accept_batched(link, Class::Broadcast, Features::PEER_BATCHES, message)
     }
@@ -58,7 +57,7 @@ impl Endpoint {
         })
     }
 
-    /// Has `push` queue a message of `len` bytes, if there is room for it.
+    /// Calls `push` to queue a message of `len` bytes, if there is room.
     fn accept(
         &mut self,
         id: LinkId,
@@ -75,7 +74,7 @@ impl Endpoint {
         if !link.classes().contains(&at) {
             return Err(SendError::TooLong);
         }
-        // A client has this class only.
+        // Client links have a single class, so this is the link's total.
         let (owes, before) = (link.role != Role::Peer, link.send[at].unacknowledged());
         let free = self.config.limits.unacknowledged_bytes - self.owed;
         if owes && len > 0 && before + len > free / 2 || !link.send[at].admits(len) {
@@ -94,7 +93,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Takes a message that is sent once. Of too many that wait, the oldest is dropped.
+    /// Queues a fair-loss message, which is never retransmitted. A full queue drops its oldest message.
     ///
     /// # Errors
     /// If the link has ended, or the message is over [`DATAGRAM_MAX_BYTES`].
@@ -119,7 +118,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Bytes that [`Endpoint::send`] would take now in one message, as far as the window goes.
+    /// Free bytes in the send window of a class.
     pub fn capacity(&self, link: LinkId, class: Class) -> usize {
         self.link(link).map_or(0, |link| link.send[class.index()].capacity())
     }

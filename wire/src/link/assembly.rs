@@ -1,4 +1,4 @@
-//! Putting a message together from its pieces.
+//! Reassembly of fragmented messages.
 
 use std::collections::BTreeMap;
 
@@ -7,40 +7,40 @@ use crc32fast::Hasher;
 
 use crate::frame::Part;
 
-/// Memory is taken in steps of at least this many bytes once a message is that long, when something arrives for it, and
-/// never from a total that the sender announced (docs/internals/links.md#flow-control).
+/// Minimum buffer growth once a message is this long. Buffers grow as data arrives, never from a length that the sender
+/// claims (docs/internals/links.md#flow-control).
 const STEP_BYTES: usize = 64 << 10;
-/// Most messages of a class are about as long as the one before, so that as much is taken at once: else they would be copied
-/// again and again while they grow. But no more than so many times what is here, or a byte would do to take much.
-const AHEAD: usize = 16;
+/// Buffers are preallocated for the previous message's length to avoid copying, but to at most this multiple of the
+/// bytes received, so that a tiny fragment cannot claim much memory.
+const PREALLOCATION_FACTOR: usize = 16;
 
-/// A message of which some pieces are here.
+/// A partially received message.
 ///
-/// Pieces come almost in order, so the message grows at its end, and its CRC with it; what comes early waits aside.
+/// In-order fragments extend the buffer and its CRC. Out-of-order fragments are stored separately.
 #[derive(Debug, Default)]
 pub(super) struct Assembly {
     /// The message up to the first byte that is missing.
     head: Vec<u8>,
     crc: Hasher,
-    /// Pieces behind that byte, by their offset; none overlaps another. A tree, since the sender decides how many there are.
+    /// Non-overlapping out-of-order fragments by offset. A tree, because the sender controls their number.
     early: BTreeMap<usize, Vec<u8>>,
     /// Length and CRC-32, known with the last piece.
     end: Option<(usize, u32)>,
-    /// Length that it will likely have.
+    /// Expected length, for preallocation.
     likely: usize,
 }
 
-/// Pieces that contradict each other, or the CRC.
+/// The fragments are inconsistent with each other or with the CRC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Contradiction;
 
 impl Assembly {
-    /// For a message of a class whose last one had so many bytes.
+    /// Starts a message whose predecessor in the class had `len` bytes.
     pub(super) fn after(len: usize) -> Self {
         Self { likely: len + len / 8, ..Self::default() }
     }
 
-    /// Takes a piece in; returns how many of its bytes were new.
+    /// Adds a fragment and returns the number of new bytes.
     ///
     /// # Errors
     /// If the piece contradicts the message's end.
@@ -62,8 +62,8 @@ impl Assembly {
         Ok(self.keep(offset, payload))
     }
 
-    /// Keeps what is new of a piece, so that pieces that overlap take no more memory than is counted; returns how much that
-    /// is. Pieces that it covers are replaced: so none is looked at again and again.
+    /// Stores only the new bytes of a fragment and returns their count. Fragments that it covers are replaced, which
+    /// avoids rescanning them.
     fn keep(&mut self, offset: usize, payload: &[u8]) -> usize {
         let Self { head, crc, early, likely, .. } = self;
         let reaches = |(at, piece): (&usize, &Vec<u8>)| (*at, at + piece.len());
@@ -98,7 +98,7 @@ impl Assembly {
         self.head.len() + self.early.values().map(Vec::len).sum::<usize>()
     }
 
-    /// Pieces that wait aside.
+    /// Number of out-of-order fragments.
     pub(super) fn scattered(&self) -> usize {
         self.early.len()
     }
@@ -108,10 +108,10 @@ impl Assembly {
         self.end.is_some_and(|(total, _)| self.head.len() == total)
     }
 
-    /// The message.
+    /// Returns the reassembled message.
     ///
     /// # Errors
-    /// If it does not have the CRC that the sender told.
+    /// If the message is incomplete or its CRC does not match.
     pub(super) fn finish(self) -> Result<Bytes, Contradiction> {
         let (total, crc) = self.end.ok_or(Contradiction)?;
         let mut head = self.head;
@@ -119,18 +119,18 @@ impl Assembly {
             return Err(Contradiction);
         }
         if head.capacity() - total > total / 4 {
-            // It was unlike the one before. Who keeps it is not to keep the rest.
+            // The length estimate was too high. Free the excess, since the message may be kept for long.
             head.shrink_to_fit();
         }
         Ok(Bytes::from(head))
     }
 }
 
-/// Appends `bytes` to the message up to the first byte that is missing.
+/// Appends `bytes` to the contiguous prefix and updates its CRC.
 fn append(head: &mut Vec<u8>, crc: &mut Hasher, bytes: &[u8], likely: usize) {
     let len = head.len() + bytes.len();
     if len > head.capacity() {
-        let likely = likely.min(AHEAD * len);
+        let likely = likely.min(PREALLOCATION_FACTOR * len);
         if likely >= len {
             head.reserve_exact(likely - head.len());
         } else if head.len() >= STEP_BYTES {
@@ -147,7 +147,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn pieces_in_any_order_and_number_give_the_message() {
+    fn shuffled_and_duplicated_fragments_reassemble() {
         for seed in 0..40 {
             let mut rng = Rng::from_u64(seed);
             let total = 1 + rng.below(200_000) as usize;
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn one_far_piece_takes_no_memory_for_what_is_missing() {
+    fn fragment_at_high_offset_allocates_nothing_for_the_gap() {
         let mut assembly = Assembly::default();
         assembly.insert(Part::Piece { offset: 16 << 20 }, &[7; 100]).unwrap();
         let early: usize = assembly.early.values().map(Vec::capacity).sum();
@@ -186,18 +186,18 @@ mod tests {
     }
 
     #[test]
-    fn a_message_like_the_one_before_is_not_copied_while_it_grows() {
+    fn buffer_is_preallocated_from_previous_message_length() {
         let mut assembly = Assembly::after(100_000);
         let mut insert = |offset, len| {
             assembly.insert(Part::Piece { offset }, &vec![7; len]).unwrap();
             assembly.head.capacity()
         };
-        assert_eq!(insert(0, 1), AHEAD, "a byte does not take much");
+        assert_eq!(insert(0, 1), PREALLOCATION_FACTOR, "a byte does not take much");
         assert_eq!([insert(1, 9_999), insert(10_000, 90_000)], [112_500; 2]);
     }
 
     #[test]
-    fn pieces_that_overlap_take_no_more_memory_than_is_counted() {
+    fn overlapping_fragments_use_only_the_accounted_memory() {
         let mut assembly = Assembly::default();
         let mut counted = 0;
         for offset in 1..2000 {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn inconsistent_fragments_are_rejected() {
         let mut assembly = Assembly::default();
         assembly.insert(Part::Last { offset: 10, crc: 1 }, &[0; 10]).unwrap();
         assert_eq!(assembly.insert(Part::Piece { offset: 15 }, &[0; 6]), Err(Contradiction));
@@ -226,9 +226,9 @@ mod tests {
         assert_eq!(assembly.insert(Part::Last { offset: 10, crc: 1 }, &[0; 10]), Err(Contradiction));
     }
 
-    /// Takes minutes where a piece costs more the more others there are.
+    /// This test would take minutes if insertion were linear in the number of fragments.
     #[test]
-    fn any_number_of_pieces_may_come_in_any_order() {
+    fn reassembly_handles_a_million_out_of_order_fragments() {
         const MANY: u32 = 400_000;
         let mut assembly = Assembly::default();
         let mut insert = |offset| assembly.insert(Part::Piece { offset }, &[7]).unwrap();
@@ -237,7 +237,7 @@ mod tests {
         let new: usize = outside.chain(between).map(&mut insert).sum();
         assert_eq!(new, 1_000_000);
         assert_eq!((assembly.scattered(), assembly.buffered()), (new, new));
-        // One that covers them takes their place.
+        // A fragment that covers all others replaces them.
         let all = vec![7; 6 * MANY as usize];
         assert_eq!(assembly.insert(Part::Piece { offset: 0 }, &all), Ok(all.len() - new));
         assert_eq!((assembly.scattered(), assembly.buffered()), (0, all.len()));

@@ -1,4 +1,4 @@
-//! What an endpoint is told at its start, and the numbers that bound it.
+//! Endpoint configuration and limits.
 
 use core::fmt;
 use core::str::FromStr;
@@ -16,8 +16,7 @@ pub const DATAGRAM_MAX_BYTES: usize = 1100;
 
 /// Largest datagram where nothing is known of the path, in bytes (RFC 9000, section 14).
 const MTU_ANY: usize = 1200;
-/// Largest datagram to this host itself, in bytes: its MTU is 65,536, and the kernel takes up to 65,487 bytes of datagrams in
-/// one call, so that these are four.
+/// Largest loopback datagram, in bytes: four of them fill the 65,487 bytes that one GSO send can carry.
 const MTU_LOOPBACK: usize = 65_487 / 4;
 
 /// Largest datagram that is sent to `addr` before its path is measured, in bytes.
@@ -25,13 +24,13 @@ pub fn base_mtu(addr: SocketAddr) -> usize {
     if addr.ip().to_canonical().is_loopback() { MTU_LOOPBACK } else { MTU_ANY }
 }
 
-/// What decides how much a link has on its way.
+/// The congestion control algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Congestion {
-    /// A window that grows until packets are lost, and yields then: CUBIC (RFC 9438). As TCP does it, in good networks.
+    /// CUBIC (RFC 9438): loss-based, like TCP. Suits networks without random loss.
     #[default]
     Cubic,
-    /// A model of the path, of how fast it delivers and how long a round trip is: losses by chance slow nobody down.
+    /// A BBR-like model of bandwidth and RTT, which tolerates random loss.
     Model,
 }
 
@@ -55,28 +54,28 @@ impl fmt::Display for Congestion {
     }
 }
 
-/// What a process can do beyond its wire version, as bits. HELLO and WELCOME tell it, and what both ends can is used.
+/// Optional capabilities, as bits. HELLO and WELCOME advertise them, and a link uses those that both ends have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features(pub(super) u64);
 
 impl Features {
-    /// Nothing.
+    /// No features.
     pub const NONE: Self = Self(0);
-    /// It reads [batches](crate::batch).
+    /// Accepts [batches](crate::batch) on client links.
     pub const BATCHES: Self = Self(1);
     /// A client delays its acknowledgements for longer, and a daemon allows for that.
     pub const LAZY_ACKS: Self = Self(2);
-    /// It reads [map deltas](crate::message::directory::MapDelta).
+    /// Accepts [map deltas](crate::message::directory::MapDelta).
     pub const MAP_DELTAS: Self = Self(4);
-    /// It reads batches from peers too.
+    /// Accepts batches from peers.
     pub const PEER_BATCHES: Self = Self(8);
     /// Everything that this release can do.
     pub const ALL: Self =
         Self(Self::BATCHES.0 | Self::LAZY_ACKS.0 | Self::MAP_DELTAS.0 | Self::PEER_BATCHES.0);
 
-    /// Those of these that the other end has told of too.
-    pub(super) fn shared(self, told: Option<u64>) -> Self {
-        Self(self.0 & told.unwrap_or_default())
+    /// The intersection with the features that the remote advertised.
+    pub(super) fn shared(self, offered: Option<u64>) -> Self {
+        Self(self.0 & offered.unwrap_or_default())
     }
 
     pub(super) const fn has(self, feature: Self) -> bool {
@@ -84,12 +83,12 @@ impl Features {
     }
 }
 
-/// How far one class may go, per link and direction.
+/// Flow-control limits of one class, per link and direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClassLimits {
-    /// Bytes that a sender keeps until they are acknowledged, and that a receiver takes before they are fetched.
+    /// Window in bytes: bounds unacknowledged data at the sender and unconsumed data at the receiver.
     pub bytes: usize,
-    /// Messages, likewise.
+    /// Window in messages.
     pub messages: u64,
     /// Longest message, in bytes.
     pub message_bytes: usize,
@@ -103,8 +102,7 @@ pub(super) struct Credit {
 }
 
 impl Credit {
-    /// What every receiver of this wire version grants before it says anything: no class has to wait for a credit to
-    /// begin. Both ends must know the same numbers.
+    /// The implicit credit at the start of a session. It is part of the wire protocol, so both ends must agree on it.
     pub(super) const fn initial(class: Class) -> Self {
         match class {
             Class::Membership => Self { bytes: 64 << 10, messages: 256 },
@@ -118,29 +116,29 @@ impl Credit {
 pub struct Limits {
     /// Windows of the classes, by [`Class::index`] (docs/internals/links.md#flow-control).
     pub classes: [ClassLimits; Class::COUNT],
-    /// Bytes of incomplete and early messages of all peers together, and likewise of all clients. Over it, only one link at a
-    /// time goes on, so that one message after another is completed; a client that needs more than 5 s for that loses its link.
+    /// Reassembly memory in bytes, for all peers together and separately for all clients. Above it, only one link at a
+    /// time may buffer more. A client that then needs over 5 s to complete its messages is disconnected.
     pub assembly_bytes: usize,
-    /// Bytes of messages to clients that these have not acknowledged, of all together. Each may hold half of what is free at
-    /// most: so there is always some for those who hold little. The buffers of batches may be twice as long as these.
+    /// Total unacknowledged bytes sent to clients. One client may use at most half of the free space, which leaves room
+    /// for the others. Batch buffers may allocate up to twice the counted size.
     pub unacknowledged_bytes: usize,
-    /// Links at most, and 2,048 more of peers. Over it, processes that are not known yet are not answered.
+    /// Maximum links, plus 2,048 reserved for peers. At the limit, handshakes from new processes are ignored.
     pub links: usize,
-    /// Handshakes at most that wait for their third leg: thousands of clients may come back at once, and be slow to answer.
+    /// Maximum half-open handshakes. Thousands of slow clients may reconnect at once.
     pub half_open: usize,
     /// A link of a client ends when nothing new was heard for this long, or for 10 s if it holds some of `unacknowledged_bytes`
     /// while less than half of them are free. Links of peers never end by themselves.
     pub client_idle: Duration,
-    /// Fair-loss messages that wait per link; the oldest is dropped for a newer one. Where the window is full, 20 of them leave in
-    /// a second: heartbeats must not wait behind hundreds.
+    /// Maximum queued fair-loss messages per link; the oldest is dropped first. Kept small because only 20 per second
+    /// bypass a full window, and heartbeats must not queue for long.
     pub datagrams: usize,
     /// Most packets under one key of an association. New keys are requested from half of this on.
     pub packets_per_key: u64,
-    /// What decides how much is on its way.
+    /// The congestion control algorithm.
     pub congestion: Congestion,
-    /// The wire versions that are spoken. Another range than [`VERSIONS`] is for tests: a process of a later release.
+    /// Supported wire versions. Tests override [`VERSIONS`] to imitate a later release.
     pub versions: Versions,
-    /// What is offered beyond them. Less than the default is for tests: a process of an earlier release.
+    /// Advertised features. Tests reduce them to imitate an earlier release.
     pub features: Features,
 }
 
@@ -169,8 +167,7 @@ impl Default for Limits {
 
 impl Limits {
     /// # Panics
-    /// If a window is smaller than what is granted before it is announced, or than the longest message: such a
-    /// message would never get through.
+    /// If a window is smaller than the initial credit or than the longest message, which could then never be sent.
     pub(super) fn check(&self) {
         for class in Class::ALL {
             let (limits, initial) = (self.classes[class.index()], Credit::initial(class));
@@ -182,7 +179,7 @@ impl Limits {
     }
 }
 
-/// What an endpoint is.
+/// The identity, keys and limits of an endpoint.
 #[derive(Debug)]
 pub struct EndpointConfig {
     /// This process.
@@ -195,6 +192,6 @@ pub struct EndpointConfig {
     pub keys: KeyRing,
     /// Whether handshakes of others are answered. Daemons do, clients do not.
     pub accepts: bool,
-    /// All bounds.
+    /// Resource limits.
     pub limits: Limits,
 }

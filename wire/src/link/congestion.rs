@@ -14,35 +14,35 @@ pub(super) use pacer::Pacer;
 use super::config::Congestion;
 use crate::time::{Duration, Instant};
 
-/// What one acknowledgement taught about the path.
+/// Path measurements from one ACK.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AckSample {
-    /// When it came.
+    /// Arrival time of the ACK.
     pub(super) now: Instant,
-    /// Bytes that it took out of flight.
+    /// Newly acknowledged bytes.
     pub(super) acked: u64,
-    /// Bytes in flight before it came.
+    /// Bytes in flight before the ACK.
     pub(super) in_flight: u64,
     /// When the newest packet acknowledged was sent.
     pub(super) largest_sent_at: Instant,
-    /// Whether that packet was sent while there was nothing more to send, so that it says little about the path.
+    /// Whether the newest acknowledged packet was sent while the sender was application-limited.
     pub(super) app_limited: bool,
-    /// Its round trip, if it is the highest packet so far.
+    /// RTT sample, if the largest acknowledged packet number advanced.
     pub(super) rtt: Option<Duration>,
-    /// Bytes per second that were delivered from its sending until now, if that can be told.
+    /// Delivery rate sample in bytes per second, if available.
     pub(super) rate: Option<u64>,
 }
 
-/// What is known when packets are found lost.
+/// A loss event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LossSample {
-    /// When that was.
+    /// When the loss was detected.
     pub(super) now: Instant,
-    /// When the newest of them was sent.
+    /// When the newest lost packet was sent.
     pub(super) newest_sent_at: Instant,
-    /// Their bytes.
+    /// Bytes lost.
     pub(super) lost: u64,
-    /// Bytes in flight without them.
+    /// Bytes still in flight.
     pub(super) in_flight: u64,
 }
 
@@ -52,21 +52,21 @@ pub(super) trait Controller: Debug + Send {
     fn window(&self) -> u64;
     /// Bytes per second that may leave, at a smoothed round trip of `srtt`.
     fn pacing_rate(&self, srtt: Duration) -> u64;
-    /// Bytes that leave at once after a pause, and that may be in flight without any pacing.
+    /// Bytes that may be sent in one burst without pacing.
     fn burst(&self) -> u64;
     /// New packets were acknowledged.
     fn on_ack(&mut self, sample: &AckSample);
     /// Packets were lost. True if the window was reduced for it.
     fn on_loss(&mut self, sample: &LossSample) -> bool;
-    /// The largest datagram of the path has so many bytes from now on.
+    /// Sets the path's maximum datagram size.
     fn set_packet(&mut self, bytes: usize);
-    /// Nothing came through for several probe timeouts.
+    /// Persistent congestion: several probe timeouts passed without an ACK.
     fn on_blackout(&mut self);
-    /// Everything that was counted lost since the last reduction had arrived after all.
+    /// Undoes the last window reduction, because all its losses were spurious.
     fn on_spurious(&mut self);
 }
 
-/// A controller for a path of which nothing is known but its largest datagram, in bytes.
+/// Creates a controller for a new path with a maximum datagram size of `packet` bytes.
 pub(super) fn controller(congestion: Congestion, packet: usize) -> Box<dyn Controller> {
     match congestion {
         Congestion::Cubic => Box::new(Cubic::new(packet)),

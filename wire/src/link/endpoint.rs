@@ -1,4 +1,4 @@
-//! The links of one process: which datagram belongs to which, and who has something to send.
+//! The endpoint: dispatches incoming datagrams to links and schedules their transmissions.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::config::{EndpointConfig, Features};
 use super::handshake::Handshakes;
 use super::incomplete::Incomplete;
-use super::life::PEERS_MORE;
+use super::lifecycle::PEER_LINK_RESERVE;
 use super::path::base_id;
 use super::ready::Ready;
 use super::send::Run;
@@ -23,21 +23,20 @@ use crate::queue::Queue as _;
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
 
-/// Processes proven dead that are remembered. Their ids are random and never drawn again, so forgetting one after this
-/// many others costs nothing but a useless handshake.
+/// How many dead processes are remembered. IDs are never reused, so forgetting one costs at most a useless handshake.
 const GONE_MAX: usize = 4096;
 /// Codes of CLOSE frames.
 const CLOSE_POLITE: u8 = 0;
 const CLOSE_VIOLATION: u8 = 1;
 
-/// What has a time of its own.
+/// The owner of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// A call to an address.
+    /// HELLO retransmission to an address.
     Dial(SocketAddr),
-    /// Handshakes half done.
+    /// Expiry of half-open handshakes.
     HalfOpen,
-    /// A link.
+    /// The earliest deadline of a link.
     Link(LinkId),
 }
 
@@ -45,13 +44,12 @@ pub(super) enum Timer {
 ///
 /// # The driver's contract
 ///
-/// Hand in everything that has arrived ([`Endpoint::handle_datagram`]) and, when its time has come, call
-/// [`Endpoint::handle_timeout`]; fetch all events ([`Endpoint::poll_event`]) and let the layer above answer; then
-/// send what [`Endpoint::poll_transmit`] gives until it gives nothing, and wait no longer than
-/// [`Endpoint::poll_timeout`] says. So acknowledgements ride along with answers, and all that is for one peer
-/// shares datagrams. Time never goes back. Addresses must be given in one form: an IPv4 peer of a dual-stack socket
-/// either always mapped or never. Messages count as taken from the network only once they are fetched: who does not
-/// fetch slows the sender down.
+/// 1. Pass every received datagram to [`Endpoint::handle_datagram`], and call [`Endpoint::handle_timeout`] when due.
+/// 2. Drain [`Endpoint::poll_event`] and queue the replies. Unpolled messages apply backpressure to their sender.
+/// 3. Drain [`Endpoint::poll_transmit`], then wait at most until [`Endpoint::poll_timeout`].
+///
+/// This order piggybacks ACKs on replies and packs messages into few datagrams. Time must be monotonic. On a dual-stack
+/// socket, IPv4 addresses must be either always or never IPv6-mapped.
 #[derive(Debug)]
 pub struct Endpoint {
     pub(super) config: EndpointConfig,
@@ -67,19 +65,19 @@ pub struct Endpoint {
     pub(super) timers: BTreeSet<(Instant, Timer)>,
     due: Vec<Timer>,
     pub(super) outbox: VecDeque<(SocketAddr, Vec<u8>)>,
-    /// Whether the last datagram came from there.
+    /// Whether the last datagram sent came from `outbox`.
     outbox_sent: bool,
-    /// From where gossip came last, and in which version.
+    /// Source address and wire version of the last gossip received.
     pub(super) gossip_heard: Option<(SocketAddr, u8)>,
-    /// Gossip among the events.
+    /// Number of gossip messages in `events`.
     pub(super) gossip_waiting: usize,
     arena: Arena,
     runs: Vec<Run>,
-    /// Of peers, and of clients.
+    /// Reassembly memory accounting for peers (index 0) and clients (index 1).
     pub(super) incomplete: [Incomplete; 2],
     /// Bytes of messages that clients have not acknowledged.
     pub(super) owed: usize,
-    /// Until then pacing holds messages back.
+    /// The latest time until which pacing delays any link.
     pub(super) paced_until: Instant,
 }
 
@@ -90,7 +88,7 @@ impl Endpoint {
     /// If the limits contradict each other, or the keys do not allow the role.
     pub fn new(config: EndpointConfig, _now: Instant, mut rng: Rng) -> Self {
         config.limits.check();
-        assert!(config.limits.links + PEERS_MORE <= LINKS_MAX, "more links than places");
+        assert!(config.limits.links + PEER_LINK_RESERVE <= LINKS_MAX, "link limit exceeds the table size");
         let handshakes = Handshakes::new(&config, &mut rng);
         Self {
             config,
@@ -117,9 +115,9 @@ impl Endpoint {
         }
     }
 
-    /// Ends a link politely: the other end is told, once. What is not acknowledged by now may be lost.
+    /// Closes a link and sends one CLOSE frame. Unacknowledged messages may be lost.
     pub fn close(&mut self, now: Instant, link: LinkId) {
-        self.say_close(link, CLOSE_POLITE);
+        self.send_close(link, CLOSE_POLITE);
         self.end(now, link, DownReason::ClosedHere);
     }
 
@@ -138,17 +136,17 @@ impl Endpoint {
         self.end(now, link, DownReason::Gone);
     }
 
-    /// Bytes of messages of a class that were taken and are not wholly acknowledged.
+    /// Bytes of a class's queued messages that are not fully acknowledged.
     pub fn unacknowledged(&self, link: LinkId, class: Class) -> usize {
         self.link(link).map_or(0, |link| link.send[class.index()].unacknowledged())
     }
 
-    /// The link to a peer; with several lives of one node, the latest.
+    /// The link to the latest boot of a peer.
     pub fn link_to(&self, peer: NodeId) -> Option<LinkId> {
         self.table.to(peer)
     }
 
-    /// Bytes that all links take, with the messages in them.
+    /// Memory used by all links and their messages, in bytes.
     pub fn memory(&self) -> usize {
         self.table.iter().map(|link| link.memory() + link.unacknowledged()).sum()
     }
@@ -179,8 +177,7 @@ impl Endpoint {
             .is_some_and(|path| path.agreed.features.has(feature))
     }
 
-    /// About how long what waits in a class takes to arrive, a congestion window in each round trip. Unknown without an
-    /// association.
+    /// Estimated time to deliver a class's queue at one congestion window per RTT. Zero without an association.
     pub fn backlog(&self, link: LinkId, class: Class) -> Duration {
         let Some(path) = self.link(link).and_then(|link| link.path.as_deref()) else { return Duration::ZERO };
         let nanos = path.rtt.smoothed().as_nanos() * self.unacknowledged(link, class) as u128;
@@ -188,7 +185,7 @@ impl Endpoint {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// The role of the process that a link leads to at this address. Whoever is called there counts as a peer.
+    /// The role of the process linked at `addr`. A dialled address always counts as a peer.
     pub fn role_at(&self, addr: SocketAddr) -> Option<Role> {
         if self.handshakes.dials.contains_key(&addr) {
             return Some(Role::Peer);
@@ -197,7 +194,7 @@ impl Endpoint {
         link.map(|link| link.role)
     }
 
-    /// Takes in a datagram. Its bytes are of no use afterwards.
+    /// Processes a received datagram, decrypting it in place.
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.stats.datagrams_in += 1;
         self.stats.bytes_in += datagram.len() as u64;
@@ -220,7 +217,7 @@ impl Endpoint {
         }
     }
 
-    /// A short datagram for the link that drew its connection id.
+    /// Processes a short datagram whose connection ID belongs to link `id`.
     pub(super) fn handle_short(&mut self, now: Instant, from: SocketAddr, id: LinkId, datagram: &mut [u8]) {
         let len = datagram.len();
         let Some(role) = self.link(id).inspect(|link| link.prefetch()).map(|link| link.role) else { return };
@@ -249,14 +246,14 @@ impl Endpoint {
             Err(Ended(reason)) => {
                 if reason == DownReason::Violation {
                     self.stats.violations += 1;
-                    self.say_close(id, CLOSE_VIOLATION);
+                    self.send_close(id, CLOSE_VIOLATION);
                 }
                 self.end(now, id, reason);
             }
         }
     }
 
-    /// What a datagram of so many bytes from this address means beyond its link, which was suspect or not.
+    /// Applies a datagram's endpoint-level effects: recovery of a suspected link, and path validation.
     fn on_heard(
         &mut self,
         now: Instant,
@@ -269,7 +266,7 @@ impl Endpoint {
             self.on_recovered(id);
         }
         if let Some(data) = heard.challenge {
-            self.say_alone(now, id, from, &Frame::PathResponse(data));
+            self.send_frame_to(now, id, from, &Frame::PathResponse(data));
         }
         if let Some(data) = heard.response {
             self.on_path_response(now, id, data);
@@ -279,7 +276,7 @@ impl Endpoint {
         }
     }
 
-    /// Does what is due by `now`.
+    /// Fires all timers that are due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         let mut due = core::mem::take(&mut self.due);
         while let Some((at, timer)) = self.timers.first().copied()
@@ -304,7 +301,7 @@ impl Endpoint {
             return;
         }
         link.deadline = None;
-        if self.owed > self.config.limits.unacknowledged_bytes / 2 && link.is_silent_debtor(now) {
+        if self.owed > self.config.limits.unacknowledged_bytes / 2 && link.is_stalled_client(now) {
             return self.end(now, id, DownReason::Idle);
         }
         let mut context = Context {
@@ -318,7 +315,7 @@ impl Endpoint {
         match link.handle_timeout(now, &mut context) {
             Ok(()) => {
                 let suspect = link.is_suspect(now);
-                // The next deadline is registered once it has sent what is due.
+                // The link's next deadline is registered after it has transmitted.
                 self.enqueue(id);
                 if suspect {
                     self.on_suspect(now, id);
@@ -349,7 +346,7 @@ impl Endpoint {
         self.append_transmit(now, buf)
     }
 
-    /// The same behind whatever is in `buf`: several that the kernel takes in one call are so written where they leave from.
+    /// Like [`Self::poll_transmit`], but appends to `buf`, so a GSO batch is built without copying.
     pub fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         let start = buf.len();
         let transmit = self.next_transmit(now, buf)?;
@@ -358,7 +355,7 @@ impl Endpoint {
         Some(transmit)
     }
 
-    /// What belongs to no link and what does take turns, so that a flood of calls, each of which is answered, silences no link.
+    /// Alternates between the outbox and the links, so that answering a HELLO flood cannot starve established links.
     fn next_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         let is_of_links = core::mem::replace(&mut self.outbox_sent, false) || self.ready.is_in_burst();
         if !is_of_links && let Some(transmit) = self.next_of_outbox(buf) {
@@ -418,7 +415,7 @@ impl Endpoint {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Whether that has to be punctual, since messages leave at a certain rate. Else some milliseconds are no matter: see
+    /// Whether pacing needs the next timeout to be precise. Otherwise it may be a few milliseconds late: see
     /// [`nap`](crate::time::nap).
     pub fn is_pacing(&self, now: Instant) -> bool {
         self.paced_until > now

@@ -1,8 +1,7 @@
-//! Messages to an address, outside any link: fair-loss, sealed like a handshake, from process to whoever is there.
+//! Connectionless fair-loss messages, sealed like handshake datagrams.
 //!
-//! Membership needs them before there is a link, and without paying for one between every two of a thousand nodes.
-//! What a receiver does with one may cost no more than it did: nothing here is remembered, and a replay is not told
-//! apart from a repetition.
+//! Membership uses them before links exist, and to avoid a full mesh of links in large clusters. No state is kept and
+//! replays are not detected, so handlers must be cheap and must not amplify traffic.
 
 use std::net::SocketAddr;
 
@@ -16,13 +15,12 @@ use crate::seal::{Envelope, OpenedLong};
 
 /// Longest gossip, in bytes: with header and seal it fits the 1,200 B that every path carries.
 pub const GOSSIP_MAX_BYTES: usize = 1088;
-/// Gossip that waits for the layer above; what comes on top is dropped (judgement: each takes a microsecond or two).
+/// Maximum unpolled gossip messages; more are dropped. Each takes 1 to 2 µs to process.
 pub(super) const GOSSIP_WAITING: usize = 1024;
 
 impl Endpoint {
-    /// Sends a message to whatever process is at `to`, which speaks `versions`. If that is not known, the message goes in the
-    /// version in which somebody has just spoken from there, or else once in every version that is spoken here. It may be
-    /// lost, repeated or overtaken.
+    /// Sends a message to `to`, which supports `versions`. If these are unknown, it uses the version of the gossip just
+    /// received from `to`, or else sends one copy per supported version. It may be lost, duplicated or reordered.
     ///
     /// # Errors
     /// [`SendError::TooLong`] over [`GOSSIP_MAX_BYTES`]; [`SendError::WouldBlock`] if it cannot be sealed any more.
@@ -41,7 +39,7 @@ impl Endpoint {
             Some(theirs) => {
                 ours.agree(theirs).map_or(Ok(()), |version| self.gossip_in(me, version, to, message))
             }
-            // An answer is no more datagrams than its question: what is said in somebody's name may not be theirs.
+            // Reply with a single datagram, so that a spoofed request is not amplified.
             None => match self.gossip_heard.take_if(|(from, _)| *from == to) {
                 Some((_, version)) => self.gossip_in(me, version, to, message),
                 None => {
@@ -54,7 +52,7 @@ impl Endpoint {
     /// Like [`Self::send_gossip`] to an unknown version, from [`NodeId::ANONYMOUS`].
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Self::send_gossip`].
     pub fn send_anonymous_gossip(&mut self, to: SocketAddr, message: &[u8]) -> Result<(), SendError> {
         if message.len() > GOSSIP_MAX_BYTES {
             return Err(SendError::TooLong);

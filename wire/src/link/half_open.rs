@@ -1,4 +1,4 @@
-//! Handshakes that wait for their third leg.
+//! Half-open handshakes: the responder has sent WELCOME and awaits the initiator's first short datagram.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use crate::keys::{KeyId, ResetToken, Role};
 use crate::seal::Sealer;
 use crate::time::Instant;
 
-/// A handshake that waits for its third leg.
+/// The responder's state between its WELCOME and the initiator's first short datagram.
 #[derive(Debug)]
 pub(super) struct HalfOpen {
     pub(super) from: SocketAddr,
@@ -21,10 +21,10 @@ pub(super) struct HalfOpen {
     pub(super) remote_id: ConnectionId,
     pub(super) random_a: [u8; 16],
     /// Process random and counter of the HELLO.
-    pub(super) said: ([u8; 16], u64),
+    pub(super) hello_id: ([u8; 16], u64),
     pub(super) random_b: [u8; 16],
     /// The session that the WELCOME named, 0 for none.
-    pub(super) told: u64,
+    pub(super) offered: u64,
     pub(super) reset_token: Option<ResetToken>,
     pub(super) features: Features,
     pub(super) expires: Instant,
@@ -33,14 +33,14 @@ pub(super) struct HalfOpen {
 }
 
 impl HalfOpen {
-    /// Whether the same process said this before the HELLO that is answered here: it is late, or somebody repeats it.
+    /// Whether this handshake's HELLO is newer than `hello`, which is then delayed or replayed.
     pub(super) fn is_after(&self, hello: &LongHeader) -> bool {
-        self.said.0 == hello.process_random && self.said.1 > hello.counter
+        self.hello_id.0 == hello.process_random && self.hello_id.1 > hello.counter
     }
 }
 
-/// All of them, by connection id: one per process, wherever it calls from. So what a WELCOME says of the session that is held
-/// stays true until its third leg, since no other handshake of the same process can come in between.
+/// Half-open handshakes, at most one per remote process. No second handshake from that process can therefore invalidate
+/// the session that a WELCOME named.
 #[derive(Debug, Default)]
 pub(super) struct HalfOpens {
     by_id: BTreeMap<ConnectionId, HalfOpen>,
@@ -56,13 +56,13 @@ impl HalfOpens {
         self.by_id.get(&id)
     }
 
-    /// The one of a process.
+    /// The half-open handshake with a process.
     pub(super) fn of(&self, remote: LinkEnd, role: Role) -> Option<(ConnectionId, &HalfOpen)> {
         let id = *self.by_end.get(&(remote, role))?;
         Some((id, self.by_id.get(&id)?))
     }
 
-    /// Takes the place of the one that the same process had.
+    /// Inserts a handshake, replacing any earlier one from the same process.
     pub(super) fn insert(&mut self, id: ConnectionId, half: HalfOpen) {
         if let Some(before) = self.by_end.insert((half.remote, half.role), id) {
             self.by_id.remove(&before);
@@ -87,7 +87,7 @@ impl HalfOpens {
         });
     }
 
-    /// When the first of them is to be forgotten.
+    /// The earliest expiry time.
     pub(super) fn expires(&self) -> Option<Instant> {
         self.by_id.values().map(|half| half.expires).min()
     }

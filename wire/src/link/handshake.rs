@@ -1,13 +1,13 @@
-//! Handshakes: what calls, answers and hints share. See [`super`] for the exchange.
+//! Handshake state and dispatch shared by initiator and responder. See [`super`] for the exchange.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::call::Dial;
 use super::config::EndpointConfig;
 use super::endpoint::Endpoint;
 use super::half_open::HalfOpens;
-use super::hint::ResetLimiter;
+use super::initiator::Dial;
+use super::reset::ResetLimiter;
 use super::session::{Link, Party};
 use super::{LinkEvent, LinkId};
 use crate::codec::DecodeError;
@@ -25,14 +25,14 @@ pub(super) const HELLO_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A peer that was heard within this time is taken to be running. Peers send at least three keepalives a second.
 const DUPLICATE_HEARD_WITHIN: Duration = Duration::from_secs(1);
 
-/// All that an endpoint knows of handshakes.
+/// An endpoint's handshake state.
 #[derive(Debug)]
 pub(super) struct Handshakes {
     pub(super) sealer: LongSealer,
     pub(super) cookies: CookieKey,
     pub(super) dials: BTreeMap<SocketAddr, Dial>,
     pub(super) half_open: HalfOpens,
-    /// Whether the timer of the half-open ones is set: there is one for all of them, however they come and go.
+    /// Whether the single expiry timer for all half-open handshakes is set.
     pub(super) half_open_timed: bool,
     pub(super) resets: ResetLimiter,
 }
@@ -52,7 +52,7 @@ impl Handshakes {
         }
     }
 
-    /// Whether a half-open handshake or a call bears this id.
+    /// Whether a half-open handshake uses this connection ID.
     pub(super) fn knows(&self, id: ConnectionId) -> bool {
         self.half_open.get(id).is_some()
     }
@@ -64,7 +64,7 @@ pub(super) fn session_of(random_b: &[u8; 16]) -> u64 {
 }
 
 impl Endpoint {
-    /// A long datagram.
+    /// Authenticates and dispatches a long-header datagram.
     pub(super) fn handle_long(
         &mut self,
         now: Instant,
@@ -94,7 +94,7 @@ impl Endpoint {
         {
             self.stats.drop_conflict += 1;
         } else if opened.header.kind != LongKind::Gossip && self.is_gone(opened.header.sender()) {
-            // It gets no link. What it says outside of links may be answered: so it learns that it is gone.
+            // A process declared dead gets no link. Its gossip is still accepted, so that it can learn of its removal.
             self.stats.drop_gone += 1;
         } else if opened.header.kind != LongKind::Gossip
             && opened.header.role == Role::Peer
@@ -108,7 +108,7 @@ impl Endpoint {
                 LongKind::Retry => self.handle_retry(now, from, &opened),
                 LongKind::Welcome => self.handle_welcome(now, from, &opened),
                 LongKind::Gossip => self.handle_gossip(from, &opened),
-                // Every short datagram stands for the third leg, so nobody sends this one.
+                // CONFIRM is never sent, since any short datagram completes the handshake.
                 LongKind::Confirm | LongKind::Reset | LongKind::VerNeg => {
                     self.stats.dropped[DropReason::Kind.index()] += 1;
                 }
@@ -144,7 +144,7 @@ impl Endpoint {
         Party { remote, role, of_client: role != Role::Peer || self.config.role != Role::Peer }
     }
 
-    /// A link with a process that was not known, or has ended its session.
+    /// Creates a link for a new session. `None` if the link limit is reached.
     pub(super) fn begin_session(
         &mut self,
         now: Instant,
@@ -164,7 +164,7 @@ impl Endpoint {
     }
 }
 
-/// A handshake without what it must have.
+/// The error for a handshake datagram that lacks a required parameter.
 pub(super) const fn missing() -> DecodeError {
     DecodeError::Truncated("handshake parameters")
 }

@@ -1,4 +1,4 @@
-//! The receiving half of one class: every message once, and in order where the class says so.
+//! The receiving half of one class: deduplicates messages, and orders them if the class is FIFO.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,20 @@ use super::ranges::RangeSet;
 use crate::arena::Arena;
 use crate::frame::{Class, Part, SequenceBits};
 
-/// What it takes to keep an early message, or a piece that waits aside, besides its bytes (judgement: entries of two
-/// trees and an allocation, rounded up). It counts against the bound of incomplete messages, which would else be no
-/// bound for pieces of a byte each.
+/// Estimated overhead per out-of-order message or fragment: two tree entries and an allocation. It counts against the
+/// reassembly limit, which one-byte fragments would otherwise evade.
 const BOOKKEEPING_BYTES: usize = 128;
 
-/// What the other end did wrong. It was authenticated: its program is broken.
+/// A protocol violation by an authenticated sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Misdeed {
-    /// It sent more than it was granted.
+pub(super) enum Violation {
+    /// The sender exceeded its credit.
     OverCredit,
     /// A message is longer than its class allows.
     TooLong,
     /// The pieces of a message contradict each other or its CRC.
     Corrupt,
-    /// Its pieces take more to keep than the window holds: no datagram is cut so small.
+    /// The fragments are so small that their bookkeeping exceeds the window.
     Scattered,
 }
 
@@ -33,9 +32,9 @@ pub(super) enum Misdeed {
 pub(super) enum Taken {
     /// One message or several were delivered.
     Delivered,
-    /// It waits for others.
+    /// The frame is buffered until missing data arrives.
     Kept,
-    /// All of it was here before.
+    /// The frame contained no new data.
     Duplicate,
 }
 
@@ -50,21 +49,21 @@ enum Early {
 pub(super) struct RecvClass {
     limits: ClassLimits,
     ordered: bool,
-    /// Every message below was delivered.
+    /// The lowest undelivered sequence number.
     next: u64,
-    /// Messages from `next` on that were delivered, where there is no order.
+    /// Sequences above `next` that were already delivered (unordered classes only).
     delivered: RangeSet,
     /// Messages from `next` on that cannot be delivered yet.
     early: BTreeMap<u64, Early>,
     /// Bytes in `early`.
     buffered: usize,
-    /// Pieces in `early` that wait aside.
+    /// Number of out-of-order fragments in `early`.
     scattered: usize,
     /// Length of the last message that came in pieces, in classes with an order.
     usual: usize,
     /// Message bytes received, each counted once.
     received: u64,
-    /// What the layer above has fetched.
+    /// Bytes and messages that the application has polled.
     consumed: Credit,
     announced: Credit,
     announce: bool,
@@ -90,24 +89,24 @@ impl RecvClass {
         }
     }
 
-    /// Bytes of messages that cannot be delivered yet, and of what it takes to keep them.
+    /// Bytes of undeliverable messages, including bookkeeping overhead.
     pub(super) fn buffered(&self) -> usize {
-        // Mostly there are none, and every datagram asks.
+        // Fast path: this runs for every datagram.
         if self.early.is_empty() {
             return 0;
         }
         self.buffered + (self.early.len() + self.scattered) * BOOKKEEPING_BYTES
     }
 
-    /// Whether a frame would have to be kept for others to arrive.
+    /// Whether a frame would need buffering because it is a fragment or out of order.
     pub(super) fn keeps(&self, bits: SequenceBits, part: Part) -> bool {
         part != Part::Whole || (self.ordered && bits.nearest(self.next) > self.next)
     }
 
-    /// Takes a message frame in, and calls `deliver` with every message whose turn it now is.
+    /// Processes a message frame and calls `deliver` for every message that becomes deliverable.
     ///
     /// # Errors
-    /// If no sender that keeps the rules sends such a frame.
+    /// If the frame violates the protocol.
     pub(super) fn receive(
         &mut self,
         bits: SequenceBits,
@@ -115,8 +114,9 @@ impl RecvClass {
         payload: &[u8],
         arena: &mut Arena,
         mut deliver: impl FnMut(Bytes),
-    ) -> Result<Taken, Misdeed> {
+    ) -> Result<Taken, Violation> {
         let sequence = bits.nearest(self.next);
+        // PL2: sequences outlive associations, so a retransmission is recognized even after a new handshake.
         if sequence < self.next || self.delivered.contains(sequence) {
             return Ok(Taken::Duplicate);
         }
@@ -125,10 +125,10 @@ impl RecvClass {
             Part::Piece { offset } | Part::Last { offset, .. } => offset as usize,
         };
         if offset + payload.len() > self.limits.message_bytes {
-            return Err(Misdeed::TooLong);
+            return Err(Violation::TooLong);
         }
         if sequence >= self.announced.messages {
-            return Err(Misdeed::OverCredit);
+            return Err(Violation::OverCredit);
         }
         if part == Part::Whole {
             return self.receive_whole(sequence, payload, arena, deliver);
@@ -137,12 +137,12 @@ impl RecvClass {
         let early = self.early.entry(sequence).or_insert_with(|| Early::Pieces(Assembly::after(usual)));
         let Early::Pieces(assembly) = early else { return Ok(Taken::Duplicate) };
         let before = assembly.scattered();
-        let new = assembly.insert(part, payload).map_err(|_| Misdeed::Corrupt)?;
+        let new = assembly.insert(part, payload).map_err(|_| Violation::Corrupt)?;
         let complete = assembly.is_complete();
         self.scattered = self.scattered - before + assembly.scattered();
         self.buffered += new;
         if self.scattered * BOOKKEEPING_BYTES > self.limits.bytes {
-            return Err(Misdeed::Scattered);
+            return Err(Violation::Scattered);
         }
         self.count(new)?;
         if new == 0 {
@@ -166,7 +166,7 @@ impl RecvClass {
         payload: &[u8],
         arena: &mut Arena,
         mut deliver: impl FnMut(Bytes),
-    ) -> Result<Taken, Misdeed> {
+    ) -> Result<Taken, Violation> {
         // Pieces of the same message can only be here if it was sent over a narrower path before.
         let (known, scattered) = if self.early.is_empty() {
             (0, 0)
@@ -177,7 +177,7 @@ impl RecvClass {
                 None => (0, 0),
             }
         };
-        self.count(payload.len().checked_sub(known).ok_or(Misdeed::Corrupt)?)?;
+        self.count(payload.len().checked_sub(known).ok_or(Violation::Corrupt)?)?;
         if known > 0 {
             self.early.remove(&sequence);
             self.buffered -= known;
@@ -190,7 +190,7 @@ impl RecvClass {
             self.next += 1;
             self.deliver_ordered(&mut deliver)?;
         } else {
-            // Exactly its size: an early message must not hold a chunk of others.
+            // Bypass the arena, so that a buffered message does not pin a shared chunk.
             self.early.insert(sequence, Early::Whole(Bytes::copy_from_slice(payload)));
             self.buffered += payload.len();
             return Ok(Taken::Kept);
@@ -198,14 +198,14 @@ impl RecvClass {
         Ok(Taken::Delivered)
     }
 
-    /// Counts new bytes against what was granted.
-    fn count(&mut self, new: usize) -> Result<(), Misdeed> {
+    /// Charges new bytes against the granted credit.
+    fn count(&mut self, new: usize) -> Result<(), Violation> {
         self.received += new as u64;
-        if self.received > self.announced.bytes { Err(Misdeed::OverCredit) } else { Ok(()) }
+        if self.received > self.announced.bytes { Err(Violation::OverCredit) } else { Ok(()) }
     }
 
-    /// Delivers early messages as long as it is their turn.
-    fn deliver_ordered(&mut self, deliver: &mut impl FnMut(Bytes)) -> Result<(), Misdeed> {
+    /// Delivers buffered messages up to the first gap.
+    fn deliver_ordered(&mut self, deliver: &mut impl FnMut(Bytes)) -> Result<(), Violation> {
         while let Some(first) = self.early.first_entry() {
             let ready = match first.get() {
                 Early::Whole(_) => true,
@@ -220,18 +220,18 @@ impl RecvClass {
         Ok(())
     }
 
-    fn take_early(&mut self, sequence: u64) -> Result<Bytes, Misdeed> {
+    fn take_early(&mut self, sequence: u64) -> Result<Bytes, Violation> {
         let message = match self.early.remove(&sequence) {
             Some(Early::Whole(message)) => message,
             Some(Early::Pieces(assembly)) => {
-                let message = assembly.finish().map_err(|_| Misdeed::Corrupt)?;
-                // Only of classes that no client has: these get no more memory than they fill.
+                let message = assembly.finish().map_err(|_| Violation::Corrupt)?;
+                // Ordered classes are peer-only, so clients cannot trigger preallocation.
                 if self.ordered {
                     self.usual = message.len();
                 }
                 message
             }
-            None => return Err(Misdeed::Corrupt),
+            None => return Err(Violation::Corrupt),
         };
         self.buffered -= message.len();
         Ok(message)
@@ -252,12 +252,12 @@ impl RecvClass {
         }
     }
 
-    /// The layer above has fetched a message: room for others.
+    /// Frees the credit of a polled message. Returns whether a credit update is due.
     pub(super) fn on_consumed(&mut self, len: usize) -> bool {
         self.consumed.bytes += len as u64;
         self.consumed.messages += 1;
         let target = self.target();
-        // A quarter at a time: one credit frame for many messages, long before the sender runs dry.
+        // Announce after a quarter of the window: rarely, but well before the sender blocks.
         if target.bytes - self.announced.bytes >= self.limits.bytes as u64 / 4
             || target.messages - self.announced.messages >= self.limits.messages / 4
         {
@@ -272,17 +272,17 @@ impl RecvClass {
         Credit { bytes: bytes.max(self.announced.bytes), messages: messages.max(self.announced.messages) }
     }
 
-    /// Say again what is granted: the other end asks, or the last word was lost.
+    /// Schedules a credit update, because the sender is blocked or the last update was lost.
     pub(super) const fn announce_again(&mut self) {
         self.announce = true;
     }
 
-    /// Whether a credit has to be told.
+    /// Whether a credit update is due.
     pub(super) const fn wants_announcement(&self) -> bool {
         self.announce
     }
 
-    /// The credit to tell now.
+    /// Returns the current credit and records it as announced.
     pub(super) fn announcement(&mut self) -> Credit {
         self.announced = self.target();
         self.announce = false;
@@ -293,7 +293,7 @@ impl RecvClass {
         self.delivered.memory() + self.early.len() * 64 + self.buffered
     }
 
-    /// Gives back memory that a busier time needed.
+    /// Releases spare capacity.
     pub(super) fn tidy(&mut self) {
         self.delivered.shrink();
     }

@@ -1,21 +1,21 @@
-//! The bound of incomplete messages: one for those of peers and one for those of clients, which so keep none of a peer out.
+//! Limits reassembly memory. Peers and clients have separate budgets, so clients cannot block peer messages.
 
 use super::LinkId;
 use super::endpoint::Endpoint;
 use crate::keys::Role;
 use crate::time::{Duration, Instant};
 
-/// How long a peer may go on alone over the bound without getting on.
+/// How long a peer keeps the exclusive right to exceed the budget without making progress.
 const PEER_PAUSE: Duration = Duration::from_secs(1);
-/// How long a client may take to complete what is over the bound (judgement: 4 MiB at 7 Mbit/s).
+/// How long a client may exceed the budget: enough for 4 MiB at 7 Mbit/s.
 const CLIENT_TURN: Duration = Duration::from_secs(5);
 
-/// What all links of peers, or all links of clients, keep for others to arrive.
+/// The reassembly memory of all peer links or of all client links.
 #[derive(Debug, Default)]
 pub(super) struct Incomplete {
-    /// Bytes.
+    /// Buffered bytes.
     pub(super) kept: usize,
-    /// While these are over the bound: the link that goes on, so that at least its messages are completed, and until when.
+    /// While over budget: the only link that may buffer more, which guarantees progress, and its deadline.
     turn: Option<(LinkId, Instant)>,
 }
 
@@ -24,8 +24,8 @@ impl Endpoint {
         &mut self.incomplete[if matches!(role, Role::Peer) { 0 } else { 1 }]
     }
 
-    /// Whether a link must keep nothing more now. A client that did not use its turn to get under the bound makes room: who
-    /// never completes a message would else take some for ever.
+    /// Whether the link must not buffer more now. Disconnects a client that is still over budget at its deadline, since
+    /// it could otherwise hold the memory forever.
     pub(super) fn must_wait(&mut self, now: Instant, id: LinkId, role: Role) -> bool {
         let Some((owner, until)) = self.incomplete(role).turn else { return false };
         if owner == id {
@@ -41,7 +41,8 @@ impl Endpoint {
         false
     }
 
-    /// A link keeps `after` bytes now, and kept `before`. Who gets over the bound has the turn until all are under it again.
+    /// Records a change in a link's buffered bytes. The link that exceeds the budget becomes the only one that may
+    /// buffer more.
     pub(super) fn note_kept(&mut self, now: Instant, id: LinkId, role: Role, before: usize, after: usize) {
         if before == after {
             return;
@@ -56,7 +57,7 @@ impl Endpoint {
         };
     }
 
-    /// A link that kept so many bytes has ended.
+    /// Releases the `kept` bytes of a link that has ended.
     pub(super) fn forget_kept(&mut self, id: LinkId, role: Role, kept: usize) {
         let most = self.config.limits.assembly_bytes;
         let all = self.incomplete(role);

@@ -49,8 +49,8 @@ impl Endpoint {
                 self.stats.reset_out += 1;
                 self.post(addr, reset);
             }
-        } else if self.handshakes.dials.get(&addr).is_none_or(|dial| dial.call.is_none()) {
-            self.call(now, addr);
+        } else if self.handshakes.dials.get(&addr).is_none_or(|dial| dial.attempt.is_none()) {
+            self.dial(now, addr);
         }
         if usage >= limit {
             self.detach(now, id);

@@ -1,4 +1,4 @@
-//! What was sent and not heard of yet: acknowledgements, loss and probes (RFC 9002).
+//! Tracks sent packets: acknowledgements, loss detection and probe timeouts (RFC 9002).
 //!
 //! Packet numbers are dense, so sent packets live in a ring indexed by number, and what each carried in a second
 //! ring beside it: no allocation per packet. Both loss conditions (overtaken by [`Sent::threshold`] packets, or by
@@ -18,26 +18,24 @@ use crate::cache::prefetch_front;
 use crate::queue::Queue as _;
 use crate::time::{Duration, Instant};
 
-/// Reordering that is taken for granted, in packets (RFC 9002, section 6.1.1).
+/// Initial reordering threshold, in packets (RFC 9002, section 6.1.1).
 const THRESHOLD_INITIAL: u64 = 3;
-/// Packets remembered at most, equal to the receiver's packet window (docs/internals/links.md#loss-recovery). A path
-/// that swallows everything never gets there: see [`Sent::on_probe_timeout`].
+/// Maximum tracked packets, equal to the receiver's packet window (docs/internals/links.md#loss-recovery).
+/// [`Sent::on_probe_timeout`] keeps a dead path below it.
 pub(super) const TRACKED_MAX: usize = 16_384;
-/// Packets that nobody waits for (lost, or not worth an acknowledgement) remembered at most, while they are young: the
-/// acknowledgement of a lost one may still come (judgement: a window of them).
+/// Ring length from which packets that are no longer in flight are dropped. They are kept to detect spurious losses.
 const SETTLED_MAX: usize = 1024;
-/// The same for old ones, and for an idle link.
+/// Like [`SETTLED_MAX`], for packets older than [`LOST_KEPT`].
 const SETTLED_OLD_MAX: usize = 64;
-/// Lost packets are forgotten after this; later than the assumed longest delay changes nothing
-/// (docs/internals/links.md#lifetime).
+/// How long lost packets are remembered: the longest assumed packet delay (docs/internals/links.md#lifetime).
 const LOST_KEPT: Duration = Duration::from_secs(10);
-/// From this many probe timeouts in a row on, everything in flight is taken for lost. Memory stays bounded on a
-/// dead path, and what is sent when it heals is not held up by ghosts (RFC 9002, section 7.6: persistent congestion).
+/// After this many consecutive probe timeouts, all packets in flight are declared lost. This bounds memory on a dead
+/// path and frees the window for when it heals (RFC 9002, section 7.6).
 const BLACKOUT_TIMEOUTS: u32 = 3;
 /// Probe timeouts without backoff on a path that is known to lose packets, as Linux has for thin streams
 /// (`tcp_thin_linear_timeouts`). Silence is then mostly chance, and doubling would give latency a heavy tail.
 const LINEAR_TIMEOUTS: u32 = 6;
-/// Only a sender with at most this much in flight counts as thin: four packets that any path takes.
+/// Maximum bytes in flight of a thin stream: four packets of the base MTU.
 const THIN_BYTES: u64 = 4 * 1200;
 /// Backoff of probes ends here (docs/internals/links.md#loss-recovery: a healed partition flows again within about a
 /// second).
@@ -45,14 +43,14 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Counted in flight, an acknowledgement is owed.
+    /// Counts as in flight and awaits an ACK.
     InFlight,
-    /// Nothing of it needs to arrive.
+    /// Not ack-eliciting, and never retransmitted.
     Passive,
     Acked,
-    /// Overtaken by so many others, or for so long, that it is lost.
+    /// Declared lost by the packet or time threshold.
     Lost,
-    /// Sent again since nothing at all was heard. That says nothing about the order of packets.
+    /// Presumed lost after a probe timeout. A late ACK for it does not indicate reordering.
     Presumed,
 }
 
@@ -61,45 +59,45 @@ enum State {
 struct Packet {
     sent_at: Instant,
     bytes: u32,
-    /// Place of its runs, counted from the first run ever.
+    /// Absolute index of the packet's first [`Run`].
     first_run: u64,
     runs: u16,
     state: State,
     app_limited: bool,
     /// Highest packet number acknowledged in it, plus 1.
     acknowledges: u64,
-    /// [`Sent::delivered`] when it was sent, when that was reached, and when the newest packet among that was sent.
+    /// The delivery counters of [`Sent`] at send time, for rate sampling.
     delivered: u64,
     delivered_at: Instant,
     delivered_sent_at: Instant,
 }
 
-/// What a packet is, for [`Sent::push`].
+/// Describes a sent packet to [`Sent::push`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Outgoing {
-    /// Its size.
+    /// Datagram size.
     pub(super) bytes: usize,
-    /// Whether an acknowledgement is owed; only such packets count as in flight.
+    /// Whether the packet is ack-eliciting; only such packets count as in flight.
     pub(super) eliciting: bool,
     /// Highest packet number acknowledged in it, plus 1; 0 for none.
     pub(super) acknowledges: u64,
 }
 
-/// What an acknowledgement came to.
+/// The result of processing an ACK.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Acked {
     /// Bytes taken out of flight.
     pub(super) bytes: u64,
-    /// Sending time and flags of the newest packet among those newly acknowledged and in flight until now.
+    /// The newest in-flight packet that this ACK acknowledged.
     pub(super) newest: Option<Newest>,
-    /// Round trip of the largest number, if it was newly acknowledged, and whether an acknowledgement was owed for it:
-    /// else it came when there was occasion, and its delay is no sign of the path.
+    /// RTT of the largest packet number, if newly acknowledged, and whether that packet was ack-eliciting. If not, the
+    /// ACK may have been delayed arbitrarily.
     pub(super) rtt: Option<(Duration, bool)>,
-    /// Packets that were taken for lost, and are not.
+    /// Acknowledged packets that had been declared lost.
     pub(super) spurious: u64,
-    /// The other end has the acknowledgements of everything below this.
+    /// The remote has received our ACKs for all packet numbers below this.
     pub(super) acknowledged_below: u64,
-    /// Bytes of the longest packet among those that were in flight or taken for lost.
+    /// Size of the largest newly acknowledged ack-eliciting packet.
     pub(super) longest: usize,
 }
 
@@ -112,16 +110,16 @@ pub(super) struct Newest {
     pub(super) delivery_rate: Option<u64>,
 }
 
-/// Packets that were lost at once.
+/// The packets declared lost in one pass.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lost {
     /// How many packets.
     pub(super) packets: u64,
     /// When the newest of them was sent.
     pub(super) newest: Option<Instant>,
-    /// Their bytes.
+    /// Total bytes lost.
     pub(super) bytes: u64,
-    /// Bytes of the shortest; 0 if there is none.
+    /// Size of the smallest lost packet, or 0.
     pub(super) shortest: usize,
 }
 
@@ -129,7 +127,7 @@ pub(super) struct Lost {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NeverSent;
 
-/// All packets of one association that may still be heard of.
+/// The sent packets of one association that may still be acknowledged.
 #[derive(Debug)]
 pub(super) struct Sent {
     /// Number of the packet at the front of the ring.
@@ -140,25 +138,25 @@ pub(super) struct Sent {
     runs_base: u64,
     /// Numbers from `base` on that were acknowledged.
     acked: RangeSet,
-    /// Everything below is settled: acknowledged, lost or passive.
+    /// Packets below this number are no longer in flight.
     cursor: u64,
     largest_acked: Option<u64>,
     threshold: u64,
-    /// How long a packet took that was taken for lost and was not.
+    /// The longest RTT of a spuriously lost packet. Raises the time threshold.
     patience: Duration,
-    /// Lost packets of which none has proven spurious yet, since the last reduction of the window.
+    /// Losses since the last window reduction that have not proven spurious.
     lost_unproven: u64,
     in_flight: u64,
     eliciting_in_flight: u64,
     last_eliciting: Instant,
     loss_at: Option<Instant>,
     timeouts: u32,
-    /// How many of these did not back off.
+    /// How many of `timeouts` did not back off.
     linear_timeouts: u32,
     delivered: u64,
     delivered_at: Instant,
     delivered_sent_at: Instant,
-    /// While `delivered` is below this, packets count as sent by a sender with nothing more to say.
+    /// Packets count as application-limited while `delivered` is below this.
     app_limited_until: u64,
 }
 
@@ -209,12 +207,12 @@ impl Sent {
         self.in_flight
     }
 
-    /// Whether an acknowledgement is owed to us.
+    /// Whether any ack-eliciting packet is in flight.
     pub(super) const fn awaits(&self) -> bool {
         self.eliciting_in_flight > 0
     }
 
-    /// There is nothing more to send though the window is open: what is measured now says nothing of the path.
+    /// Marks the sender as application-limited, so rate samples may underestimate the path.
     pub(super) const fn set_app_limited(&mut self) {
         self.app_limited_until = self.delivered + self.in_flight + 1;
     }
@@ -229,7 +227,7 @@ impl Sent {
             self.pop_front();
         }
         if self.in_flight == 0 {
-            // An idle time must not count into the rate of what follows it.
+            // Exclude idle time from the next rate sample.
             (self.delivered_at, self.delivered_sent_at) = (now, now);
         }
         let state = if packet.eliciting { State::InFlight } else { State::Passive };
@@ -294,14 +292,14 @@ impl Sent {
         Ok(result)
     }
 
-    /// What the newest packet of an acknowledgement tells of the path.
+    /// Takes a delivery rate sample from the newest acknowledged packet.
     fn measure(&mut self, now: Instant, number: u64) -> Newest {
         let packet = &self.packets[(number - self.base) as usize];
-        // Neither acknowledgements that come in a bunch nor packets that left in one make the path faster.
+        // Use the longer interval, so that neither ACK compression nor send bursts inflate the rate.
         let arriving = now.saturating_since(packet.delivered_at);
         let leaving = packet.sent_at.saturating_since(packet.delivered_sent_at);
         let span = arriving.max(leaving).as_nanos() as u64;
-        // At most what was in flight, far below 2^34 bytes.
+        // Bounded by the bytes in flight, far below 2^34, so the product below fits.
         let bytes = self.delivered - packet.delivered;
         self.delivered_sent_at = self.delivered_sent_at.max(packet.sent_at);
         Newest {
@@ -311,7 +309,7 @@ impl Sent {
         }
     }
 
-    /// The packets `fresh` are newly acknowledged. The last of them that was in flight.
+    /// Marks the packets `fresh` as acknowledged. Returns the last that was in flight.
     fn on_acked(
         &mut self,
         now: Instant,
@@ -344,8 +342,8 @@ impl Sent {
                     if state == State::Lost {
                         let largest = self.largest_acked.unwrap_or_default();
                         let overtaken = largest.saturating_sub(number);
-                        // Doubled, since a growing window is overtaken by more; up to half of what was sent since, where the
-                        // time threshold finds losses as soon.
+                        // Double the threshold, since reordering grows with the window. Beyond half of the packets sent
+                        // since, the time threshold would fire first.
                         let wanted = (self.threshold * 2).max(overtaken + 1);
                         self.threshold = self.threshold.max(wanted.min((next - number) / 2));
                         self.patience = self.patience.max(now.saturating_since(packet.sent_at));
@@ -366,12 +364,12 @@ impl Sent {
         first..first + usize::from(packet.runs)
     }
 
-    /// Finds what is lost by now and calls `missing` with every run of it; sets the time of the next look.
+    /// Detects lost packets, calls `missing` for each of their runs, and sets the loss timer.
     pub(super) fn detect_loss(&mut self, now: Instant, rtt: &Rtt, mut missing: impl FnMut(&Run)) -> Lost {
         let mut lost = Lost::default();
         self.loss_at = None;
         let Some(largest) = self.largest_acked else { return lost };
-        // As with the packet threshold, what proved too impatient once is not repeated, up to a second round trip.
+        // Spurious losses raise the time threshold, up to two RTTs.
         let delay = rtt.loss_delay().max(self.patience.min(2 * rtt.smoothed()));
         while self.cursor < largest {
             let at = (self.cursor - self.base) as usize;
@@ -404,8 +402,8 @@ impl Sent {
         self.runs.range(runs).for_each(missing);
     }
 
-    /// No acknowledgement came within the probe timeout. The oldest packets are taken for lost, so that probes carry
-    /// what they carried; after [`BLACKOUT_TIMEOUTS`] in a row, all are. Not a sign of congestion.
+    /// Handles a probe timeout: presumes the oldest packets lost, so that the probes retransmit their data. After
+    /// [`BLACKOUT_TIMEOUTS`] in a row, presumes all lost. This is not a congestion signal.
     pub(super) fn on_probe_timeout(&mut self, is_lossy: bool, mut missing: impl FnMut(&Run)) -> Lost {
         /// Probes per timeout (docs/internals/links.md#loss-recovery).
         const PROBES: u64 = 2;
@@ -426,7 +424,7 @@ impl Sent {
         lost
     }
 
-    /// Whether the path has swallowed everything for so long that its state is unknown.
+    /// Whether the path has been silent for so long that its congestion state is obsolete.
     pub(super) const fn is_blackout(&self) -> bool {
         self.timeouts - self.linear_timeouts >= BLACKOUT_TIMEOUTS
     }
@@ -448,7 +446,7 @@ impl Sent {
         self.lost_unproven = lost;
     }
 
-    /// When [`Sent::detect_loss`] has something to find.
+    /// When to call [`Sent::detect_loss`] next.
     pub(super) const fn loss_at(&self) -> Option<Instant> {
         self.loss_at
     }
@@ -467,7 +465,7 @@ impl Sent {
         (base * (1u32 << (self.timeouts - self.linear_timeouts).min(16))).min(BACKOFF_MAX.max(base))
     }
 
-    /// Takes everything in flight for lost: the association ends, or goes on elsewhere.
+    /// Presumes all packets in flight lost, when the association ends or migrates.
     pub(super) fn lose_all(&mut self, mut missing: impl FnMut(&Run)) {
         let mut lost = Lost::default();
         for at in 0..self.packets.len() {
@@ -478,7 +476,7 @@ impl Sent {
         self.cursor = self.next();
     }
 
-    /// Forgets packets at the front of which nothing more can be learned.
+    /// Drops the oldest packets once an ACK for them no longer matters.
     fn retire(&mut self, now: Instant) {
         while let Some(packet) = self.packets.front() {
             let settled = match packet.state {
@@ -512,7 +510,7 @@ impl Sent {
             + self.acked.memory()
     }
 
-    /// Gives back memory that a busier time needed.
+    /// Releases spare capacity.
     pub(super) fn tidy(&mut self) {
         let settled = |packet: &Packet| packet.state != State::InFlight;
         while self.packets.front().is_some_and(settled) {

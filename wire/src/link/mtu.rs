@@ -1,7 +1,7 @@
-//! How long datagrams may be on a path: found by probes and given up where long ones vanish (RFC 8899).
+//! Path MTU discovery and black hole detection (RFC 8899).
 //!
-//! A probe is padding. It goes while there is more to say than one datagram holds, and counts neither as in flight nor as
-//! lost, so that it says nothing of congestion.
+//! Probes are padding, sent only while more than one datagram of data is queued. They count neither as in flight nor as
+//! lost, so they do not affect congestion control.
 
 use core::ops::RangeInclusive;
 use std::net::SocketAddr;
@@ -14,38 +14,38 @@ const PACKETS: [usize; 3] = [1400, 1500, 9000];
 /// Bytes of the IP and UDP headers.
 const IPV4_HEADERS: usize = 28;
 const IPV6_HEADERS: usize = 48;
-/// The longest of them is rare, and the other end takes a probe that vanishes for a lost datagram: it is tried only after so
-/// many packets that three more or less are no loss that anybody sees (judgement).
-const RARE: usize = 9000;
-const RARE_AFTER: u64 = 10_000;
-/// Probes of one length that vanish until it is given up (RFC 8899, section 5.1.2).
+/// Jumbo frames are rare, and failed probes raise the remote's loss estimate. This size is therefore probed only after
+/// [`JUMBO_AFTER`] packets, when three losses are negligible.
+const JUMBO: usize = 9000;
+const JUMBO_AFTER: u64 = 10_000;
+/// Lost probes after which a size is abandoned (RFC 8899, section 5.1.2).
 const PROBES: u8 = 3;
-/// Time until it is tried again (RFC 8899, section 5.1.1).
+/// Delay before an abandoned size is probed again (RFC 8899, section 5.1.1).
 const RAISE_AFTER: Duration = Duration::from_secs(600);
-/// Losses of nothing but long datagrams, one after the other and while only shorter ones arrive, which show that the path
-/// has become narrower (docs/internals/links.md#path-mtu). Where one in five is lost by chance, that looks so once in
-/// hundreds of lone datagrams, and costs little.
-const SWALLOWED: u32 = 4;
+/// Consecutive losses of only large datagrams, while smaller ones arrive, that indicate a reduced MTU
+/// (docs/internals/links.md#path-mtu). At 20 % random loss, a cheap false positive occurs once in hundreds of
+/// datagrams.
+const BLACK_HOLE_LOSSES: u32 = 4;
 
-/// What is known of a path's limit.
+/// The MTU discovery state of a path.
 #[derive(Debug)]
 pub(super) struct Mtu {
     /// Longest datagram that arrives, in bytes.
     now: usize,
-    /// Longest datagram that any path takes.
+    /// The datagram size that every path supports.
     base: usize,
     headers: usize,
     /// Whether longer datagrams would be of use.
     wanted: bool,
-    /// Probes of the next length that were sent, and number and length of the last one.
+    /// Probes sent for the next larger size.
     probes: u8,
     under_way: Option<(u64, usize)>,
     /// No probe before this.
-    rests_until: Instant,
-    /// Losses since a datagram arrived that was as long as the shortest of them, and how long that was.
-    swallowed: u32,
-    vanishing: usize,
-    /// Whether a short one arrived since the first of them.
+    next_probe_at: Instant,
+    /// Loss events since a datagram at least as large as the smallest lost one arrived.
+    losses: u32,
+    smallest_lost: usize,
+    /// Whether a smaller datagram arrived since the first counted loss.
     short_arrives: bool,
 }
 
@@ -60,14 +60,14 @@ impl Mtu {
             wanted: false,
             probes: 0,
             under_way: None,
-            rests_until: now,
-            swallowed: 0,
-            vanishing: usize::MAX,
+            next_probe_at: now,
+            losses: 0,
+            smallest_lost: usize::MAX,
             short_arrives: false,
         }
     }
 
-    /// What is known of the path, for an association that counts its packets anew.
+    /// Carries the state over to a new association, whose packet numbers restart.
     pub(super) fn over_new_numbers(self) -> Self {
         Self { under_way: None, ..self }
     }
@@ -77,17 +77,17 @@ impl Mtu {
         self.now
     }
 
-    /// Longest datagram of which no path is known to be too narrow, in bytes.
+    /// The datagram size that every path supports, in bytes.
     pub(super) const fn base(&self) -> usize {
         self.base
     }
 
-    /// There was more to say than one datagram holds.
+    /// Requests a probe, because the queued data exceeded one datagram.
     pub(super) const fn want(&mut self) {
         self.wanted = true;
     }
 
-    /// Whether [`Mtu::probe`] may have an answer.
+    /// Whether a probe has been requested.
     pub(super) const fn is_wanted(&self) -> bool {
         self.wanted
     }
@@ -95,26 +95,26 @@ impl Mtu {
     /// Length of the probe that is to be sent now as packet `number`, if any; the next one follows after `timeout` at the
     /// earliest.
     pub(super) fn probe(&mut self, now: Instant, timeout: Duration, number: u64) -> Option<usize> {
-        if !core::mem::take(&mut self.wanted) || now < self.rests_until {
+        if !core::mem::take(&mut self.wanted) || now < self.next_probe_at {
             return None;
         }
         let next = PACKETS.iter().map(|packet| packet - self.headers).find(|bytes| *bytes > self.now)?;
-        if next + self.headers >= RARE && number < RARE_AFTER {
+        if next + self.headers >= JUMBO && number < JUMBO_AFTER {
             return None;
         }
         if self.probes == PROBES {
-            // Else every acknowledgement would be searched for the last one until the next search.
+            // Forget the last probe, so that ACKs are no longer searched for it.
             (self.probes, self.under_way) = (0, None);
-            self.rests_until = now + RAISE_AFTER;
+            self.next_probe_at = now + RAISE_AFTER;
             return None;
         }
         self.probes += 1;
-        self.rests_until = now + timeout;
+        self.next_probe_at = now + timeout;
         self.under_way = Some((number, next));
         Some(next)
     }
 
-    /// These packets arrived. True if datagrams may be longer now.
+    /// Checks acknowledged ranges for the pending probe. Returns whether the MTU increased.
     pub(super) fn on_ack(
         &mut self,
         now: Instant,
@@ -124,51 +124,51 @@ impl Mtu {
         if !ranges.any(|range| range.contains(&number)) {
             return false;
         }
-        (self.now, self.probes, self.under_way, self.rests_until) = (bytes, 0, None, now);
-        self.forgive();
+        (self.now, self.probes, self.under_way, self.next_probe_at) = (bytes, 0, None, now);
+        self.reset_losses();
         true
     }
 
-    /// Datagrams arrived, the longest of so many bytes. True if the path has become narrower.
+    /// Records the size of the largest acknowledged datagram. Returns whether the MTU was reduced.
     pub(super) const fn on_arrived(&mut self, now: Instant, longest: usize) -> bool {
-        if longest >= self.vanishing {
-            self.forgive();
-        } else if longest > 0 && self.swallowed > 0 {
+        if longest >= self.smallest_lost {
+            self.reset_losses();
+        } else if longest > 0 && self.losses > 0 {
             self.short_arrives = true;
         }
-        self.judge(now)
+        self.detect_black_hole(now)
     }
 
-    /// Datagrams were lost together, the shortest of so many bytes. True if the path has become narrower.
+    /// Records the size of the smallest datagram in a loss event. Returns whether the MTU was reduced.
     pub(super) fn on_lost(&mut self, now: Instant, shortest: usize) -> bool {
-        // Where short ones vanish too, their length is not the reason.
+        // If small datagrams are lost too, size is not the cause.
         if shortest > self.base {
-            self.swallowed = self.swallowed.saturating_add(1);
-            self.vanishing = self.vanishing.min(shortest);
+            self.losses = self.losses.saturating_add(1);
+            self.smallest_lost = self.smallest_lost.min(shortest);
         }
-        self.judge(now)
+        self.detect_black_hole(now)
     }
 
-    /// The same when nothing at all was heard for a probe timeout: if short ones are among them, the path is cut or jammed.
+    /// Like [`Self::on_lost`], for a probe timeout. Lost small datagrams indicate an outage, which resets the count.
     pub(super) fn on_silence(&mut self, now: Instant, shortest: usize) -> bool {
         if shortest > 0 && shortest <= self.base {
-            self.forgive();
+            self.reset_losses();
         }
         self.on_lost(now, shortest)
     }
 
-    /// Forgets the losses: their length was not the reason.
-    const fn forgive(&mut self) {
-        (self.swallowed, self.vanishing, self.short_arrives) = (0, usize::MAX, false);
+    /// Resets black hole detection.
+    const fn reset_losses(&mut self) {
+        (self.losses, self.smallest_lost, self.short_arrives) = (0, usize::MAX, false);
     }
 
-    const fn judge(&mut self, now: Instant) -> bool {
-        if self.swallowed < SWALLOWED || !self.short_arrives {
+    const fn detect_black_hole(&mut self, now: Instant) -> bool {
+        if self.losses < BLACK_HOLE_LOSSES || !self.short_arrives {
             return false;
         }
-        // From here the search begins anew: something between may still fit.
-        (self.now, self.probes, self.under_way, self.rests_until) = (self.base, 0, None, now);
-        self.forgive();
+        // Restart the search from the base size, since an intermediate size may still fit.
+        (self.now, self.probes, self.under_way, self.next_probe_at) = (self.base, 0, None, now);
+        self.reset_losses();
         true
     }
 }
@@ -183,10 +183,10 @@ mod tests {
         Mtu::new(Instant::ZERO, addr.parse().unwrap())
     }
 
-    /// Sends probes over a path that takes datagrams up to `limit`, until it rests; their lengths.
+    /// Runs the search on a path with MTU `limit` and returns the probe sizes.
     fn search(mtu: &mut Mtu, now: &mut Instant, limit: usize) -> Vec<usize> {
         let mut probes = Vec::new();
-        for number in RARE_AFTER..RARE_AFTER + 20 {
+        for number in JUMBO_AFTER..JUMBO_AFTER + 20 {
             mtu.want();
             if let Some(bytes) = mtu.probe(*now, TIMEOUT, number) {
                 probes.push(bytes);
@@ -199,18 +199,18 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_datagram_that_arrives_is_found_and_tried_again_later() {
+    fn search_finds_the_mtu_and_retries_larger_sizes_later() {
         let (mut mtu, mut now) = (mtu("10.0.0.1:7400"), Instant::ZERO);
         assert_eq!(search(&mut mtu, &mut now, 1472), [1372, 1472, 8972, 8972, 8972]);
         assert_eq!(mtu.get(), 1472);
-        assert_eq!(search(&mut mtu, &mut now, 8972), [], "it rests");
+        assert_eq!(search(&mut mtu, &mut now, 8972), [], "the search is paused");
         now += RAISE_AFTER;
         assert_eq!(search(&mut mtu, &mut now, 8972), [8972]);
         assert_eq!(mtu.get(), 8972);
     }
 
     #[test]
-    fn nobody_probes_who_has_little_to_say_or_talks_to_itself() {
+    fn idle_and_loopback_paths_are_not_probed() {
         let mut quiet = mtu("10.0.0.1:7400");
         assert_eq!(quiet.probe(Instant::ZERO, TIMEOUT, 1), None);
         let mut own = mtu("127.0.0.1:7400");
@@ -219,29 +219,29 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_leaves_less_room() {
+    fn ipv6_probes_allow_for_the_larger_header() {
         let (mut mtu, mut now) = (mtu("[fd00::1]:7400"), Instant::ZERO);
         assert_eq!(search(&mut mtu, &mut now, 1452), [1352, 1452, 8952, 8952, 8952]);
     }
 
     #[test]
-    fn only_losses_that_spare_the_short_ones_make_a_path_narrow() {
+    fn mtu_is_reduced_only_if_small_datagrams_still_arrive() {
         let (mut mtu, mut now) = (mtu("10.0.0.1:7400"), Instant::ZERO);
         search(&mut mtu, &mut now, 1472);
         for _ in 0..100 {
-            // A cut: nothing arrives at all.
+            // An outage: nothing arrives.
             assert!(!mtu.on_lost(now, 1472));
         }
-        assert!(!mtu.on_arrived(now, 1472), "it was one");
+        assert!(!mtu.on_arrived(now, 1472), "an outage keeps the MTU");
         for _ in 0..100 {
-            // Losses by chance.
+            // Random loss.
             assert!(!mtu.on_lost(now, 1472) && !mtu.on_arrived(now, 40) && !mtu.on_arrived(now, 1472));
         }
         for _ in 0..100 {
             assert!(!mtu.on_lost(now, 1100) && !mtu.on_arrived(now, 1100), "short ones vanish as well");
         }
         for _ in 0..100 {
-            // As many as make a path narrow, but then a cut.
+            // Enough losses to reduce the MTU, but they turn out to be an outage.
             assert!((0..9).all(|_| !mtu.on_lost(now, 1472)));
             assert!(!mtu.on_silence(now, 1200) && !mtu.on_arrived(now, 1200));
         }

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use super::config::{Congestion, Features};
 use super::congestion::{AckSample, Controller, Pacer, controller};
-use super::follow::Candidate;
 use super::loss::{Acked, Outgoing, Sent};
+use super::migration::Candidate;
 use super::mtu::Mtu;
 use super::recv::Received;
 use super::rtt::{ACK_HOLD, LAZY_ACK_HOLD, Rtt};
@@ -21,24 +21,23 @@ use crate::time::{Duration, Instant};
 const EXEMPT_PER_SECOND: u64 = 20;
 /// Inbound loss from which quick recovery matters more than saved acknowledgements: 1 %.
 const LOSSY_PPM: u32 = 10_000;
-/// Bytes of a datagram that a batch leaves to header, tag, its frame, a usual acknowledgement and a credit.
+/// Bytes that a batch leaves free in a datagram for the header, tag, frame header, a typical ACK and a credit.
 const BESIDE_BATCH: usize = 96;
-/// The lowest bit of a responder's connection id, as the initiator writes it, says whether the initiator
-/// begins a new session (1) or goes on with the one that the WELCOME named (0). Every datagram says it, so every
-/// datagram can stand for the third leg.
+/// The initiator sets this bit in the responder's connection ID to start a new session, and clears it to resume the one
+/// in the WELCOME. Every datagram carries it, so any datagram can complete the handshake.
 const FRESH: u64 = 1;
 
-/// A connection id without what its user says in its lowest bit.
+/// The connection ID without the [`FRESH`] bit.
 pub(super) const fn base_id(id: ConnectionId) -> ConnectionId {
     ConnectionId(id.0 & !FRESH)
 }
 
-/// Whether a user of this connection id begins a new session.
+/// Whether the connection ID signals a new session.
 pub(super) const fn is_fresh(id: ConnectionId) -> bool {
     id.0 & FRESH != 0
 }
 
-/// The connection id as a user writes it who begins a new session.
+/// The connection ID with the [`FRESH`] bit set.
 pub(super) const fn fresh_id(id: ConnectionId) -> ConnectionId {
     ConnectionId(id.0 | FRESH)
 }
@@ -50,7 +49,7 @@ pub(super) struct Agreed {
     /// The key of the handshake, which `tx` and `rx` are derived from.
     pub(super) key: KeyId,
     pub(super) local_id: ConnectionId,
-    /// As it is written into datagrams.
+    /// The remote's connection ID as sent, including the [`FRESH`] bit.
     pub(super) remote_id: ConnectionId,
     pub(super) tx: Sealer,
     pub(super) rx: Sealer,
@@ -71,23 +70,23 @@ pub(super) struct Path {
     pub(super) rtt: Rtt,
     pub(super) congestion: Box<dyn Controller>,
     pub(super) pacer: Pacer,
-    /// When what pacing holds back may leave.
+    /// When pacing allows the next packet.
     pub(super) held_until: Option<Instant>,
-    /// Datagrams to be sent in spite of a full window, since nothing was heard.
+    /// Probe datagrams still to send after a probe timeout. They ignore the congestion window.
     pub(super) probes: u8,
     /// A PING has to go out.
     pub(super) ping: bool,
-    /// Where the other end may be now.
+    /// A new remote address under validation.
     pub(super) candidate: Option<Candidate>,
-    /// Say again that credit is missing.
+    /// When to send the next BLOCKED frame.
     pub(super) blocked_at: Option<Instant>,
     pub(super) blocked_for: u8,
     pub(super) blocked_due: bool,
-    /// Whether a frame without a meaning was sent.
+    /// Whether this association has sent its GREASE frame.
     pub(super) greased: bool,
     /// Whether a client with lazy ACKs has sent its first ACK, which is not delayed.
     pub(super) has_acked: bool,
-    /// Fair-loss messages that may go in spite of a full window, and since when they are counted.
+    /// Token bucket for fair-loss messages that bypass a full congestion window.
     exempt: u64,
     exempt_since: Instant,
 }
@@ -136,8 +135,7 @@ impl Path {
         }
     }
 
-    /// The other end is at another address. What is known of the way there is forgotten, unless only the port is new (RFC
-    /// 9000, section 9.4).
+    /// Migrates to `addr`. Resets the path estimates unless only the port changed (RFC 9000, section 9.4).
     pub(super) fn follow(&mut self, now: Instant, addr: SocketAddr, congestion: Congestion) {
         if addr.ip() != self.agreed.addr.ip() {
             self.rtt = Rtt::default();
@@ -146,11 +144,11 @@ impl Path {
             self.pacer = Pacer::new(now);
         }
         self.agreed.addr = addr;
-        // What was said lately went to where nobody listens any more.
+        // Recent ACKs went to the old address.
         self.received.report_again(now);
     }
 
-    /// Appends a datagram that nobody waits for to `out`: `write` appends its frames.
+    /// Appends a datagram that does not count as in flight. `write` supplies its frames.
     pub(super) fn put_alone(
         &mut self,
         now: Instant,
@@ -168,13 +166,13 @@ impl Path {
         Some(())
     }
 
-    /// Long datagrams vanish, short ones do not.
+    /// Passes a reduced MTU on to congestion control.
     pub(super) fn on_narrowed(&mut self, stats: &mut LinkStats) {
         stats.paths_narrowed += 1;
         self.congestion.set_packet(self.mtu.get());
     }
 
-    /// Bytes up to which a batch grows: it is lost or arrives with one datagram. 0 if the other end lacks the feature.
+    /// Maximum batch size that fits in one datagram, or 0 if the remote lacks `feature`.
     pub(super) fn batch_room(&self, feature: Features) -> usize {
         if self.agreed.features.has(feature) { self.mtu.get() - BESIDE_BATCH } else { 0 }
     }
@@ -209,7 +207,7 @@ impl Path {
         self.held_until.is_none()
     }
 
-    /// A packet leaves that an acknowledgement is owed for.
+    /// Charges an ack-eliciting packet to the pacer.
     pub(super) fn on_paced(&mut self, now: Instant, bytes: usize) {
         let rate = self.congestion.pacing_rate(self.rtt.smoothed());
         self.pacer.on_sent(now, bytes, rate);
@@ -225,7 +223,7 @@ impl Path {
         self.exempt > 0
     }
 
-    /// One went.
+    /// Consumes a token for a datagram that bypassed the congestion window.
     pub(super) const fn on_exempted(&mut self) {
         self.exempt = self.exempt.saturating_sub(1);
     }
@@ -235,7 +233,7 @@ impl Path {
         self.exempt_since + Duration::from_millis(1000 / EXEMPT_PER_SECOND)
     }
 
-    /// Teaches round trip and congestion control what an acknowledgement said.
+    /// Updates the RTT estimate and congestion control from an ACK.
     pub(super) fn on_acked(&mut self, now: Instant, acked: &Acked, delay: Duration, in_flight: u64) {
         match acked.rtt {
             Some((rtt, true)) => self.rtt.sample(rtt, delay),

@@ -61,7 +61,7 @@ impl RangeSet {
             }
             Some(_) => {}
         }
-        // The ranges from `from` to before `to` touch the new one: they become one with it.
+        // The ranges `from..to` overlap or touch the new range and merge with it.
         let from = self.ranges.partition_point(|range| range.end < new.start);
         let to = self.ranges.partition_point(|range| range.start <= new.end);
         let mut at = new.start;
@@ -103,7 +103,7 @@ impl RangeSet {
         self.ranges.capacity() * size_of::<Range<u64>>()
     }
 
-    /// Gives back memory that a busier time needed.
+    /// Releases spare capacity.
     pub(super) fn shrink(&mut self) {
         self.ranges.shrink_to_fit();
     }
@@ -116,7 +116,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn agrees_with_a_plain_set() {
+    fn range_set_matches_btree_set() {
         for seed in 0..200 {
             let mut rng = Rng::from_u64(seed);
             let (mut clever, mut plain) = (RangeSet::default(), BTreeSet::new());

@@ -1,10 +1,10 @@
-//! Whose turn it is to send.
+//! Round-robin scheduling of links that have data to send.
 
 use std::collections::VecDeque;
 
 use super::LinkId;
 
-/// Datagrams in a row for one link before it is another one's turn (judgement: a burst that GSO can take at once).
+/// Maximum consecutive datagrams from one link: one GSO batch.
 const BURST: u32 = 16;
 
 /// The links that may have something to send. Peers and clients take turns, so that no peer waits for thousands of clients.
@@ -12,9 +12,9 @@ const BURST: u32 = 16;
 pub(super) struct Ready {
     peers: VecDeque<LinkId>,
     clients: VecDeque<LinkId>,
-    /// Whether the first link is a client's: the next one, if there is one, or the one that is in its burst.
+    /// Whether the current link comes from the client queue.
     client_next: bool,
-    /// Datagrams of the first link so far.
+    /// Datagrams sent in the current burst.
     burst: u32,
 }
 
@@ -32,28 +32,28 @@ impl Ready {
         if self.client_next { &mut self.clients } else { &mut self.peers }
     }
 
-    /// Whether the first link has not sent all yet that it may in a row.
+    /// Whether the current link is in the middle of a burst.
     pub(super) const fn is_in_burst(&self) -> bool {
         self.burst > 0 && self.burst < BURST
     }
 
-    /// Whose turn it is.
+    /// The link that sends next.
     pub(super) fn first(&mut self) -> Option<LinkId> {
         if self.burst >= BURST {
             self.queue().rotate_left(1);
             self.pass();
         }
-        // Whoever comes meanwhile ends no burst.
+        // A newly queued link does not interrupt a burst.
         self.client_next = self.peers.is_empty() || self.client_next && !self.clients.is_empty();
         self.queue().front().copied()
     }
 
-    /// The first link has sent one datagram of several.
+    /// Counts a datagram towards the current burst.
     pub(super) const fn sent(&mut self) {
         self.burst += 1;
     }
 
-    /// The first link has nothing more to send now.
+    /// Dequeues the current link, which has nothing more to send.
     pub(super) fn pop(&mut self) {
         self.queue().pop_front();
         self.pass();
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_waits_for_one_client_and_not_for_all() {
+    fn peers_and_clients_alternate() {
         let mut ready = Ready::default();
         (0..1000).for_each(|id| ready.push(LinkId(id), true));
         let mut order = Vec::new();
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_ends_no_burst() {
+    fn newly_ready_link_does_not_interrupt_a_burst() {
         let mut ready = Ready::default();
         ready.push(LinkId(1), true);
         let mut order = Vec::new();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_much_to_send_passes_the_turn_on() {
+    fn busy_link_yields_after_each_burst() {
         let mut ready = Ready::default();
         [(1, true), (2, false), (3, false)].into_iter().for_each(|(id, of)| ready.push(LinkId(id), of));
         let mut sent = [0; 4];

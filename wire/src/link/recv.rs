@@ -1,4 +1,4 @@
-//! The receiving half of an association: which packets have arrived, and when to say so.
+//! Tracks received packet numbers and decides when to acknowledge them.
 
 use core::ops::RangeInclusive;
 
@@ -7,28 +7,26 @@ use crate::time::{Duration, Instant};
 
 /// Packets this far below the highest one are dropped unseen (docs/internals/links.md#loss-recovery).
 const WINDOW: u64 = 16_384;
-/// Gaps remembered at most: a packet that arrives later than that many gaps is taken for a duplicate, and its content
-/// comes again (judgement: reordering over 256 separate losses is no longer reordering).
+/// Maximum tracked gaps. A packet reordered past more gaps is dropped as stale, and its data is retransmitted.
 const RANGES_MAX: usize = 256;
-/// The same on an idle link, where whatever is on its way has long been sent again.
+/// Maximum tracked gaps on an idle link, where missing data has long been retransmitted.
 const RANGES_IDLE_MAX: usize = 8;
-/// Two long packets that ask for an acknowledgement get one at once (RFC 9000, section 13.2.2), if nothing else goes out:
-/// bytes of frames, a little less than what any path takes.
+/// Unacknowledged frame bytes that trigger an immediate ACK: just under two full packets (RFC 9000, section 13.2.2).
 const ELICITING_BYTES: usize = 2_000;
-/// So many short ones do too. Their senders are held up by no window, and the answers to most of them will acknowledge
-/// them: one for every second would be a third of all datagrams under many clients.
+/// Unacknowledged small packets that trigger an immediate ACK. Replies usually carry the ACK anyway; acknowledging
+/// every second packet would make up a third of all datagrams with many clients.
 const ELICITING_MAX: u32 = 10;
-/// The newest losses weigh this share in the estimate of the inbound loss rate: 1/128.
+/// Each packet has weight 1/128 in the moving average of inbound loss.
 const LOSS_SHIFT: u32 = 7;
-/// A jump of packet numbers over this is a reset of the other end's path, not that many losses.
+/// A larger gap in packet numbers counts as a path reset rather than as loss.
 const LOSS_JUMP_MAX: u64 = 64;
 
-/// Why a packet is not looked into.
+/// Why a packet is dropped without processing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stale {
-    /// It was here before.
+    /// The packet was already received.
     Duplicate,
-    /// It is too old to tell.
+    /// The packet is below the duplicate detection window.
     Old,
 }
 
@@ -36,7 +34,7 @@ pub(super) enum Stale {
 #[derive(Debug, Default)]
 pub(super) struct Received {
     numbers: RangeSet,
-    /// Everything below is stale.
+    /// Packet numbers below this are stale.
     edge: u64,
     /// Highest number received plus 1.
     next: u64,
@@ -44,12 +42,12 @@ pub(super) struct Received {
     /// Packets received since the last acknowledgement that was sent.
     unreported: bool,
     eliciting: u32,
-    /// Bytes of frames in these.
+    /// Frame bytes in unacknowledged ack-eliciting packets.
     eliciting_bytes: usize,
-    /// An acknowledgement has to go out with the next datagram, and makes one if there is none.
+    /// Whether an ACK must be sent now, even in a datagram of its own.
     urgent: bool,
     due: Option<Instant>,
-    /// The other end knows about everything below.
+    /// The remote has received our ACKs for all packet numbers below this.
     known_below: u64,
     /// Inbound loss rate, in 2^-32.
     loss: u32,
@@ -108,12 +106,12 @@ impl Received {
         ((u64::from(self.loss) * 1_000_000) >> 32) as u32
     }
 
-    /// Goes on with the estimate of an earlier association over the same path.
+    /// Carries over the loss estimate of an earlier association on the same path.
     pub(super) const fn inherit_loss(&mut self, earlier: &Self) {
         self.loss = earlier.loss;
     }
 
-    /// The packet just noted, with so many bytes of frames, asks for an acknowledgement, within `hold`.
+    /// Schedules an ACK within `hold` for an ack-eliciting packet with `bytes` of frames.
     pub(super) fn elicit(&mut self, now: Instant, hold: Duration, bytes: usize) {
         self.eliciting += 1;
         self.eliciting_bytes += bytes;
@@ -133,7 +131,7 @@ impl Received {
         self.unreported
     }
 
-    /// When [`Received::wants_datagram`] turns true by itself.
+    /// The deadline of the delayed ACK.
     pub(super) const fn due(&self) -> Option<Instant> {
         self.due
     }
@@ -148,7 +146,7 @@ impl Received {
         now.saturating_since(self.largest_at).as_micros() as u64
     }
 
-    /// What to acknowledge, highest range first, down to what the other end knows.
+    /// The ranges to acknowledge, highest first, omitting those whose ACK the remote has received.
     pub(super) fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
         let known = self.known_below;
         self.numbers
@@ -167,7 +165,7 @@ impl Received {
         self.due = None;
     }
 
-    /// Acknowledgements that were sent lately have not arrived: say at once what is here.
+    /// Schedules an immediate ACK because recent ones were lost.
     pub(super) fn report_again(&mut self, now: Instant) {
         self.unreported = true;
         self.eliciting = self.eliciting.max(1);
@@ -184,7 +182,7 @@ impl Received {
         self.numbers.memory()
     }
 
-    /// Gives back memory that a busier time needed.
+    /// Releases spare capacity.
     pub(super) fn tidy(&mut self) {
         while self.numbers.len() > RANGES_IDLE_MAX {
             self.edge = self.numbers.pop_first().map_or(self.edge, |end| self.edge.max(end));
@@ -209,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_counts_once_and_not_from_below_the_window() {
+    fn duplicate_and_below_window_packets_are_stale() {
         let received = noted([0, 1, 5, 3, 20_000]);
         for (number, expected) in [
             (3, Some(Stale::Old)),
@@ -224,14 +222,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_highest_packet_is_a_sign_of_life() {
+    fn only_a_new_highest_packet_proves_liveness() {
         let mut received = noted([4]);
         assert!(!received.note(Instant::ZERO, 3));
         assert!(received.note(Instant::ZERO, 5));
     }
 
     #[test]
-    fn gaps_are_bounded() {
+    fn number_of_tracked_gaps_is_bounded() {
         let received = noted((0..2 * RANGES_MAX as u64).map(|at| 2 * at));
         assert_eq!(received.numbers.len(), RANGES_MAX);
         assert_eq!(received.stale(1), Some(Stale::Old));
@@ -239,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn two_long_packets_or_a_gap_make_an_acknowledgement_and_short_ones_wait() {
+    fn ack_is_immediate_after_two_large_packets_or_a_gap() {
         let now = Instant::ZERO;
         let mut received = noted([0]);
         received.elicit(now, ACK_HOLD, 1_400);

@@ -1,4 +1,4 @@
-//! Other keys for a process that has links.
+//! Cluster key rotation on a running endpoint.
 
 use std::net::SocketAddr;
 
@@ -9,17 +9,17 @@ use crate::seal::SealError;
 use crate::time::Instant;
 
 impl Endpoint {
-    /// Speaks with the first of these keys from now on, and hears them all.
+    /// Replaces the key ring. The first key becomes primary, and all are accepted.
     ///
-    /// Links between peers go over to the first key by a new handshake, in which their sessions go on: no message is lost,
-    /// repeated or held up for longer than a round trip. Until the other end knows that key they stay on the old one. A
-    /// link of a client whose key is not among them any more ends.
+    /// Peer links switch to the primary key with a handshake that resumes their session, so no message is lost,
+    /// duplicated or delayed by more than a round trip. They keep the old key until the remote accepts the new one.
+    /// Client links whose key was removed are closed.
     ///
-    /// So a cluster changes its key without a gap in three steps, each of them on all processes before the next begins: the new
-    /// key is heard, it is spoken, the old one is forgotten.
+    /// Rotation takes three steps, each completed on all processes before the next: accept the new key, make it
+    /// primary, remove the old key.
     ///
     /// # Errors
-    /// If there is no key for the role of this process, or keys where there were none. Nothing has changed then.
+    /// If no key fits this process's role, or the call would turn sealing on or off. The keys are then unchanged.
     pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
         if keys.is_empty() != self.config.keys.is_empty() {
             return Err(SealError::UnknownKey);
@@ -27,7 +27,7 @@ impl Endpoint {
         let before = self.handshakes.sealer.active_key();
         self.handshakes.sealer.set_keys(keys.clone())?;
         self.config.keys = keys;
-        // The third leg is opened with keys of its own: it would make a link with a key that is forgotten.
+        // Half-open handshakes hold derived keys, so they could otherwise complete under a removed key.
         let known = &self.config.keys;
         self.handshakes.half_open.retain(|half| half.key == KeyId::NONE || known.find(half.key).is_some());
         self.stats.half_open = self.handshakes.half_open.len() as u64;
@@ -50,23 +50,23 @@ impl Endpoint {
             if forgotten {
                 self.detach(now, id);
             }
-            // Also where the key is the same: the other end has yet to learn the token of our RESETs.
+            // Redial even if the link already uses the new primary key: the remote needs our new RESET token.
             if forgotten || (changed && key.is_some()) {
-                self.call(now, addr);
+                self.dial(now, addr);
             }
         }
         if changed {
-            // What was asked with the old key is not heard with the new one.
-            let asked = self.handshakes.dials.iter().filter(|(_, dial)| dial.call.is_some());
+            // Restart pending handshakes, since a WELCOME under the old key would be rejected.
+            let asked = self.handshakes.dials.iter().filter(|(_, dial)| dial.attempt.is_some());
             let asked: Vec<SocketAddr> = asked.map(|(addr, _)| *addr).collect();
             for addr in asked {
-                self.call(now, addr);
+                self.dial(now, addr);
             }
         }
         Ok(())
     }
 
-    /// Whether the link to this address is on another key than the one that is spoken.
+    /// Whether the peer link at `addr` uses a key other than the primary.
     pub(super) fn has_old_key(&self, addr: SocketAddr) -> bool {
         let link = self.table.by_addr.get(&addr).and_then(|id| self.link(*id));
         link.filter(|link| link.role == Role::Peer)

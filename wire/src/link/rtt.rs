@@ -6,19 +6,17 @@ use crate::time::{Duration, NAP, nanos, span};
 pub(super) const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// Timers are not finer than this (RFC 9002, section 6.1.2).
 pub(super) const GRANULARITY: Duration = Duration::from_millis(1);
-/// So long an acknowledgement is held back in the hope of company. The other end's patience reckons with it anyway, and an
-/// answer that takes longer than a part of the round trip, as under load, still carries it.
+/// How long an ACK is delayed so that a reply can carry it. The sender's probe timeout allows for this.
 pub(super) const ACK_HOLD: Duration = Duration::from_millis(5);
-/// The same for a client on a path without loss (the default of RFC 9000, section 18.2). It spreads its requests over the
-/// daemons, so the next one to the same daemon often comes later than [`ACK_HOLD`].
+/// The ACK delay of a client on a loss-free path (the default of RFC 9000, section 18.2). Clients spread requests over
+/// daemons, so the next one to the same daemon often comes after [`ACK_HOLD`].
 pub(super) const LAZY_ACK_HOLD: Duration = Duration::from_millis(25);
 
-/// Nothing is on its way for longer (docs/internals/links.md#lifetime: delays are assumed to be below 10 s). A longer
-/// sample shows that this process stood still with the acknowledgement at its door, and would have it probe once in
-/// minutes.
+/// The longest assumed packet delay (docs/internals/links.md#lifetime). Longer samples mean that this process was
+/// paused. They are ignored, since they would inflate the probe timeout to minutes.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// The estimate of one path. Kept in nanoseconds, since every packet asks for it.
+/// The RTT estimate of one path, in plain nanoseconds because it is read for every packet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rtt {
     latest: u64,
@@ -113,7 +111,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn section_5_3_of_rfc_9002() {
+    fn rtt_estimate_follows_rfc_9002() {
         let mut rtt = Rtt::default();
         assert_eq!((rtt.smoothed(), rtt.probe_timeout()), (100 * MS, 309 * MS));
         rtt.sample(80 * MS, 20 * MS);
@@ -126,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn an_hour_in_which_this_process_stood_still_is_no_round_trip() {
+    fn sample_spanning_a_process_pause_is_ignored() {
         let mut rtt = Rtt::default();
         rtt.sample(MS, Duration::ZERO);
         let patience = rtt.probe_timeout();

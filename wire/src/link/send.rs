@@ -1,8 +1,7 @@
 //! The sending half of one class: messages waiting, in flight, and to be sent again.
 //!
-//! A message is kept as it was given until all of it is acknowledged, and copied once per transmission,
-//! into the datagram. Exactness lives in the message sequence; packets only report which runs of
-//! messages they carried.
+//! A message is kept until it is fully acknowledged, and copied once per transmission. Exactly-once delivery relies on
+//! message sequences; packets only record which messages they carried.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,18 +15,18 @@ use crate::codec::Encode;
 use crate::frame::{Class, Extent, Part, message_len, message_room, put_message};
 use crate::queue::Queue as _;
 
-/// A piece of a message is not worth a frame below this many bytes (judgement).
+/// Minimum free bytes in a datagram to add a fragment.
 const PIECE_MIN: usize = 64;
-/// Credit left over is not worth a piece of a message below this many bytes (judgement).
+/// Minimum remaining credit, in bytes, to send part of a message.
 const CREDIT_PIECE_MIN: u64 = 1024;
-/// Largest buffer that is kept for the next batch, in bytes: what the longest may have grown to.
+/// Largest buffer kept for reuse, in bytes: the capacity that a full batch can reach.
 const SPARE_MAX: usize = 2 * batch::LIMIT;
-/// It is used only while fewer messages than these are kept: else many short ones could hold a long buffer each.
+/// The spare buffer is used only below this queue length, so that many small messages cannot each hold a large buffer.
 const SPARE_USERS: usize = 3;
 /// Bytes of a typical request or reply.
 const PREFETCH_BYTES: usize = 128;
 
-/// What one packet carried, so that an acknowledgement or a loss can be led back to it.
+/// Part of a packet's content, recorded to map its ACK or loss back to messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Run {
     /// Whole messages with consecutive sequences.
@@ -38,12 +37,12 @@ pub(super) enum Run {
     Credit { class: Class },
 }
 
-/// What came of a try to append a frame.
+/// The result of trying to append a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Filled {
-    /// Nothing waits, or no credit is left.
+    /// No data is queued, or no credit is left.
     Nothing,
-    /// Something waits, but the datagram has no room for it.
+    /// Data is queued but does not fit in the datagram.
     NoRoom,
     /// A frame was appended.
     Frame {
@@ -57,9 +56,9 @@ pub(super) enum Filled {
 /// The bytes of a message.
 #[derive(Debug)]
 enum Body {
-    /// Perhaps with other links.
+    /// A buffer that other links may share.
     Shared(Bytes),
-    /// Written here: others may join it until it begins to leave.
+    /// An owned buffer. More messages may be batched into it until transmission starts.
     Own(Vec<u8>),
 }
 
@@ -76,7 +75,7 @@ impl core::ops::Deref for Body {
 #[derive(Debug)]
 struct Message {
     bytes: Body,
-    /// CRC-32 of all of it, once a piece of it was sent.
+    /// CRC-32 of the whole message, computed when it is first fragmented.
     crc: Option<u32>,
     acked: bool,
 }
@@ -89,9 +88,9 @@ pub(super) struct SendClass {
     /// Sequence of the message at the front of the queue.
     base: u64,
     queue: VecDeque<Message>,
-    /// Sequence of the next message to be taken.
+    /// Sequence number for the next queued message.
     end: u64,
-    /// The first message that was not wholly sent yet, and how much of it was.
+    /// Sequence of the first message that is not fully sent; `next_offset` bytes of it are.
     next: u64,
     next_offset: usize,
     /// Bytes not acknowledged.
@@ -104,7 +103,7 @@ pub(super) struct SendClass {
     pieces: BTreeMap<u64, RangeSet>,
     /// A message of this size was refused and the layer above waits for room.
     refused: Option<usize>,
-    /// The emptied buffer of a message that has arrived.
+    /// The buffer of an acknowledged message, kept for reuse.
     spare: Vec<u8>,
 }
 
@@ -133,7 +132,7 @@ impl SendClass {
         prefetch_bytes(self.spare.as_ptr(), self.spare.capacity().min(PREFETCH_BYTES));
     }
 
-    /// Bytes that would be taken now.
+    /// Free bytes in the send window.
     pub(super) fn capacity(&self) -> usize {
         if self.queue.len() >= self.limits.messages as usize {
             return 0;
@@ -146,12 +145,12 @@ impl SendClass {
         self.queue.iter().filter(|message| !message.acked).count() as u64
     }
 
-    /// Messages that were ever taken; a batch is one.
+    /// Total messages ever queued; a batch counts as one.
     pub(super) const fn taken(&self) -> u64 {
         self.end
     }
 
-    /// Whether a message of `len` bytes may be pushed; else notes that the layer above waits.
+    /// Whether a message of `len` bytes fits. A refusal is recorded for [`Self::take_writable`].
     pub(super) fn admits(&mut self, len: usize) -> bool {
         if len > self.capacity() || self.queue.len() >= self.limits.messages as usize {
             self.refused = self.refused.max(Some(len));
@@ -160,13 +159,13 @@ impl SendClass {
         true
     }
 
-    /// Takes a message that is admitted.
+    /// Queues a message that passed [`Self::admits`].
     pub(super) fn push(&mut self, message: Bytes) {
         self.push_body(Body::Shared(message));
     }
 
-    /// Takes a message of `len` bytes that is admitted: into the last one, if nothing of that has left and both fit into a batch
-    /// of `room` bytes.
+    /// Queues an admitted message of `len` bytes. It is batched with the previous one if that is unsent and both fit in
+    /// `room` bytes.
     pub(super) fn push_batched(&mut self, message: &impl Encode, len: usize, room: usize) {
         let (waits, more) = (self.end - self.next > u64::from(self.next_offset > 0), len + batch::OVERHEAD);
         if waits
@@ -192,7 +191,7 @@ impl SendClass {
         self.end += 1;
     }
 
-    /// True once after a refusal, when there is room again; not for a trickle of it.
+    /// Returns true once after a refusal, when the message fits and at least an eighth of the window is free.
     pub(super) fn take_writable(&mut self) -> bool {
         let Some(len) = self.refused else { return false };
         let room = len.max(self.limits.bytes / 8).min(self.limits.bytes);
@@ -225,7 +224,7 @@ impl SendClass {
         }
     }
 
-    /// Whether there is nothing to say, as in most classes most of the time.
+    /// Whether there is nothing to send or retransmit.
     pub(super) fn is_idle(&self) -> bool {
         self.next == self.end && self.resend.is_empty()
     }
@@ -308,8 +307,8 @@ impl SendClass {
         }
     }
 
-    /// Appends a frame with as many bytes of `range` of a message as fit, and returns how many, and whether nothing
-    /// may follow; `None` if it is not worth it.
+    /// Appends a frame with as much of `range` as fits. Returns the payload length and whether the datagram is full, or
+    /// `None` if there is too little room.
     fn put(
         &mut self,
         out: &mut Vec<u8>,
@@ -345,7 +344,7 @@ impl SendClass {
             Some(most) if range.end == total && most >= range.len() => (last, range.len()),
             _ => {
                 let piece = Part::Piece { offset };
-                // A piece that reaches the end would have been the last one: leave that a byte.
+                // Leave at least one byte for the last fragment, which carries the CRC.
                 let most = message_room(piece, room, Extent::Rest)?.min(total - range.start - 1);
                 (piece, most.min(range.len()))
             }
@@ -360,7 +359,7 @@ impl SendClass {
         Some((len, !delimited))
     }
 
-    /// `run` has arrived.
+    /// Marks `run` as acknowledged and frees completed messages.
     pub(super) fn on_arrived(&mut self, run: &Run) {
         match *run {
             Run::Whole { first, count, .. } => {
@@ -408,7 +407,7 @@ impl SendClass {
 
     /// `run` is lost and has to be sent again.
     pub(super) fn on_lost(&mut self, run: &Run) {
-        // Neighbours become one again, so that a long burst of losses is a short queue.
+        // Merge adjacent runs to keep the queue short after a burst of losses.
         if let (Some(Run::Whole { first, count, .. }), Run::Whole { first: new_first, count: new_count, .. }) =
             (self.resend.back_mut(), run)
             && *first + u64::from(*count) == *new_first
@@ -431,7 +430,7 @@ impl SendClass {
         queues + pieces + self.spare.capacity()
     }
 
-    /// Gives back memory that a busier time needed.
+    /// Releases spare capacity.
     pub(super) fn tidy(&mut self) {
         self.queue.shrink_to(0);
         self.resend.shrink_to(0);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::config::{Credit, Limits};
 use super::congestion::LossSample;
-use super::inbox::{Misdeed, RecvClass, Taken};
+use super::inbox::{RecvClass, Taken, Violation};
 use super::path::Path;
 use super::recv::Stale;
 use super::rtt::ACK_HOLD;
@@ -23,43 +23,42 @@ use crate::ids::LinkEnd;
 use crate::keys::Role;
 use crate::time::{Duration, Instant, earliest};
 
-/// An idle link gives memory back after this (judgement: longer than any pause of a busy link).
+/// Idle time after which a link releases spare memory. Longer than any pause of a busy link.
 const TIDY_AFTER: Duration = Duration::from_secs(1);
-/// Longest pause between two BLOCKED frames of a starved class (docs/internals/links.md#flow-control: every probe
-/// timeout; judgement: not more often than this for ever, when the other end's user does not fetch).
+/// Maximum backoff between BLOCKED frames of a class without credit (docs/internals/links.md#flow-control).
 const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
-/// A client that is silent for so long is not waited for where its messages take the room of others'
-/// (docs/internals/links.md#lifetime: delays are assumed to be below 10 s).
-const DEBTOR_SILENCE: Duration = Duration::from_secs(10);
+/// Under memory pressure, a client with unacknowledged data is disconnected after this much silence: the longest
+/// assumed packet delay (docs/internals/links.md#lifetime).
+const STALLED_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A path that answers no probe is called anew after this silence (judgement: longer than what loss alone does, short
-/// enough to find a new process within about a second of its start).
+/// Silence after which an unresponsive path is redialled. Loss alone rarely lasts this long, and a restarted process is
+/// still found within about a second.
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 
-/// What all links of an endpoint share, lent to one of them.
+/// Endpoint state that a link borrows while it is processed.
 #[derive(Debug)]
 pub(super) struct Context<'a> {
     pub(super) stats: &'a mut LinkStats,
     pub(super) arena: &'a mut Arena,
     pub(super) events: &'a mut VecDeque<LinkEvent>,
-    /// What the datagram that is being written carries.
+    /// The contents of the datagram being built.
     pub(super) runs: &'a mut Vec<Run>,
     pub(super) limits: &'a Limits,
-    /// Whether pieces that would have to be kept must be dropped.
+    /// Whether reassembly memory is exhausted, so frames that need buffering are dropped.
     pub(super) assembly_full: bool,
 }
 
-/// Why a link ends, found while it was worked on.
+/// Tells the endpoint to end the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ended(pub(super) DownReason);
 
-/// What the endpoint learns from a datagram beyond the link's own affairs.
+/// The effects of a datagram that the endpoint must handle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Heard {
-    /// It was a sign of life.
+    /// The packet has the highest number so far, which proves that the remote is alive.
     pub(super) alive: bool,
-    /// It asks whether this end is there, or tells that the other one is.
+    /// The data of a received PATH_CHALLENGE.
     pub(super) challenge: Option<[u8; 8]>,
     pub(super) response: Option<[u8; 8]>,
 }
@@ -70,11 +69,11 @@ pub(super) struct Link {
     pub(super) id: LinkId,
     pub(super) remote: LinkEnd,
     pub(super) role: Role,
-    /// One end is a client: the link may end by itself.
+    /// Whether either end is a client. Only such links time out.
     pub(super) of_client: bool,
-    /// Which of the sessions of the two processes this is.
+    /// The session number, agreed in the handshake.
     pub(super) session: u64,
-    /// Something was heard in this session: the other end has it too.
+    /// Whether a packet was received in this session, which proves that the remote has it too.
     pub(super) confirmed: bool,
     pub(super) send: [SendClass; Class::COUNT],
     pub(super) recv: [RecvClass; Class::COUNT],
@@ -83,24 +82,24 @@ pub(super) struct Link {
     pub(super) last_heard: Instant,
     /// When its last association began.
     pub(super) attached: Instant,
-    /// Where the other end was last.
+    /// The remote's last known address.
     pub(super) addr: SocketAddr,
     /// Deficit round robin over classes 1 to 3.
     pub(super) turn: Turn,
-    /// Calls that ended in this link.
+    /// Dialled addresses that lead to this link.
     pub(super) dials: Vec<SocketAddr>,
-    /// Whether it stands in the endpoint's queue of links that may have something to send.
+    /// Whether the link is in the endpoint's ready queue.
     pub(super) queued: bool,
     /// The deadline registered for it, not later than [`Link::next_timeout`].
     pub(super) deadline: Option<Instant>,
     tidy_at: Option<Instant>,
-    /// Authentic datagrams, in bytes.
+    /// Authenticated datagram bytes received.
     pub(super) bytes_in: u64,
-    /// Datagrams handed out, in bytes.
+    /// Datagram bytes sent.
     pub(super) bytes_out: u64,
 }
 
-/// Whose turn it is to fill a datagram.
+/// Deficit round robin state across message classes.
 #[derive(Debug)]
 pub(super) struct Turn {
     pub(super) class: usize,
@@ -109,7 +108,7 @@ pub(super) struct Turn {
     pub(super) deficit: [i64; Class::COUNT],
 }
 
-/// Who is at the other end.
+/// The identity and role of the remote process.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Party {
     pub(super) remote: LinkEnd,
@@ -150,14 +149,13 @@ impl Link {
         }
     }
 
-    /// The classes that there are between these two ends, as indexes. With a client it is one: thousands of their links are
-    /// not all in the processor's cache, and what the others would hold is not even looked at.
+    /// Indexes of the classes in use. Client links have only one, and skipping the others saves cache misses.
     pub(super) const fn classes(&self) -> Range<usize> {
         const CLIENT: usize = Class::Client.index();
         if self.of_client { CLIENT..CLIENT + 1 } else { 0..Class::COUNT }
     }
 
-    /// Starts loading what a datagram in either direction needs. A busy endpoint has more clients than its cache holds.
+    /// Prefetches a client link's hot state. A busy endpoint has more clients than fit in the CPU cache.
     pub(super) fn prefetch(&self) {
         const CLIENT: usize = Class::Client.index();
         let Some(path) = self.path.as_deref().filter(|_| self.of_client && !self.queued) else { return };
@@ -181,7 +179,8 @@ impl Link {
         self.recv[self.classes()].iter().map(RecvClass::buffered).sum()
     }
 
-    /// Goes on over a new association. What was in flight on the old one is sent again; the receiver knows what it has.
+    /// Resumes the session on a new association. Unacknowledged data is retransmitted, and the receiver deduplicates
+    /// it.
     pub(super) fn attach(&mut self, now: Instant, path: Box<Path>) {
         self.addr = path.agreed.addr;
         self.path = Some(path);
@@ -199,7 +198,7 @@ impl Link {
         Some(path)
     }
 
-    /// The other end has proven to be at another address.
+    /// Migrates to a validated address and retransmits everything in flight.
     pub(super) fn follow(&mut self, now: Instant, addr: SocketAddr, limits: &Limits) {
         self.addr = addr;
         let (send, recv) = (&mut self.send, &mut self.recv);
@@ -246,7 +245,7 @@ impl Link {
         let Some(path) = self.path.as_deref_mut() else { return Ok(Heard::default()) };
         let mut heard = Heard::default();
         if refuse {
-            // Not noted, so not acknowledged: it comes again. A sign of life it is all the same.
+            // Leave the packet unacknowledged, so that its data is retransmitted. It still proves liveness.
             context.stats.drop_assembly_full += 1;
             heard.alive = opened.packet_number >= path.received.next();
         } else {
@@ -268,7 +267,7 @@ impl Link {
             if refuse && matches!(frame, Frame::Message { .. } | Frame::Datagram(_)) {
                 continue;
             }
-            // Fair-loss messages are not waited for: an acknowledgement rides along, but none is made for them.
+            // Fair-loss messages do not elicit an ACK; they are only acknowledged along with other traffic.
             eliciting |= frame.is_ack_eliciting() && !matches!(frame, Frame::Datagram(_));
             match frame {
                 Frame::PathChallenge(data) => heard.challenge = Some(data),
@@ -297,7 +296,7 @@ impl Link {
         Ok(heard)
     }
 
-    /// Whether a datagram has messages that would have to be kept for others to arrive.
+    /// Whether any frame would need reassembly memory.
     fn keeps(&self, frames: &[u8]) -> bool {
         decode_frames(frames).any(|frame| match frame {
             Ok(Frame::Message { class, sequence, part, .. }) => {
@@ -333,7 +332,7 @@ impl Link {
                 let message = context.arena.copy(payload);
                 context.events.push_back(LinkEvent::Datagram { link: self.id, message });
             }
-            // Clients have one class: the windows of the others cannot be filled.
+            // Clients may use only the client class, so they cannot fill the other windows.
             Frame::Message { class, .. } if !self.classes().contains(&class.index()) => {
                 return Err(Ended(DownReason::Violation));
             }
@@ -347,7 +346,12 @@ impl Link {
                 match taken {
                     Ok(Taken::Delivered | Taken::Kept) => {}
                     Ok(Taken::Duplicate) => context.stats.duplicate_messages += 1,
-                    Err(Misdeed::OverCredit | Misdeed::TooLong | Misdeed::Corrupt | Misdeed::Scattered) => {
+                    Err(
+                        Violation::OverCredit
+                        | Violation::TooLong
+                        | Violation::Corrupt
+                        | Violation::Scattered,
+                    ) => {
                         return Err(Ended(DownReason::Violation));
                     }
                 }
@@ -407,7 +411,7 @@ impl Link {
         }
     }
 
-    /// Does what is due. Spurious calls change nothing.
+    /// Fires the link's due timers. Spurious calls are harmless.
     pub(super) fn handle_timeout(&mut self, now: Instant, context: &mut Context<'_>) -> Result<(), Ended> {
         if self.of_client && self.last_heard + context.limits.client_idle <= now {
             return Err(Ended(DownReason::Idle));
@@ -431,8 +435,8 @@ impl Link {
             self.tidy_at = None;
             self.tidy();
         }
-        if self.path.is_none() && self.is_silent_debtor(now) {
-            // No probe wakes it to see whether others need its room.
+        if self.path.is_none() && self.is_stalled_client(now) {
+            // Without a path there is no probe timer, so schedule another check for memory pressure.
             self.touch(now);
         }
         Ok(())
@@ -465,11 +469,11 @@ impl Link {
         }
     }
 
-    /// When [`Link::handle_timeout`] or [`Link::transmit`] has something to do by itself.
+    /// The next deadline for [`Link::handle_timeout`] or [`Link::transmit`].
     pub(super) fn next_timeout(&mut self, limits: &Limits) -> Option<Instant> {
         let idle = self.of_client.then(|| self.last_heard + limits.client_idle);
         let Some(path) = self.path.as_deref_mut() else {
-            let silence = self.is_debtor().then(|| self.last_heard + DEBTOR_SILENCE);
+            let silence = self.awaits_client_ack().then(|| self.last_heard + STALLED_CLIENT_TIMEOUT);
             return earliest([idle, self.tidy_at.or(silence)]);
         };
         earliest([
@@ -483,7 +487,7 @@ impl Link {
         ])
     }
 
-    /// Bytes that the link takes, messages and keys' insides apart.
+    /// Memory used by the link in bytes, excluding outgoing payloads and the cipher's internal allocations.
     pub(super) fn memory(&self) -> usize {
         let path = self.path.as_deref().map_or(0, |path| {
             let keys = 2 * size_of::<ring::aead::LessSafeKey>();
@@ -506,23 +510,23 @@ impl Link {
     }
 
     /// Whether the other end is a client that has messages to acknowledge.
-    fn is_debtor(&self) -> bool {
+    fn awaits_client_ack(&self) -> bool {
         self.role != Role::Peer && self.unacknowledged() > 0
     }
 
-    /// Whether it is, and has been silent for long.
-    pub(super) fn is_silent_debtor(&self, now: Instant) -> bool {
-        self.last_heard + DEBTOR_SILENCE <= now && self.is_debtor()
+    /// Whether the remote is a client with unacknowledged data that has been silent for [`STALLED_CLIENT_TIMEOUT`].
+    pub(super) fn is_stalled_client(&self, now: Instant) -> bool {
+        self.last_heard + STALLED_CLIENT_TIMEOUT <= now && self.awaits_client_ack()
     }
 
-    /// Whether the path has been dead for long enough to ask who is there now.
+    /// Whether the path is missing, or has been unresponsive for long enough to redial.
     pub(super) fn is_suspect(&self, now: Instant) -> bool {
         let silent = self.last_heard + SUSPECT_AFTER <= now;
         self.path.as_deref().is_none_or(|path| silent && path.sent.is_unresponsive())
     }
 }
 
-/// `run` did not arrive.
+/// Schedules a lost `run` for retransmission.
 fn requeue(send: &mut [SendClass; Class::COUNT], recv: &mut [RecvClass; Class::COUNT], run: &Run) {
     match run {
         Run::Whole { class, .. } | Run::Piece { class, .. } => send[class.index()].on_lost(run),

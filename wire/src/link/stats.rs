@@ -1,15 +1,15 @@
-//! What an endpoint counts. Whatever is dropped has a reason here.
+//! Endpoint counters, including one for every reason to drop a datagram.
 
 use crate::datagram::DropReason;
 
-/// A counter as people and programs are told of it.
+/// A counter with its metric name and help text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counter {
     /// Its name, in lower case with underscores.
     pub name: &'static str,
     /// What it counts, in a sentence.
     pub about: &'static str,
-    /// How often that happened.
+    /// The current value.
     pub count: u64,
 }
 
@@ -22,11 +22,11 @@ impl From<Counter> for (&'static str, u64) {
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])+ $name:ident,)*) => {
-        /// Counters of an endpoint, from its beginning. They only grow, but for the gauges at the end.
+        /// An endpoint's counters. All are monotonic except the gauges `links` and `half_open`.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct LinkStats {
             $($(#[doc = $doc])+ pub $name: u64,)*
-            /// Datagrams dropped before they meant anything, by [`DropReason::index`].
+            /// Datagrams that failed validation or authentication, by [`DropReason::index`].
             pub dropped: [u64; DropReason::COUNT],
         }
 
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drops_are_named_as_their_reasons() {
+    fn drop_counter_names_match_drop_reasons() {
         let names: Vec<String> = DropReason::NAMES.iter().map(|name| format!("drop_{name}")).collect();
         assert_eq!(names, DROP_NAMES);
         let stats = LinkStats { links: 3, ..LinkStats::default() };

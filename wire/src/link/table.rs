@@ -1,4 +1,4 @@
-//! The table of links: where each is found by what.
+//! The link table and its indexes.
 
 use core::hash::{BuildHasherDefault, Hasher};
 use std::collections::{BTreeMap, HashMap};
@@ -9,10 +9,10 @@ use super::session::Link;
 use crate::ids::{Boot, LinkEnd, NodeId};
 use crate::keys::Role;
 
-/// Link ids are a count and, in this many of the lowest bits, the place in the table.
+/// The low bits of a link ID that hold its table slot. The remaining bits are a counter.
 const PLACE_BITS: u32 = 24;
 
-/// Links at most, whatever the limits say.
+/// Hard limit on the number of links.
 pub(super) const LINKS_MAX: usize = 1 << PLACE_BITS;
 
 /// Connection ids are drawn at random by this process itself: they need no further hashing. The map is never
@@ -49,13 +49,13 @@ pub(super) struct Table {
     links: Vec<Option<Box<Link>>>,
     free: Vec<usize>,
     made: u64,
-    /// By the connection id of the association it is on.
+    /// Links by local connection ID.
     pub(super) by_id: HashMap<u64, LinkId, BuildHasherDefault<IdHasher>>,
-    /// By the process at the other end. What it is belongs to that: clients may call themselves as they like.
+    /// Links by remote process. The role is part of the key because a client can claim any ID.
     pub(super) by_end: BTreeMap<(LinkEnd, Role), LinkId>,
-    /// The latest life of each peer.
+    /// The link to each peer's latest boot.
     by_peer: HashMap<u128, LinkId, BuildHasherDefault<IdHasher>>,
-    /// By the address of the association it is on.
+    /// Links by the remote address of their association.
     pub(super) by_addr: BTreeMap<SocketAddr, LinkId>,
 }
 
@@ -72,16 +72,16 @@ impl Table {
         self.links.get_mut(place(id))?.as_deref_mut().filter(|found| found.id == id)
     }
 
-    /// The link to a peer; with several lives of one node, the latest.
+    /// The link to the latest boot of a peer.
     pub(super) fn to(&self, peer: NodeId) -> Option<LinkId> {
         self.by_peer.get(&number(peer)).copied()
     }
 
-    /// Finds the latest life of a peer anew.
+    /// Recomputes the `by_peer` entry of a node.
     fn note_latest(&mut self, node: NodeId) {
-        let life = |boot| (LinkEnd { node, boot: Boot(boot) }, Role::Peer);
-        let lives = self.by_end.range(life(0)..=life(u64::MAX));
-        match lives.rev().find(|((_, role), _)| *role == Role::Peer) {
+        let key = |boot| (LinkEnd { node, boot: Boot(boot) }, Role::Peer);
+        let boots = self.by_end.range(key(0)..=key(u64::MAX));
+        match boots.rev().find(|((_, role), _)| *role == Role::Peer) {
             Some((_, link)) => self.by_peer.insert(number(node), *link),
             None => self.by_peer.remove(&number(node)),
         };
@@ -95,7 +95,7 @@ impl Table {
         self.links.iter().flatten().map(|link| &**link)
     }
 
-    /// Puts the link that `make` makes of its id in, and returns the id.
+    /// Allocates an ID and inserts the link that `make` builds for it.
     pub(super) fn insert(&mut self, make: impl FnOnce(LinkId) -> Link) -> LinkId {
         let place = self.free.pop().unwrap_or(self.links.len());
         let id = LinkId(self.made << PLACE_BITS | place as u64);
@@ -114,7 +114,7 @@ impl Table {
         id
     }
 
-    /// Takes a link out that is on no association.
+    /// Removes a link, which must already be detached.
     pub(super) fn remove(&mut self, id: LinkId) {
         let Some(link) = self.links.get_mut(place(id)).and_then(Option::take) else { return };
         assert_eq!(link.id, id, "an id that was used before");

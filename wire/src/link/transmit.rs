@@ -13,38 +13,37 @@ use crate::time::{Duration, Instant};
 
 /// Bytes that classes 1 to 3 may send per turn: 8:3:1 (docs/internals/links.md#flow-control).
 const QUANTUM_BYTES: [i64; Class::COUNT] = [0, 8 << 10, 3 << 10, 1 << 10];
-/// When nothing was heard for this long, fair-loss messages ask for an acknowledgement: else nobody would
-/// notice that another process lives at the address now.
+/// After this much silence, a PING accompanies fair-loss messages. A restart of the remote would otherwise go
+/// unnoticed.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Up to this payload, the last frame's length is left out: above, moving the payload costs more than two bytes are
-/// worth (judgement).
+/// The last frame's length field is removed only up to this size. Above it, moving the payload is not worth two bytes.
 const STRIP_MAX_BYTES: usize = 512;
 
-/// The first kind of frame that may be unknown and is skipped then: the even ones from here on.
+/// The first GREASE frame type. Receivers skip unknown even types from here on.
 const GREASE_FIRST: u8 = 0x40;
-/// How many there are.
+/// Number of GREASE frame types.
 const GREASE_KINDS: u64 = 96;
 
 /// The last frame of a datagram, if that has a payload.
 #[derive(Clone, Copy)]
 struct Last {
-    /// Where it starts.
+    /// Offset of the frame in the output buffer.
     frame: usize,
     /// Bytes of its payload.
     payload: usize,
 }
 
-/// Classes by what they have to say, as bits by their index.
+/// Bit sets of the classes that have queued data.
 #[derive(Clone, Copy, Default)]
 struct Demand {
-    /// They can say it now.
+    /// Classes that can send now.
     ready: u8,
-    /// They lack the other end's credit.
+    /// Classes that wait for credit.
     blocked: u8,
 }
 
 /// What may be sent now.
-struct Occasion {
+struct SendPlan {
     /// Classes whose messages may go, as in [`Demand`].
     messages: u8,
     datagrams: bool,
@@ -55,7 +54,7 @@ struct Occasion {
     ping: bool,
 }
 
-impl Occasion {
+impl SendPlan {
     const fn any(&self) -> bool {
         self.messages != 0 || self.datagrams || self.control || self.probe
     }
@@ -70,9 +69,9 @@ impl Link {
         out: &mut Vec<u8>,
         context: &mut Context<'_>,
     ) -> Option<(SocketAddr, bool)> {
-        let occasion = self.occasion(now)?;
+        let plan = self.plan(now)?;
         let path = self.path.as_deref_mut()?;
-        // A probe that cannot be sent must not be taken for the packet that gets its number.
+        // Check for room first: an unsent MTU probe would be confirmed by the next packet, which reuses its number.
         if path.mtu.is_wanted()
             && path.sent.has_room()
             && let Some(bytes) = path.mtu.probe(now, path.sent.backed_off(&path.rtt), path.sent.next())
@@ -80,37 +79,37 @@ impl Link {
             context.stats.mtu_probes += 1;
             return Some((put_probe(path, now, bytes, out)?, true));
         }
-        // Who hears nothing probes with what any path takes: the path may have become narrower.
+        // After a probe timeout, use the base MTU, since the path MTU may have shrunk.
         let start = out.len();
-        let surely = start + path.mtu.base() - path.agreed.tx.trailer();
-        let room = if occasion.probe { surely } else { start + path.mtu.get() - path.agreed.tx.trailer() };
+        let base_room = start + path.mtu.base() - path.agreed.tx.trailer();
+        let room = if plan.probe { base_room } else { start + path.mtu.get() - path.agreed.tx.trailer() };
         let number = path.sent.next();
-        let draft = path.agreed.tx.start(out, path.agreed.remote_id, number, occasion.probe).ok()?;
+        let draft = path.agreed.tx.start(out, path.agreed.remote_id, number, plan.probe).ok()?;
         let frames_start = draft.frames_start();
         context.runs.clear();
         let acknowledges = put_acknowledgement(path, now, out, room);
         let acks_end = out.len();
-        let mut eliciting = self.put_control(occasion.ping, out, context.runs);
+        let mut eliciting = self.put_control(plan.ping, out, context.runs);
         let (mut last_payload, mut full) = (None, false);
-        if occasion.datagrams {
-            // As long as any path takes: nobody would notice that longer ones vanish.
-            (last_payload, full) = self.put_datagrams(out, surely);
-            if last_payload.is_some() && occasion.exempt {
+        if plan.datagrams {
+            // Stay within the base MTU: fair-loss messages cannot detect an MTU black hole.
+            (last_payload, full) = self.put_datagrams(out, base_room);
+            if last_payload.is_some() && plan.exempt {
                 self.path.as_deref_mut()?.on_exempted();
             }
         }
-        if occasion.messages != 0 && !full {
+        if plan.messages != 0 && !full {
             let (datagram, runs) = (room - frames_start, &mut *context.runs);
-            last_payload = self.put_messages(occasion.messages, out, room, datagram, runs).or(last_payload);
+            last_payload = self.put_messages(plan.messages, out, room, datagram, runs).or(last_payload);
         }
         if out.len() == frames_start {
-            // What waited to be sent again has arrived meanwhile.
+            // The data queued for retransmission has been acknowledged meanwhile.
             out.truncate(start);
             return None;
         }
         let left = self.demand();
         let path = self.path.as_deref_mut()?;
-        if occasion.messages != 0 && left.ready != 0 {
+        if plan.messages != 0 && left.ready != 0 {
             path.mtu.want();
         }
         eliciting |= !context.runs.is_empty();
@@ -137,7 +136,6 @@ impl Link {
         Some((path.agreed.addr, more))
     }
 
-    /// Who has something to say.
     fn demand(&self) -> Demand {
         let mut demand = Demand::default();
         for at in self.classes() {
@@ -151,7 +149,7 @@ impl Link {
     }
 
     /// What may be sent now; `None` if nothing.
-    fn occasion(&mut self, now: Instant) -> Option<Occasion> {
+    fn plan(&mut self, now: Instant) -> Option<SendPlan> {
         let Demand { ready, blocked } = self.demand();
         let announces = self.recv[self.classes()].iter().any(RecvClass::wants_announcement);
         let path = self.path.as_deref_mut()?;
@@ -161,7 +159,7 @@ impl Link {
         if open && ready == 0 {
             path.sent.set_app_limited();
         }
-        // Only messages are paced: acknowledgements, credits and heartbeats are few and small, and others wait for them.
+        // Only messages are paced. ACKs, credits and heartbeats are small and latency-sensitive.
         let may = ready != 0 && (probe || open && path.is_in_pace(now));
         if blocked == 0 {
             path.blocked_at = None;
@@ -173,7 +171,7 @@ impl Link {
         let waiting = !self.datagrams.is_empty();
         let datagrams = waiting && (open || path.may_exempt(now));
         let silent = datagrams && self.last_heard + SILENCE < now && !path.sent.awaits();
-        let occasion = Occasion {
+        let plan = SendPlan {
             messages: if may { ready } else { 0 },
             datagrams,
             exempt: !open,
@@ -181,10 +179,10 @@ impl Link {
             control: path.ping || path.blocked_due || announces,
             probe,
         };
-        (occasion.any() || path.received.wants_datagram(now)).then_some(occasion)
+        (plan.any() || path.received.wants_datagram(now)).then_some(plan)
     }
 
-    /// Appends credits and what belongs to the path. True if something asks for an acknowledgement.
+    /// Appends PING, CREDIT and BLOCKED frames. Returns whether any was written; all are ack-eliciting.
     fn put_control(&mut self, ping: bool, out: &mut Vec<u8>, runs: &mut Vec<Run>) -> bool {
         let classes = self.classes();
         let Some(path) = self.path.as_deref_mut() else { return false };
@@ -207,14 +205,15 @@ impl Link {
         path.blocked_due = false;
         let any = out.len() > start;
         if any && !core::mem::replace(&mut path.greased, true) {
-            // Once per association a frame that nobody knows: so it shows every day that those of later versions are skipped.
+            // Send one unknown (GREASE) frame per association, to keep exercising the code that skips future frame
+            // types.
             let kind = GREASE_FIRST + 2 * (path.agreed.remote_id.0 % GREASE_KINDS) as u8;
             Frame::Unknown { kind, body: &[] }.encode(out);
         }
         any
     }
 
-    /// Appends fair-loss messages, oldest first. The last one, and whether nothing may follow.
+    /// Appends fair-loss messages, oldest first. Returns the last frame and whether the datagram is full.
     fn put_datagrams(&mut self, out: &mut Vec<u8>, room: usize) -> (Option<Last>, bool) {
         let mut last = None;
         while let Some(message) = self.datagrams.front() {
@@ -233,7 +232,7 @@ impl Link {
         (last, false)
     }
 
-    /// Appends messages of these classes. The last of them.
+    /// Appends messages of the `ready` classes and returns the last frame.
     fn put_messages(
         &mut self,
         mut ready: u8,
@@ -243,7 +242,7 @@ impl Link {
         runs: &mut Vec<Run>,
     ) -> Option<Last> {
         let mut last = None;
-        // Class 0 comes first, and who is alone has nobody to take turns with.
+        // Class 0 has strict priority, and a single ready class needs no round robin.
         while ready & 1 != 0 || ready.is_power_of_two() {
             let (class, frame) = (ready.trailing_zeros(), out.len());
             match self.send[class as usize].fill(out, room - frame, datagram, runs) {
@@ -264,7 +263,7 @@ impl Link {
                 self.turn.fresh = false;
             }
             if ready & 1 << class == 0 {
-                // What is not used is not saved up.
+                // An idle class does not accumulate its quantum.
                 self.turn.deficit[class] = self.turn.deficit[class].min(0);
             }
             while self.turn.deficit[class] > 0 {
@@ -291,7 +290,7 @@ impl Link {
     }
 }
 
-/// Appends a datagram of this length that says nothing but asks for an acknowledgement.
+/// Appends an MTU probe: a PING padded to `bytes`.
 fn put_probe(path: &mut Path, now: Instant, bytes: usize, out: &mut Vec<u8>) -> Option<SocketAddr> {
     let frames_end = out.len() + bytes - path.agreed.tx.trailer();
     path.put_alone(now, out, |out| {
@@ -303,7 +302,7 @@ fn put_probe(path: &mut Path, now: Instant, bytes: usize, out: &mut Vec<u8>) -> 
     Some(path.agreed.addr)
 }
 
-/// Appends an acknowledgement if there is news. Highest packet number acknowledged plus 1, or 0.
+/// Appends an ACK if new packets have arrived. Returns the highest acknowledged number plus 1, or 0.
 fn put_acknowledgement(path: &mut Path, now: Instant, out: &mut Vec<u8>, room: usize) -> u64 {
     if !path.received.has_news() {
         return 0;

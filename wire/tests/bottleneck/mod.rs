@@ -1,4 +1,4 @@
-//! Pairs of endpoints with one bottleneck between them, in virtual time: what links make of a long path.
+//! Simulates pairs of endpoints that share a bottleneck on a high-latency path.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,40 +12,40 @@ use haystack_wire::link::{Endpoint, EndpointConfig, Limits, LinkEvent, LinkId};
 use haystack_wire::rng::Rng;
 use haystack_wire::time::{Duration, Instant, earliest};
 
-/// Bytes of the IPv4 and UDP headers of a datagram: they take their share of the line.
+/// IPv4 and UDP header bytes, which also consume bandwidth.
 const HEADERS: u64 = 28;
-/// Longest packet that the line takes, in bytes: Ethernet's.
+/// The bottleneck's MTU in bytes.
 const LONGEST: u64 = 1500;
-/// Length of the messages that fill the line.
+/// Size of the bulk messages that saturate the bottleneck.
 const BULK_BYTES: usize = 64 << 10;
-/// Length of those of class 1 that go beside them, and the pause between two.
+/// Size of the latency-sensitive class 1 messages sent alongside the bulk traffic.
 const URGENT_BYTES: usize = 200;
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
-/// A driver sleeps whole milliseconds.
+/// Timer granularity of the simulated event loop.
 const SLEEP_NANOS: u64 = 1_000_000;
 const NANOS: u64 = 1_000_000_000;
 
-/// Who sends, and who receives.
+/// Indexes of the two sides.
 const SENDER: usize = 0;
 const RECEIVER: usize = 1;
 
-/// A line, the same in both directions.
+/// A symmetric bottleneck.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Line {
     /// Bytes per second.
     pub(crate) rate: u64,
-    /// Round trip of an empty line.
+    /// RTT with an empty queue.
     pub(crate) round_trip: Duration,
-    /// Bytes that wait for the line at most; what comes then is dropped.
+    /// Capacity of the tail-drop queue in bytes.
     pub(crate) queue: u64,
     /// Share of datagrams that are lost by chance.
     pub(crate) loss: f64,
-    /// How much longer than the others a datagram may take, by chance: it is overtaken then.
+    /// Maximum random extra delay, which reorders datagrams.
     pub(crate) jitter: Duration,
 }
 
 impl Line {
-    /// 100 Mbit/s, a round trip of 50 ms, and a queue of as much as is on its way then.
+    /// 100 Mbit/s, 50 ms RTT, and a queue of one bandwidth-delay product.
     pub(crate) const fn long(loss: f64) -> Self {
         Self {
             rate: 12_500_000,
@@ -56,26 +56,26 @@ impl Line {
         }
     }
 
-    /// How long the line is busy with so many bytes.
+    /// Transmission time of `bytes`.
     const fn takes(&self, bytes: u64) -> Duration {
         Duration::from_nanos(bytes * NANOS / self.rate)
     }
 }
 
-/// What a link made of it.
+/// The results for one link.
 #[derive(Clone, Debug)]
 pub(crate) struct Measured {
     /// Message bytes delivered, in Mbit/s.
     pub(crate) goodput: f64,
-    /// Bytes that the sender put on the line for each of them.
+    /// Bytes sent per message byte delivered.
     pub(crate) cost: f64,
-    /// How much later than if it had left at once a message of class 1 arrives beside class 3.
+    /// Delay of class 1 messages inside the sender.
     pub(crate) held: Delays,
-    /// How much later than over an empty line, likewise: what is held back, and what waits for the line before it.
+    /// Delay of class 1 messages inside the sender and in the bottleneck queue.
     pub(crate) late: Delays,
 }
 
-/// How long each of some messages took.
+/// Delay samples.
 #[derive(Clone)]
 pub(crate) struct Delays(Vec<Duration>);
 
@@ -85,7 +85,6 @@ impl Delays {
         Self(all)
     }
 
-    /// So many of a hundred are faster than this.
     pub(crate) fn percentile(&self, hundredths: usize) -> Duration {
         self.0.get(self.0.len() * hundredths / 100).copied().unwrap_or(Duration::MAX)
     }
@@ -99,16 +98,16 @@ impl std::fmt::Debug for Delays {
 
 /// A message of class 1 on its way.
 struct Urgent {
-    /// When it would arrive if it had left at once.
+    /// Arrival time if the sender had not delayed the message.
     expected: Instant,
-    /// And if nothing had been on the line.
+    /// Arrival time if the bottleneck queue had also been empty.
     ideal: Instant,
 }
 
-/// Two ends, and what is between them but the line.
+/// A sender and its receiver.
 struct Pair {
     endpoints: [Endpoint; 2],
-    /// When the driver of each wakes up by itself.
+    /// The next timer wake-up of each side.
     wake: [Option<Instant>; 2],
     link: Option<LinkId>,
     urgent_at: Instant,
@@ -128,13 +127,12 @@ struct Bottleneck {
     bulk: Bytes,
 }
 
-/// Where each end is.
 pub(crate) const fn address(side: usize) -> SocketAddr {
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(10, 0, 0, side as u8 + 1)), 7400)
 }
 
-/// Fills the line with messages of class 3 for so long, from the first datagram on, with some of class 1 beside them; one
-/// link for each of the limits, all at once.
+/// Saturates the bottleneck with class 3 messages, mixed with a few of class 1, using one concurrent link per entry of
+/// `limits`.
 pub(crate) fn measure<const LINKS: usize>(
     line: Line,
     limits: [Limits; LINKS],
@@ -177,7 +175,7 @@ pub(crate) fn measure<const LINKS: usize>(
     })
 }
 
-/// Two ends that have not met.
+/// Two unconnected endpoints.
 pub(crate) fn endpoints(limits: Limits, keys: &KeyRing, rng: &mut Rng) -> [Endpoint; 2] {
     [SENDER, RECEIVER].map(|side| {
         let config = EndpointConfig {
@@ -207,7 +205,7 @@ impl Pair {
         }
     }
 
-    /// When one end has something to do, apart from what arrives.
+    /// The next timer or scheduled send of one side.
     fn due(&self, side: usize) -> Option<Instant> {
         let urgent = (side == SENDER && self.link.is_some()).then_some(self.urgent_at);
         earliest([self.wake[side], urgent])
@@ -236,7 +234,7 @@ impl Bottleneck {
         }
     }
 
-    /// One turn of a driver, as [`Endpoint`] asks for it.
+    /// Runs one event loop iteration, following the contract of [`Endpoint`].
     fn turn(&mut self, link: usize, side: usize) {
         let now = self.now;
         let pair = &mut self.pairs[link];

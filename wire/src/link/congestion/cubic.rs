@@ -1,30 +1,29 @@
-//! CUBIC (RFC 9438) in whole numbers, so that every machine computes the same.
+//! CUBIC (RFC 9438) in integer arithmetic, for determinism.
 
 use super::slow_start::SlowStart;
 use super::{AckSample, Controller, LossSample, initial_window, minimum_window};
 use crate::time::{Duration, Instant};
 
-/// A loss leaves this of the window: beta, 0.7 (RFC 9438, section 4.6).
+/// Multiplicative decrease with beta = 0.7 (RFC 9438, section 4.6).
 const fn reduced(window: u64) -> u64 {
     window * 7 / 10
 }
 
-/// Packets per second of growth, cubed: C, 0.4 (RFC 9438, section 5.1). Here per millisecond cubed: one packet
-/// for so many.
+/// 1/C in ms³ per packet, for C = 0.4 packets/s³ (RFC 9438, section 5.1).
 const MS_CUBED_PER_PACKET: u64 = 2_500_000_000;
 /// The window that Reno would have grows per round by 3 (1 - beta) / (1 + beta) packets (RFC 9438, section 4.3), here
 /// in 1/1024.
 const RENO_GROWTH: u64 = 542;
-/// Times further from the plateau change nothing any more: the window grows by half a round trip at most.
+/// Cap on |t - K|, to prevent overflow. Growth is limited to 50 % per round trip anyway.
 const FAR_MS: u64 = 1_000_000;
 
-/// A time of congestion avoidance.
+/// One congestion avoidance period.
 #[derive(Clone, Copy, Debug)]
 struct Epoch {
     began: Instant,
     /// Milliseconds until the plateau is reached: K.
     plateau_after: u64,
-    /// What Reno would have by now, in 1/1024 bytes.
+    /// The Reno-friendly window estimate, in 1/1024 bytes.
     reno: u64,
 }
 
@@ -36,12 +35,12 @@ struct Before {
     plateau: u64,
 }
 
-/// The controller.
+/// The CUBIC congestion controller.
 #[derive(Debug)]
 pub(in crate::link) struct Cubic {
     packet: u64,
     window: u64,
-    /// Slow start below it.
+    /// The slow start threshold.
     threshold: u64,
     /// The window at the last loss: W_max.
     plateau: u64,
@@ -49,9 +48,9 @@ pub(in crate::link) struct Cubic {
     start: SlowStart,
     /// Losses of packets sent before this are the same event.
     recovery_since: Option<Instant>,
-    /// What may be in flight while the window comes down: less by 0.3 of what is acknowledged, so that something leaves with
-    /// every acknowledgement instead of nothing for a third of a round trip (proportional rate reduction, RFC 6937).
-    gliding: u64,
+    /// The window during recovery. It shrinks by 30 % of the acknowledged bytes, so sending slows down instead of
+    /// pausing (proportional rate reduction, RFC 6937).
+    recovery_window: u64,
     before: Option<Before>,
 }
 
@@ -67,7 +66,7 @@ impl Cubic {
             epoch: None,
             start: SlowStart::new(),
             recovery_since: None,
-            gliding: 0,
+            recovery_window: 0,
             before: None,
         }
     }
@@ -78,7 +77,7 @@ impl Cubic {
     }
 
     fn grow_slow_start(&mut self, sample: &AckSample) {
-        // Only the first one looks for a limit that is not known yet (RFC 9406, section 4.3).
+        // HyStart++ applies only to the initial slow start (RFC 9406, section 4.3).
         let first = self.threshold == u64::MAX;
         self.window += if first { self.start.growth(sample.acked) } else { sample.acked };
         if first
@@ -89,7 +88,7 @@ impl Cubic {
         }
     }
 
-    /// Section 4.2 to 4.5 of RFC 9438.
+    /// Grows the window in congestion avoidance (RFC 9438, sections 4.2 to 4.5).
     fn grow(&mut self, sample: &AckSample) {
         let (packet, window) = (self.packet, self.window);
         if self.epoch.is_none() {
@@ -99,7 +98,7 @@ impl Cubic {
             self.epoch = Some(Epoch { began: sample.now, plateau_after, reno: window << 10 });
         }
         let Some(epoch) = &mut self.epoch else { return };
-        // As Reno once it has caught up with the window of the last loss.
+        // Above W_max, the estimate grows at Reno's full rate.
         let share = if epoch.reno >> 10 < self.plateau { RENO_GROWTH } else { 1 << 10 };
         epoch.reno += share * packet * sample.acked / window;
         let elapsed = sample.now.saturating_since(epoch.began) + sample.rtt.unwrap_or_default();
@@ -124,7 +123,7 @@ impl Controller for Cubic {
     }
 
     fn window(&self) -> u64 {
-        self.window.max(self.gliding)
+        self.window.max(self.recovery_window)
     }
 
     fn pacing_rate(&self, srtt: Duration) -> u64 {
@@ -139,17 +138,17 @@ impl Controller for Cubic {
     }
 
     fn on_ack(&mut self, sample: &AckSample) {
-        self.gliding = self.gliding.saturating_sub(sample.acked - reduced(sample.acked));
+        self.recovery_window = self.recovery_window.saturating_sub(sample.acked - reduced(sample.acked));
         if self.recovery_since.is_some_and(|since| sample.largest_sent_at <= since) {
             return;
         }
         if self.window < self.threshold {
-            // Twice what was in use is room enough (RFC 7661), and so the first round of a transfer counts.
+            // Grow only while at least half of the window is in use (RFC 7661).
             if 2 * sample.in_flight >= self.window {
                 self.grow_slow_start(sample);
             }
         } else if sample.app_limited {
-            // The curve goes on where it stands once the window is used again (RFC 9438, section 5.8).
+            // Application-limited time must not advance the curve (RFC 9438, section 5.8).
             self.epoch = None;
         } else {
             self.grow(sample);
@@ -162,18 +161,18 @@ impl Controller for Cubic {
         }
         self.remember();
         self.recovery_since = Some(sample.now);
-        // Fast convergence: who loses before it is back where it was leaves room for others (section 4.7).
+        // Fast convergence: a loss below the previous W_max releases bandwidth to other flows (section 4.7).
         self.plateau = if self.window < self.plateau { self.window * 17 / 20 } else { self.window };
         self.window = reduced(self.window).max(minimum_window(self.packet));
         self.threshold = self.window;
-        self.gliding = sample.in_flight;
+        self.recovery_window = sample.in_flight;
         self.epoch = None;
         true
     }
 
     fn on_blackout(&mut self) {
         let minimum = minimum_window(self.packet);
-        self.gliding = 0;
+        self.recovery_window = 0;
         if self.window > minimum {
             self.remember();
             self.plateau = self.window;
@@ -234,7 +233,7 @@ mod tests {
         LossSample { now: at(now), newest_sent_at: at(sent), lost: 1200, in_flight }
     }
 
-    /// A window's worth of acknowledgements per round trip, from `start`; the window after each.
+    /// Acknowledges a full window in each of `count` round trips. Returns the window after each, in packets.
     fn rounds(cubic: &mut Cubic, start: u64, count: u64) -> Vec<u64> {
         let round = |round| {
             for tenth in 0..10 {
@@ -255,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn one_loss_event_takes_three_tenths_once() {
+    fn loss_event_reduces_window_by_30_percent_once() {
         let mut cubic = Cubic::new(1200);
         assert_eq!(cubic.window(), 12_000);
         cubic.on_ack(&acked(1, 6000));
@@ -273,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_comes_down_while_packets_go_on_leaving() {
+    fn sending_continues_during_window_reduction() {
         let mut cubic = Cubic::new(1000);
         cubic.on_ack(&acked(1, 90_000));
         cubic.on_loss(&lost(200, 150, 99_000));
@@ -292,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn section_4_of_rfc_9438_concave_then_plateau_then_convex() {
+    fn window_growth_is_concave_then_flat_then_convex() {
         let mut cubic = Cubic::new(1200);
         cubic.on_ack(&acked(1, 988 * 1200 + 2000 * 1200));
         assert_eq!(cubic.window / 1200, 2998);
@@ -321,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn spurious_losses_and_blackouts_are_undone() {
+    fn spurious_loss_or_blackout_restores_the_window() {
         let mut cubic = Cubic::new(1200);
         cubic.on_ack(&acked(1, 100_000));
         cubic.on_loss(&lost(20, 10, 0));
@@ -337,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_a_quarter_above_what_the_window_needs() {
+    fn pacing_rate_is_125_percent_of_window_per_rtt() {
         let cubic = Cubic::new(1200);
         assert_eq!(cubic.pacing_rate(50 * MS), 12_000 * 20 * 5 / 4);
         assert!(cubic.pacing_rate(Duration::ZERO) > 1 << 30);

@@ -1,63 +1,61 @@
-//! A model of the path in the place of a window that losses drive: how fast it delivers, and how long a round trip takes
-//! while nothing waits. In flight is what fills it, at most twice, and a loss counts only where there is a queue too
-//! (see docs/internals/links.md#congestion-control). So losses by chance slow nobody down, and no queue is kept full.
+//! Congestion control from estimates of bandwidth and minimum RTT. At most twice the bandwidth-delay product (BDP) is
+//! in flight, and loss counts as congestion only together with queueing delay
+//! (docs/internals/links.md#congestion-control). It therefore tolerates random loss and keeps queues short.
 //!
-//! As BBR (draft-ietf-ccwg-bbr) it asks for more now and then, and looks for the shortest round trip again. Unlike it, a
-//! round in which a queue stands replaces what was known of the rate, and the queue is drained at once: all that
-//! share a line so see each other, and yield together. Who does not yield, as CUBIC, is recognized by drains in vain.
+//! Like BBR (draft-ietf-ccwg-bbr), it periodically probes bandwidth and minimum RTT. Unlike BBR, a round with a
+//! standing queue replaces the bandwidth estimate and starts a drain, so flows that share a bottleneck back off
+//! together. Repeated failed drains reveal a competitor that fills the queue, such as CUBIC.
 
 use super::{AckSample, Controller, LossSample, initial_window, minimum_window};
 use crate::time::{Duration, Instant};
 
-/// Drivers wake up each millisecond: round trips differ by so much for no other reason.
+/// Timer granularity of the event loop. RTT differences below it are noise.
 const TICK: Duration = Duration::from_millis(1);
-/// A round trip is not taken for shorter than this: drivers gather and send meanwhile, and would starve.
+/// Lower bound on the RTT in the BDP. A smaller window would starve an event loop that sends in batches.
 const ROUND_TRIP_MIN: Duration = Duration::from_millis(2);
-/// Nor for longer, to keep products within 64 bits.
+/// Upper bound on the RTT in the BDP, to prevent overflow.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
-/// No path delivers more bytes per second, whatever acknowledgements say; with the above, products fit.
+/// Cap on rate samples in bytes per second, to prevent overflow.
 const RATE_MAX: u64 = 1 << 40;
-/// The shortest round trip has to be seen again within this, or is looked for (BBR: 5 s).
-const CONFIRM_AFTER: Duration = Duration::from_secs(5);
-/// For so long at least (judgement: others that share the line must be met at it).
-const CONFIRM_TIME: Duration = Duration::from_millis(200);
-/// Rounds without a quarter more that end the start (BBR).
+/// The minimum RTT is probed if it has not been observed for this long (as in BBR).
+const PROBE_RTT_AFTER: Duration = Duration::from_secs(5);
+/// Minimum duration of an RTT probe, long enough to overlap with the probes of competing flows.
+const PROBE_RTT_TIME: Duration = Duration::from_millis(200);
+/// Startup ends after this many rounds with less than 25 % growth (as in BBR).
 const STALLS: u32 = 3;
-/// Rounds until the next question for more; doubled each time that the answer is no.
+/// Initial number of rounds between bandwidth probes. Doubles after each probe that finds no gain.
 const PAUSE_ROUNDS: u32 = 6;
-/// The longest such pause, where rounds are short (BBR: 2 to 3 s).
+/// Maximum time between bandwidth probes on short paths (BBR: 2 to 3 s).
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// After so many drains in vain the queue is somebody else's, who keeps it full.
+/// After this many failed drains, the queue is attributed to a competing flow.
 const DRAINS: u32 = 2;
-/// Packets in flight that keep acknowledgements coming, of which there is one for two (BBR).
+/// Minimum window in packets, enough to keep delayed ACKs flowing (as in BBR).
 const WINDOW_PACKETS: u64 = 4;
-/// What leaves in this time may leave at once: on slow lines ten packets would be a queue (judgement).
+/// Burst size in milliseconds of sending. A fixed ten packets would build a queue on slow paths.
 const BURST_MS: u64 = 10;
-/// In flight at most, in sixteenths of what fills the path (docs/internals/links.md#congestion-control: twice).
+/// Maximum window, in sixteenths of the BDP.
 const WIDTH_MAX: u64 = 32;
-/// Losses by chance are made up for up to this share, in 1/1024 (judgement: where a short queue overflows unseen, more would
-/// only make more of them).
-const CHANCE_MAX: u64 = 64;
+/// Maximum random loss to compensate for, in 1/1024. More would worsen undetected overflow of a shallow queue.
+const RANDOM_LOSS_MAX: u64 = 64;
 
-/// What the controller is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Twice as much each round, until the path gives no more.
+    /// Doubles the rate each round until the bandwidth stops growing.
     Start,
-    /// A quarter more for a round: is there more by now?
-    Ask,
-    /// A quarter less, so that no queue is left.
+    /// Sends 25 % faster for one round to probe for bandwidth.
+    ProbeRate,
+    /// Sends 25 % slower to drain the queue.
     Drain,
-    /// As much as the path gives.
-    Keep,
-    /// Little in flight, to see the shortest round trip again.
-    Confirm,
+    /// Sends at the estimated bandwidth.
+    Cruise,
+    /// Shrinks the window to measure the minimum RTT.
+    ProbeRtt,
 }
 
-/// What was seen in a round trip.
+/// Measurements of one round trip.
 #[derive(Clone, Copy, Debug)]
 struct Round {
-    /// Packets sent from then on belong to the next one.
+    /// The round ends when a packet sent at or after this time is acknowledged.
     began: Instant,
     /// Highest delivery rate, in bytes per second.
     rate: u64,
@@ -72,7 +70,7 @@ impl Round {
     }
 }
 
-/// The controller.
+/// The model-based congestion controller.
 #[derive(Debug)]
 pub(in crate::link) struct Model {
     packet: u64,
@@ -83,27 +81,27 @@ pub(in crate::link) struct Model {
     /// Rounds of this phase that are over.
     rounds: u32,
     round: Round,
-    /// How much longer than the shortest all round trips of the last round were.
+    /// Queueing delay: the last round's lowest RTT minus the minimum RTT.
     queue: Duration,
     /// Drains in a row that left a queue.
     drains: u32,
-    /// Highest delivery rates before the last question for more, and since, in bytes per second.
+    /// Highest delivery rates before and since the last bandwidth probe, in bytes per second.
     rates: [u64; 2],
-    /// The rate that there has to be more than.
+    /// The baseline rate that startup or a bandwidth probe tries to exceed.
     known: u64,
-    /// Rounds of the start without more, and rounds until the next question.
+    /// Consecutive startup rounds without growth.
     stalls: u32,
     pause: u32,
     shortest: Duration,
     shortest_at: Instant,
-    /// The shortest since it is looked for again.
+    /// The lowest RTT of the current phase.
     confirmed: Duration,
-    /// In flight at most, in sixteenths of what fills the path.
+    /// The window, in sixteenths of the BDP.
     width: u64,
     reduced_at: Option<Instant>,
-    /// Share of bytes that are lost by chance, in 1/1024.
-    chance: u64,
-    /// Width and rates before the last reduction.
+    /// Estimated random loss rate, in 1/1024.
+    random_loss: u64,
+    /// `width` and `rates` before the last reduction, to undo it.
     before: Option<(u64, [u64; 2])>,
 }
 
@@ -129,34 +127,33 @@ impl Model {
             confirmed: Duration::MAX,
             width: WIDTH_MAX,
             reduced_at: None,
-            chance: 0,
+            random_loss: 0,
             before: None,
         }
     }
 
-    /// Bytes per second that arrive at most.
+    /// Estimated bandwidth in bytes per second.
     fn rate(&self) -> u64 {
         self.rates[0].max(self.rates[1])
     }
 
-    /// Bytes per second that have to leave for that.
-    fn full(&self) -> u64 {
-        self.rate() * 1024 / (1024 - self.chance)
+    /// The send rate that achieves the estimated bandwidth despite random loss.
+    fn send_rate(&self) -> u64 {
+        self.rate() * 1024 / (1024 - self.random_loss)
     }
 
-    /// Bytes in flight that fill the path.
-    fn fill(&self) -> u64 {
+    /// The bandwidth-delay product in bytes.
+    fn bdp(&self) -> u64 {
         let round_trip = self.shortest.clamp(ROUND_TRIP_MIN, ROUND_TRIP_MAX);
-        self.full() * round_trip.as_micros() as u64 / 1_000_000
+        self.send_rate() * round_trip.as_micros() as u64 / 1_000_000
     }
 
-    /// Whether something waits on the path.
+    /// Whether the RTT indicates a queue on the path.
     fn has_queue(&self) -> bool {
         self.queue > self.shortest / 8 + TICK
     }
 
-    /// Whether so much waits that losses are no chance (docs/internals/links.md#congestion-control: 1.25 times the
-    /// shortest round trip).
+    /// Whether the RTT exceeds 1.25 times its minimum, in which case losses count as congestion.
     fn has_long_queue(&self) -> bool {
         self.queue > self.shortest / 4 + TICK
     }
@@ -171,7 +168,7 @@ impl Model {
     }
 
     fn enter(&mut self, now: Instant, phase: Phase) {
-        if phase == Phase::Ask {
+        if phase == Phase::ProbeRate {
             self.known = self.rate();
             if self.rates[1] > 0 {
                 self.rates = [self.rates[1], 0];
@@ -188,10 +185,10 @@ impl Model {
             self.queue = round.shortest.saturating_sub(self.shortest);
         }
         let lost = round.lost * 1024 / (round.lost + round.arrived).max(1);
-        let chance = if self.has_queue() { 0 } else { lost.min(CHANCE_MAX) };
-        self.chance = (self.chance * 7 + chance) / 8;
+        let random_loss = if self.has_queue() { 0 } else { lost.min(RANDOM_LOSS_MAX) };
+        self.random_loss = (self.random_loss * 7 + random_loss) / 8;
         self.width = (self.width + 1).min(WIDTH_MAX);
-        // A link that is never full stays in one phase for ever.
+        // Saturate, since an application-limited link never leaves its phase.
         self.rounds = self.rounds.saturating_add(1);
         match self.phase {
             Phase::Start if !app_limited => {
@@ -201,13 +198,13 @@ impl Model {
                     self.enter(now, Phase::Drain);
                 }
             }
-            Phase::Keep => {
+            Phase::Cruise => {
                 if self.rounds == 1 {
-                    // What was sent in the drain has arrived: did it help?
+                    // Packets sent during the drain are now acknowledged, so their RTT shows whether it worked.
                     self.drains = if self.has_long_queue() { self.drains.saturating_add(1) } else { 0 };
                 }
                 if self.has_queue() && self.drains < DRAINS && round.rate > 0 {
-                    // While something waits, what arrives is all that the path gives us.
+                    // With a standing queue, the delivery rate equals our share of the bottleneck.
                     self.rates = [0, round.rate];
                     self.enter(now, Phase::Drain);
                 }
@@ -216,35 +213,35 @@ impl Model {
         }
     }
 
-    /// Goes on to the next phase when it is time.
+    /// Moves to the next phase if the current one is complete.
     fn advance(&mut self, sample: &AckSample) {
         let (now, rounds) = (sample.now, self.rounds);
         let elapsed = now.saturating_since(self.phase_began);
         match self.phase {
-            Phase::Confirm if rounds >= 2 && elapsed >= CONFIRM_TIME => {
+            Phase::ProbeRtt if rounds >= 2 && elapsed >= PROBE_RTT_TIME => {
                 (self.shortest, self.shortest_at) = (self.confirmed, now);
-                self.enter(now, Phase::Keep);
+                self.enter(now, Phase::Cruise);
             }
-            Phase::Start | Phase::Confirm => {}
-            // All that share a line have seen it empty at the same time, and so look for it together.
-            _ if self.shortest_at + CONFIRM_AFTER < now && !sample.app_limited => {
-                self.enter(now, Phase::Confirm);
+            Phase::Start | Phase::ProbeRtt => {}
+            // Competing flows last saw the queue empty at the same time, so their RTT probes coincide.
+            _ if self.shortest_at + PROBE_RTT_AFTER < now && !sample.app_limited => {
+                self.enter(now, Phase::ProbeRtt);
             }
-            Phase::Ask if rounds >= 1 => self.enter(now, Phase::Drain),
-            Phase::Drain if rounds >= 3 || rounds >= 1 && sample.in_flight <= self.fill() => {
-                // What was asked for has arrived by now.
+            Phase::ProbeRate if rounds >= 1 => self.enter(now, Phase::Drain),
+            Phase::Drain if rounds >= 3 || rounds >= 1 && sample.in_flight <= self.bdp() => {
+                // The bandwidth probe has been acknowledged. If it found a gain, probe again.
                 if self.rate() > self.known * 17 / 16 {
                     self.pause = PAUSE_ROUNDS;
-                    self.enter(now, Phase::Ask);
+                    self.enter(now, Phase::ProbeRate);
                 } else {
-                    self.enter(now, Phase::Keep);
+                    self.enter(now, Phase::Cruise);
                 }
             }
-            // Who has little to say learns nothing by it.
-            Phase::Keep if sample.app_limited => {}
-            Phase::Keep if rounds >= self.pause || rounds >= PAUSE_ROUNDS && elapsed >= PAUSE_MAX => {
+            // An application-limited sender cannot probe bandwidth.
+            Phase::Cruise if sample.app_limited => {}
+            Phase::Cruise if rounds >= self.pause || rounds >= PAUSE_ROUNDS && elapsed >= PAUSE_MAX => {
                 self.pause = self.pause.saturating_mul(2);
-                self.enter(now, Phase::Ask);
+                self.enter(now, Phase::ProbeRate);
             }
             _ => {}
         }
@@ -261,11 +258,11 @@ impl Controller for Model {
     }
 
     fn window(&self) -> u64 {
-        let fill = self.fill();
+        let bdp = self.bdp();
         let window = match self.phase {
-            Phase::Start => (2 * fill).max(self.first),
-            Phase::Confirm => fill / 2,
-            Phase::Ask | Phase::Drain | Phase::Keep => fill * self.width / 16,
+            Phase::Start => (2 * bdp).max(self.first),
+            Phase::ProbeRtt => bdp / 2,
+            Phase::ProbeRate | Phase::Drain | Phase::Cruise => bdp * self.width / 16,
         };
         window.max(WINDOW_PACKETS * self.packet)
     }
@@ -273,20 +270,20 @@ impl Controller for Model {
     fn pacing_rate(&self, srtt: Duration) -> u64 {
         let (least, percent) = match self.phase {
             Phase::Start => (self.first, 275),
-            Phase::Ask => (0, 125),
+            Phase::ProbeRate => (0, 125),
             Phase::Drain => (0, 75),
             // The highest rate seen is a little above the true one.
-            Phase::Keep | Phase::Confirm => (0, 99),
+            Phase::Cruise | Phase::ProbeRtt => (0, 99),
         };
         let least = least.max(minimum_window(self.packet)) * 1_000_000 / (srtt.as_micros() as u64).max(1);
-        self.full().max(least) * percent / 100
+        self.send_rate().max(least) * percent / 100
     }
 
     fn burst(&self) -> u64 {
         let most = initial_window(self.packet);
         match self.phase {
             Phase::Start => most,
-            _ => (self.full() * BURST_MS / 1000).clamp(minimum_window(self.packet), most),
+            _ => (self.send_rate() * BURST_MS / 1000).clamp(minimum_window(self.packet), most),
         }
     }
 
@@ -345,22 +342,22 @@ mod tests {
     const RTT: Duration = Duration::from_millis(50);
     const RATE: u64 = 1_000_000;
 
-    /// A path, and what the controller has been told of it.
-    struct Course {
+    /// Feeds a controller with synthetic ACKs.
+    struct Flow {
         model: Model,
         now: Instant,
         app_limited: bool,
     }
 
-    impl Course {
-        /// At the end of its start.
+    impl Flow {
+        /// Creates a controller that has finished startup.
         fn new() -> Self {
-            let mut course = Self { model: Model::new(1200), now: Instant::ZERO, app_limited: false };
-            course.rounds(10, RATE, RTT);
-            course
+            let mut flow = Self { model: Model::new(1200), now: Instant::ZERO, app_limited: false };
+            flow.rounds(10, RATE, RTT);
+            flow
         }
 
-        /// Rounds in which so much is delivered, ten acknowledgements in each.
+        /// Simulates `count` rounds at `rate`, with ten ACKs each.
         fn rounds(&mut self, count: u32, rate: u64, round_trip: Duration) {
             self.tenths(10 * count, rate, round_trip);
         }
@@ -380,7 +377,7 @@ mod tests {
             }
         }
 
-        /// Something sent just now is lost.
+        /// Reports the loss of a packet that was just sent.
         fn lose(&mut self) -> bool {
             self.now += MS;
             let lost = LossSample { now: self.now, newest_sent_at: self.now, lost: 1200, in_flight: 50_000 };
@@ -389,103 +386,103 @@ mod tests {
     }
 
     #[test]
-    fn twice_what_fills_the_path_is_in_flight() {
-        let course = Course::new();
-        assert_eq!(course.model.window(), 2 * RATE / 20);
-        assert!((700_000..1_300_000).contains(&course.model.pacing_rate(RTT)));
+    fn window_is_twice_the_bandwidth_delay_product() {
+        let flow = Flow::new();
+        assert_eq!(flow.model.window(), 2 * RATE / 20);
+        assert!((700_000..1_300_000).contains(&flow.model.pacing_rate(RTT)));
     }
 
     #[test]
-    fn a_loss_counts_only_beside_a_queue_and_once_a_round() {
-        let mut course = Course::new();
-        let window = course.model.window();
-        assert!(!course.lose() && course.model.window() == window);
-        // It comes so fast that drains are in vain.
-        course.rounds(30, RATE, 2 * RTT);
-        let wide = course.model.window();
-        assert!(course.lose());
-        assert!(course.model.window() < wide * 3 / 4);
-        course.model.on_spurious();
-        assert_eq!(course.model.window(), wide);
+    fn loss_reduces_window_only_with_queueing_delay() {
+        let mut flow = Flow::new();
+        let window = flow.model.window();
+        assert!(!flow.lose() && flow.model.window() == window);
+        // Simulate a standing queue that draining does not remove.
+        flow.rounds(30, RATE, 2 * RTT);
+        let wide = flow.model.window();
+        assert!(flow.lose());
+        assert!(flow.model.window() < wide * 3 / 4);
+        flow.model.on_spurious();
+        assert_eq!(flow.model.window(), wide);
     }
 
     #[test]
-    fn what_was_sent_before_a_loss_was_noticed_is_no_second_loss() {
-        let mut course = Course::new();
-        course.rounds(30, RATE, 2 * RTT);
-        assert!(course.lose());
-        let (noticed, now) = (course.now, course.now + RTT);
+    fn losses_sent_before_a_reduction_do_not_reduce_again() {
+        let mut flow = Flow::new();
+        flow.rounds(30, RATE, 2 * RTT);
+        assert!(flow.lose());
+        let (noticed, now) = (flow.now, flow.now + RTT);
         let mut lose = |newest_sent_at| {
-            course.model.on_loss(&LossSample { now, newest_sent_at, lost: 1200, in_flight: 50_000 })
+            flow.model.on_loss(&LossSample { now, newest_sent_at, lost: 1200, in_flight: 50_000 })
         };
         assert!(!lose(noticed));
         assert!(lose(noticed + MS));
     }
 
     #[test]
-    fn the_shortest_round_trip_is_confirmed_with_the_path_half_full() {
-        let mut course = Course::new();
+    fn rtt_probe_uses_half_the_bandwidth_delay_product() {
+        let mut flow = Flow::new();
         let rounds = (0..200).take_while(|_| {
-            course.rounds(1, RATE, 2 * RTT);
-            course.model.phase != Phase::Confirm
+            flow.rounds(1, RATE, 2 * RTT);
+            flow.model.phase != Phase::ProbeRtt
         });
         assert!(rounds.count() < 200);
-        assert_eq!(course.model.window(), RATE / 20 / 2);
+        assert_eq!(flow.model.window(), RATE / 20 / 2);
     }
 
     #[test]
-    fn losses_by_chance_are_made_up_for() {
-        let mut course = Course::new();
-        let window = course.model.window();
+    fn window_grows_to_compensate_for_random_loss() {
+        let mut flow = Flow::new();
+        let window = flow.model.window();
         for _ in 0..100 {
-            assert!(!course.lose());
-            course.rounds(1, RATE, RTT);
+            assert!(!flow.lose());
+            flow.rounds(1, RATE, RTT);
         }
         // One packet in 42 is lost.
-        assert!(course.model.window() > window * 101 / 100, "{:?}", course.model);
+        assert!(flow.model.window() > window * 101 / 100, "{:?}", flow.model);
     }
 
     #[test]
-    fn more_is_asked_for_during_a_whole_round() {
-        let mut course = Course::new();
+    fn bandwidth_probe_lasts_one_round() {
+        let mut flow = Flow::new();
         let tenths = (0..1000).take_while(|_| {
-            course.tenths(1, RATE, RTT);
-            course.model.phase != Phase::Ask
+            flow.tenths(1, RATE, RTT);
+            flow.model.phase != Phase::ProbeRate
         });
         assert!(tenths.count() < 1000);
-        course.tenths(9, RATE, RTT);
-        assert_eq!(course.model.phase, Phase::Ask);
-        course.tenths(1, RATE, RTT);
-        assert_eq!(course.model.phase, Phase::Drain);
+        flow.tenths(9, RATE, RTT);
+        assert_eq!(flow.model.phase, Phase::ProbeRate);
+        flow.tenths(1, RATE, RTT);
+        assert_eq!(flow.model.phase, Phase::Drain);
     }
 
     #[test]
-    fn who_has_little_to_say_forgets_nothing() {
-        let mut course = Course::new();
-        let window = course.model.window();
-        course.app_limited = true;
-        course.rounds(1000, RATE / 100, RTT);
-        assert_eq!(course.model.window(), window);
+    fn application_limited_sender_keeps_its_window() {
+        let mut flow = Flow::new();
+        let window = flow.model.window();
+        flow.app_limited = true;
+        flow.rounds(1000, RATE / 100, RTT);
+        assert_eq!(flow.model.window(), window);
     }
 
     #[test]
-    fn a_slower_path_is_believed_at_once_and_a_longer_one_after_a_while() {
-        let mut course = Course::new();
-        course.rounds(8, RATE / 4, 2 * RTT);
-        assert!(course.model.pacing_rate(RTT) <= RATE * 5 / 16, "{:?}", course.model);
-        course.rounds(100, RATE, 2 * RTT);
-        assert_eq!(course.model.shortest, 2 * RTT);
+    fn lower_bandwidth_is_adopted_quickly_and_higher_rtt_eventually() {
+        let mut flow = Flow::new();
+        flow.rounds(8, RATE / 4, 2 * RTT);
+        assert!(flow.model.pacing_rate(RTT) <= RATE * 5 / 16, "{:?}", flow.model);
+        flow.rounds(100, RATE, 2 * RTT);
+        assert_eq!(flow.model.shortest, 2 * RTT);
     }
 
     #[test]
-    fn a_dead_path_is_tried_with_little() {
-        let mut course = Course::new();
-        let window = course.model.window();
-        course.model.on_blackout();
-        course.model.on_blackout();
-        assert_eq!(course.model.window(), WINDOW_PACKETS * 1200);
-        assert!(course.model.pacing_rate(RTT) > 0);
-        course.model.on_spurious();
-        assert_eq!(course.model.window(), window);
+    fn blackout_reduces_window_to_minimum() {
+        let mut flow = Flow::new();
+        let window = flow.model.window();
+        flow.model.on_blackout();
+        flow.model.on_blackout();
+        assert_eq!(flow.model.window(), WINDOW_PACKETS * 1200);
+        assert!(flow.model.pacing_rate(RTT) > 0);
+        flow.model.on_spurious();
+        assert_eq!(flow.model.window(), window);
     }
 }

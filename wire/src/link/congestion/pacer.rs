@@ -2,19 +2,19 @@
 
 use crate::time::{Duration, Instant};
 
-/// What leaves in this time may leave at once: timers of drivers are no finer than a millisecond, and may be late by one.
-/// At round trips below it nothing is ever held back.
+/// Burst allowance, in sending time. Timers have 1 ms granularity and may fire 1 ms late. Paths with a shorter RTT are
+/// never paced.
 const BURST_TIME: Duration = Duration::from_millis(2);
-/// Longest time that is looked back on, in microseconds; keeps products within 64 bits.
+/// Cap on elapsed microseconds, to prevent overflow.
 const ELAPSED_MAX: u64 = 1_000_000;
-/// Bytes per second beyond which there is no telling, for the same reason.
+/// Cap on the rate in bytes per second, to prevent overflow.
 const RATE_MAX: u64 = 1 << 40;
 
 const fn micros(duration: Duration) -> u64 {
     duration.as_nanos() as u64 / 1000
 }
 
-/// What has left faster than the rate: a bucket that leaks at the rate, and holds a burst.
+/// A leaky bucket that drains at the pacing rate and holds one burst.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::link) struct Pacer {
     /// Bytes in the bucket at `at`.
@@ -34,18 +34,19 @@ impl Pacer {
             (self.backlog, self.at) = (0, now);
         } else if leaked > 0 {
             self.backlog -= leaked;
-            // Only the time that whole bytes took, or a slow path would never get on.
+            // Advance only by the time of whole bytes, so that rounding does not stall a slow path.
             self.at += Duration::from_micros((leaked * 1_000_000).div_ceil(rate));
         }
     }
 
-    /// `bytes` have left.
+    /// Records a sent packet.
     pub(in crate::link) fn on_sent(&mut self, now: Instant, bytes: usize, rate: u64) {
         self.leak(now, rate);
         self.backlog += bytes as u64;
     }
 
-    /// When the next packet may leave at `rate` bytes per second, after `burst` bytes that may leave at once; `None` if now.
+    /// The earliest send time of the next packet, given `rate` (bytes per second) and `burst` (bytes). `None` means
+    /// now.
     pub(in crate::link) fn held_until(&mut self, now: Instant, rate: u64, burst: u64) -> Option<Instant> {
         let burst = (rate.min(RATE_MAX) * micros(BURST_TIME) / 1_000_000).max(burst);
         if self.backlog < burst {
@@ -63,13 +64,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_goes_at_once_and_the_rest_at_the_rate() {
+    fn first_burst_is_immediate_and_later_packets_are_paced() {
         for rate in [3_000, 1_000_000, 50_000_000] {
             let mut now = Instant::ZERO;
             let (mut pacer, mut at_once, mut sent) = (Pacer::new(now), None, 0_u64);
             while sent < 2 * rate + 100_000 {
                 if let Some(next) = pacer.held_until(now, rate, 10_000) {
-                    assert!(next > now, "a driver would be busy for nothing");
+                    assert!(next > now, "the event loop would spin");
                     at_once.get_or_insert(sent);
                     now = next;
                 } else {
@@ -80,14 +81,14 @@ mod tests {
             let burst = at_once.unwrap();
             assert_eq!(burst, (rate / 500).max(10_000), "two milliseconds or ten packets");
             let took = now.saturating_since(Instant::ZERO).as_secs_f64();
-            // A packet leaves as soon as there is room for a part of it, so one more than the burst has not waited.
+            // A packet is sent as soon as part of it fits, so one packet beyond the burst is not delayed.
             let expected = (sent - burst - 1000) as f64 / rate as f64;
             assert!((took / expected - 1.0).abs() < 0.01, "{took} s instead of {expected} at {rate} B/s");
         }
     }
 
     #[test]
-    fn a_late_driver_loses_no_rate() {
+    fn late_timers_do_not_reduce_the_rate() {
         let (rate, mut now, mut sent) = (12_500_000, Instant::ZERO, 0_u64);
         let mut pacer = Pacer::new(now);
         while now < Instant::ZERO + Duration::from_secs(1) {

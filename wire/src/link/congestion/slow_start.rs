@@ -5,9 +5,9 @@ use crate::time::{Duration, Instant};
 /// Growth of the round trip that ends slow start: an eighth of it, within these bounds (RFC 9406, section 4.3).
 const GROWTH_MIN: Duration = Duration::from_millis(4);
 const GROWTH_MAX: Duration = Duration::from_millis(16);
-/// Samples of a round before it is judged.
+/// RTT samples needed to evaluate a round.
 const SAMPLES: u32 = 8;
-/// Conservative slow start grows by this part of what slow start would.
+/// Conservative slow start divides window growth by this.
 const GROWTH_DIVISOR: u64 = 4;
 /// Rounds of conservative slow start before congestion avoidance.
 const CONSERVATIVE_ROUNDS: u32 = 5;
@@ -15,7 +15,7 @@ const CONSERVATIVE_ROUNDS: u32 = 5;
 /// The first slow start of a path.
 #[derive(Debug)]
 pub(super) struct SlowStart {
-    /// Packets sent from then on belong to the next round.
+    /// The round ends when a packet sent at or after this time is acknowledged.
     round_began: Instant,
     /// The shortest round trips of the last round and of this one.
     last: Option<Duration>,
@@ -71,21 +71,21 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Ten samples of one round; whether it ended slow start.
+    /// Feeds one round of ten RTT samples. Returns whether slow start ended.
     fn round(start: &mut SlowStart, number: u32, rtt: Duration) -> bool {
         let sent = Instant::ZERO + 100 * MS * number;
         (0..10).any(|at| start.on_round_trip(sent + rtt + MS * at, sent + MS * at, rtt))
     }
 
     #[test]
-    fn section_4_2_of_rfc_9406() {
+    fn sustained_rtt_increase_ends_slow_start() {
         let mut start = SlowStart::new();
         assert!(!round(&mut start, 0, 40 * MS) && !round(&mut start, 1, 44 * MS));
         assert_eq!(start.growth(1000), 1000, "growth by less than an eighth is noise");
         assert!(!round(&mut start, 2, 50 * MS));
         assert_eq!(start.growth(1000), 250, "a queue builds up");
         assert!(!round(&mut start, 3, 41 * MS));
-        assert_eq!(start.growth(1000), 1000, "it was none");
+        assert_eq!(start.growth(1000), 1000, "the increase was noise");
         let over = (4..20).position(|number| round(&mut start, number, 50 * MS));
         assert_eq!(over, Some(5), "after five rounds that did not get better");
     }

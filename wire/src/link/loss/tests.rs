@@ -43,7 +43,7 @@ fn lost(sent: &mut Sent, now: Instant, rtt: &Rtt) -> Vec<Run> {
 }
 
 #[test]
-fn what_is_acknowledged_is_told_once() {
+fn acknowledged_data_is_reported_once() {
     let mut sent = sent(10);
     assert_eq!(sent.in_flight(), 10_000);
     let (acked, arrived) = ack(&mut sent, at(20), &[5..=6, 1..=2]);
@@ -58,14 +58,14 @@ fn what_is_acknowledged_is_told_once() {
 }
 
 #[test]
-fn an_acknowledgement_of_what_was_never_sent_is_refused() {
+fn ack_of_unsent_packet_is_rejected() {
     let mut sent = sent(3);
     assert_eq!(sent.on_ack(at(9), 3, [3..=3].into_iter(), |_| ()).err(), Some(NeverSent));
     assert_eq!(sent.in_flight(), 3000);
 }
 
 #[test]
-fn section_6_1_of_rfc_9002_packets_are_lost_by_number_or_time() {
+fn loss_is_detected_by_packet_or_time_threshold() {
     let (mut sent, rtt) = (sent(10), rtt(40));
     ack(&mut sent, at(45), &[4..=4]);
     assert_eq!(lost(&mut sent, at(45), &rtt), [run(0), run(1)], "three or more behind, or 45 ms old");
@@ -78,7 +78,7 @@ fn section_6_1_of_rfc_9002_packets_are_lost_by_number_or_time() {
 }
 
 #[test]
-fn a_loss_that_was_none_is_noticed_and_not_repeated() {
+fn spurious_loss_raises_the_reordering_threshold() {
     let (mut sent, rtt) = (sent(40), rtt(100));
     ack(&mut sent, at(50), &[8..=8]);
     assert_eq!(lost(&mut sent, at(50), &rtt).len(), 6);
@@ -92,7 +92,7 @@ fn a_loss_that_was_none_is_noticed_and_not_repeated() {
 }
 
 #[test]
-fn probes_repeat_the_oldest_and_at_the_third_in_a_row_all() {
+fn probe_timeouts_resend_oldest_packets_and_the_third_resends_all() {
     let (mut sent, rtt) = (sent(10), rtt(10));
     let first = sent.probe_at(&rtt).unwrap();
     assert_eq!(first, at(9) + 10 * MS + 20 * MS + 9 * MS, "srtt + 4 rttvar + delay after the last");
@@ -128,7 +128,7 @@ fn a_thin_sender_on_a_lossy_path_backs_off_later() {
 }
 
 #[test]
-fn passive_packets_are_not_waited_for_and_do_not_pile_up() {
+fn non_ack_eliciting_packets_are_not_in_flight_and_do_not_accumulate() {
     let mut sent = Sent::new(at(0));
     for number in 0..100_000 {
         let packet = Outgoing { bytes: 50, eliciting: false, acknowledges: 0 };
@@ -139,7 +139,7 @@ fn passive_packets_are_not_waited_for_and_do_not_pile_up() {
 }
 
 #[test]
-fn delivery_is_measured_from_the_first_packet_on() {
+fn delivery_rate_is_measured_from_the_first_packet() {
     let mut sent = sent(1);
     sent.set_app_limited();
     let packet = Outgoing { bytes: 1000, eliciting: true, acknowledges: 0 };

@@ -1,4 +1,4 @@
-//! Messages that join others which wait.
+//! Batching of queued messages.
 
 use haystack_kit::Faults;
 
@@ -45,7 +45,7 @@ fn fetch(sim: &mut LinkSim, at: usize) -> Vec<Vec<u64>> {
 }
 
 #[test]
-fn a_batch_takes_what_fits_a_datagram_until_it_leaves() {
+fn batch_grows_until_it_fills_a_datagram_or_is_sent() {
     let mut sim = pair(1, Limits::default(), Limits::default());
     (0..4).for_each(|id| say(&mut sim, 1, id, 300).unwrap());
     sim.flush();
@@ -80,7 +80,7 @@ fn a_client_acknowledges_with_its_next_request_if_both_ends_allow_it() {
 }
 
 #[test]
-fn there_are_no_batches_unless_both_ends_know_them() {
+fn batching_requires_support_at_both_ends() {
     let (new, old) = (Limits::default(), Limits { features: Features::NONE, ..Limits::default() });
     for (daemon, client, messages) in [(new, new, 1), (new, old, 3), (old, new, 3)] {
         let mut sim = pair(2, daemon, client);
@@ -93,7 +93,7 @@ fn there_are_no_batches_unless_both_ends_know_them() {
 }
 
 #[test]
-fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
+fn batched_messages_arrive_once_despite_faults_and_full_windows() {
     for seed in 0..10 {
         let most = 200_000;
         let mut sim =
@@ -102,7 +102,7 @@ fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
             Faults { loss: 0.2, duplication: 0.1, delay: 2 * MS, jitter: 5 * MS, ..sim.network.faults };
         let (mut taken, mut got) = (Vec::new(), Vec::new());
         for id in 0..3000 {
-            // Few at first, so that the last one is often half on its way; then more than the link takes.
+            // Send slowly at first, so that the last message is often partly sent; then overload the link.
             let longest = if sim.rng.chance(0.1) { 3000 } else { 200 };
             let len = sim.rng.below(longest) as usize;
             taken.extend(say(&mut sim, 0, id, len).map(|()| id));
@@ -124,7 +124,7 @@ fn each_that_is_taken_arrives_once_through_faults_and_full_windows() {
 }
 
 #[test]
-fn batches_made_for_a_wider_path_arrive_in_pieces() {
+fn queued_batches_are_fragmented_after_mtu_shrinks() {
     let mut sim = pair(3, Limits::default(), Limits::default());
     sim.network.faults.mtu = 1472;
     say(&mut sim, 1, 0, 200_000).unwrap();

@@ -25,7 +25,7 @@ fn an_idle_link_takes_at_most_4_kib() {
 }
 
 #[test]
-fn a_dead_path_with_full_windows_takes_little_more_than_the_windows() {
+fn bookkeeping_memory_is_bounded_on_a_dead_path() {
     let mut sim = LinkSim::pair(2, true);
     sim.cut(0, 1);
     for class in Class::ALL {
@@ -41,7 +41,7 @@ fn a_dead_path_with_full_windows_takes_little_more_than_the_windows() {
 }
 
 #[test]
-fn over_the_bound_of_incomplete_messages_one_link_after_another_gets_through() {
+fn all_links_progress_when_reassembly_memory_is_full() {
     let mut sim = LinkSim::new(3, false);
     let mut setup = sim.peer();
     setup.limits.assembly_bytes = 2 << 20;
@@ -65,7 +65,7 @@ fn over_the_bound_of_incomplete_messages_one_link_after_another_gets_through() {
 }
 
 #[test]
-fn one_link_more_than_the_limit_is_not_answered_and_gets_in_when_there_is_room() {
+fn client_over_the_link_limit_connects_once_a_slot_is_free() {
     let mut sim = LinkSim::new(4, true);
     let mut setup = sim.peer();
     setup.limits.links = 3;
@@ -89,7 +89,7 @@ fn one_link_more_than_the_limit_is_not_answered_and_gets_in_when_there_is_room()
 }
 
 #[test]
-fn nothing_is_left_of_links_that_ended() {
+fn closed_links_leave_no_state() {
     let mut sim = LinkSim::new(5, true);
     let (peer, client) = (sim.peer(), sim.client());
     sim.add(peer);
@@ -113,7 +113,7 @@ fn nothing_is_left_of_links_that_ended() {
 }
 
 #[test]
-fn what_is_delivered_at_once_needs_no_room_for_incomplete_messages() {
+fn whole_in_order_messages_need_no_reassembly_memory() {
     let mut sim = LinkSim::new(6, false);
     let mut setup = sim.peer();
     setup.limits.assembly_bytes = 0;

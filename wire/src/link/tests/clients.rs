@@ -1,10 +1,10 @@
-//! What clients can do to a daemon, its peers and each other, whatever they send.
+//! Misbehaving clients cannot starve a daemon, its peers or other clients.
 
 use super::super::*;
 use super::harness::*;
 use crate::frame::{Class, Extent, Part, put_message};
 
-/// A daemon, a peer of it and so many clients; all but the first call it.
+/// A daemon (host 0), with one peer and `clients` clients connected to it.
 fn served(seed: u64, clients: usize, change: impl FnOnce(&mut Limits)) -> LinkSim {
     let mut sim = LinkSim::new(seed, true);
     let (peer, client) = (sim.peer(), sim.client());
@@ -23,7 +23,7 @@ fn served(seed: u64, clients: usize, change: impl FnOnce(&mut Limits)) -> LinkSi
 }
 
 #[test]
-fn a_client_that_speaks_in_a_class_of_peers_ends_its_link() {
+fn client_using_a_peer_class_is_disconnected() {
     for class in [Class::Membership, Class::Broadcast, Class::Bulk] {
         let mut sim = served(1, 1, |_| ());
         sim.say(2, 0, |out| put_message(out, class, 0, Part::Piece { offset: 1 }, b"x", Extent::Rest));
@@ -40,7 +40,7 @@ fn leave_piece(sim: &mut LinkSim, client: usize, number: usize) {
 }
 
 #[test]
-fn messages_that_clients_never_complete_keep_none_of_a_peer_out() {
+fn incomplete_client_messages_do_not_block_peers() {
     let mut sim = served(2, 2, |limits| limits.assembly_bytes = 1 << 20);
     (0..21).for_each(|number| leave_piece(&mut sim, 2, number));
     leave_piece(&mut sim, 3, 0);
@@ -49,7 +49,7 @@ fn messages_that_clients_never_complete_keep_none_of_a_peer_out() {
 }
 
 #[test]
-fn a_client_that_completes_nothing_makes_room_for_others() {
+fn client_hoarding_reassembly_memory_does_not_block_other_clients() {
     let mut sim = served(3, 3, |limits| limits.assembly_bytes = 1 << 20);
     (0..21).for_each(|number| leave_piece(&mut sim, 2, number));
     leave_piece(&mut sim, 3, 0);
@@ -65,7 +65,7 @@ fn a_client_that_completes_nothing_makes_room_for_others() {
 }
 
 #[test]
-fn answers_that_nobody_acknowledges_have_a_common_bound() {
+fn unacknowledged_replies_share_one_memory_limit() {
     const MOST: usize = 32 << 20;
     for replaced in [false, true] {
         let mut sim = served(4, 6, |limits| limits.unacknowledged_bytes = MOST);
@@ -76,13 +76,13 @@ fn answers_that_nobody_acknowledges_have_a_common_bound() {
         for link in &links {
             while endpoint.send(now, *link, Class::Client, answer.clone()).is_ok() {}
             if replaced {
-                // Somebody else is at its address.
+                // Simulate another process taking over the client's address.
                 endpoint.detach(now, *link);
             }
         }
         let held: usize = links.iter().map(|link| endpoint.unacknowledged(*link, Class::Client)).sum();
         assert!(held > MOST / 2 && held <= MOST, "{held} bytes");
-        // Who is there gets answers all the same, and long ones once others have proven to be away.
+        // A live client still gets replies, and large ones once the silent clients are disconnected.
         sim.send(0, alive, Class::Client, 100_000).unwrap();
         sim.run(30 * SECOND);
         assert!(sim.hosts[0].endpoint.owed <= MOST / 2);
@@ -95,7 +95,7 @@ fn answers_that_nobody_acknowledges_have_a_common_bound() {
 }
 
 #[test]
-fn a_peer_gets_a_link_where_clients_have_taken_all() {
+fn peer_connects_when_clients_fill_the_link_limit() {
     let mut sim = served(5, 0, |limits| limits.links = 3);
     let (peer, client) = (sim.peer(), sim.client());
     for _ in 0..4 {

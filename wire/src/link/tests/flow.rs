@@ -15,7 +15,7 @@ fn recorded(sim: &mut LinkSim) -> Vec<usize> {
 }
 
 #[test]
-fn a_lone_message_of_100_bytes_costs_27_bytes_more_and_39_sealed() {
+fn single_message_overhead_is_27_bytes_or_39_sealed() {
     for (sealed, overhead) in [(false, 27), (true, 39)] {
         let mut sim = LinkSim::pair(1, sealed);
         recorded(&mut sim);
@@ -25,7 +25,7 @@ fn a_lone_message_of_100_bytes_costs_27_bytes_more_and_39_sealed() {
 }
 
 #[test]
-fn messages_of_one_turn_share_datagrams_at_eight_bytes_each() {
+fn messages_queued_together_share_a_datagram_with_8_bytes_overhead_each() {
     let mut sim = LinkSim::pair(2, false);
     recorded(&mut sim);
     for _ in 0..10 {
@@ -39,7 +39,7 @@ fn messages_of_one_turn_share_datagrams_at_eight_bytes_each() {
 }
 
 #[test]
-fn a_message_that_fits_alone_is_divided_only_to_fill_a_quarter_of_a_datagram() {
+fn small_message_is_fragmented_only_if_a_quarter_of_the_datagram_is_free() {
     for (size, divided) in [(800, true), (1100, false)] {
         let mut sim = LinkSim::pair(2, false);
         recorded(&mut sim);
@@ -52,7 +52,7 @@ fn a_message_that_fits_alone_is_divided_only_to_fill_a_quarter_of_a_datagram() {
 }
 
 #[test]
-fn request_and_response_make_no_acknowledgement_of_their_own() {
+fn request_response_traffic_needs_no_standalone_acks() {
     for sealed in [false, true] {
         let mut sim = LinkSim::pair(3, sealed);
         let before = sim.stats(0).ack_only_out + sim.stats(1).ack_only_out;
@@ -72,7 +72,7 @@ fn request_and_response_make_no_acknowledgement_of_their_own() {
 }
 
 #[test]
-fn a_full_window_says_so_and_loses_nothing() {
+fn full_window_returns_would_block_and_loses_no_message() {
     let mut sim = LinkSim::pair(4, false);
     sim.cut(0, 1);
     let mut taken = 0;
@@ -96,7 +96,7 @@ fn a_full_window_says_so_and_loses_nothing() {
 }
 
 #[test]
-fn messages_over_the_limit_are_refused_for_good() {
+fn oversized_messages_are_rejected() {
     let mut sim = LinkSim::pair(5, false);
     let link = sim.link(0, 1).unwrap();
     for class in Class::ALL {
@@ -110,7 +110,7 @@ fn messages_over_the_limit_are_refused_for_good() {
 }
 
 #[test]
-fn who_does_not_fetch_slows_the_sender_down_and_starves_nobody() {
+fn receiver_that_stops_polling_applies_backpressure() {
     for loss in [0.0, 0.02] {
         let mut sim = LinkSim::pair(6, false);
         sim.network.faults.loss = loss;
@@ -152,7 +152,7 @@ fn many_small_messages_wait_for_credit_and_arrive() {
 }
 
 #[test]
-fn a_snapshot_does_not_hold_consensus_up() {
+fn bulk_transfer_does_not_delay_consensus_messages() {
     let mut sim = LinkSim::pair(8, true);
     (0..2).for_each(|_| sim.send(0, 1, Class::Bulk, 16 << 20).unwrap());
     sim.run(200 * MS);
@@ -169,7 +169,7 @@ fn a_snapshot_does_not_hold_consensus_up() {
 }
 
 #[test]
-fn classes_share_eight_to_three_to_one() {
+fn classes_share_bandwidth_8_to_3_to_1() {
     let mut sim = LinkSim::pair(9, false);
     sim.record = Some(Vec::new());
     for class in [Class::Broadcast, Class::Client, Class::Bulk] {
@@ -189,7 +189,7 @@ fn classes_share_eight_to_three_to_one() {
 }
 
 #[test]
-fn heartbeats_go_on_while_the_window_is_full() {
+fn heartbeats_bypass_a_full_congestion_window() {
     let mut sim = LinkSim::pair(10, false);
     sim.network.faults.delay = 100 * MS;
     (0..2).for_each(|_| sim.send(0, 1, Class::Bulk, 16 << 20).unwrap());
@@ -205,7 +205,7 @@ fn heartbeats_go_on_while_the_window_is_full() {
 }
 
 #[test]
-fn a_new_fair_loss_message_pushes_out_the_oldest() {
+fn full_fair_loss_queue_drops_its_oldest_message() {
     let mut sim = LinkSim::pair(11, false);
     let link = sim.link(0, 1).unwrap();
     for number in 0..100 {
@@ -219,7 +219,7 @@ fn a_new_fair_loss_message_pushes_out_the_oldest() {
 }
 
 #[test]
-fn a_reordering_path_is_learned_and_not_taken_for_a_losing_one() {
+fn loss_detection_adapts_to_reordering() {
     let mut sim = LinkSim::pair(12, false);
     sim.network.faults = Faults { delay: 10 * MS, jitter: 10 * MS, ..ETHERNET };
     let mut before = (0, 0);
@@ -237,10 +237,10 @@ fn a_reordering_path_is_learned_and_not_taken_for_a_losing_one() {
 }
 
 #[test]
-fn a_loss_that_was_none_costs_no_window() {
+fn spurious_loss_does_not_shrink_the_window() {
     let mut sim = LinkSim::pair_at(15, false, 20 * MS);
     sim.send(0, 1, Class::Bulk, 16 << 20).unwrap();
-    // A real loss ends slow start, in which the window would make good for anything.
+    // End slow start with a real loss, since its fast growth would hide a reduction.
     sim.run(150 * MS);
     sim.network.faults.loss = 0.1;
     sim.run_until(SECOND, "a loss", |sim| sim.stats(0).packets_lost > 0);
@@ -271,7 +271,7 @@ fn a_loss_that_was_none_costs_no_window() {
 }
 
 #[test]
-fn a_window_leaves_in_pace_and_what_is_small_at_once() {
+fn bulk_data_is_paced_and_small_messages_are_not() {
     let mut sim = LinkSim::pair_at(16, false, 25 * MS);
     recorded(&mut sim);
     sim.send(0, 1, Class::Client, 10_000).unwrap();
@@ -290,7 +290,7 @@ fn a_window_leaves_in_pace_and_what_is_small_at_once() {
 }
 
 #[test]
-fn a_healed_path_flows_again_within_about_a_second_and_a_dead_one_is_quiet() {
+fn dead_path_is_probed_rarely_and_resumes_quickly_after_healing() {
     for sealed in [false, true] {
         let mut sim = LinkSim::pair(13, sealed);
         for _ in 0..50 {
@@ -311,7 +311,7 @@ fn a_healed_path_flows_again_within_about_a_second_and_a_dead_one_is_quiet() {
 }
 
 #[test]
-fn daemons_of_two_releases_find_each_other_as_soon() {
+fn daemons_of_different_versions_reconnect_promptly() {
     let mut sim = LinkSim::new(13, true);
     let mut later = sim.peer();
     later.limits.versions.max += 1;
@@ -322,7 +322,7 @@ fn daemons_of_two_releases_find_each_other_as_soon() {
         sim.connect(0, 1);
         sim.connect(1, 0);
         sim.run(SECOND);
-        // Both begin anew while nothing passes, so that only a handshake can help.
+        // Restart during a partition, so that recovery needs a handshake.
         sim.cut(0, 1);
         sim.restart(0, later.clone());
         sim.connect(0, 1);
@@ -334,7 +334,7 @@ fn daemons_of_two_releases_find_each_other_as_soon() {
 }
 
 #[test]
-fn one_way_cuts_lose_nothing_either() {
+fn one_way_partitions_lose_no_message() {
     let mut sim = LinkSim::pair(14, true);
     let (a, b) = (sim.hosts[0].addr, sim.hosts[1].addr);
     for (from, to) in [(a, b), (b, a)] {
@@ -351,13 +351,13 @@ fn one_way_cuts_lose_nothing_either() {
 }
 
 #[test]
-fn what_was_to_be_sent_again_and_arrived_after_all_holds_nobody_back() {
+fn obsolete_retransmission_does_not_block_other_classes() {
     for (stale, waits) in [(Class::Membership, Class::Broadcast), (Class::Broadcast, Class::Bulk)] {
         let mut sim = LinkSim::pair(21, false);
         sim.run(Duration::from_secs(1));
         let link = sim.link(0, 1).unwrap();
         let (now, endpoint) = (sim.now, &mut sim.hosts[0].endpoint);
-        // Its packet is taken for lost, and then the acknowledgement comes.
+        // The message's packet is declared lost and then acknowledged.
         let send = &mut endpoint.link_mut(link).unwrap().send[stale.index()];
         let mut runs = Vec::new();
         send.push(Bytes::from_static(b"late"));

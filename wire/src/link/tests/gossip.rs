@@ -37,7 +37,7 @@ fn gossip_reaches_a_process_without_a_link_and_names_its_sender() {
 }
 
 #[test]
-fn gossip_of_strangers_and_of_clients_is_dropped() {
+fn gossip_with_foreign_key_or_from_clients_is_dropped() {
     let mut sim = LinkSim::new(2, true);
     let (peer, client) = (sim.peer(), sim.client());
     sim.add(peer.clone());
@@ -54,7 +54,7 @@ fn gossip_of_strangers_and_of_clients_is_dropped() {
 }
 
 #[test]
-fn gossip_over_the_limit_is_refused_and_the_longest_passes() {
+fn gossip_size_limit_is_exact() {
     let mut sim = LinkSim::new(4, true);
     let setup = sim.peer();
     sim.add(setup.clone());
@@ -71,7 +71,7 @@ fn gossip_over_the_limit_is_refused_and_the_longest_passes() {
 }
 
 #[test]
-fn gossip_that_nobody_fetches_is_bounded() {
+fn unpolled_gossip_queue_is_bounded() {
     let mut sim = LinkSim::new(5, false);
     let setup = sim.peer();
     sim.add(setup.clone());

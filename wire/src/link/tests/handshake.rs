@@ -1,4 +1,4 @@
-//! How links begin, go on and end.
+//! Link establishment, resumption and termination.
 
 use super::super::*;
 use super::harness::*;
@@ -7,7 +7,7 @@ use crate::frame::Class;
 use crate::ids::Boot;
 use crate::keys::{KeyRing, Rights, Role, new_cluster_key};
 
-/// What was sent, one word per datagram, with who sent it.
+/// The sender and kind of each recorded datagram.
 fn transcript(sim: &LinkSim) -> Vec<String> {
     let name = |addr| sim.hosts.iter().position(|host| host.addr == addr).map_or(9, |at| at);
     let line = |wire: &Wire| {
@@ -64,7 +64,7 @@ fn a_handshake_takes_five_datagrams_and_two_round_trips() {
 }
 
 #[test]
-fn whichever_datagram_of_a_handshake_is_lost_the_link_is_up_within_a_second_and_up_once() {
+fn handshake_completes_once_despite_loss_of_any_datagram() {
     for lost in 0..7 {
         for called in [false, true] {
             let mut sim = two(2 + lost, true);
@@ -76,7 +76,7 @@ fn whichever_datagram_of_a_handshake_is_lost_the_link_is_up_within_a_second_and_
             let mut dropped = false;
             loop {
                 let sent = sim.record.as_ref().unwrap().len() as u64;
-                // Everything that is on its way when the datagram would be is lost with it.
+                // Drop the chosen datagram along with all others in flight.
                 let cut = sent > lost && !dropped;
                 if cut {
                     sim.network.drop_in_flight();
@@ -96,7 +96,7 @@ fn whichever_datagram_of_a_handshake_is_lost_the_link_is_up_within_a_second_and_
 }
 
 #[test]
-fn of_two_calls_at_once_that_of_the_lower_node_id_wins() {
+fn lower_node_id_wins_simultaneous_open() {
     for seed in 0..20 {
         let mut sim = two(seed, seed % 2 == 0);
         sim.connect(0, 1);
@@ -114,7 +114,7 @@ fn of_two_calls_at_once_that_of_the_lower_node_id_wins() {
 }
 
 #[test]
-fn a_new_handshake_of_the_same_processes_goes_on_with_their_session() {
+fn repeated_handshake_resumes_the_session() {
     let mut sim = LinkSim::pair(7, true);
     for round in 0..20 {
         for class in Class::ALL {
@@ -144,7 +144,7 @@ fn a_new_process_at_an_old_address_gets_a_link_of_its_own() {
         sim.send(0, 1, Class::Broadcast, 100).unwrap();
         sim.run(SECOND);
         sim.restart(1, setup);
-        // Sent to the process that is no more: never to its successor.
+        // A message for the old process must never reach its successor.
         sim.hosts[0].endpoint.send(sim.now, old, Class::Broadcast, message(77, 100)).unwrap();
         sim.run_until(2 * SECOND, "the new process is found", both_up);
         let new = sim.link(0, 1).unwrap();
@@ -180,7 +180,7 @@ fn a_new_process_is_found_even_if_only_fair_loss_messages_are_sent() {
 }
 
 #[test]
-fn a_process_proven_dead_is_never_heard_again() {
+fn process_declared_dead_cannot_reconnect() {
     let mut sim = LinkSim::pair(10, true);
     let link = sim.link(0, 1).unwrap();
     sim.hosts[0].endpoint.gone(link);
@@ -191,7 +191,7 @@ fn a_process_proven_dead_is_never_heard_again() {
 }
 
 #[test]
-fn a_client_under_the_id_of_a_peer_gets_none_of_its_messages() {
+fn client_claiming_a_peer_id_gets_none_of_its_messages() {
     let mut sim = LinkSim::new(12, true);
     let (peer, client) = (sim.peer(), sim.client());
     sim.add(peer.clone());
@@ -209,7 +209,7 @@ fn a_client_under_the_id_of_a_peer_gets_none_of_its_messages() {
 }
 
 #[test]
-fn a_client_under_the_very_end_of_a_peer_keeps_it_out_in_no_order() {
+fn client_claiming_a_peer_identity_cannot_lock_the_peer_out() {
     for order in ["the client first", "the peer first", "the client before the peer's third leg"] {
         let mut sim = LinkSim::new(13, true);
         let (peer, client) = (sim.peer(), sim.client());
@@ -232,7 +232,7 @@ fn a_client_under_the_very_end_of_a_peer_keeps_it_out_in_no_order() {
 }
 
 #[test]
-fn links_of_clients_end_when_idle_and_begin_anew_when_called_for() {
+fn idle_client_link_ends_and_is_redialled() {
     let mut sim = LinkSim::new(11, true);
     let (peer, client) = (sim.peer(), sim.client());
     sim.add(peer);
@@ -255,7 +255,7 @@ fn links_of_clients_end_when_idle_and_begin_anew_when_called_for() {
 }
 
 #[test]
-fn a_session_that_one_end_has_ended_is_replaced_and_both_are_told() {
+fn session_closed_by_one_end_is_replaced_with_events_at_both() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(12, sealed);
         let (peer, client) = (sim.peer(), sim.client());
@@ -265,7 +265,7 @@ fn a_session_that_one_end_has_ended_is_replaced_and_both_are_told() {
         sim.run_until(SECOND, "up", |sim| sim.link(0, 1).is_some());
         sim.send(1, 0, Class::Client, 50).unwrap();
         sim.run(SECOND);
-        // The word that it is over is lost.
+        // The CLOSE frame is lost.
         let (now, link) = (sim.now, sim.link(0, 1).unwrap());
         sim.hosts[0].endpoint.close(now, link);
         sim.cut(0, 1);
@@ -297,7 +297,7 @@ fn a_client_that_closes_ends_the_link_at_both_ends() {
 }
 
 #[test]
-fn who_has_another_key_another_network_or_none_gets_no_link() {
+fn wrong_or_missing_key_gets_no_link() {
     let other = KeyRing::from_file_text(&new_cluster_key([3; 32])).unwrap();
     for keys in [other, KeyRing::empty()] {
         let mut sim = LinkSim::new(14, true);
@@ -316,7 +316,7 @@ fn who_has_another_key_another_network_or_none_gets_no_link() {
 }
 
 #[test]
-fn two_addresses_of_one_process_are_one_link() {
+fn two_addresses_of_one_process_share_one_link() {
     let mut sim = LinkSim::pair(15, true);
     let other = "10.9.9.9:7400".parse().unwrap();
     sim.aliases.push((other, 1));
@@ -325,7 +325,7 @@ fn two_addresses_of_one_process_are_one_link() {
     for host in [0, 1] {
         assert_eq!((sim.stats(host).links, sim.stats(host).handshakes), (1, 1));
     }
-    // And the other one serves when the first fails.
+    // The second address takes over when the first fails.
     sim.cut(0, 1);
     sim.send(0, 1, Class::Client, 10).unwrap();
     sim.send(1, 0, Class::Client, 10).unwrap();
@@ -335,7 +335,7 @@ fn two_addresses_of_one_process_are_one_link() {
 }
 
 #[test]
-fn peers_are_told_from_clients_by_their_address() {
+fn role_at_distinguishes_peer_and_client_addresses() {
     let mut sim = LinkSim::pair(16, true);
     let setup = sim.client();
     let client = sim.add(setup);
@@ -345,13 +345,13 @@ fn peers_are_told_from_clients_by_their_address() {
     let addrs = [0, 1, client].map(|host| sim.hosts[host].addr);
     let roles = [None, Some(Role::Peer), Some(Role::Client(Rights::ALL))];
     assert_eq!(addrs.map(|addr| sim.hosts[0].endpoint.role_at(addr)), roles);
-    // Whoever is called may be one.
+    // A dialled address counts as a peer.
     let called = "10.9.9.9:7400".parse().unwrap();
     sim.hosts[0].endpoint.connect(sim.now, called);
     assert_eq!(sim.hosts[0].endpoint.role_at(called), Some(Role::Peer));
 }
 
-/// Lets host 0 call host 1 until it has the WELCOME, and loses everything that it says from then on.
+/// Runs a handshake until host 0 has the WELCOME, then drops everything that host 0 sends.
 fn without_third_leg(sim: &mut LinkSim) {
     sim.connect(0, 1);
     sim.run_until(SECOND, "a WELCOME", |sim| sim.stats(1).welcome_out == 1);
@@ -363,7 +363,7 @@ fn without_third_leg(sim: &mut LinkSim) {
 }
 
 #[test]
-fn a_third_leg_counts_from_the_address_that_was_validated() {
+fn handshake_completes_only_from_the_validated_address() {
     let mut sim = two(17, true);
     without_third_leg(&mut sim);
     let third = sim.record.as_ref().unwrap().last().unwrap().clone();
@@ -374,7 +374,7 @@ fn a_third_leg_counts_from_the_address_that_was_validated() {
 }
 
 #[test]
-fn a_session_that_only_one_end_began_is_begun_again_without_a_word_or_a_loss() {
+fn unconfirmed_session_restarts_without_events_or_message_loss() {
     for answered in [false, true] {
         let mut sim = two(18, true);
         without_third_leg(&mut sim);
@@ -385,7 +385,7 @@ fn a_session_that_only_one_end_began_is_begun_again_without_a_word_or_a_loss() {
         assert_eq!(sim.stats(1).half_open, 0);
         let (now, addr) = (sim.now, sim.hosts[1].addr);
         if answered {
-            // The next handshake is the other one's call.
+            // Let host 1 initiate the next handshake.
             sim.hosts[0].endpoint.disconnect(addr);
             sim.run(5 * MS);
             sim.network.heal();
@@ -404,7 +404,7 @@ fn a_session_that_only_one_end_began_is_begun_again_without_a_word_or_a_loss() {
 }
 
 #[test]
-fn a_process_of_a_later_release_agrees_with_this_one_whoever_calls() {
+fn version_is_negotiated_with_a_later_release_in_both_directions() {
     for (caller, sealed) in [(0, false), (1, true)] {
         let mut sim = LinkSim::new(31, sealed);
         let mut later = sim.peer();
@@ -416,7 +416,7 @@ fn a_process_of_a_later_release_agrees_with_this_one_whoever_calls() {
         sim.run_until(SECOND, "up", both_up);
         for (from, to) in [(0, 1), (1, 0)] {
             sim.send(from, to, Class::Broadcast, 100).unwrap();
-            // Neither knows what a stranger speaks.
+            // Gossip without knowing the receiver's versions.
             let addr = sim.hosts[to].addr;
             sim.hosts[from].endpoint.send_gossip(addr, None, b"who is there?").unwrap();
         }
@@ -427,7 +427,7 @@ fn a_process_of_a_later_release_agrees_with_this_one_whoever_calls() {
             assert_eq!((stats.gossip_in, stats.links), (1, 1), "host {at}, called by {caller}");
             assert!(stats.unknown_frames > 0, "host {at} was sent nothing that it did not know");
         }
-        // An answer goes once, in the version of its question.
+        // A reply is sent once, in the request's version.
         let (before, addrs) = (sim.stats(0).gossip_out, [0, 1].map(|host| sim.hosts[host].addr));
         for (from, to, message) in [(1, 0, "who are you?"), (0, 1, "one that speaks two versions")] {
             sim.hosts[from].endpoint.send_gossip(addrs[to], None, message.as_bytes()).unwrap();

@@ -51,9 +51,9 @@ pub(super) struct LinkSim {
     pub(super) rng: Rng,
     pub(super) hosts: Vec<Host>,
     pub(super) network: Network<Vec<u8>, SocketAddr>,
-    /// More addresses of hosts. They answer from the address that was asked.
+    /// Additional host addresses. A host replies from the address at which it was contacted.
     pub(super) aliases: Vec<(SocketAddr, usize)>,
-    /// What goes to the first address leaves from the second.
+    /// `(destination, source)`: datagrams to the destination get this source address.
     pub(super) routes: Vec<(SocketAddr, SocketAddr)>,
     /// Everything that was sent, if recorded.
     pub(super) record: Option<Vec<Wire>>,
@@ -70,12 +70,12 @@ pub(super) struct LinkSim {
 pub(super) struct Checker {
     sent: BTreeMap<(LinkEnd, LinkEnd, Class), Vec<u32>>,
     delivered: BTreeMap<(LinkEnd, LinkEnd, Class), Vec<bool>>,
-    /// Numbers from which on delivery is waited for.
+    /// The first message number whose delivery is required.
     floor: BTreeMap<(LinkEnd, LinkEnd, Class), usize>,
     pub(super) deliveries: u64,
 }
 
-/// A message that names itself.
+/// A message whose content is derived from its number.
 pub(super) fn message(number: u64, len: usize) -> Bytes {
     let mut bytes = BytesMut::with_capacity(len.max(8));
     bytes.put_u64(number);
@@ -95,7 +95,7 @@ impl Checker {
         self.sent.entry((from, to, class)).or_default().push(crc32fast::hash(message));
     }
 
-    /// PL2, PL3 and FIFO.
+    /// Checks a delivery for duplication (PL2), creation (PL3) and FIFO order.
     fn on_delivered(&mut self, from: LinkEnd, to: LinkEnd, class: Class, message: &Bytes) {
         let mut number = [0; 8];
         number.copy_from_slice(&message[..8]);
@@ -108,7 +108,7 @@ impl Checker {
         );
         let delivered = self.delivered.entry((from, to, class)).or_default();
         if matches!(class, Class::Broadcast | Class::Bulk) {
-            // Gaps are for PL1 to find.
+            // Gaps are detected separately, by `missing`.
             assert!(delivered.len() <= number, "FIFO of {class:?}: {number} after {}", delivered.len());
         }
         if delivered.len() <= number {
@@ -125,12 +125,12 @@ impl Checker {
         self.delivered.get(&(from, to, class)).map_or(0, |all| all.iter().filter(|one| **one).count())
     }
 
-    /// What was sent by now is no longer waited for: sessions have ended under it.
+    /// Stops requiring delivery of the messages sent so far, because their sessions have ended.
     pub(super) fn forget_missing(&mut self) {
         self.floor = self.sent.iter().map(|(key, sent)| (*key, sent.len())).collect();
     }
 
-    /// PL1: what is missing between the two.
+    /// Counts undelivered messages, to check reliable delivery (PL1).
     pub(super) fn missing(&self, from: LinkEnd, to: LinkEnd) -> usize {
         let missing = |class: &Class| {
             let key = (from, to, *class);
@@ -231,7 +231,7 @@ impl LinkSim {
         self.hosts.len() - 1
     }
 
-    /// Adds a process that calls itself by an id of its choice.
+    /// Adds a process with the given identity.
     pub(super) fn add_as(&mut self, setup: Setup, end: LinkEnd) -> usize {
         let host = self.add(setup.clone());
         self.hosts[host].endpoint = self.endpoint_of(setup, end);
@@ -276,13 +276,13 @@ impl LinkSim {
         self.hosts[host].endpoint.incomplete.iter().map(|all| all.kept).sum()
     }
 
-    /// The classes that two hosts speak in.
+    /// The classes available between two hosts.
     pub(super) fn classes(&self, a: usize, b: usize) -> &'static [Class] {
         let peers = [a, b].iter().all(|host| self.hosts[*host].role == Role::Peer);
         if peers { &Class::ALL } else { &[Class::Client] }
     }
 
-    /// Sends the next message of a class over the link, with a length.
+    /// Sends the next numbered message of a class, `len` bytes long.
     pub(super) fn send(&mut self, from: usize, to: usize, class: Class, len: usize) -> Result<(), SendError> {
         let link = self.link(from, to).ok_or(SendError::Gone)?;
         let (me, peer) = (self.hosts[from].end, self.hosts[to].end);
@@ -308,7 +308,7 @@ impl LinkSim {
         self.flush();
     }
 
-    /// A fair-loss message on every link.
+    /// Sends a fair-loss message on every link.
     pub(super) fn heartbeats(&mut self) {
         for host in &mut self.hosts {
             for link in &host.links {
@@ -321,7 +321,7 @@ impl LinkSim {
     pub(super) fn flush(&mut self) {
         for at in 0..self.hosts.len() {
             self.fetch(at);
-            // Others stand before it, as where several leave in one call.
+            // Start with a non-empty buffer, as in a GSO batch.
             let mut buf = b"others".to_vec();
             let (from, before) = (self.hosts[at].addr, buf.len());
             while let Some(transmit) = self.hosts[at].endpoint.append_transmit(self.now, &mut buf) {
@@ -333,7 +333,7 @@ impl LinkSim {
         }
     }
 
-    /// What one host says now goes out from another of its addresses.
+    /// Flushes with `from` as the source address of host `at`.
     fn flush_as(&mut self, at: usize, from: SocketAddr) {
         let usual = core::mem::replace(&mut self.hosts[at].addr, from);
         self.flush();
@@ -376,7 +376,7 @@ impl LinkSim {
         self.hosts[to].endpoint.handle_datagram(now, from, &mut bytes.to_vec());
     }
 
-    /// When something happens next.
+    /// The time of the next arrival or timeout.
     fn next(&self) -> Option<Instant> {
         let arrival = self.network.next_arrival().map(Instant::from_nanos);
         let timeouts = self.hosts.iter().filter_map(|host| host.endpoint.poll_timeout());
@@ -407,7 +407,7 @@ impl LinkSim {
             }
         }
         self.flush();
-        // An acknowledgement can make a probe due at once; but that is then sent.
+        // An ACK can make a probe due immediately, so allow a few passes.
         for _ in 0..3 {
             for host in &mut self.hosts {
                 if host.endpoint.poll_timeout().is_some_and(|at| at <= self.now) {
@@ -418,7 +418,7 @@ impl LinkSim {
         }
         for host in &self.hosts {
             let next = host.endpoint.poll_timeout();
-            assert!(next.is_none_or(|at| at > self.now), "a driver would be busy for nothing");
+            assert!(next.is_none_or(|at| at > self.now), "the event loop would spin");
         }
         true
     }
@@ -447,7 +447,7 @@ impl LinkSim {
         Self::pair_at(seed, sealed, MS)
     }
 
-    /// The same at this distance.
+    /// Two linked hosts with the given one-way delay.
     pub(super) fn pair_at(seed: u64, sealed: bool, delay: Duration) -> Self {
         let mut sim = Self::new(seed, sealed);
         sim.network.faults.delay = delay;

@@ -1,8 +1,8 @@
-//! Forged, replayed and foreign datagrams: counted, never believed, never answered with more than they were.
+//! Forged, replayed and foreign datagrams are counted, have no effect and are never amplified.
 
 use std::net::SocketAddr;
 
-use super::super::answer::PEERS_MORE;
+use super::super::responder::HALF_OPEN_PEER_RESERVE;
 use super::super::*;
 use super::harness::*;
 use crate::datagram::{
@@ -14,7 +14,7 @@ use crate::keys::Role;
 use crate::rng::Rng;
 use crate::seal::{Envelope, LongSealer};
 
-/// A process that speaks the wire and does as it likes.
+/// A process that sends hand-crafted handshake datagrams.
 struct Stranger {
     end: LinkEnd,
     sealer: LongSealer,
@@ -92,7 +92,7 @@ fn an_unvalidated_source_gets_a_cookie_and_is_not_remembered() {
             stranger.cookie(&mut sim);
         }
         assert_eq!((sim.stats(0).half_open, sim.stats(0).links), (0, 0));
-        // A cookie is worth something only at the address, for the process and in the time it was made for.
+        // A cookie is valid only for its address, process and time window.
         let mut stranger = Stranger::new(&mut sim, address(1));
         let cookie = stranger.cookie(&mut sim);
         stranger.addr = address(2);
@@ -108,19 +108,19 @@ fn an_unvalidated_source_gets_a_cookie_and_is_not_remembered() {
 }
 
 #[test]
-fn half_open_handshakes_are_bounded_and_make_room_in_time() {
+fn half_open_handshakes_are_bounded_and_expire() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(2, sealed);
         let mut setup = sim.peer();
         setup.limits.half_open = 10;
-        let limit = 10 + PEERS_MORE as u64;
+        let limit = 10 + HALF_OPEN_PEER_RESERVE as u64;
         sim.add(setup);
         for number in 0..400 {
             let mut stranger = Stranger::new(&mut sim, address(number));
             let cookie = stranger.cookie(&mut sim);
             let answers = stranger.call(&mut sim, Some(&cookie));
             assert_eq!(answers.len(), usize::from(u64::from(number) < limit), "a WELCOME, or nothing");
-            // The same again changes nothing.
+            // A repeated HELLO takes no further slot.
             stranger.call(&mut sim, Some(&cookie));
             assert!(sim.stats(0).half_open <= limit);
         }
@@ -136,7 +136,7 @@ fn half_open_handshakes_are_bounded_and_make_room_in_time() {
 }
 
 #[test]
-fn a_peer_gets_in_where_clients_have_no_room_left() {
+fn peer_connects_when_the_half_open_limit_excludes_clients() {
     let mut sim = LinkSim::new(2, true);
     let mut setup = sim.peer();
     setup.limits.half_open = 0;
@@ -151,7 +151,7 @@ fn a_peer_gets_in_where_clients_have_no_room_left() {
 }
 
 #[test]
-fn a_flood_of_calls_that_are_all_answered_silences_no_link() {
+fn hello_flood_does_not_starve_established_links() {
     let mut sim = LinkSim::pair(3, true);
     let hello = Stranger::new(&mut sim, address(1)).hello(None, VERSIONS);
     let link = sim.link(0, 1).unwrap();
@@ -210,7 +210,7 @@ fn replayed_datagrams_of_all_kinds_do_nothing() {
             sim.run(100 * MS);
         }
         let after = (heard(&sim, 0), heard(&sim, 1), sim.checker.deliveries);
-        // What the replayed HELLOs made the two say to each other is fresh, but none of it is a handshake.
+        // Replayed HELLOs may provoke replies, but never complete a handshake.
         assert_eq!(before.2, after.2);
         for host in [0, 1] {
             assert_eq!(sim.stats(host).handshakes, 1, "an established session is not torn down");
@@ -225,10 +225,10 @@ fn replayed_datagrams_of_all_kinds_do_nothing() {
 }
 
 #[test]
-fn an_older_hello_that_is_replayed_takes_no_place_of_a_newer_one() {
+fn replayed_older_hello_does_not_replace_a_newer_handshake() {
     let mut sim = LinkSim::pair(5, true);
     let (caller, called) = (sim.hosts[0].addr, sim.hosts[1].addr);
-    // Two calls of one process: what the first one said is said again while the second one lacks its third leg.
+    // Replay the first handshake's HELLO while the second handshake is half-open.
     let mut hellos: Vec<Vec<u8>> = Vec::new();
     for _ in 0..2 {
         sim.record = Some(Vec::new());
@@ -245,7 +245,7 @@ fn an_older_hello_that_is_replayed_takes_no_place_of_a_newer_one() {
 }
 
 #[test]
-fn old_packets_are_no_sign_of_life() {
+fn replayed_packets_do_not_refresh_liveness() {
     let mut sim = LinkSim::pair(4, true);
     sim.record = Some(Vec::new());
     for _ in 0..20 {
@@ -265,7 +265,7 @@ fn old_packets_are_no_sign_of_life() {
 }
 
 #[test]
-fn resets_are_smaller_than_their_cause_and_ten_a_second_to_one_address() {
+fn resets_are_rate_limited_and_smaller_than_their_trigger() {
     for sealed in [false, true] {
         let mut sim = daemon(5, sealed);
         let stranger = Stranger::new(&mut sim, address(1));
@@ -296,7 +296,7 @@ fn resets_are_smaller_than_their_cause_and_ten_a_second_to_one_address() {
 }
 
 #[test]
-fn a_forged_reset_provokes_nothing_and_a_true_one_a_hello() {
+fn only_an_authentic_reset_triggers_a_handshake() {
     let mut sim = LinkSim::pair(6, true);
     let link = sim.link(0, 1).unwrap();
     let (from, id) = {
@@ -316,7 +316,7 @@ fn a_forged_reset_provokes_nothing_and_a_true_one_a_hello() {
     assert_eq!(sim.stats(0).hello_out, hellos);
     let mut real = Vec::new();
     crate::datagram::put_reset(&mut real, 100, id, NETWORK, &sim.keys());
-    // Many of them are one hint.
+    // Repeated RESETs trigger only one HELLO.
     (0..20).for_each(|_| sim.inject(0, from, &real));
     sim.flush();
     assert_eq!(sim.stats(0).hello_out, hellos + 1);
@@ -326,7 +326,7 @@ fn a_forged_reset_provokes_nothing_and_a_true_one_a_hello() {
 }
 
 #[test]
-fn another_version_is_told_which_are_spoken() {
+fn unsupported_version_gets_version_negotiation() {
     let mut sim = daemon(7, true);
     let mut stranger = Stranger::new(&mut sim, address(1));
     let mut future = stranger.hello(None, VERSIONS);
@@ -336,17 +336,17 @@ fn another_version_is_told_which_are_spoken() {
         Peeked::VersionNegotiation { dst_cid: stranger.id, src_cid: ConnectionId(0), versions: VERSIONS };
     assert_eq!(peek(&answers[0]), Ok(expected));
     assert!(stranger.deliver(&mut sim, &future[..1199]).is_empty(), "a HELLO is never shorter");
-    // In our version, with a range that only the future speaks.
+    // The header has our version, but the advertised range has only future ones.
     let far = stranger.hello(None, Versions { min: 7, max: 9 });
     assert_eq!(peek(&stranger.deliver(&mut sim, &far)[0]), Ok(expected));
-    // A wider range than ours agrees on what both speak.
+    // An overlapping range yields the common version.
     let wide = stranger.hello(None, Versions { min: 1, max: 9 });
     let answers = stranger.deliver(&mut sim, &wide);
     assert!(matches!(peek(&answers[0]), Ok(Peeked::Long { version: VERSION, .. })));
 }
 
 #[test]
-fn who_speaks_no_common_version_is_called_on_and_never_believed() {
+fn initiator_keeps_dialling_when_no_version_is_common() {
     let mut sim = daemon(8, false);
     let to = address(3);
     let now = sim.now;
@@ -375,7 +375,7 @@ fn say(sim: &mut LinkSim, frames: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[test]
-fn frames_of_later_versions_are_skipped_if_even_and_end_the_link_if_odd() {
+fn unknown_even_frame_types_are_skipped_and_odd_ones_end_the_link() {
     let mut sim = LinkSim::pair(9, true);
     let before = sim.stats(1).unknown_frames;
     for kind in (0x40..=0xfe).step_by(2) {
@@ -395,7 +395,7 @@ fn frames_of_later_versions_are_skipped_if_even_and_end_the_link_if_odd() {
 }
 
 #[test]
-fn pieces_of_a_byte_count_what_it_takes_to_keep_them() {
+fn one_byte_fragments_are_charged_for_their_overhead() {
     let mut sim = LinkSim::pair(10, true);
     for sequence in 0..100 {
         say(&mut sim, |out| {
@@ -416,9 +416,9 @@ fn pieces_of_a_byte_count_what_it_takes_to_keep_them() {
 }
 
 #[test]
-fn what_no_honest_sender_sends_ends_the_link_and_nothing_else() {
-    type Crime = fn(&mut Vec<u8>);
-    let crimes: [Crime; 7] = [
+fn protocol_violation_ends_only_the_link() {
+    type BadFrames = fn(&mut Vec<u8>);
+    let violations: [BadFrames; 7] = [
         |out| {
             for at in 0..600 {
                 let part = Part::Piece { offset: 1 + 2 * at };
@@ -451,9 +451,9 @@ fn what_no_honest_sender_sends_ends_the_link_and_nothing_else() {
             }
         },
     ];
-    for (at, crime) in crimes.into_iter().enumerate() {
+    for (at, violation) in violations.into_iter().enumerate() {
         let mut sim = LinkSim::pair(10 + at as u64, true);
-        say(&mut sim, crime);
+        say(&mut sim, violation);
         assert_eq!(sim.hosts[1].downs(DownReason::Violation), 1, "crime {at}");
         sim.run(2 * SECOND);
         assert!(sim.is_established(1, 0), "crime {at}: a new session follows");
@@ -462,7 +462,7 @@ fn what_no_honest_sender_sends_ends_the_link_and_nothing_else() {
 }
 
 #[test]
-fn any_bytes_from_anywhere_are_survived() {
+fn endpoint_survives_arbitrary_datagrams() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(20, sealed);
         let setup = sim.peer();
@@ -507,7 +507,7 @@ fn any_bytes_from_anywhere_are_survived() {
 }
 
 #[test]
-fn one_process_cannot_pass_for_another_in_the_third_leg() {
+fn forged_packet_cannot_complete_a_handshake() {
     let mut sim = daemon(21, true);
     let mut stranger = Stranger::new(&mut sim, address(1));
     let cookie = stranger.cookie(&mut sim);

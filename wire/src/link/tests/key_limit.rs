@@ -8,7 +8,7 @@ use crate::frame::Class;
 use crate::link::LinkEvent;
 
 const LIMIT: u64 = 512;
-/// The limit of a release that does not count.
+/// Imitates a release that does not limit key usage.
 const UNLIMITED: u64 = 1 << 62;
 
 /// Host 0, a client or a peer, connected to the daemon at host 1.
@@ -47,7 +47,7 @@ fn finish(sim: &mut LinkSim) -> u64 {
 }
 
 #[test]
-fn keys_are_replaced_early_even_if_only_one_end_counts() {
+fn keys_are_replaced_early_even_if_only_one_end_tracks_usage() {
     for limits in [[LIMIT, LIMIT], [LIMIT, UNLIMITED], [UNLIMITED, LIMIT]] {
         for (client, from) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
             for (seed, rate) in [(1, 0.0), (2, 0.05), (3, 0.1)] {
@@ -93,7 +93,7 @@ fn packets_that_fail_authentication_count_against_the_key() {
 }
 
 #[test]
-fn links_without_a_key_have_no_limit() {
+fn unsealed_links_have_no_packet_limit() {
     let mut sim = pair(6, false, false, [LIMIT, LIMIT]);
     stream(&mut sim, 0);
     assert!(finish(&mut sim) >= 3 * LIMIT);

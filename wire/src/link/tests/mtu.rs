@@ -1,10 +1,10 @@
-//! Paths that take longer or shorter datagrams than usual.
+//! Path MTU discovery between endpoints.
 
 use super::super::loss::Outgoing;
 use super::harness::{LinkSim, MS, SECOND};
 use crate::frame::Class;
 
-/// Sends 4 MiB and returns how long the longest datagram was that arrived, and how long it took.
+/// Sends 4 MiB. Returns the largest delivered datagram size and the duration.
 fn transfer(sim: &mut LinkSim) -> (usize, crate::time::Duration) {
     sim.record = Some(Vec::new());
     let (before, start) = (sim.checker.deliveries, sim.now);
@@ -16,7 +16,7 @@ fn transfer(sim: &mut LinkSim) -> (usize, crate::time::Duration) {
     (arrived.max().unwrap(), sim.now - start)
 }
 
-/// Sends so much that probes for jumbo frames are worth it.
+/// Sends enough packets to enable jumbo frame probes.
 fn use_much(sim: &mut LinkSim) {
     while sim.stats(0).datagrams_out < 13_000 {
         transfer(sim);
@@ -24,7 +24,7 @@ fn use_much(sim: &mut LinkSim) {
 }
 
 #[test]
-fn datagrams_become_as_long_as_the_path_takes() {
+fn datagram_size_grows_to_the_path_mtu() {
     for sealed in [false, true] {
         let mut sim = LinkSim::pair_at(1, sealed, 5 * MS);
         assert_eq!(transfer(&mut sim).0, 1472);
@@ -39,7 +39,7 @@ fn datagrams_become_as_long_as_the_path_takes() {
 }
 
 #[test]
-fn a_path_that_becomes_narrow_in_the_middle_holds_nothing_up_for_long() {
+fn transfer_recovers_quickly_after_mtu_shrinks() {
     let mut sim = LinkSim::pair_at(3, true, 5 * MS);
     let usual = transfer(&mut sim).1;
     for (longest, narrowed) in [(1400, 1), (1250, 2)] {
@@ -48,7 +48,7 @@ fn a_path_that_becomes_narrow_in_the_middle_holds_nothing_up_for_long() {
         assert!(arrived <= longest && arrived >= 1200);
         assert_eq!(sim.stats(0).paths_narrowed, narrowed);
         assert!(took < usual * 2 + SECOND, "{took:?} after {usual:?}");
-        // What lies between is found again.
+        // The search finds an intermediate size if one fits.
         assert_eq!(transfer(&mut sim).0, if longest == 1400 { 1372 } else { 1200 });
     }
     sim.network.faults.mtu = 1472;
@@ -58,7 +58,7 @@ fn a_path_that_becomes_narrow_in_the_middle_holds_nothing_up_for_long() {
 }
 
 #[test]
-fn a_lone_message_comes_through_a_path_that_has_become_narrow() {
+fn single_message_arrives_after_mtu_shrinks() {
     let mut sim = LinkSim::pair_at(4, false, 5 * MS);
     transfer(&mut sim);
     sim.network.faults.mtu = 1250;
@@ -68,7 +68,7 @@ fn a_lone_message_comes_through_a_path_that_has_become_narrow() {
 }
 
 #[test]
-fn what_still_fits_does_not_hide_that_longer_datagrams_vanish() {
+fn mtu_black_hole_is_detected_while_medium_datagrams_arrive() {
     for (before, after, long, fits) in [(8972, 1472, 8000, 1300), (1472, 1372, 1420, 1300)] {
         let mut sim = LinkSim::pair_at(5, true, 5 * MS);
         sim.network.faults.mtu = before;
@@ -89,7 +89,7 @@ fn what_still_fits_does_not_hide_that_longer_datagrams_vanish() {
 }
 
 #[test]
-fn a_path_that_was_cut_is_as_wide_as_before() {
+fn outage_does_not_reduce_the_mtu() {
     for length in 1_u32..40 {
         let mut sim = LinkSim::pair_at(length.into(), true, 5 * MS);
         sim.network.faults.jitter = 5 * MS;
@@ -106,14 +106,14 @@ fn a_path_that_was_cut_is_as_wide_as_before() {
 }
 
 #[test]
-fn fair_loss_messages_come_through_a_path_that_has_become_narrow() {
+fn fair_loss_messages_arrive_after_mtu_shrinks() {
     let mut sim = LinkSim::pair_at(7, true, 5 * MS);
     transfer(&mut sim);
     sim.network.faults.mtu = 1250;
     sim.hosts[1].datagrams.clear();
     let link = sim.link(0, 1).unwrap();
     for _ in 0..20 {
-        // Several in one datagram, and nobody waits for them.
+        // Together these would exceed the new MTU, and they are never retransmitted.
         for _ in 0..3 {
             let message = bytes::Bytes::from_static(&[7; 450]);
             sim.hosts[0].endpoint.send_datagram(sim.now, link, message).unwrap();
@@ -125,7 +125,7 @@ fn fair_loss_messages_come_through_a_path_that_has_become_narrow() {
 }
 
 #[test]
-fn a_probe_that_cannot_be_sent_has_not_arrived() {
+fn unsent_mtu_probe_does_not_raise_the_mtu() {
     let mut sim = LinkSim::pair_at(7, true, 5 * MS);
     let (now, id) = (sim.now, sim.link(0, 1).unwrap());
     let path = sim.hosts[0].endpoint.link_mut(id).unwrap().path.as_deref_mut().unwrap();
@@ -134,7 +134,7 @@ fn a_probe_that_cannot_be_sent_has_not_arrived() {
         path.sent.push(now, unanswered, &[]);
     }
     path.mtu.want();
-    // Neither needs room.
+    // A PING is sent even when the packet ring is full.
     path.ping = true;
     sim.hosts[0].endpoint.enqueue(id);
     sim.flush();

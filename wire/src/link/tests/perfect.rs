@@ -32,7 +32,7 @@ fn all_arrived(sim: &LinkSim) -> bool {
     ends.iter().all(|a| ends.iter().all(|b| sim.checker.missing(*a, *b) == 0))
 }
 
-/// Cuts, heals and new handshakes of processes that know each other already.
+/// Randomly cuts or heals the network, or repeats a handshake, between two linked hosts.
 fn disturb(sim: &mut LinkSim, a: usize, b: usize) {
     if sim.rng.chance(0.2) {
         sim.network.cut(sim.hosts[a].addr, sim.hosts[b].addr);
@@ -91,28 +91,28 @@ fn storm_in(mut sim: LinkSim, seed: u64) -> u64 {
 }
 
 #[test]
-fn pl1_pl2_pl3_and_fifo_hold_unsealed() {
+fn pl1_pl2_pl3_delivery_is_exactly_once_and_fifo_unsealed() {
     (0..80).for_each(|seed| {
         storm(seed, false);
     });
 }
 
 #[test]
-fn pl1_pl2_pl3_and_fifo_hold_sealed() {
+fn pl1_pl2_pl3_delivery_is_exactly_once_and_fifo_sealed() {
     (1000..1050).for_each(|seed| {
         storm(seed, true);
     });
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn same_seed_gives_the_same_trace() {
     for seed in [3, 4] {
         assert_eq!(storm(seed, false), storm(seed, false));
     }
 }
 
 #[test]
-fn timeouts_handled_in_vain_change_nothing() {
+fn spurious_timeouts_do_not_change_the_trace() {
     for seed in 5..15 {
         let mut sim = LinkSim::new(seed, false);
         sim.spurious = true;
@@ -120,7 +120,7 @@ fn timeouts_handled_in_vain_change_nothing() {
     }
 }
 
-/// Processes that end at any moment, with new ones at their addresses, and clients that close.
+/// Runs traffic while processes restart and clients close their links at random.
 fn churn(seed: u64, sealed: bool) {
     let mut sim = LinkSim::new(seed, sealed);
     let (peer, client) = (sim.peer(), sim.client());
@@ -147,7 +147,7 @@ fn churn(seed: u64, sealed: bool) {
                     sim.connect(from, to);
                 }
             }
-            // Somebody may learn for sure that the old process is gone.
+            // Sometimes declare the old process dead.
             if let Some(link) = sim.hosts[b].endpoint.table.by_end.get(&dead).copied()
                 && sim.rng.chance(0.5)
             {
@@ -165,13 +165,13 @@ fn churn(seed: u64, sealed: bool) {
     sim.network.faults = Faults { delay: sim.network.faults.delay, ..ETHERNET };
     let up =
         |sim: &LinkSim| calls.iter().all(|(a, b)| sim.is_established(*a, *b) && sim.is_established(*b, *a));
-    // Who has nothing to say to a process does not notice its end: there are heartbeats.
+    // Send heartbeats, since an idle link does not detect a restart.
     for _ in 0..200 {
         sim.heartbeats();
         sim.run(50 * MS);
     }
     assert!(up(&sim), "seed {seed}: everyone reaches everyone");
-    // A new session has taken the place of whatever the closed ones lost: all of a new batch arrives.
+    // Closed sessions may have lost messages, but everything sent from now on must arrive.
     sim.checker.forget_missing();
     for (a, b) in calls {
         for class in sim.classes(a, b).iter().copied() {
@@ -195,7 +195,7 @@ fn sessions_never_mix_when_processes_come_and_go_sealed() {
     (3000..3040).for_each(|seed| churn(seed, true));
 }
 
-/// Two processes call each other at addresses that do not show who is who, so that neither call gives way.
+/// Both processes dial alias addresses, so neither detects the simultaneous open.
 #[test]
 fn crossed_handshakes_do_not_mix_sessions() {
     for seed in 4000..4060 {
@@ -235,7 +235,7 @@ fn a_message_of_16_mib_arrives_over_a_bad_path() {
 }
 
 #[test]
-fn a_link_between_peers_outlives_any_silence() {
+fn peer_link_survives_a_day_of_silence() {
     let mut sim = LinkSim::pair(6, true);
     sim.cut(0, 1);
     sim.send(0, 1, Class::Broadcast, 100).unwrap();
@@ -245,7 +245,7 @@ fn a_link_between_peers_outlives_any_silence() {
     assert!(sim.hosts.iter().all(|host| host.links.len() == 1 && host.events.len() == 1));
 }
 
-/// Two hosts of two addresses each, with a way between the first ones and a way between the second ones.
+/// Two hosts with two addresses each, connected by two separate paths.
 fn two_ways(seed: u64) -> (LinkSim, [SocketAddr; 2], [SocketAddr; 2]) {
     let mut sim = LinkSim::new(seed, true);
     let setup = sim.peer();
@@ -258,8 +258,8 @@ fn two_ways(seed: u64) -> (LinkSim, [SocketAddr; 2], [SocketAddr; 2]) {
     (sim, [here, there], [other_here, other_there])
 }
 
-/// One host calls the other over both ways, and the answer over the second way comes late, when the first way has
-/// carried messages and nothing back: the session that it names is not the one that is held by then.
+/// One host dials over both paths. The second path's WELCOME arrives after the first path has carried messages one way,
+/// so it names a stale session.
 fn late_answer_over_another_way(seed: u64, confirmed: bool) {
     let (mut sim, [here, there], [other_here, other_there]) = two_ways(seed);
     let now = sim.now;
@@ -294,7 +294,7 @@ fn late_answer_over_another_way(seed: u64, confirmed: bool) {
 }
 
 #[test]
-fn an_answer_that_comes_late_over_another_way_neither_ends_nor_doubles_a_session() {
+fn late_welcome_on_second_path_neither_ends_nor_duplicates_the_session() {
     for seed in 0..4 {
         late_answer_over_another_way(seed, false);
         late_answer_over_another_way(seed, true);
@@ -302,7 +302,7 @@ fn an_answer_that_comes_late_over_another_way_neither_ends_nor_doubles_a_session
 }
 
 #[test]
-fn a_third_leg_that_comes_late_over_another_way_doubles_nothing() {
+fn late_handshake_completion_on_second_path_duplicates_no_message() {
     for seed in 0..4 {
         let (mut sim, [here, there], [_, other_there]) = two_ways(seed);
         sim.connect(0, 1);

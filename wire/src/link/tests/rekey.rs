@@ -1,4 +1,4 @@
-//! A change of keys while everybody talks.
+//! Key rotation under load.
 
 use super::harness::*;
 use crate::frame::Class;
@@ -6,7 +6,7 @@ use crate::keys::{KeyRing, Role, new_cluster_key};
 
 const HOSTS: usize = 3;
 
-/// Lets all talk to all for a second, and demands that every message arrives.
+/// Sends between all hosts for a second and asserts that every message arrives.
 fn talk(sim: &mut LinkSim) {
     for _ in 0..100 {
         for (from, to) in (0..HOSTS).flat_map(|a| (0..HOSTS).map(move |b| (a, b))).filter(|(a, b)| a != b) {
@@ -23,7 +23,7 @@ fn missing(sim: &LinkSim) -> usize {
     ends.iter().flat_map(|a| ends.iter().map(|b| sim.checker.missing(*a, *b))).sum()
 }
 
-/// Gives one host after the other other keys, while all talk.
+/// Installs a key ring on each host in turn, under load.
 fn give(sim: &mut LinkSim, text: &str) {
     for host in 0..HOSTS {
         let keys = KeyRing::from_file_text(text).unwrap();
@@ -39,7 +39,7 @@ fn mesh(seed: u64, loss: f64) -> LinkSim {
     for _ in 0..HOSTS {
         sim.add(setup.clone());
     }
-    // Each link has one end that called and one that only answered.
+    // Each link is dialled from one end only.
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
         sim.connect(from, to);
     }
@@ -50,7 +50,7 @@ fn mesh(seed: u64, loss: f64) -> LinkSim {
 }
 
 #[test]
-fn a_cluster_changes_its_key_under_load_and_no_session_notices() {
+fn key_rotation_under_load_preserves_all_sessions() {
     for seed in 0..20 {
         let mut sim = mesh(seed, if seed % 2 == 0 { 0.0 } else { 0.1 });
         let (old, new) = (sim.keys.clone(), new_cluster_key([9; 32]));
@@ -62,11 +62,12 @@ fn a_cluster_changes_its_key_under_load_and_no_session_notices() {
             let old = |a: usize, b: usize| sim.hosts[a].endpoint.has_old_key(sim.hosts[b].addr);
             (0..HOSTS).all(|a| (0..HOSTS).all(|b| a == b || !old(a, b)))
         });
-        // Both ends of a link may have called, and one call be under way yet.
+        // Both ends may have redialled, so a handshake may still be pending.
         sim.run_until(30 * SECOND, "nobody calls", |sim| {
             sim.hosts.iter().all(|host| {
                 let handshakes = &host.endpoint.handshakes;
-                handshakes.half_open.len() == 0 && handshakes.dials.values().all(|dial| dial.call.is_none())
+                handshakes.half_open.len() == 0
+                    && handshakes.dials.values().all(|dial| dial.attempt.is_none())
             })
         });
         let handshakes = (0..HOSTS).map(|host| sim.stats(host).handshakes).sum::<u64>();
@@ -84,7 +85,7 @@ fn a_cluster_changes_its_key_under_load_and_no_session_notices() {
 }
 
 #[test]
-fn who_forgets_a_key_ends_the_links_of_clients_with_it() {
+fn removing_a_key_closes_client_links_that_use_it() {
     let mut sim = LinkSim::new(1, true);
     let (peer, client) = (sim.peer(), sim.client());
     sim.add(peer);
@@ -106,7 +107,7 @@ fn who_forgets_a_key_ends_the_links_of_clients_with_it() {
 }
 
 #[test]
-fn who_forgets_a_key_forgets_handshakes_that_began_with_it() {
+fn removing_a_key_drops_its_half_open_handshakes() {
     let mut sim = LinkSim::new(2, true);
     let (peer, client) = (sim.peer(), sim.client());
     sim.add(peer);

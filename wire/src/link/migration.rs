@@ -1,9 +1,8 @@
-//! Following a process whose address changes, as behind a router that forgets it, without a new handshake.
+//! Address migration without a new handshake, for example after NAT rebinding.
 //!
-//! Its highest packet so far, from another address than before, shows that it may be there now. Whoever repeats or reroutes
-//! packets can do as much, so the address is asked for an answer that only the process itself can seal (RFC 9000, section
-//! 9). Until it is given everything goes where it went before, and the other address gets one short datagram
-//! per probe timeout, and no more bytes than came from it.
+//! A new highest-numbered packet from another address suggests that the remote has moved. An attacker could have
+//! forwarded it, so the address must first answer a sealed challenge (RFC 9000, section 9). Until then, traffic keeps
+//! going to the old address. The new one gets one challenge per probe timeout, and never more bytes than it sent.
 
 use std::net::SocketAddr;
 
@@ -13,23 +12,23 @@ use crate::datagram::SHORT_HEADER_BYTES;
 use crate::frame::Frame;
 use crate::time::Instant;
 
-/// An address at which the other end may be.
+/// A new remote address that awaits validation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
     addr: SocketAddr,
     challenge: [u8; 8],
-    /// Bytes that came from there since it was asked: it gets no more than that.
+    /// Bytes received from the address since the last challenge: the anti-amplification budget.
     received: usize,
-    /// Not asked again before.
+    /// Earliest time of the next challenge.
     again_at: Instant,
 }
 
 impl Endpoint {
-    /// The highest packet so far came from this address, in a datagram of so many bytes.
+    /// Challenges `from` if the highest-numbered packet, of `len` bytes, came from a new address.
     pub(super) fn on_source(&mut self, now: Instant, id: LinkId, from: SocketAddr, len: usize) {
         let Some(path) = self.table.get_mut(id).and_then(|link| link.path.as_deref_mut()) else { return };
         if path.agreed.addr == from {
-            // It is where it was: the one before came by another way, or by somebody else's hand.
+            // The remote has not moved: any packet from the candidate address was rerouted or forwarded.
             path.candidate = None;
             return;
         }
@@ -44,11 +43,11 @@ impl Endpoint {
         if candidate.received >= cost && candidate.again_at <= now {
             candidate.received = 0;
             candidate.again_at = now + path.rtt.probe_timeout();
-            self.say_alone(now, id, from, &frame);
+            self.send_frame_to(now, id, from, &frame);
         }
     }
 
-    /// An answer to a challenge: if it is the right one, the other end is where it was asked.
+    /// Migrates the link to the candidate address if `data` matches its challenge.
     pub(super) fn on_path_response(&mut self, now: Instant, id: LinkId, data: [u8; 8]) {
         let Some(link) = self.table.get_mut(id) else { return };
         let Some(path) = link.path.as_deref_mut() else { return };
@@ -62,11 +61,11 @@ impl Endpoint {
         self.stats.addresses_followed += 1;
         // The addresses that were dialled for this link may no longer lead to it.
         self.on_suspect(now, id);
-        self.satisfy(new, id);
+        self.finish_dial(new, id);
     }
 
     /// Sends a frame in a datagram of its own to an address that may not be that of the link.
-    pub(super) fn say_alone(&mut self, now: Instant, id: LinkId, to: SocketAddr, frame: &Frame<'_>) {
+    pub(super) fn send_frame_to(&mut self, now: Instant, id: LinkId, to: SocketAddr, frame: &Frame<'_>) {
         let mut out = Vec::new();
         let Some(link) = self.link_mut(id) else { return };
         let Some(path) = link.path.as_deref_mut() else { return };

@@ -1,4 +1,4 @@
-//! Answers to calls: the responder's side of handshakes.
+//! The responder's side of the handshake.
 
 use std::net::SocketAddr;
 
@@ -14,15 +14,15 @@ use crate::time::{Duration, Instant};
 
 /// Lifetime of a half-open handshake: the longest assumed packet delay (docs/internals/links.md#lifetime).
 const HALF_OPEN_KEPT: Duration = Duration::from_secs(10);
-/// Half-open handshakes of peers beyond the bound of all (judgement: some lives of each of dozens of peers).
-pub(super) const PEERS_MORE: usize = 256;
-/// Half-open handshakes are looked through no more often than this.
-const LOOK: Duration = Duration::from_millis(100);
+/// Extra half-open slots reserved for peers: enough for dozens of peers to restart several times.
+pub(super) const HALF_OPEN_PEER_RESERVE: usize = 256;
+/// Minimum interval between scans for expired half-open handshakes.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Endpoint {
-    /// Whether a HELLO is not to be followed; counted.
+    /// Returns whether to drop a HELLO, and counts the drop.
     fn ignore_hello(&mut self, from: SocketAddr, header: &LongHeader) -> bool {
-        let calling = self.handshakes.dials.get(&from).is_some_and(|dial| dial.call.is_some());
+        let calling = self.handshakes.dials.get(&from).is_some_and(|dial| dial.attempt.is_some());
         let peers = self.config.role == Role::Peer && header.role == Role::Peer;
         let counter = if !self.config.accepts {
             &mut self.stats.drop_not_accepting
@@ -60,9 +60,9 @@ impl Endpoint {
             self.stats.drop_outdated_handshake += 1;
             return;
         }
-        // Ours, of the higher node id, waits: theirs is under way.
+        // Simultaneous open: the node with the higher ID defers its own handshake.
         if let Some(dial) = self.handshakes.dials.get(&from)
-            && dial.call.is_some()
+            && dial.attempt.is_some()
         {
             self.set_dial_timer(from, Some(now + HELLO_PAUSE_MAX));
         }
@@ -70,17 +70,17 @@ impl Endpoint {
             if half.from == from && half.remote_id == header.src_cid && half.random_a == random_a {
                 return self.send_welcome(local_id);
             }
-        } else if self.handshakes.half_open.len() >= self.half_open_most(header.role) {
-            // Its timer calls again. An answer would make it call at once, and this node is busy enough.
+        } else if self.handshakes.half_open.len() >= self.half_open_max(header.role) {
+            // Stay silent: the initiator retries on its timer, whereas a reply would make it retry at once.
             self.stats.half_open_full += 1;
             return;
         }
         self.begin_half_open(now, from, header, version, random_a, parameters);
     }
 
-    /// Whoever holds the cluster key gets in where clients have filled the room for them.
-    const fn half_open_most(&self, role: Role) -> usize {
-        self.config.limits.half_open + if matches!(role, Role::Peer) { PEERS_MORE } else { 0 }
+    /// The limit on half-open handshakes. It is higher for peers, so that clients cannot lock them out.
+    const fn half_open_max(&self, role: Role) -> usize {
+        self.config.limits.half_open + if matches!(role, Role::Peer) { HALF_OPEN_PEER_RESERVE } else { 0 }
     }
 
     fn begin_half_open(
@@ -103,8 +103,8 @@ impl Endpoint {
             random_b,
         };
         let Ok((rx, tx)) = Sealer::derive(&self.config.keys, header.key_id, &association) else { return };
-        let local_id = self.draw_id();
-        let told = self.session_with(remote, header.role);
+        let local_id = self.new_connection_id();
+        let offered = self.session_with(remote, header.role);
         let half = HalfOpen {
             from,
             remote,
@@ -113,9 +113,9 @@ impl Endpoint {
             version,
             remote_id: header.src_cid,
             random_a,
-            said: (header.process_random, header.counter),
+            hello_id: (header.process_random, header.counter),
             random_b,
-            told,
+            offered,
             reset_token: parameters.reset_token,
             features: self.config.limits.features.shared(parameters.features),
             expires: now + HALF_OPEN_KEPT,
@@ -134,7 +134,7 @@ impl Endpoint {
         let cookie = self.handshakes.cookies.mint(now, from, header.sender());
         let envelope = Envelope {
             kind: LongKind::Retry,
-            // The caller's: it may not speak the newest one here.
+            // Use the initiator's version, since it may not support our newest.
             version: header.version,
             dst_cid: header.src_cid,
             src_cid: ConnectionId(0),
@@ -145,7 +145,7 @@ impl Endpoint {
         let mut out = Vec::new();
         if self.handshakes.sealer.seal(&mut out, &envelope, &parameters).is_ok() {
             self.stats.retry_out += 1;
-            self.post_if_calm(from, out);
+            self.post_low_priority(from, out);
         }
     }
 
@@ -165,7 +165,7 @@ impl Endpoint {
             features: Some(self.config.limits.features.0),
             random: Some(half.random_b),
             reset_token: self.config.keys.reset_token(self.config.network, local_id),
-            session: Some(half.told),
+            session: Some(half.offered),
             ..Parameters::default()
         };
         let (to, mut out) = (half.from, Vec::new());
@@ -175,7 +175,7 @@ impl Endpoint {
         }
     }
 
-    /// A short datagram for a connection that no link bears: the third leg of a handshake, or out of the blue.
+    /// Handles a short datagram whose connection ID matches no link: a handshake's third leg, or a stray packet.
     pub(super) fn handle_unknown(
         &mut self,
         now: Instant,
@@ -192,7 +192,7 @@ impl Endpoint {
             self.stats.drop_unknown_connection += 1;
             return;
         }
-        // Opened twice, here on a copy: nothing is changed before it has proven authentic.
+        // Authenticate a copy before changing any state. `handle_short` decrypts the original.
         if let Err(reason) = half.rx.open(&mut datagram.to_vec()) {
             self.stats.dropped[reason.index()] += 1;
             return;
@@ -211,13 +211,14 @@ impl Endpoint {
             features: half.features,
         };
         self.attach(now, id, Box::new(Path::new(now, agreed, self.config.limits.congestion)));
-        self.satisfy(from, id);
+        self.finish_dial(from, id);
         self.handle_short(now, from, id, datagram);
     }
 
-    /// Which link a third leg is for.
+    /// Finds or creates the link for a completed handshake. `None` if the handshake is outdated or the table is full.
     fn settle_as_responder(&mut self, now: Instant, half: &HalfOpen, fresh: bool) -> Option<LinkId> {
-        if self.session_with(half.remote, half.role) != half.told || (!fresh && half.told == 0) {
+        // The initiator decided based on the session in our WELCOME, so that session must still be current.
+        if self.session_with(half.remote, half.role) != half.offered || (!fresh && half.offered == 0) {
             self.stats.drop_outdated_handshake += 1;
             return None;
         }
@@ -238,7 +239,7 @@ impl Endpoint {
         self.begin_session(now, half.from, party, session)
     }
 
-    /// Half-open handshakes whose time is over.
+    /// Removes expired half-open handshakes and schedules the next scan.
     pub(super) fn expire_half_open(&mut self, now: Instant) {
         let before = self.handshakes.half_open.len();
         self.handshakes.half_open.retain(|half| half.expires > now);
@@ -246,6 +247,6 @@ impl Endpoint {
         self.stats.half_open = self.handshakes.half_open.len() as u64;
         let next = self.handshakes.half_open.expires();
         self.handshakes.half_open_timed = next.is_some();
-        self.timers.extend(next.map(|at| (at.max(now + LOOK), Timer::HalfOpen)));
+        self.timers.extend(next.map(|at| (at.max(now + SWEEP_INTERVAL), Timer::HalfOpen)));
     }
 }

@@ -1,4 +1,4 @@
-//! RESET: the word that an association is not known, given and taken as a hint.
+//! RESET reports an unknown connection ID. It is only a hint: it triggers a handshake and never ends a session.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -9,19 +9,19 @@ use crate::datagram::{ConnectionId, Reset, put_reset};
 use crate::keys::Role;
 use crate::time::{Duration, Instant};
 
-/// RESETs to one address (docs/reference/protocol.md#handshake: 10/s).
+/// Maximum RESETs per second to one address (docs/reference/protocol.md#handshake).
 const PER_SECOND: u32 = 10;
-/// Addresses whose RESETs are counted; with more in one second, the others get none.
+/// Maximum distinct addresses that get a RESET within one second.
 const ADDRESSES_MAX: usize = 1024;
-/// Associations that were replaced by a newer one of the same link, of which datagrams may still be on their way.
+/// How many replaced associations are remembered, since their datagrams may still be in flight.
 const RETIRED_MAX: usize = 256;
 
-/// Which short datagrams out of the blue are answered.
+/// Rate limiter for RESETs.
 #[derive(Debug, Default)]
 pub(super) struct ResetLimiter {
-    /// RESETs sent per address in the second that began then.
+    /// Per address: the start of the current one-second window and the RESETs in it.
     sent: BTreeMap<SocketAddr, (Instant, u32)>,
-    /// Connection ids whose users are about to learn of a newer one: a RESET would make them call in vain.
+    /// Connection IDs of replaced associations. A RESET for these would cause a needless handshake.
     retired: VecDeque<ConnectionId>,
 }
 
@@ -56,7 +56,7 @@ impl ResetLimiter {
 }
 
 impl Endpoint {
-    /// Says that a connection id is not known here.
+    /// Sends a RESET for an unknown connection ID, subject to the rate limit.
     pub(super) fn send_reset(
         &mut self,
         now: Instant,
@@ -79,7 +79,7 @@ impl Endpoint {
         }
     }
 
-    /// The other end says that it does not know our association: a hint to ask who is there now.
+    /// Verifies a RESET and starts a new handshake with its sender.
     pub(super) fn handle_reset(&mut self, now: Instant, from: SocketAddr, reset: &Reset) {
         let network = self.config.network;
         let link = self.table.by_addr.get(&from).and_then(|id| self.link(*id));
@@ -98,10 +98,10 @@ impl Endpoint {
         }
         let client = link.role != Role::Peer;
         self.stats.reset_in += 1;
-        let called = self.handshakes.dials.get(&from).is_some_and(|dial| dial.call.is_some());
-        // Clients answer no HELLO: they call themselves.
+        let called = self.handshakes.dials.get(&from).is_some_and(|dial| dial.attempt.is_some());
+        // Clients do not accept HELLOs; they reconnect on their own.
         if !client && !called {
-            self.call(now, from);
+            self.dial(now, from);
         }
     }
 }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_associations_that_were_replaced_get_no_reset() {
+    fn recently_replaced_associations_get_no_reset() {
         let mut resets = ResetLimiter::default();
         let to = SocketAddr::from(([127, 0, 0, 1], 7400));
         let last = RETIRED_MAX as u64;

@@ -1,13 +1,13 @@
-//! Processes whose address changes while a link to them stands, and others who pretend to be them.
+//! Address migration, and attempts to hijack a link from another address.
 
 use std::net::SocketAddr;
 
 use super::harness::*;
 use crate::frame::Class;
 
-const THIEF: &str = "10.6.6.6:666";
+const ATTACKER: &str = "10.6.6.6:666";
 
-/// The host is at another address from now on, and nobody at the old one.
+/// Moves a host to `addr`; its old address becomes unreachable.
 fn relocate(sim: &mut LinkSim, host: usize, addr: &str) {
     sim.hosts[host].addr = addr.parse().unwrap();
 }
@@ -24,7 +24,7 @@ fn send_all(sim: &mut LinkSim, len: usize) {
     }
 }
 
-/// One session and one handshake from beginning to end, and nothing missing.
+/// Asserts that all messages arrived, with a single session and handshake.
 fn assert_unbroken(sim: &LinkSim) {
     for (here, there) in [(0, 1), (1, 0)] {
         assert_eq!((sim.stats(here).handshakes, sim.hosts[here].events.len()), (1, 1));
@@ -33,7 +33,7 @@ fn assert_unbroken(sim: &LinkSim) {
 }
 
 #[test]
-fn a_client_whose_router_forgets_it_is_followed_without_a_handshake() {
+fn client_link_survives_nat_rebinding_without_a_handshake() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(1, sealed);
         let (daemon, client) = (sim.peer(), sim.client());
@@ -46,7 +46,7 @@ fn a_client_whose_router_forgets_it_is_followed_without_a_handshake() {
             sim.send(1, 0, Class::Client, 100).unwrap();
             let before = sim.checker.deliveries;
             sim.run_until(SECOND, "a request", |sim| sim.checker.deliveries > before);
-            // The answer goes to where nobody is, and again to the client as soon as it is known there.
+            // The reply goes to the old address, and is retransmitted once the new one is validated.
             sim.send(0, 1, Class::Client, 100).unwrap();
             let took = sim.run_until(SECOND, "an answer", |sim| sim.checker.deliveries > before + 1);
             assert!(took <= 4 * MS, "{took:?}: a question, its answer, and the message");
@@ -58,7 +58,7 @@ fn a_client_whose_router_forgets_it_is_followed_without_a_handshake() {
 }
 
 #[test]
-fn a_daemon_that_moves_under_load_is_followed_and_its_path_learned_anew() {
+fn migration_under_load_resets_path_estimates() {
     let mut sim = LinkSim::pair_at(2, true, 10 * MS);
     sim.send(0, 1, Class::Bulk, 8 << 20).unwrap();
     sim.send(1, 0, Class::Bulk, 8 << 20).unwrap();
@@ -75,40 +75,40 @@ fn a_daemon_that_moves_under_load_is_followed_and_its_path_learned_anew() {
 }
 
 #[test]
-fn who_repeats_packets_from_elsewhere_gets_nothing() {
+fn replay_from_another_address_gets_no_response() {
     let mut sim = LinkSim::pair(3, true);
-    let thief = THIEF.parse().unwrap();
+    let attacker = ATTACKER.parse().unwrap();
     sim.record = Some(Vec::new());
     send_all(&mut sim, 1000);
     sim.run(SECOND);
     for wire in sim.record.replace(Vec::new()).unwrap() {
-        sim.inject(usize::from(wire.to == sim.hosts[1].addr), thief, &wire.message);
+        sim.inject(usize::from(wire.to == sim.hosts[1].addr), attacker, &wire.message);
         sim.flush();
     }
     sim.run(SECOND);
-    assert!(sim.record.as_ref().unwrap().iter().all(|wire| wire.to != thief));
+    assert!(sim.record.as_ref().unwrap().iter().all(|wire| wire.to != attacker));
     assert_unbroken(&sim);
 }
 
 #[test]
-fn who_is_faster_than_the_process_itself_gets_one_question_and_no_message() {
+fn attacker_racing_packets_gets_a_challenge_but_no_messages() {
     let mut sim = LinkSim::pair(4, true);
-    let thief: SocketAddr = THIEF.parse().unwrap();
+    let attacker: SocketAddr = ATTACKER.parse().unwrap();
     let true_addr = sim.hosts[0].addr;
     for _ in 0..100 {
-        // What host 0 says arrives from the thief first, and then from itself.
+        // The attacker's copy of each packet from host 0 arrives before the original.
         sim.record = Some(Vec::new());
         sim.send(0, 1, Class::Client, 100).unwrap();
         sim.flush();
         let caught = sim.record.replace(Vec::new()).unwrap();
         let stolen: usize = caught.iter().map(|wire| wire.message.len()).sum();
         for wire in &caught {
-            sim.inject(1, thief, &wire.message);
+            sim.inject(1, attacker, &wire.message);
         }
         sim.send(1, 0, Class::Client, 1000).unwrap();
         sim.run(20 * MS);
         let sent = sim.record.take().unwrap();
-        let to_thief = sent.iter().filter(|wire| wire.to == thief).map(|wire| wire.message.len());
+        let to_thief = sent.iter().filter(|wire| wire.to == attacker).map(|wire| wire.message.len());
         assert!(to_thief.clone().sum::<usize>() <= stolen && to_thief.count() <= 1);
         assert_eq!(addr_of(&sim, 1, 0), true_addr);
     }
@@ -117,19 +117,19 @@ fn who_is_faster_than_the_process_itself_gets_one_question_and_no_message() {
 }
 
 #[test]
-fn an_address_that_never_answers_is_asked_now_and_then_and_not_used() {
+fn unvalidated_address_gets_only_periodic_challenges() {
     let mut sim = LinkSim::pair(5, true);
-    let thief: SocketAddr = THIEF.parse().unwrap();
+    let attacker: SocketAddr = ATTACKER.parse().unwrap();
     let (here, there) = (sim.hosts[0].addr, sim.hosts[1].addr);
-    // All that host 0 says seems to come from elsewhere, and nothing gets there.
-    sim.routes.push((there, thief));
+    // Host 0's packets appear to come from an unreachable address.
+    sim.routes.push((there, attacker));
     sim.record = Some(Vec::new());
     for _ in 0..100 {
         send_all(&mut sim, 100);
         sim.run(10 * MS);
     }
     let sent = sim.record.take().unwrap();
-    let asked = sent.iter().filter(|wire| wire.to == thief);
+    let asked = sent.iter().filter(|wire| wire.to == attacker);
     assert!((1..=200).contains(&asked.clone().count()));
     assert!(asked.map(|wire| wire.message.len()).all(|len| len <= 43));
     assert_eq!(addr_of(&sim, 1, 0), here);
@@ -137,7 +137,7 @@ fn an_address_that_never_answers_is_asked_now_and_then_and_not_used() {
 }
 
 #[test]
-fn two_that_move_at_once_find_each_other_by_a_call_and_go_on() {
+fn session_resumes_by_handshake_when_both_ends_move_at_once() {
     for seed in 0..4 {
         let mut sim = LinkSim::pair(6 + seed, true);
         sim.send(0, 1, Class::Bulk, 1 << 20).unwrap();
@@ -146,7 +146,7 @@ fn two_that_move_at_once_find_each_other_by_a_call_and_go_on() {
         relocate(&mut sim, 1, "10.0.7.2:7400");
         send_all(&mut sim, 1000);
         sim.run(500 * MS);
-        // The layer above learns the new address, as members tell it.
+        // Membership gossip would supply the new address.
         sim.connect((seed % 2) as usize, 1 - (seed % 2) as usize);
         sim.run(10 * SECOND);
         assert!(sim.is_established(0, 1) && sim.is_established(1, 0));
@@ -158,11 +158,11 @@ fn two_that_move_at_once_find_each_other_by_a_call_and_go_on() {
 }
 
 #[test]
-fn two_that_move_one_after_the_other_are_followed() {
+fn link_survives_alternating_address_changes() {
     let mut sim = LinkSim::pair(11, true);
     for at in 1..20 {
         relocate(&mut sim, at % 2, &format!("10.0.8.{at}:7400"));
-        // Who has moved must say something.
+        // Migration starts only when the moved host sends.
         send_all(&mut sim, 3000);
         sim.run(SECOND);
         assert!(sim.is_established(0, 1) && sim.is_established(1, 0), "{at}");

@@ -1,4 +1,4 @@
-//! The life of links: put on associations and taken off, queued, timed and ended.
+//! Link lifecycle: attaching and detaching associations, scheduling, timers and termination.
 
 use std::net::SocketAddr;
 
@@ -12,9 +12,9 @@ use crate::ids::LinkEnd;
 use crate::keys::Role;
 use crate::time::Instant;
 
-/// Links of peers beyond the bound of all (judgement: some lives of each of hundreds of peers).
-pub(super) const PEERS_MORE: usize = 2048;
-/// Handshake datagrams that wait to be sent (judgement: more than one wake-up's worth of HELLOs).
+/// Extra link slots reserved for peers: enough for hundreds of peers to restart several times.
+pub(super) const PEER_LINK_RESERVE: usize = 2048;
+/// Maximum queued connectionless datagrams: more than the HELLOs of one loop iteration.
 const OUTBOX_MAX: usize = 1024;
 
 impl Endpoint {
@@ -26,9 +26,9 @@ impl Endpoint {
         self.table.get_mut(link)
     }
 
-    /// Whether there is room for one more link. Daemons get in where clients have filled the room for them.
+    /// Whether another link fits. Peers have a reserve, so clients cannot lock them out.
     pub(super) fn has_room(&self, role: Role) -> bool {
-        let more = if role == Role::Peer { PEERS_MORE } else { 0 };
+        let more = if role == Role::Peer { PEER_LINK_RESERVE } else { 0 };
         self.table.len() < self.config.limits.links + more
     }
 
@@ -36,7 +36,7 @@ impl Endpoint {
         self.gone.contains(&remote)
     }
 
-    /// Puts a link on a new association at its address; whoever was there is there no more.
+    /// Attaches a new association to a link, and detaches any other link at the same address.
     pub(super) fn attach(&mut self, now: Instant, id: LinkId, mut path: Box<Path>) {
         if let Some(old) = self.detach(now, id) {
             self.handshakes.resets.retire(base_id(old.agreed.local_id));
@@ -87,8 +87,8 @@ impl Endpoint {
         self.events.push_back(LinkEvent::Down { link: id, remote, unacked, reason });
     }
 
-    /// Tells the other end, once, that the link ends.
-    pub(super) fn say_close(&mut self, id: LinkId, code: u8) {
+    /// Sends a CLOSE frame, without retransmission.
+    pub(super) fn send_close(&mut self, id: LinkId, code: u8) {
         let mut out = Vec::new();
         let Some(path) = self.link_mut(id).and_then(|link| link.path.as_deref_mut()) else { return };
         let number = path.sent.next();
@@ -108,8 +108,9 @@ impl Endpoint {
         }
     }
 
-    /// Queues an answer to somebody unknown, who calls again if it gets none: half of the room is for what matters more.
-    pub(super) fn post_if_calm(&mut self, to: SocketAddr, datagram: Vec<u8>) {
+    /// Queues a reply to an unvalidated source, which retries if it is dropped. Such replies may fill only half of the
+    /// outbox.
+    pub(super) fn post_low_priority(&mut self, to: SocketAddr, datagram: Vec<u8>) {
         if self.outbox.len() >= OUTBOX_MAX / 2 {
             self.stats.drop_outbox_full += 1;
         } else {
@@ -117,7 +118,7 @@ impl Endpoint {
         }
     }
 
-    /// The link may have something to send.
+    /// Schedules the link for transmission.
     pub(super) fn enqueue(&mut self, id: LinkId) {
         if let Some(link) = self.link_mut(id)
             && !core::mem::replace(&mut link.queued, true)
@@ -127,8 +128,8 @@ impl Endpoint {
         }
     }
 
-    /// Registers the link's deadline, if it is earlier than the one registered. A deadline that moved back is left: to
-    /// wake up once in vain is cheaper than to move it with every packet.
+    /// Registers the link's deadline if it is earlier than the current one. A spurious wake-up is cheaper than
+    /// postponing the timer on every packet.
     pub(super) fn arm(&mut self, id: LinkId) {
         let Some(link) = self.table.get_mut(id) else { return };
         if let Some(until) = link.path.as_deref().and_then(|path| path.held_until) {
@@ -146,8 +147,8 @@ impl Endpoint {
         self.timers.insert((at, Timer::Link(id)));
     }
 
-    /// A connection id that nothing here bears; its lowest bit is 0.
-    pub(super) fn draw_id(&mut self) -> ConnectionId {
+    /// Generates an unused connection ID whose lowest bit is 0.
+    pub(super) fn new_connection_id(&mut self) -> ConnectionId {
         loop {
             let id = base_id(ConnectionId(self.rng.u64()));
             if id.0 != 0 && !self.table.by_id.contains_key(&id.0) && !self.handshakes.knows(id) {

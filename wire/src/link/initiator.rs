@@ -1,4 +1,4 @@
-//! Calls to addresses: the initiator's side of handshakes.
+//! The initiator's side of the handshake.
 
 use std::net::SocketAddr;
 
@@ -12,12 +12,12 @@ use crate::keys::Role;
 use crate::seal::{Association, Envelope, OpenedLong, Sealer};
 use crate::time::{Duration, Instant};
 
-/// HELLOs that a hint provokes to an address that nobody asked to call (judgement: a few seconds).
-const HINTED_HELLOS: u32 = 6;
+/// Maximum HELLOs (a few seconds' worth) to an address that was not passed to [`Endpoint::connect`].
+const UNREQUESTED_HELLOS_MAX: u32 = 6;
 
-/// A call in progress.
+/// An outgoing handshake in progress.
 #[derive(Debug)]
-pub(super) struct Call {
+pub(super) struct Attempt {
     began: Instant,
     local_id: ConnectionId,
     random: [u8; 16],
@@ -25,40 +25,39 @@ pub(super) struct Call {
     version: u8,
     pause: Duration,
     hellos: u32,
-    /// A RETRY was already followed since the last HELLO that the timer sent, and a VERNEG: among daemons of several releases
-    /// one call may need both.
+    /// Whether a RETRY, and a VERNEG, was answered since the timer last sent a HELLO. A mixed-version cluster may need
+    /// both in one handshake.
     retried: bool,
     negotiated: bool,
 }
 
-/// An address that is called.
+/// The state of a dialled address.
 #[derive(Debug, Default)]
 pub(super) struct Dial {
-    /// The layer above asked for it; else a hint did.
+    /// True if requested by [`Endpoint::connect`], false if triggered internally, for example by a RESET.
     pub(super) wanted: bool,
-    pub(super) call: Option<Call>,
+    pub(super) attempt: Option<Attempt>,
     timer: Option<Instant>,
     /// When a handshake or gossip datagram last came from this address. Not authenticated.
     pub(super) last_arrival: Option<Instant>,
 }
 
 impl Endpoint {
-    /// Calls this address for ever, until a link with the process there is up, and again whenever it is lost or
-    /// another process has taken its place.
+    /// Dials `addr` until a link is up, and redials whenever the link is lost or the remote process is replaced.
     pub fn connect(&mut self, now: Instant, addr: SocketAddr) {
         let dial = self.handshakes.dials.entry(addr).or_default();
         if core::mem::replace(&mut dial.wanted, true) {
             return;
         }
         if let Some(link) = self.table.by_addr.get(&addr).copied() {
-            self.satisfy(addr, link);
-        } else if dial.call.is_none() {
-            self.call(now, addr);
+            self.finish_dial(addr, link);
+        } else if dial.attempt.is_none() {
+            self.dial(now, addr);
         }
     }
 
-    /// When a datagram outside any link last came from an address that is being called. It shows that one direction of a
-    /// path works, and is only for diagnostics, since anyone can send one.
+    /// When a connectionless datagram last arrived from a dialled address. It shows that the inbound path works, but is
+    /// unauthenticated, so use it only for diagnostics.
     pub fn last_arrival(&self, addr: SocketAddr) -> Option<Instant> {
         self.handshakes.dials.get(&addr)?.last_arrival
     }
@@ -68,31 +67,31 @@ impl Endpoint {
         self.link(link).is_some_and(|link| link.addr == addr || link.dials.contains(&addr))
     }
 
-    /// Stops calling this address. A link that is up stays up.
+    /// Stops dialling `addr`. An established link stays up.
     pub fn disconnect(&mut self, addr: SocketAddr) {
         if let Some(Dial { timer: Some(at), .. }) = self.handshakes.dials.remove(&addr) {
             self.timers.remove(&(at, Timer::Dial(addr)));
         }
     }
 
-    /// The network says that nobody listens at this address (ICMP). A hint: it is asked who is there now.
+    /// Handles an ICMP "unreachable" error. It is unauthenticated, so it only triggers a new handshake.
     pub fn unreachable(&mut self, now: Instant, addr: SocketAddr) {
-        if self.handshakes.dials.get(&addr).is_some_and(|dial| dial.wanted && dial.call.is_none())
+        if self.handshakes.dials.get(&addr).is_some_and(|dial| dial.wanted && dial.attempt.is_none())
             && self.table.by_addr.contains_key(&addr)
         {
-            self.call(now, addr);
+            self.dial(now, addr);
         }
     }
 
-    /// Begins a call with a HELLO at once.
-    pub(super) fn call(&mut self, now: Instant, addr: SocketAddr) {
-        self.prepare_call(now, addr);
+    /// Starts a handshake and sends its first HELLO.
+    pub(super) fn dial(&mut self, now: Instant, addr: SocketAddr) {
+        self.prepare_dial(now, addr);
         self.handle_dial_timeout(now, addr);
     }
 
-    fn prepare_call(&mut self, now: Instant, addr: SocketAddr) {
-        let (local_id, random) = (self.draw_id(), self.rng.bytes());
-        self.handshakes.dials.entry(addr).or_default().call = Some(Call {
+    fn prepare_dial(&mut self, now: Instant, addr: SocketAddr) {
+        let (local_id, random) = (self.new_connection_id(), self.rng.bytes());
+        self.handshakes.dials.entry(addr).or_default().attempt = Some(Attempt {
             began: now,
             local_id,
             random,
@@ -115,20 +114,20 @@ impl Endpoint {
         }
     }
 
-    /// The next HELLO of a call is due.
+    /// Sends the next HELLO and backs off.
     pub(super) fn handle_dial_timeout(&mut self, now: Instant, addr: SocketAddr) {
         let old_key = self.has_old_key(addr);
         let Some(dial) = self.handshakes.dials.get_mut(&addr) else { return };
         let wanted = dial.wanted || old_key;
-        let Some(call) = &mut dial.call else { return };
-        call.hellos = call.hellos.saturating_add(1);
-        if !wanted && call.hellos > HINTED_HELLOS {
+        let Some(attempt) = &mut dial.attempt else { return };
+        attempt.hellos = attempt.hellos.saturating_add(1);
+        if !wanted && attempt.hellos > UNREQUESTED_HELLOS_MAX {
             return self.disconnect(addr);
         }
-        (call.retried, call.negotiated) = (false, false);
-        let pause = call.pause;
-        call.pause = (pause * 2).min(HELLO_PAUSE_MAX);
-        // A little apart, so that two who call each other, or many who call one, do not stay in step.
+        (attempt.retried, attempt.negotiated) = (false, false);
+        let pause = attempt.pause;
+        attempt.pause = (pause * 2).min(HELLO_PAUSE_MAX);
+        // Jitter keeps concurrent initiators from retrying in lockstep.
         let jitter = Duration::from_nanos(self.rng.below(pause.as_nanos() as u64 / 8));
         self.set_dial_timer(addr, Some(now + pause + jitter));
         self.send_hello(addr);
@@ -136,21 +135,21 @@ impl Endpoint {
 
     fn send_hello(&mut self, addr: SocketAddr) {
         let Handshakes { sealer, dials, .. } = &mut self.handshakes;
-        let Some(call) = dials.get(&addr).and_then(|dial| dial.call.as_ref()) else { return };
+        let Some(attempt) = dials.get(&addr).and_then(|dial| dial.attempt.as_ref()) else { return };
         let envelope = Envelope {
             kind: LongKind::Hello,
-            version: call.version,
+            version: attempt.version,
             dst_cid: ConnectionId(0),
-            src_cid: call.local_id,
+            src_cid: attempt.local_id,
             key_id: sealer.active_key(),
             receiver: None,
         };
         let parameters = Parameters {
             versions: Some(self.config.limits.versions),
             features: Some(self.config.limits.features.0),
-            random: Some(call.random),
-            cookie: (!call.cookie.is_empty()).then_some(&call.cookie),
-            reset_token: self.config.keys.reset_token(self.config.network, call.local_id),
+            random: Some(attempt.random),
+            cookie: (!attempt.cookie.is_empty()).then_some(&attempt.cookie),
+            reset_token: self.config.keys.reset_token(self.config.network, attempt.local_id),
             ..Parameters::default()
         };
         let mut out = Vec::new();
@@ -160,10 +159,10 @@ impl Endpoint {
         }
     }
 
-    /// A call has its answer in this link, or needs none.
-    pub(super) fn satisfy(&mut self, addr: SocketAddr, id: LinkId) {
+    /// Stops the handshake to `addr`, because link `id` reaches the process there.
+    pub(super) fn finish_dial(&mut self, addr: SocketAddr, id: LinkId) {
         let Some(dial) = self.handshakes.dials.get_mut(&addr) else { return };
-        dial.call = None;
+        dial.attempt = None;
         if !dial.wanted {
             return self.disconnect(addr);
         }
@@ -175,29 +174,28 @@ impl Endpoint {
         }
     }
 
-    /// The link may have ended, or its path be dead: whoever was called to get it is called again.
+    /// Redials the addresses of a link that has ended or whose path seems dead.
     pub(super) fn on_suspect(&mut self, now: Instant, id: LinkId) {
         let Some(link) = self.link_mut(id) else { return };
         for addr in core::mem::take(&mut link.dials) {
-            if self.handshakes.dials.get(&addr).is_some_and(|dial| dial.call.is_none()) {
-                self.prepare_call(now, addr);
+            if self.handshakes.dials.get(&addr).is_some_and(|dial| dial.attempt.is_none()) {
+                self.prepare_dial(now, addr);
                 self.set_dial_timer(addr, Some(now + HELLO_PAUSE));
             }
         }
     }
 
-    /// The link's path has proven alive after all.
+    /// Stops redialling a suspected link that has responded again.
     pub(super) fn on_recovered(&mut self, id: LinkId) {
         if let Some(addr) = self.link(id).map(|link| link.addr) {
-            self.satisfy(addr, id);
+            self.finish_dial(addr, id);
         }
     }
 
-    /// Follows a RETRY or VERNEG with another HELLO. Somebody is there, so what is lost from now on is said again soon, however
-    /// long nobody was.
+    /// Answers a RETRY or VERNEG with another HELLO. The responder is alive, so the backoff is reset.
     fn follow_up(&mut self, now: Instant, addr: SocketAddr) {
-        if let Some(call) = self.handshakes.dials.get_mut(&addr).and_then(|dial| dial.call.as_mut()) {
-            call.pause = HELLO_PAUSE;
+        if let Some(attempt) = self.handshakes.dials.get_mut(&addr).and_then(|dial| dial.attempt.as_mut()) {
+            attempt.pause = HELLO_PAUSE;
         }
         self.set_dial_timer(addr, Some(now + HELLO_PAUSE));
         self.send_hello(addr);
@@ -205,24 +203,24 @@ impl Endpoint {
 
     pub(super) fn handle_retry(&mut self, now: Instant, from: SocketAddr, opened: &OpenedLong<'_>) {
         let dial = self.handshakes.dials.get_mut(&from);
-        let call = dial.and_then(|dial| dial.call.as_mut());
-        let (Some(call), Some(cookie)) = (call, opened.parameters.cookie) else {
+        let attempt = dial.and_then(|dial| dial.attempt.as_mut());
+        let (Some(attempt), Some(cookie)) = (attempt, opened.parameters.cookie) else {
             self.stats.drop_stale_answer += 1;
             return;
         };
-        if call.local_id != opened.header.dst_cid {
+        if attempt.local_id != opened.header.dst_cid {
             self.stats.drop_stale_answer += 1;
             return;
         }
-        call.cookie.clear();
-        call.cookie.extend_from_slice(cookie);
-        // Once per HELLO of the timer: two processes must not keep each other busy.
-        if !core::mem::replace(&mut call.retried, true) {
+        attempt.cookie.clear();
+        attempt.cookie.extend_from_slice(cookie);
+        // Answer at most one RETRY per timer tick, to prevent an endless HELLO/RETRY exchange.
+        if !core::mem::replace(&mut attempt.retried, true) {
             self.follow_up(now, from);
         }
     }
 
-    /// The receiver of our HELLO does not speak its version.
+    /// Handles a VERNEG: the responder does not support the version of our HELLO.
     pub(super) fn handle_version_negotiation(
         &mut self,
         now: Instant,
@@ -231,8 +229,9 @@ impl Endpoint {
         versions: Versions,
     ) {
         let dial = self.handshakes.dials.get_mut(&from);
-        let call = dial.and_then(|dial| dial.call.as_mut()).filter(|call| call.local_id == dst_cid);
-        let Some(call) = call else {
+        let attempt =
+            dial.and_then(|dial| dial.attempt.as_mut()).filter(|attempt| attempt.local_id == dst_cid);
+        let Some(attempt) = attempt else {
             self.stats.drop_stale_answer += 1;
             return;
         };
@@ -240,16 +239,16 @@ impl Endpoint {
             self.stats.version_mismatch += 1;
             return;
         };
-        if version != call.version && !core::mem::replace(&mut call.negotiated, true) {
-            call.version = version;
+        if version != attempt.version && !core::mem::replace(&mut attempt.negotiated, true) {
+            attempt.version = version;
             self.follow_up(now, from);
         }
     }
 
     pub(super) fn handle_welcome(&mut self, now: Instant, from: SocketAddr, opened: &OpenedLong<'_>) {
         let OpenedLong { header, parameters } = opened;
-        let call = self.handshakes.dials.get(&from).and_then(|dial| dial.call.as_ref());
-        let Some(call) = call.filter(|call| call.local_id == header.dst_cid) else {
+        let attempt = self.handshakes.dials.get(&from).and_then(|dial| dial.attempt.as_ref());
+        let Some(attempt) = attempt.filter(|attempt| attempt.local_id == header.dst_cid) else {
             self.stats.drop_stale_answer += 1;
             return;
         };
@@ -257,7 +256,7 @@ impl Endpoint {
             self.stats.dropped[DropReason::Malformed(missing()).index()] += 1;
             return;
         };
-        // An answer in another version than both prefer was tampered with.
+        // Any version other than the highest common one indicates a downgrade attack.
         if self.config.limits.versions.agree(versions) != Some(header.version) {
             self.stats.dropped[DropReason::Version.index()] += 1;
             return;
@@ -272,19 +271,19 @@ impl Endpoint {
             network: self.config.network,
             initiator: self.config.local,
             responder: header.sender(),
-            random_a: call.random,
+            random_a: attempt.random,
             random_b,
         };
-        let (local_id, began) = (call.local_id, call.began);
+        let (local_id, began) = (attempt.local_id, attempt.began);
         let Ok((tx, rx)) = Sealer::derive(&self.config.keys, active, &association) else { return };
-        let told = parameters.session.unwrap_or_default();
+        let offered = parameters.session.unwrap_or_default();
         let party = self.party(header.sender(), header.role);
         if self.is_outdated(now, from, party, began) {
-            // Asked anew, the other end tells what it holds now.
+            // Restart the handshake to learn the responder's current session.
             self.stats.drop_stale_answer += 1;
-            return self.call(now, from);
+            return self.dial(now, from);
         }
-        let Some((id, fresh)) = self.settle_as_initiator(now, from, party, told, session_of(&random_b))
+        let Some((id, fresh)) = self.settle_as_initiator(now, from, party, offered, session_of(&random_b))
         else {
             return;
         };
@@ -301,27 +300,26 @@ impl Endpoint {
             features: self.config.limits.features.shared(parameters.features),
         };
         let mut path = Box::new(Path::new(now, agreed, self.config.limits.congestion));
-        // The third leg, if there is nothing else to send.
+        // A PING completes the handshake even if there is no data to send.
         path.ping = true;
         self.attach(now, id, path);
-        self.satisfy(from, id);
+        self.finish_dial(from, id);
     }
 
-    /// Whether the answer to a call that began then may have been given before the link's last handshake, by way of
-    /// another address: then the session that it names may not be the one that the other end holds by now, and to believe
-    /// it would end a session that lives.
+    /// Whether a WELCOME may predate the link's latest handshake over another address. It could then name a stale
+    /// session, and trusting it would end the live one.
     fn is_outdated(&self, now: Instant, from: SocketAddr, party: Party, began: Instant) -> bool {
         let link = self.table.by_end.get(&(party.remote, party.role)).and_then(|id| self.link(*id));
         link.is_some_and(|link| link.attached > began && (link.addr == from || link.is_suspect(now)))
     }
 
-    /// Which link a WELCOME is for, and whether it begins a new session.
+    /// Finds or creates the link for a WELCOME, and returns whether a new session starts.
     fn settle_as_initiator(
         &mut self,
         now: Instant,
         from: SocketAddr,
         party: Party,
-        told: u64,
+        offered: u64,
         session: u64,
     ) -> Option<(LinkId, bool)> {
         let Some(id) = self.table.by_end.get(&(party.remote, party.role)).copied() else {
@@ -329,13 +327,14 @@ impl Endpoint {
         };
         let link = self.link_mut(id)?;
         if link.addr != from && !link.is_suspect(now) {
-            // One process at two addresses: it is reached already, and the handshake can lapse.
-            self.satisfy(from, id);
+            // The process is already reachable at another address, so abandon this handshake.
+            self.finish_dial(from, id);
             return None;
         }
-        if link.session == told {
+        if link.session == offered {
             return Some((id, false));
         }
+        // The responder never joined an unconfirmed session, so its queued messages can move to the new one.
         if !link.confirmed {
             link.session = session;
             return Some((id, true));
