@@ -1,18 +1,18 @@
-//! Addresses of daemons, as people write them and as they are compared.
+//! Parsing and canonicalization of daemon addresses.
 
 use core::fmt;
 use core::str::FromStr;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 
-/// The UDP port of daemons where an address names none.
+/// The UDP port used when an address has none.
 pub const DEFAULT_PORT: u16 = 7400;
 
-/// An address as written.
+/// A daemon address from a config file or command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
-    /// In numbers.
+    /// An IP address and port.
     Ip(SocketAddr),
-    /// As a name to look up, with its port.
+    /// A host name to resolve, and a port.
     Name(String, u16),
 }
 
@@ -56,7 +56,7 @@ impl FromStr for Address {
     }
 }
 
-/// One spelling per address, so that addresses can be compared: IPv4 is IPv4, and no flow label.
+/// Normalizes an address for comparison: unmaps IPv4-mapped addresses and clears the IPv6 flow label.
 pub fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr {
         SocketAddr::V4(_) => addr,
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_people_write_them() {
+    fn parses_ips_and_host_names_with_optional_port() {
         let ip = |text: &str| Ok(Address::Ip(text.parse().unwrap()));
         assert_eq!("10.0.0.1".parse(), ip("10.0.0.1:7400"));
         assert_eq!("fd00::1".parse(), ip("[fd00::1]:7400"));
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_have_one_spelling() {
+    fn canonical_form_unmaps_ipv4_and_clears_the_flow_label() {
         let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
         assert_eq!(canonical(addr("[::ffff:10.0.0.1]:7400")), addr("10.0.0.1:7400"));
         let labelled = SocketAddr::V6(SocketAddrV6::new("fe80::1".parse().unwrap(), 1, 77, 3));

@@ -1,25 +1,25 @@
-//! Memory for messages that live for a moment: written one behind the other, so that none costs an allocation.
+//! A bump allocator for short-lived messages, which avoids one allocation per message.
 
 use bytes::{Bytes, BytesMut};
 
-/// Bytes of the first chunk. Where nothing outlives the next message it is the only one, and stays in the processor's cache.
-const CHUNK_LEAST: usize = 1 << 10;
-/// Bytes of the longest chunks. Who keeps a message keeps its chunk.
-const CHUNK_MOST: usize = 64 << 10;
-/// Messages from so many bytes on have memory of their own, so that they keep no others.
-pub const LONG: usize = CHUNK_MOST / 4;
+/// Size of the first chunk. If messages are dropped promptly, it is reused and stays in the CPU cache.
+const CHUNK_MIN: usize = 1 << 10;
+/// Maximum chunk size. A retained message pins its whole chunk.
+const CHUNK_MAX: usize = 64 << 10;
+/// Messages of at least this many bytes get their own allocation.
+pub const LONG: usize = CHUNK_MAX / 4;
 
-/// Bytes of a message, fit to be kept for long: short ones are copied, so that they keep no chunk.
+/// Prepares a message for long-term storage. Short ones are copied, so that they do not pin a chunk.
 pub fn detached(bytes: &Bytes) -> Bytes {
     if bytes.len() < LONG { Bytes::copy_from_slice(bytes) } else { bytes.clone() }
 }
 
-/// Where messages live until all who were handed them let go.
+/// Copies messages into shared, reference-counted chunks.
 #[derive(Debug, Default)]
 pub(crate) struct Arena {
-    /// What is left of the last chunk.
+    /// The unused part of the current chunk.
     chunk: BytesMut,
-    /// Bytes of that chunk.
+    /// The full size of the current chunk.
     size: usize,
 }
 
@@ -30,9 +30,9 @@ impl Arena {
         if len >= LONG {
             return Bytes::copy_from_slice(message);
         }
-        // The chunk from its start if nobody holds a part of it, or its rest; else as much is under way that longer ones are better.
+        // Reuse the chunk if no message pins it, or else fill its remainder. Failing both, allocate a larger one.
         if !self.chunk.try_reclaim(self.size.max(len)) && self.chunk.capacity() < len {
-            self.size = (2 * self.size).clamp(CHUNK_LEAST.max(len), CHUNK_MOST);
+            self.size = (2 * self.size).clamp(CHUNK_MIN.max(len), CHUNK_MAX);
             self.chunk = BytesMut::with_capacity(self.size);
         }
         self.chunk.extend_from_slice(message);
@@ -45,19 +45,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_holds_is_written_over_and_what_is_held_never() {
+    fn chunk_is_reused_only_when_no_message_references_it() {
         let mut arena = Arena::default();
         for round in 0..10_000_usize {
             assert_eq!(arena.copy(&[round as u8; 100]), [round as u8; 100][..]);
         }
-        assert_eq!(arena.size, CHUNK_LEAST, "one chunk is enough");
+        assert_eq!(arena.size, CHUNK_MIN, "one chunk is enough");
         let held: Vec<Bytes> = (0..10_000).map(|round| arena.copy(&[round as u8; 100])).collect();
         assert!(held.iter().enumerate().all(|(round, message)| message[..] == [round as u8; 100]));
-        assert_eq!(arena.size, CHUNK_MOST);
+        assert_eq!(arena.size, CHUNK_MAX);
     }
 
     #[test]
-    fn long_ones_and_empty_ones_take_nothing_of_the_chunk() {
+    fn large_and_empty_messages_use_no_chunk_space() {
         let mut arena = Arena::default();
         assert_eq!(arena.copy(&[]), Bytes::new());
         assert_eq!(arena.copy(&[7; LONG]), [7; LONG][..]);

@@ -1,8 +1,8 @@
 //! Batches: several requests, replies or replication messages in one message of a link.
 //!
-//! A link numbers, frames, keeps and acknowledges each message, which costs as much as a small operation itself. So what is said
-//! in one turn travels as one: a zero, which is no message's tag, and then the messages one after another. Each of them is an
-//! operation of its own, as if it had come alone. [`Endpoint::send_batched`](crate::link::Endpoint::send_batched) makes them.
+//! Sequencing, framing and acknowledging a message costs as much as a small operation, so
+//! [`Endpoint::send_batched`](crate::link::Endpoint::send_batched) combines the messages of one loop iteration. A batch
+//! is a zero byte, which is not a valid tag, followed by the messages. Each is processed independently.
 
 use bytes::Bytes;
 
@@ -11,18 +11,18 @@ use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole};
 /// The first byte of a batch.
 const TAG: u8 = 0;
 
-/// Bytes that a batch takes beside its messages.
+/// Bytes that a batch adds to its messages.
 pub(crate) const OVERHEAD: usize = size_of_val(&TAG);
 
-/// Longest batch in bytes, more than a datagram holds. Whoever keeps one of its messages keeps all of it.
+/// Maximum batch size in bytes, above any datagram size. Retaining one message pins the whole batch.
 pub const LIMIT: usize = 16 << 10;
 
-/// Whether these bytes say that they are a batch.
+/// Whether `bytes` starts with the batch tag.
 pub fn is_batch(bytes: &[u8]) -> bool {
     bytes.first() == Some(&TAG)
 }
 
-/// Adds a message to a batch, or to another message, which so becomes one.
+/// Appends a message to a batch. If the buffer holds a single message, it becomes a batch.
 pub(crate) fn push(batch: &mut Vec<u8>, message: &impl Encode) {
     if !is_batch(batch) {
         batch.insert(0, TAG);
@@ -30,19 +30,19 @@ pub(crate) fn push(batch: &mut Vec<u8>, message: &impl Encode) {
     message.encode(batch);
 }
 
-/// Hands `take` the messages of a batch, or the one that `bytes` are. Byte strings inside are slices of `bytes`.
+/// Calls `take` for each message in `bytes`, which is a batch or a single message. Byte strings are not copied.
 ///
 /// # Errors
-/// At the first that has no meaning, to the codec or to `take`. Nothing is read behind it.
+/// Stops at the first message that fails to decode or that `take` rejects.
 pub fn read<T: Decode>(
     bytes: &Bytes,
     mut take: impl FnMut(&mut T) -> Result<(), DecodeError>,
 ) -> Result<(), DecodeError> {
     let mut reader = Reader::shared(bytes);
-    // Of one that is too long the tag stays, and means nothing.
+    // An oversized batch keeps its tag, which then fails to decode as a message.
     let is_batch = is_batch(bytes) && bytes.len() <= LIMIT && reader.u8("batch").is_ok();
     loop {
-        // Lent where it is: to move what was just written field by field takes as long as to decode it.
+        // Pass the message by reference: moving it costs as much as decoding it.
         let mut message = T::decode(&mut reader);
         let message = message.as_mut().map_err(|error| *error)?;
         if !is_batch {
@@ -73,7 +73,7 @@ pub fn read_into<T: Decode>(bytes: &Bytes, all: &mut Vec<T>) -> Result<(), Decod
     }
 }
 
-/// What [`read`] reads, and its error at last: for whoever looks at traffic, where speed is no matter.
+/// The messages of [`read`], followed by its error, if any. Slow; meant for inspecting traffic.
 pub fn messages<T: Decode + Clone>(bytes: &Bytes) -> impl Iterator<Item = Result<T, DecodeError>> {
     let mut all = Vec::new();
     let end = read(bytes, |message: &mut T| {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_a_zero_and_its_messages() {
+    fn batch_encodes_as_zero_byte_followed_by_messages() {
         let mut bytes = encode_whole(&ask(5)).to_vec();
         assert_eq!(read(&bytes), [Some(ask(5))]);
         push(&mut bytes, &ask(6));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_read_after_what_has_no_meaning() {
+    fn reading_stops_at_the_first_malformed_message() {
         assert_eq!(read(&[]), [None]);
         assert_eq!(read(&[vec![0], [2, 5, 9].repeat(LIMIT / 3 + 1)].concat()), [None], "too long");
         assert_eq!(read(&[0]), [None], "an empty batch");
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_read_after_what_is_not_taken() {
+    fn reading_stops_when_the_callback_fails() {
         let (mut offered, no) = (0, Err(DecodeError::Invalid("here")));
         let end = super::read(&Bytes::from_static(&[0, 2, 5, 9, 2, 6, 9]), |_: &mut ClientMessage| {
             offered += 1;

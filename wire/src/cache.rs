@@ -1,5 +1,5 @@
-//! Prefetching. A request visits a link, a group and a leaf that are rarely in the processor's cache. Asking for their
-//! memory at once costs about one miss each, instead of one per field.
+//! CPU cache prefetching. A request touches a link, a group and a tree leaf that are rarely cached. Prefetching costs
+//! about one miss per structure instead of one per field.
 
 use std::collections::VecDeque;
 

@@ -9,13 +9,13 @@ use thiserror::Error;
 /// Largest number a varint holds (2^62 - 1).
 pub const VARINT_MAX: u64 = (1 << 62) - 1;
 
-/// Why bytes have no meaning. Each variant names the field.
+/// Why decoding failed. Each variant names the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// The input ended inside the field.
     #[error("{0} is truncated")]
     Truncated(&'static str),
-    /// The field has a value that means nothing.
+    /// The field has an invalid value.
     #[error("{0} has an invalid value")]
     Invalid(&'static str),
     /// The field is over its limit.
@@ -26,7 +26,7 @@ pub enum DecodeError {
     Trailing(&'static str),
 }
 
-/// A value that knows its bytes. Encoding stands beside decoding in every implementation.
+/// A value with a wire encoding.
 pub trait Encode {
     /// Appends the value's bytes to `out`.
     fn encode<B: BufMut>(&self, out: &mut B);
@@ -39,26 +39,26 @@ pub trait Encode {
     }
 }
 
-/// The bytes of one value, in one allocation of exactly their size.
+/// Encodes a value into an exactly sized buffer.
 pub fn encode_whole<T: Encode>(value: &T) -> Bytes {
     let mut out = Vec::with_capacity(value.encoded_len());
     value.encode(&mut out);
     Bytes::from(out)
 }
 
-/// A value that can be read back.
+/// A value that can be decoded from its wire encoding.
 pub trait Decode: Sized {
     /// Reads one value from the front of `reader`.
     ///
     /// # Errors
-    /// If the bytes are no such value.
+    /// If the encoding is invalid.
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
 }
 
 /// Reads the one value that `bytes` holds; byte strings inside are slices of `bytes`, not copies.
 ///
 /// # Errors
-/// If the bytes are no such value, or more than one.
+/// If the encoding is invalid or has trailing bytes.
 pub fn decode_whole<T: Decode>(bytes: &Bytes, what: &'static str) -> Result<T, DecodeError> {
     let mut reader = Reader::shared(bytes);
     let value = T::decode(&mut reader)?;
@@ -69,7 +69,7 @@ pub fn decode_whole<T: Decode>(bytes: &Bytes, what: &'static str) -> Result<T, D
 /// Appends a varint.
 ///
 /// # Panics
-/// If `value` is over [`VARINT_MAX`]: no counter of ours gets there.
+/// If `value` exceeds [`VARINT_MAX`], which no counter reaches.
 pub fn put_varint<B: BufMut>(out: &mut B, value: u64) {
     match value {
         0..=0x3f => out.put_u8(value as u8),
@@ -96,7 +96,7 @@ pub fn put_bytes<B: BufMut>(out: &mut B, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// A cursor over bytes from outside.
+/// A cursor over untrusted bytes.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes, origin: Some(bytes) }
     }
 
-    /// What is not read yet.
+    /// The unread bytes.
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -127,17 +127,17 @@ impl<'a> Reader<'a> {
     /// The next `count` bytes.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// If the input is too short.
     pub fn take(&mut self, count: usize, field: &'static str) -> Result<&'a [u8], DecodeError> {
         let (head, tail) = self.rest.split_at_checked(count).ok_or(DecodeError::Truncated(field))?;
         self.rest = tail;
         Ok(head)
     }
 
-    /// The next `count` bytes as a value of their own.
+    /// The next `count` bytes as an owned `Bytes`.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// If the input is too short.
     pub fn take_bytes(&mut self, count: usize, field: &'static str) -> Result<Bytes, DecodeError> {
         let before = self.rest.len();
         let slice = self.take(count, field)?;
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_have_the_bytes_of_rfc_9000_appendix_a() {
+    fn varints_match_rfc_9000_examples() {
         for (value, bytes) in [
             (37, vec![0x25]),
             (15_293, vec![0x7b, 0xbd]),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn varints_are_the_same_whatever_follows_and_end_where_the_next_begins() {
+    fn varint_decoding_consumes_exactly_its_own_bytes() {
         for value in (0..62).flat_map(|bits| [(1 << bits) - 1, 1 << bits]).chain([VARINT_MAX]) {
             for following in 0..9 {
                 let mut out = Vec::new();

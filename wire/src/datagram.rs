@@ -1,9 +1,9 @@
-//! Datagrams: the bytes around the frames. Big-endian; one UDP port carries everything.
+//! Datagram headers and trailers. All numbers are big-endian, and one UDP port carries all traffic.
 //!
-//! # What all versions share
+//! # Version-independent format
 //!
-//! A process must be able to tell a stranger of any version that they have no version in common, and that it has
-//! forgotten a connection. So this never changes, whatever the version byte says:
+//! A process must be able to report a version mismatch or an unknown connection to any other version, so the following
+//! never changes:
 //!
 //! - Byte 0: bit `80` set on long datagrams, clear on short ones; bit `40` always set. Byte 1: the version.
 //! - Short: bytes 2-9 are the destination connection id, chosen by the receiver.
@@ -19,10 +19,9 @@
 //! | 23, 24 | lowest, highest version | 15-30 | `e0`: the reset token told in the handshake |
 //! | 25-28 | CRC-32 over bytes 0-24 | | |
 //!
-//! Both are hints: one provokes a HELLO of a common version, the other a HELLO. VERNEG carries no authentication of
-//! any kind, since two versions need not share one; it can only pick among versions that both really speak, because
-//! the authenticated HELLO and WELCOME name both ranges and an answer other than the highest common version is
-//! refused ([`Versions::agree`]).
+//! Both are hints that only trigger a HELLO. VERNEG is unauthenticated, since two versions need not share an
+//! authentication scheme. It cannot force a downgrade: the authenticated HELLO and WELCOME carry both version ranges,
+//! and only the highest common version is accepted ([`Versions::agree`]).
 //!
 //! # Version 1
 //!
@@ -43,9 +42,9 @@
 //! Flags: `80` long, `40` fixed, `20` sealed, `10` key phase, `08` immediate-ack (short only), the rest sent 0 and
 //! ignored, but covered by CRC and tag like every other bit.
 //!
-//! CRC and tag also cover what is not sent: see [`crate::seal`]. Parameters: u16 type, u16 length, value; types
-//! with bit `8000` are critical: who does not know one refuses the datagram. Types `2a00`-`2aff` are never given a
-//! meaning: HELLO pads itself with one of them, so that skipping the unknown is exercised by every handshake.
+//! The CRC and tag also cover data that is not transmitted: see [`crate::seal`]. A parameter is a u16 type, a u16
+//! length and a value. Types with bit `8000` are critical: a receiver that does not know one drops the datagram. Types
+//! `2a00`-`2aff` are reserved as GREASE. HELLO is padded with one, so every handshake exercises skipping unknown types.
 
 mod hint;
 mod parameters;
@@ -61,10 +60,10 @@ pub use hint::{Reset, put_reset, put_version_negotiation};
 pub use parameters::Parameters;
 pub(crate) use parameters::put_grease;
 
-/// The version this program speaks by preference.
+/// The preferred wire version.
 pub const VERSION: u8 = 1;
 
-/// All versions that this program speaks.
+/// All supported wire versions.
 pub const VERSIONS: Versions = Versions { min: 1, max: VERSION };
 
 /// First bytes of a long datagram after flags and version.
@@ -82,7 +81,7 @@ pub const CRC_BYTES: usize = 4;
 /// Bytes of the AEAD tag that ends a sealed datagram.
 pub const TAG_BYTES: usize = 16;
 
-/// Least size of a HELLO: an answer to a source that may be forged is never longer than this
+/// Minimum size of a HELLO. Replies to unvalidated sources are never longer, which prevents amplification
 /// (docs/reference/protocol.md#handshake).
 pub const HELLO_MIN_BYTES: usize = 1200;
 
@@ -95,31 +94,30 @@ pub(crate) const SEALED: u8 = 0x20;
 pub(crate) const KEY_PHASE: u8 = 0x10;
 pub(crate) const IMMEDIATE_ACK: u8 = 0x08;
 
-/// The version byte of what all versions share.
+/// The version byte of the version-independent VERNEG and RESET.
 const VERSION_SHARED: u8 = 0;
 const LONG_SHARED_BYTES: usize = 23;
 const VERNEG_BYTES: usize = LONG_SHARED_BYTES + 2 + CRC_BYTES;
 const RESET_HEADER_BYTES: usize = 15;
 
-/// Names a connection at its receiver, who draws it at random for every handshake, so that nothing of an earlier
-/// association can match.
+/// Identifies a connection at its receiver. Random for every handshake, so old packets never match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// What a long datagram is for. Kinds are only appended.
+/// The type of a long datagram. Values are append-only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LongKind {
     /// First leg of a handshake.
     Hello = 1,
-    /// Come again with this cookie.
+    /// Asks the initiator to repeat its HELLO with a cookie.
     Retry = 2,
     /// Second leg.
     Welcome = 3,
     /// Third leg.
     Confirm = 4,
-    /// I do not know this connection. A hint. See [`put_reset`].
+    /// Reports an unknown connection ID. See [`put_reset`].
     Reset = 5,
-    /// I do not speak this version. A hint. See [`put_version_negotiation`].
+    /// Reports an unsupported version. See [`put_version_negotiation`].
     VerNeg = 6,
     /// A message outside any association.
     Gossip = 7,
@@ -129,7 +127,7 @@ impl LongKind {
     const ALL: [Self; 7] =
         [Self::Hello, Self::Retry, Self::Welcome, Self::Confirm, Self::Reset, Self::VerNeg, Self::Gossip];
 
-    /// Whether CRC and tag cover the receiver's link end: wherever the sender has heard from it before.
+    /// Whether the CRC or tag covers the receiver's identity. True for replies, whose receiver is known.
     pub const fn binds_receiver(self) -> bool {
         matches!(self, Self::Retry | Self::Welcome | Self::Confirm)
     }
@@ -142,14 +140,14 @@ impl LongKind {
 /// A range of wire versions, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
-    /// The lowest one.
+    /// The lowest version.
     pub min: u8,
-    /// The highest one.
+    /// The highest version.
     pub max: u8,
 }
 
 impl Versions {
-    /// The version to speak with someone of range `other`: the minimum of the maxima, if both speak it.
+    /// The highest version in both ranges, if any.
     pub fn agree(self, other: Self) -> Option<u8> {
         let version = self.max.min(other.max);
         (self.contains(version) && other.contains(version)).then_some(version)
@@ -161,7 +159,7 @@ impl Versions {
     }
 }
 
-/// Why a datagram was dropped. The peer's fault, the network's, or stale: counted, never an error of ours.
+/// Why a datagram was dropped. Drops are counted, and never treated as local errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DropReason {
     /// Shorter than its header and trailer, or a HELLO that is not padded.
@@ -170,7 +168,7 @@ pub enum DropReason {
     /// The fixed bit or the magic is missing: not our protocol.
     #[error("unknown protocol")]
     Foreign,
-    /// A version that is not spoken here, or not in this association.
+    /// The version is unsupported, or differs from the association's.
     #[error("wrong version")]
     Version,
     /// A kind of long datagram that does not exist.
@@ -179,13 +177,13 @@ pub enum DropReason {
     /// Another network's datagram.
     #[error("wrong network")]
     Network,
-    /// One's own datagram came back.
+    /// The datagram was sent by this process.
     #[error("own datagram")]
     Own,
-    /// Not sealed, where everything must be.
+    /// Unsealed, but this endpoint requires sealing.
     #[error("not encrypted")]
     Unsealed,
-    /// Sealed, where there is no key.
+    /// Sealed, but this endpoint has no keys.
     #[error("encrypted, but no key is configured")]
     Sealed,
     /// Sealed with a key that is not in the ring.
@@ -197,13 +195,13 @@ pub enum DropReason {
     /// The key does not allow the role, or the role does not allow the datagram.
     #[error("role not allowed")]
     Role,
-    /// A packet number that no sender reaches.
+    /// The packet number is out of range.
     #[error("packet number out of range")]
     PacketNumber,
     /// CRC or tag do not match: damaged, forged, of another association, or the wrong key.
     #[error("authentication failed")]
     Authentic,
-    /// Authentic, but without meaning.
+    /// Authentic, but cannot be decoded.
     #[error("malformed: {0}")]
     Malformed(#[from] DecodeError),
 }
@@ -251,21 +249,21 @@ impl DropReason {
     }
 }
 
-/// What can be told from a datagram before it is authenticated: enough to find who can open it. Trust none of it.
+/// The unauthenticated header fields needed to dispatch a datagram. They must not be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peeked {
-    /// For the association that drew this connection id: [`crate::seal::Sealer::open`].
+    /// A short datagram, to be opened by its association's [`crate::seal::Sealer::open`].
     Short {
         /// The receiver's connection id.
         dst_cid: ConnectionId,
         /// The packet number, at most [`VARINT_MAX`].
         packet_number: u64,
     },
-    /// For [`crate::seal::LongSealer::open`], if the version is spoken here.
+    /// A long datagram, to be opened by [`crate::seal::LongSealer::open`] if its version is supported.
     Long {
-        /// The version of all bytes beyond what versions share.
+        /// The wire version.
         version: u8,
-        /// The kind's byte. A HELLO of a version that is not spoken here deserves a VERNEG.
+        /// The raw [`LongKind`]. A HELLO of an unsupported version is answered with VERNEG.
         kind: u8,
         /// The receiver's connection id, as the sender has it; 0 if it has none.
         dst_cid: ConnectionId,
@@ -278,7 +276,7 @@ pub enum Peeked {
         dst_cid: ConnectionId,
         /// The HELLO's destination id.
         src_cid: ConnectionId,
-        /// What it speaks.
+        /// The versions that the responder supports.
         versions: Versions,
     },
     /// The receiver of a short datagram does not know its connection id.
@@ -288,7 +286,7 @@ pub enum Peeked {
 /// Reads the part of a datagram that needs no key and no state.
 ///
 /// # Errors
-/// If it is none of ours.
+/// If the datagram is truncated or not of this protocol.
 pub fn peek(datagram: &[u8]) -> Result<Peeked, DropReason> {
     let mut reader = Reader::new(datagram);
     let short = |_| DropReason::Short;
@@ -354,9 +352,9 @@ pub(crate) fn short_header(
 /// The header of a long datagram of version 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LongHeader {
-    /// What it is for.
+    /// The datagram type.
     pub kind: LongKind,
-    /// The wire version of everything beyond what versions share.
+    /// The wire version.
     pub version: u8,
     /// The receiver's connection id, 0 as long as the sender does not know one.
     pub dst_cid: ConnectionId,
@@ -366,11 +364,11 @@ pub struct LongHeader {
     pub network: NetworkId,
     /// The sender.
     pub node: NodeId,
-    /// The sender's persisted life.
+    /// The sender's boot number.
     pub boot: Boot,
-    /// What the sender is.
+    /// Whether the sender is a peer or a client.
     pub role: Role,
-    /// Drawn by the sender's process when it began.
+    /// The sender's per-process random value, from which the sealing key is derived.
     pub process_random: [u8; 16],
     /// How many long datagrams this process had sent before this one.
     pub counter: u64,
@@ -400,8 +398,7 @@ impl LongHeader {
         out.put_u32(self.key_id.0);
     }
 
-    /// Reads the header of a datagram of a version that is spoken here, for which its caller has looked. Nothing of it
-    /// is authentic yet.
+    /// Parses the header without authenticating it. The caller must have checked that the version is supported.
     pub(crate) fn decode(datagram: &[u8]) -> Result<Self, DropReason> {
         let Peeked::Long { version, kind, dst_cid, src_cid } = peek(datagram)? else {
             return Err(DropReason::Kind);

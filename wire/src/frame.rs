@@ -1,4 +1,4 @@
-//! Frames: what one datagram carries, decoded without a copy.
+//! The frames inside a short datagram, decoded without copying.
 //!
 //! | kind | frame | bytes after the kind |
 //! |---|---|---|
@@ -19,8 +19,7 @@
 //! the payload (else it ends with the datagram), and `pp` is the [`Part`]: 0 whole, 1 piece (offset v), 2 last piece
 //! (offset v, CRC-32 of the whole message u32). ACK ranges are coded as in RFC 9000, section 19.3.1.
 //!
-//! A frame kind below `40` that is not in the table, or bytes that do not fit it, can only come from a broken
-//! program: the datagram was authenticated before.
+//! Datagrams are authenticated first, so a malformed frame or an unlisted kind below `40` is a bug in the sender.
 
 mod ack;
 
@@ -48,10 +47,10 @@ const DGRAM: u8 = 0x13;
 const MSG: u8 = 0x20;
 const MSG_LAST_KIND: u8 = 0x3f;
 const MSG_DELIMITED: u8 = 1;
-/// From here on every frame says its length, so that kinds of later versions can be skipped.
+/// Frame kinds from this value on are length-prefixed, so unknown ones can be skipped.
 const LENGTH_PREFIXED: u8 = 0x40;
 
-/// A traffic class: messages of one never wait for messages of a later one more than the scheduler says.
+/// A traffic class. Each has its own sequence and window, so classes do not block each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
     /// Heartbeats, election, gossip: always first.
@@ -85,16 +84,15 @@ impl Class {
     }
 }
 
-/// The low 32 bits of a message sequence, all that travels.
+/// The low 32 bits of a message sequence number, as sent on the wire.
 ///
-/// A receiver knows which sequence to expect to within far less than 2^31: the packet window (16,384 packets of at
-/// most 64 KiB) bounds how old a message frame can be, the credits how new. Four bytes for ever, where a
-/// varint would take eight from the 2^30th message on.
+/// The receiver can reconstruct the rest: the packet window (16,384 packets of at most 64 KiB) bounds how old a frame
+/// can be and the credit bounds how new, both far below 2^31. A varint would need eight bytes after 2^30 messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SequenceBits(pub u32);
 
 impl SequenceBits {
-    /// What travels of `sequence`.
+    /// Truncates `sequence` to 32 bits.
     pub const fn of(sequence: u64) -> Self {
         Self(sequence as u32)
     }
@@ -114,9 +112,9 @@ impl SequenceBits {
 /// Which part of its message a MSG frame carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// All of it.
+    /// The whole message.
     Whole,
-    /// Bytes from `offset` on, not the last ones.
+    /// A fragment other than the last.
     Piece {
         /// Position in the message, in bytes.
         offset: u32,
@@ -125,7 +123,7 @@ pub enum Part {
     Last {
         /// Position in the message, in bytes.
         offset: u32,
-        /// CRC-32 of the whole message: guards the putting together, not the wire.
+        /// CRC-32 of the whole message, to detect reassembly bugs.
         crc: u32,
     },
 }
@@ -148,10 +146,10 @@ impl Part {
     }
 }
 
-/// Whether a payload says its length or ends with its datagram, which saves up to two bytes.
+/// Whether a payload is length-prefixed or extends to the end of the datagram, which saves up to two bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// The length stands before the payload; other frames may follow.
+    /// The payload is length-prefixed; other frames may follow.
     Delimited,
     /// The payload ends with the datagram: must be its last frame.
     Rest,
@@ -169,47 +167,47 @@ impl Extent {
 /// One frame, borrowed from its datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
-    /// Nothing, any number of times.
+    /// One or more padding bytes.
     Pad,
     /// Asks for an acknowledgement.
     Ping,
-    /// What has arrived.
+    /// Acknowledges received packets.
     Ack {
         /// Highest packet number acknowledged.
         largest: u64,
-        /// How long its arrival was held back, in microseconds.
+        /// How long the ACK for `largest` was delayed, in microseconds.
         delay_us: u64,
         /// All packet numbers acknowledged, highest range first.
         ranges: AckRanges<'a>,
     },
     /// The sender ends the session.
     Close {
-        /// Why; codes belong to the link.
+        /// The reason code, defined by the link layer.
         code: u8,
     },
     /// How far the other end may send in a class, counted from the session's beginning.
     Credit {
-        /// The class.
+        /// The traffic class.
         class: Class,
-        /// Message bytes in all.
+        /// Total message bytes allowed.
         bytes: u64,
-        /// Messages in all.
+        /// Total messages allowed.
         messages: u64,
     },
     /// The sender has more to send in a class than its credit allows.
     Blocked {
-        /// The class.
+        /// The traffic class.
         class: Class,
     },
-    /// To be returned on the same path.
+    /// Validates an address: the receiver must echo the data on the same path.
     PathChallenge([u8; 8]),
-    /// A challenge returned.
+    /// Echoes a path challenge.
     PathResponse([u8; 8]),
-    /// A message that is sent once.
+    /// A fair-loss message, which is never retransmitted.
     Datagram(&'a [u8]),
     /// A message of a class, or a part of one.
     Message {
-        /// The class.
+        /// The traffic class.
         class: Class,
         /// The message's number within its class and session.
         sequence: SequenceBits,
@@ -254,8 +252,8 @@ impl Frame<'_> {
         }
     }
 
-    /// Appends the frame; payloads say their length. [`put_message`], [`put_datagram`] and [`put_ack`] do what
-    /// this cannot: payloads up to the datagram's end, and ranges that are not encoded yet.
+    /// Appends the frame, with a length-prefixed payload. Use [`put_message`] or [`put_datagram`] to omit the length,
+    /// and [`put_ack`] to encode new ranges.
     ///
     /// # Panics
     /// If a number is over [`VARINT_MAX`], or an unknown kind is below `0x40`.
@@ -320,7 +318,7 @@ const fn payload_room(left: usize, extent: Extent) -> Option<usize> {
         return Some(left);
     }
     let Some(mut payload) = left.checked_sub(1) else { return None };
-    // At most three steps down: a length is at most seven bytes longer than the one assumed.
+    // Shrink the payload until its length prefix fits too. A varint is short, so this takes few steps.
     while varint_len(payload as u64) + payload > left {
         payload -= 1;
     }
@@ -377,8 +375,8 @@ pub fn put_padding<B: BufMut>(out: &mut B, count: usize) {
     out.put_bytes(PAD, count);
 }
 
-/// Takes the length out again of the MSG or DGRAM that was appended to `out` at `start` with `payload` bytes, and after
-/// which nothing follows: for a sender that learns only afterwards that it is the last frame of its datagram.
+/// Removes the length prefix of the final MSG or DGRAM frame, which begins at `start` and has `payload` bytes. The
+/// sender learns only afterwards which frame is last.
 pub fn strip_last_length(out: &mut Vec<u8>, start: usize, payload: usize) {
     // In both frames the lowest bit of the kind says that there is a length.
     if out[start] & 1 == 0 {

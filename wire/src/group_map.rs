@@ -149,7 +149,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn it_behaves_like_an_ordered_map_with_and_without_gaps() {
+    fn group_map_matches_btree_map_with_dense_and_sparse_ids() {
         let (mut map, mut model) = (GroupMap::default(), BTreeMap::new());
         let (mut rng, mut dense) = (Rng::from_u64(1), 0);
         let ids = [0, 1, 2, 3, 4, u32::MAX].map(GroupId);

@@ -17,7 +17,7 @@ pub const RESTORABLE_MAX: u64 = 1 << 59;
 /// The status counter with a daemon's wall clock, in milliseconds since 1970.
 pub const CLOCK_COUNTER: &str = "clock.unix_ms";
 
-/// Positions per number of a counted history.
+/// Multiplier from a counted history's ID to its first log position.
 const COUNTED_SCALE: u64 = 1 << 28;
 /// The time of [`TIMED_MIN`]: 2024-01-01 UTC.
 const ORIGIN_UNIX_MS: u64 = 1_704_067_200_000;

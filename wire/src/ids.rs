@@ -1,4 +1,4 @@
-//! Identities and positions, each a type of its own so that none passes for another.
+//! Newtypes for identifiers and log positions.
 
 use core::fmt;
 use core::ops::{Add, AddAssign, Sub};
@@ -31,16 +31,16 @@ macro_rules! id16 {
 }
 
 id16! {
-    /// A process: 16 random bytes, new for every life of an in-memory daemon, so that a process that has
-    /// forgotten its promises can never speak for the one that made them.
+    /// A node's 16 random bytes. An in-memory daemon gets a new ID on every start, so a process that has lost its
+    /// promises can never vote as the one that made them.
     NodeId
 }
 id16! {
-    /// A cluster, minted at its founding.
+    /// A cluster's ID, generated at bootstrap.
     ClusterId
 }
 id16! {
-    /// Hash of the cluster's configured name: keeps strangers apart before any cluster exists.
+    /// Hash of the configured cluster name. Separates unrelated daemons even before bootstrap.
     NetworkId
 }
 
@@ -62,7 +62,7 @@ impl NodeId {
         id
     }
 
-    /// Whether this is such an id.
+    /// Whether this ID was made by [`Self::restorer`].
     pub fn is_restorer(&self) -> bool {
         self.0.ends_with(&RESTORER_SUFFIX)
     }
@@ -85,7 +85,7 @@ impl NodeId {
     }
 }
 
-/// The cluster name of daemons and clients that are not told another.
+/// The default cluster name of daemons and clients.
 pub const DEFAULT_CLUSTER_NAME: &str = "haystack";
 
 impl NetworkId {
@@ -113,7 +113,7 @@ macro_rules! number {
 }
 
 number! {
-    /// A counter of persisted lives of one `NodeId`: always 0 in memory mode.
+    /// Numbers the runs of one durable `NodeId`. Always 0 in memory mode.
     Boot(u64)
 }
 number! {
@@ -121,7 +121,7 @@ number! {
     GroupId(u32)
 }
 number! {
-    /// The config id of a group's view: 0 at founding, one more with every reconfiguration.
+    /// The number of a group's view: 0 at bootstrap, incremented by every reconfiguration.
     ViewId(u32)
 }
 number! {
@@ -129,12 +129,11 @@ number! {
     Epoch(u64)
 }
 number! {
-    /// A line of history of the cluster: 0 at founding, a new one only after a recovery with data loss.
+    /// A group's lineage: 0 at bootstrap. Forced recovery starts a new one.
     HistoryId(u64)
 }
 number! {
-    /// A position in a group's log, absolute over all views. As a length or a floor it is exclusive: entries
-    /// below it are meant.
+    /// A position in a group's log, continuous across views. As a length or bound it is exclusive.
     LogIndex(u64)
 }
 number! {
@@ -151,7 +150,7 @@ impl LogIndex {
     /// The start of every log.
     pub const ZERO: Self = Self(0);
 
-    /// How many positions lie from `earlier` to here, 0 if `earlier` is not earlier.
+    /// The distance from `earlier`, or 0 if `earlier` is higher.
     pub const fn saturating_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -177,12 +176,12 @@ impl Sub for LogIndex {
     }
 }
 
-/// One end of a link: a process and its life.
+/// One end of a link: a node and its boot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkEnd {
-    /// The process.
+    /// The node's identity.
     pub node: NodeId,
-    /// Its persisted life.
+    /// The node's boot number.
     pub boot: Boot,
 }
 
@@ -191,7 +190,7 @@ pub struct LinkEnd {
 /// `Ballot::default()` is below every ballot that a node ever leads with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot {
-    /// The round number, above every number its maker has seen.
+    /// The round number, higher than any that the candidate has seen.
     pub n: u64,
     /// Preference among candidates of one round: spreads leaders over nodes.
     pub priority: u32,

@@ -1,4 +1,4 @@
-//! Keys: who may speak as what. Key files, the key ring, and everything that is derived from a key.
+//! Key files, the key ring, roles and key derivation.
 //!
 //! A key file holds one line, besides comment lines that start with `#`:
 //!
@@ -7,8 +7,7 @@
 //! haystack-client-key-1 <rights: some of r, w, a in this order> <64 hexadecimal digits>
 //! ```
 //!
-//! While the cluster changes to another key, a second line holds the other cluster key: the first one is spoken, both
-//! are heard.
+//! During key rotation, a second line holds the other cluster key. The first is primary, and both are accepted.
 //!
 //! The cluster key is 32 random bytes. The seven client keys, one per set of rights, are derived from it, so that
 //! every daemon knows them and no client can turn one into another. Every derivation is HKDF-Expand (RFC 5869)
@@ -29,12 +28,12 @@ const CLIENT_WORD: &str = "haystack-client-key-1";
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 32;
 
-/// Labels end with a zero byte, so that none is the beginning of another.
+/// HKDF labels end with a zero byte, so that none is a prefix of another.
 const LABEL_CLIENT: &[u8] = b"haystack 1 client\0";
 const LABEL_ID: &[u8] = b"haystack 1 key id\0";
 const LABEL_RESET: &[u8] = b"haystack 1 reset\0";
 
-/// What a client may ask for.
+/// A client's permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rights {
     /// Read keys. Bit 1.
@@ -80,7 +79,7 @@ impl fmt::Display for Rights {
     }
 }
 
-/// What the process at one end of a link is, fixed for the life of the link.
+/// Whether a process is a peer or a client. Fixed for the lifetime of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// A daemon of the cluster.
@@ -89,7 +88,7 @@ pub enum Role {
     Client(Rights),
 }
 
-/// Names a key without telling it: four bytes derived from the key.
+/// Identifies a key without revealing it: four bytes derived from the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub u32);
 
@@ -104,13 +103,13 @@ impl KeyId {
     pub const NONE: Self = Self(0);
 }
 
-/// Why a key file is of no use, and what to do about it. Never tells a digit of a key.
+/// Why a key file is invalid. Messages include the remedy and never key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeyError {
     /// There is no key.
     #[error("the key file contains no key: create one with `haystackctl key new`")]
     Empty,
-    /// There are more keys than one, and than the two cluster keys of a change.
+    /// There is an extra key. Only two different cluster keys may appear together.
     #[error(
         "line {0} of the key file has an extra key: the file must contain one key, or two different cluster keys \
          during rotation"
@@ -129,13 +128,13 @@ pub enum KeyError {
          `haystack-client-key-1 RIGHTS KEY`; copy the file again"
     )]
     Words(usize),
-    /// The client's rights mean nothing.
+    /// The client's rights are invalid.
     #[error(
         "line {0} of the key file: rights must be a combination of `r`, `w`, `a` in this order, such as `rw`; copy \
          the file again"
     )]
     Rights(usize),
-    /// The key is no 64 hexadecimal digits.
+    /// The key is not 64 hexadecimal digits.
     #[error(
         "line {0} of the key file: the key is not 64 hexadecimal digits, so it was truncated or modified; copy the \
          file again"
@@ -143,7 +142,7 @@ pub enum KeyError {
     Digits(usize),
 }
 
-/// 32 secret bytes. Shows nothing of itself.
+/// 32 secret bytes, redacted in `Debug` output.
 #[derive(Clone)]
 pub(crate) struct Secret([u8; KEY_BYTES]);
 
@@ -209,7 +208,7 @@ impl Secret {
 #[derive(Clone, Debug)]
 pub(crate) struct Key {
     pub(crate) id: KeyId,
-    /// Who speaks with this key; for a client's key, also a daemon that answers the client.
+    /// The role that this key authenticates. Daemons reply to a client with the client's key.
     pub(crate) role: Role,
     pub(crate) secret: Secret,
 }
@@ -222,8 +221,7 @@ impl Key {
 
 /// The keys a process holds: none, a cluster key with the seven client keys derived from it, or one client key.
 ///
-/// The first key for a role is the active one, with which the process speaks; it listens to all of them. Rotation
-/// adds further keys.
+/// The first key for a role is primary and initiates traffic. All keys are accepted. Rotation adds more keys.
 #[derive(Clone, Debug, Default)]
 pub struct KeyRing {
     keys: Vec<Key>,
@@ -265,7 +263,7 @@ impl KeyRing {
         if ring.is_empty() { Err(KeyError::Empty) } else { Ok(ring) }
     }
 
-    /// The cluster keys that are heard; the first one is spoken.
+    /// The accepted cluster keys, primary first.
     pub fn cluster_keys(&self) -> impl Iterator<Item = KeyId> {
         self.keys.iter().filter(|key| key.role == Role::Peer).map(|key| key.id)
     }
@@ -275,13 +273,13 @@ impl KeyRing {
         self.keys.is_empty()
     }
 
-    /// Whether the ring holds the cluster key, and so may speak as a daemon.
+    /// Whether the ring holds the cluster key, which a daemon needs.
     pub fn is_cluster(&self) -> bool {
         self.keys.first().is_some_and(|key| key.role == Role::Peer)
     }
 
-    /// The role of a client that speaks with this ring: the rights of its client key, all rights with the cluster
-    /// key or without keys.
+    /// The role of a client that uses this ring. It has its client key's rights, or all rights with a cluster key or no
+    /// key.
     pub fn client_role(&self) -> Role {
         match self.keys.first() {
             Some(Key { role: Role::Client(rights), .. }) => Role::Client(*rights),
@@ -297,7 +295,7 @@ impl KeyRing {
         Some(format!("{CLIENT_WORD} {rights} {}\n", key.secret.to_hex()))
     }
 
-    /// The key to speak with in this role: [`KeyId::NONE`] if the ring is empty, `None` if it has no such key.
+    /// The primary key for `role`: [`KeyId::NONE`] if the ring is empty, `None` if it has no such key.
     pub fn active(&self, role: Role) -> Option<KeyId> {
         if self.is_empty() {
             return Some(KeyId::NONE);
@@ -309,19 +307,18 @@ impl KeyRing {
         self.keys.iter().find(|key| key.id == id)
     }
 
-    /// What proves, to someone who was told it under the seal of a handshake, that a later RESET for this connection
-    /// id comes from where the handshake came from. It is the same for every process with this ring, so that one
-    /// which has forgotten the connection can still compute it. `None` without keys.
+    /// The token that authenticates a RESET for `id`, or `None` without keys. It is sent in the sealed handshake. It is
+    /// derived from the key, so a restarted process can still compute it.
     ///
-    /// Every process with this ring gives the token away to whoever asks with a datagram for this id: good enough
-    /// for a hint, since ids are random and used once, and for nothing else.
+    /// Any process with this ring reveals the token in reply to a datagram for `id`. That is acceptable only because
+    /// IDs are random and single-use, and a RESET is a mere hint.
     pub fn reset_token(&self, network: NetworkId, id: ConnectionId) -> Option<ResetToken> {
         let key = self.keys.first()?;
         Some(ResetToken(key.secret.derive(&[LABEL_RESET, &network.0, &id.0.to_be_bytes()])))
     }
 }
 
-/// Proof of a RESET. Compared in constant time, shown to nobody.
+/// Authenticates a RESET. Compared in constant time and redacted in `Debug` output.
 #[derive(Clone, Copy)]
 pub struct ResetToken(pub(crate) [u8; 16]);
 
@@ -357,7 +354,7 @@ fn parse_line(line: &str, number: usize) -> Result<(Role, Secret), KeyError> {
     Ok((role, Secret::from_hex(digits).ok_or(KeyError::Digits(number))?))
 }
 
-/// The key file's text for a cluster key of these random bytes, which the caller drew from the system.
+/// The text of a cluster key file. `random` must come from the system's CSPRNG.
 pub fn new_cluster_key(random: [u8; KEY_BYTES]) -> String {
     format!("{CLUSTER_WORD} {}\n", Secret(random).to_hex())
 }

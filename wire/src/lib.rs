@@ -1,4 +1,4 @@
-//! The wire of stormy-haystack: bytes to meaning and back, and perfect links over UDP.
+//! The wire protocol of stormy-haystack: message encodings and perfect links over UDP.
 //!
 //! Nothing here does I/O, reads a clock or draws global randomness: time, seed and bytes are arguments.
 

@@ -151,7 +151,7 @@ pub enum LinkEvent {
     Writable {
         /// The link.
         link: LinkId,
-        /// The class.
+        /// The traffic class.
         class: Class,
     },
     /// A message from [`Endpoint::send_gossip`]. It may be a duplicate or a replay.
@@ -183,7 +183,7 @@ pub enum SendError {
 /// What is known about the other end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remote {
-    /// The process.
+    /// The node's identity.
     pub end: LinkEnd,
     /// Whether the remote is a peer or a client.
     pub role: Role,

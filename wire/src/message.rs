@@ -1,4 +1,4 @@
-//! What the parts of the system say to each other. Links carry one message per MSG frame, or a [batch](crate::batch).
+//! Messages between daemons and clients. Links carry one message per MSG frame, or a [batch](crate::batch).
 
 pub mod admin;
 pub mod backup;
@@ -39,21 +39,21 @@ use view::ViewMessage;
 
 /// Longest message that links carry: 16 MiB.
 pub const MESSAGE_LIMIT: usize = MESSAGE_MAX_BYTES;
-/// Room that is left in a message for what stands around its one big byte string: 64 KiB.
+/// Bytes reserved in a message for the fields around its largest byte string: 64 KiB.
 pub const MESSAGE_ROOM: usize = 64 * 1024;
-/// Longest piece of a snapshot: beside it there is room for two keys.
+/// Maximum size of a snapshot piece, leaving room in the message for two keys.
 pub const PIECE_LIMIT: usize = MESSAGE_LIMIT - 3 * MESSAGE_ROOM;
-/// Most heartbeats in one message: every group that a map may have, and the directory.
+/// Maximum heartbeats in one message: every group that a map may have, and the directory.
 pub const HEARTBEATS_LIMIT: usize = directory::GROUPS_LIMIT + 1;
 
-/// What one daemon tells another.
+/// A message between daemons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     /// Consensus of one view of one group. Class 1.
     Broadcast {
-        /// The group.
+        /// The replication group.
         group: GroupId,
-        /// The view whose ballots and quorums are meant.
+        /// The view that scopes the message's ballots and quorums.
         view: ViewId,
         /// The body.
         message: BroadcastMessage,
@@ -62,69 +62,69 @@ pub enum PeerMessage {
     Heartbeats(Vec<GroupHeartbeat>),
     /// Asks for a part of a frozen snapshot. Class 3.
     SnapshotPull {
-        /// The group.
+        /// The replication group.
         group: GroupId,
-        /// Which snapshot.
+        /// The snapshot's ID.
         snapshot: SnapshotId,
-        /// The asker's mark, returned.
+        /// The request ID, echoed in the reply.
         mark: u64,
         /// The part.
         part: Part,
-        /// Bytes of the snapshot that the asker has.
+        /// Bytes of the snapshot that the requester already has.
         have: u64,
     },
     /// The beginning of a part of a frozen snapshot, or all of it. Class 3.
     SnapshotPiece {
-        /// The group.
+        /// The replication group.
         group: GroupId,
-        /// Which snapshot.
+        /// The snapshot's ID.
         snapshot: SnapshotId,
-        /// The mark of the question.
+        /// The ID of the request being answered.
         mark: u64,
         /// What is left of the part, to be asked for next.
         rest: Option<Part>,
         /// The piece.
         bytes: Bytes,
     },
-    /// A leader has frozen this state for newcomers: whoever comes by it is asked to freeze it too, so that all can be
-    /// asked for parts. Class 1: it goes before the word that more is decided.
+    /// The leader has frozen this state for learners. A follower that reaches it freezes it too, and becomes another
+    /// snapshot source. Class 1, so that it arrives before later decisions.
     SnapshotShare {
-        /// The group.
+        /// The replication group.
         group: GroupId,
-        /// Which snapshot.
+        /// The snapshot's ID.
         snapshot: SnapshotId,
     },
     /// The sender has not got this snapshot (any more). Class 3.
     SnapshotGone {
-        /// The group.
+        /// The replication group.
         group: GroupId,
-        /// Which snapshot.
+        /// The snapshot's ID.
         snapshot: SnapshotId,
     },
-    /// Founding, introduction, the partition map. Class 1: an older introduction must not come after a newer one.
+    /// Bootstrap, introductions and the partition map. Class 1, so that introductions stay in order.
     Directory(DirectoryMessage),
-    /// A client's request, sent on to where the forwarder believes the leader is. Class 2.
+    /// A client's request, forwarded to the presumed leader. Class 2.
     Forward {
-        /// The forwarder's own mark for where the answer goes, returned as it is.
+        /// Identifies the client to the forwarder. Echoed in the reply.
         token: ForwardToken,
         /// The request.
         request: Request,
     },
-    /// Asks what replicas the receiver has and how they stand. Class 2.
+    /// Requests the status of the receiver's replicas. Class 2.
     ReportPull {
-        /// The asker's mark, returned.
+        /// The request ID, echoed in the reply.
         mark: u64,
     },
-    /// The answer. Class 2.
+    /// The reply to [`Self::ReportPull`]. Class 2.
     Report {
-        /// The mark of the question.
+        /// The ID of the request being answered.
         mark: u64,
         /// The replicas.
         replicas: Vec<ReplicaReport>,
     },
     /// The answer to a forwarded request. Class 2.
     Forwarded {
-        /// The mark of the request.
+        /// The token of the forwarded request.
         token: ForwardToken,
         /// The answer.
         reply: Reply,
@@ -138,18 +138,18 @@ pub enum PeerMessage {
     Gossip(Box<Gossip>),
     /// A heartbeat of the failure detector. Class 0, fair-loss.
     Beat(Beat),
-    /// Views of groups, and their changes. Class 1: the word of a view goes before what is said in it.
+    /// Reconfiguration. Class 1, so that a view's announcement precedes its consensus messages.
     View(ViewMessage),
-    /// An administrator's order, sent on to where the forwarder believes the coordinator is. Class 2.
+    /// An admin request, forwarded to the presumed coordinator. Class 2.
     Order {
-        /// The forwarder's mark, returned.
+        /// The request ID, echoed in the reply.
         mark: u64,
-        /// The order.
+        /// The admin request.
         request: AdminRequest,
     },
-    /// The answer to such an order. Class 2.
+    /// The reply to a forwarded admin request. Class 2.
     Ordered {
-        /// The mark of the order.
+        /// The ID of the request being answered.
         mark: u64,
         /// The answer.
         reply: AdminReply,
@@ -160,7 +160,7 @@ pub enum PeerMessage {
     Profile(Box<Profile>),
     /// Compares the state of replicas. Class 1: a request precedes the entries beyond its index.
     Audit {
-        /// The group.
+        /// The replication group.
         group: GroupId,
         /// The sender's view.
         view: ViewId,
@@ -171,14 +171,14 @@ pub enum PeerMessage {
     },
     /// The sender is a voter of this view but has lost its replica, and needs a new view to vote again. Class 1.
     Vacant {
-        /// The group.
+        /// The replication group.
         group: GroupId,
         /// The view.
         view: ViewId,
     },
     /// A maintenance request, forwarded to the coordinator and answered by [`Self::Ordered`]. Class 2.
     Maintain {
-        /// The forwarder's mark, returned.
+        /// The request ID, echoed in the reply.
         mark: u64,
         /// The client that sent the request.
         client: NodeId,
@@ -189,14 +189,15 @@ pub enum PeerMessage {
     Reference(Box<Reference>),
     /// The sender's data for a fork. Class 1: it precedes the introduction.
     Inventory(Box<Inventory>),
-    /// The sender hears the receiver, but gets no answer at its advertised address. Class 0, fair-loss, repeated meanwhile.
+    /// The sender receives the receiver's traffic, but cannot reach its advertised address. Class 0, fair-loss,
+    /// repeated while that lasts.
     Misaddressed {
-        /// That address.
+        /// The unreachable advertised address.
         addr: SocketAddr,
     },
 }
 
-/// Where the answer to a forwarded request goes. Opaque to everyone but its maker, which so keeps no table.
+/// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ForwardToken(pub u64);
 
@@ -207,32 +208,32 @@ pub struct SnapshotId {
     pub index: LogIndex,
     /// Digest of the state: same index, same digest, same bytes in every part.
     pub digest: u128,
-    /// Chained hash of the log below `index`, so that the log can go on from here.
+    /// Chained hash of the log below `index`, from which the chain continues.
     pub chain: u64,
 }
 
-/// What a client tells a daemon. Class 2.
+/// A message from a client to a daemon. Class 2.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientMessage {
     /// An operation on the store.
     Request(Request),
     /// Asks for the partition map, if it is newer than the given epoch.
     MapRequest {
-        /// The client's mark, returned.
+        /// The request ID, echoed in the reply.
         id: u64,
         /// The epoch that the client holds; 0 for none.
         held: Epoch,
     },
     /// An administrator's request.
     Admin {
-        /// The client's mark, returned.
+        /// The request ID, echoed in the reply.
         id: u64,
         /// The request.
         request: AdminRequest,
     },
     /// A maintenance request, answered by [`ServerMessage::Admin`].
     Maintain {
-        /// The client's mark, returned.
+        /// The request ID, echoed in the reply.
         id: u64,
         /// The request.
         request: Maintenance,
@@ -244,21 +245,21 @@ pub enum ClientMessage {
     },
 }
 
-/// What a daemon tells a client. Class 2.
+/// A message from a daemon to a client. Class 2.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerMessage {
     /// The answer to a request.
     Reply(Reply),
-    /// The partition map, or nothing if the client's is current or the cluster is not founded.
+    /// The partition map, or nothing if the client's is current or the cluster is not bootstrapped.
     Map {
-        /// The mark of the request.
+        /// The ID of the request being answered.
         id: u64,
         /// The map.
         map: Option<PartitionMap>,
     },
     /// The answer to an administrator's request.
     Admin {
-        /// The mark of the request.
+        /// The ID of the request being answered.
         id: u64,
         /// The answer.
         reply: AdminReply,
@@ -267,7 +268,7 @@ pub enum ServerMessage {
 
 tagged!(PeerMessage {
     1 => Broadcast { group: Plain, view: Plain, message: Plain },
-    2 => Heartbeats(heartbeats: Many::of(HEARTBEATS_LIMIT, election::HEARTBEAT_LEAST, Plain)),
+    2 => Heartbeats(heartbeats: Many::of(HEARTBEATS_LIMIT, election::HEARTBEAT_MIN, Plain)),
     3 => SnapshotPull { group: Plain, snapshot: Plain, mark: Mark, part: Plain, have: Amount },
     4 => SnapshotPiece {
         group: Plain,
@@ -280,7 +281,7 @@ tagged!(PeerMessage {
     6 => Forward { token: Plain, request: Plain },
     7 => Forwarded { token: Plain, reply: Plain },
     10 => ReportPull { mark: Mark },
-    11 => Report { mark: Mark, replicas: Many::of(HEARTBEATS_LIMIT, admin::REPORT_LEAST, Plain) },
+    11 => Report { mark: Mark, replicas: Many::of(HEARTBEATS_LIMIT, admin::REPORT_MIN, Plain) },
     8 => Gossip(gossip: Boxed),
     9 => Beat(beat: Plain),
     12 => View(message: Plain),
@@ -313,7 +314,7 @@ tagged!(ServerMessage {
     3 => Admin { id: Mark, reply: Plain },
 });
 
-/// [`ServerMessage::Reply`] of a reply that stays where it is.
+/// Encodes a borrowed reply as [`ServerMessage::Reply`].
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyMessage<'a>(pub &'a Reply);
 

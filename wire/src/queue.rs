@@ -1,11 +1,11 @@
-//! Queues that are emptied in every turn.
+//! Cache-friendly queues that are drained in every loop iteration.
 
 use std::collections::VecDeque;
 
-/// A ring that stays at the start of its memory. Else it goes round all that the largest burst ever took, and each element
-/// is written where the processor's cache has nothing.
+/// A ring buffer that rewinds when empty. It would otherwise cycle through its whole capacity, and miss the CPU cache
+/// on every write.
 pub trait Queue<T> {
-    /// Takes the first element; the next to come after the last one begins at the start again.
+    /// Pops the first element, and rewinds to the start of the buffer if it was the last.
     fn pop_oldest(&mut self) -> Option<T>;
 }
 

@@ -18,7 +18,7 @@ impl Rng {
         Self(ChaCha12Rng::seed_from_u64(seed))
     }
 
-    /// A generator of its own for one part, so that parts do not disturb each other's draws.
+    /// Derives an independent generator, so that components do not affect each other's sequences.
     pub fn fork(&mut self) -> Self {
         Self::from_seed(self.bytes())
     }
@@ -44,7 +44,7 @@ impl Rng {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// Puts them into an order of which all are equally likely (Fisher and Yates).
+    /// Shuffles a slice uniformly (Fisher-Yates).
     pub fn shuffle<T>(&mut self, all: &mut [T]) {
         for at in (1..all.len()).rev() {
             all.swap(at, self.below(at as u64 + 1) as usize);
@@ -62,14 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_gives_one_sequence() {
+    fn same_seed_gives_the_same_sequence() {
         let (mut a, mut b) = (Rng::from_u64(7), Rng::from_u64(7));
         assert_eq!(a.bytes::<32>(), b.bytes::<32>());
         assert_ne!(a.fork().u64(), a.u64());
     }
 
     #[test]
-    fn below_stays_below_and_chance_keeps_its_ends() {
+    fn random_values_respect_bounds_and_probabilities_0_and_1() {
         let mut rng = Rng::from_u64(1);
         assert!((0..1000).all(|_| rng.below(3) < 3));
         assert!((0..1000).all(|_| !rng.chance(0.0) && rng.chance(1.0)));

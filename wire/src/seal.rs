@@ -1,4 +1,4 @@
-//! Sealing: nothing of a datagram is believed, or parsed beyond its fixed header, before it is authentic.
+//! Encryption and authentication. Nothing beyond a datagram's fixed header is parsed before it is authenticated.
 //!
 //! | | short datagram | long datagram |
 //! |---|---|---|
@@ -8,10 +8,9 @@
 //! | associated data | the header | the header, and the receiver's link end where the kind binds it |
 //! | unsealed: CRC-32 over | what keys are made of, then header and frames | the receiver's link end where the kind binds it, then everything |
 //!
-//! No nonce is used twice: [`Sealer`] seals ascending packet numbers under a key of its own, and [`LongSealer`]
-//! counts under a key that belongs to one process because its random does. A datagram opens only with the key, the
-//! direction, the association (both connection attempts' randoms) and the two processes it was sealed for.
-//! A CRC keeps honest processes' datagrams apart in the same way, and is no protection against anyone else.
+//! No nonce is reused: each [`Sealer`] has its own key and ascending packet numbers, and each [`LongSealer`] has a
+//! per-process key and a counter. A datagram opens only for the key, direction, association and two processes that it
+//! was sealed for. The CRC separates unsealed traffic in the same way, but does not protect against attackers.
 
 mod cookie;
 mod long;
@@ -36,7 +35,7 @@ pub use long::{Envelope, LongSealer, OpenedLong};
 
 const LABEL_ASSOCIATION: &[u8] = b"haystack 1 association\0";
 
-/// Most datagrams sealed with one key: the confidentiality limit of AES-GCM (RFC 9001, section 6.6).
+/// Maximum datagrams sealed with one key: the confidentiality limit of AES-GCM (RFC 9001, section 6.6).
 pub const PACKETS_PER_KEY_MAX: u64 = 1 << 23;
 
 const LINK_END_BYTES: usize = 24;
@@ -44,7 +43,7 @@ const LINK_END_BYTES: usize = 24;
 /// Why a datagram cannot be sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SealError {
-    /// All packet numbers (or counts) of this key are used: shake hands again.
+    /// The key's packet numbers or usage limit are exhausted; a new handshake is needed.
     #[error("packet numbers are exhausted for this key")]
     Exhausted,
     /// The ring has no such key.
@@ -52,25 +51,25 @@ pub enum SealError {
     UnknownKey,
 }
 
-/// Everything that makes an association one of its kind; both ends agree on it at the end of a handshake.
+/// The handshake results that uniquely identify an association, and from which its keys are derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Association {
     /// The wire version agreed on.
     pub version: u8,
     /// The network.
     pub network: NetworkId,
-    /// Who sent the HELLO that counted.
+    /// The sender of the HELLO.
     pub initiator: LinkEnd,
-    /// Who answered it.
+    /// The sender of the WELCOME.
     pub responder: LinkEnd,
-    /// The random of that HELLO.
+    /// The initiator's random value.
     pub random_a: [u8; 16],
-    /// The random of its WELCOME.
+    /// The responder's random value.
     pub random_b: [u8; 16],
 }
 
 impl Association {
-    /// What keys and CRCs are bound to, in the order in which they take it.
+    /// The HKDF context and CRC pseudo-header for one direction.
     fn context(&self, from_initiator: bool) -> [u8; 2 + 16 + 2 * LINK_END_BYTES + 32] {
         let (sender, receiver) =
             if from_initiator { (self.initiator, self.responder) } else { (self.responder, self.initiator) };
@@ -104,7 +103,7 @@ enum Protection {
 pub struct Sealer {
     protection: Protection,
     version: u8,
-    /// Every packet number below is used up.
+    /// The lowest unused packet number.
     next: u64,
     /// Datagrams encrypted so far.
     encrypted: u32,
@@ -128,7 +127,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Where the datagram begins in its buffer: truncate to this to give it up.
+    /// The datagram's offset in its buffer. Truncate to it to discard the draft.
     pub const fn start(&self) -> usize {
         self.start
     }
@@ -220,8 +219,8 @@ impl Sealer {
     /// Ends the datagram with its last frame at the end of `out`: seals it in place and appends the trailer.
     ///
     /// # Panics
-    /// If its packet number is not above all before, since a nonce that is used twice gives the key away; or if
-    /// `out` is not the buffer that the datagram was begun in.
+    /// If the packet number is not higher than all earlier ones, since nonce reuse breaks AES-GCM, or if `out` is not
+    /// the draft's buffer.
     pub fn finish(&mut self, out: &mut Vec<u8>, draft: Draft) {
         let Draft { start, packet_number } = draft;
         assert!(packet_number >= self.next, "packet number {packet_number} was used before");
@@ -245,8 +244,8 @@ impl Sealer {
         }
     }
 
-    /// Opens a datagram in place. Whatever comes of it, its bytes are of no use afterwards but for the frames
-    /// returned: find the association by [`peek`] first, do not try several.
+    /// Authenticates and decrypts a datagram in place. This overwrites it even on failure, so select the association
+    /// with [`peek`] instead of trying several.
     ///
     /// # Errors
     /// If it is not authentic, or not of this association and direction.
@@ -289,7 +288,7 @@ fn checksum(pseudo_header: &Hasher, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Everything of `datagram` but its CRC, if that matches.
+/// Verifies the CRC and returns the datagram without it.
 fn verify_crc<'a>(pseudo_header: &Hasher, datagram: &'a [u8]) -> Result<&'a [u8], DropReason> {
     let (covered, crc) = datagram.split_last_chunk::<CRC_BYTES>().ok_or(DropReason::Short)?;
     if checksum(pseudo_header, covered) == u32::from_be_bytes(*crc) {
@@ -299,7 +298,7 @@ fn verify_crc<'a>(pseudo_header: &Hasher, datagram: &'a [u8]) -> Result<&'a [u8]
     }
 }
 
-/// The key of this id; `None` inside if nothing is sealed.
+/// Looks up a key. `Ok(None)` on an unsealed network.
 fn find(keys: &KeyRing, id: KeyId) -> Result<Option<&Key>, SealError> {
     if keys.is_empty() && id == KeyId::NONE {
         return Ok(None);

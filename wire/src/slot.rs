@@ -1,4 +1,4 @@
-//! The slots of the key space: which keys stay together, and how partitions divide them.
+//! Maps keys to hash slots, and slots to the initial partitions.
 //!
 //! The rule is Redis Cluster's, so that keys tagged for it keep their meaning here.
 
@@ -7,8 +7,7 @@ use crate::ids::Slot;
 /// How many slots there are.
 pub const SLOTS: u16 = 16_384;
 
-/// What a byte does to a checksum, by how many bytes follow it among eight. CRC-16/XMODEM: polynomial 0x1021, initial value 0,
-/// nothing reflected, nothing added at the end.
+/// Slicing-by-8 tables for CRC-16/XMODEM: polynomial 0x1021, initial value 0, no reflection, no final XOR.
 static TABLES: [[u16; 256]; 8] = {
     let mut tables = [[0; 256]; 8];
     let mut index = 0;
@@ -35,16 +34,15 @@ static TABLES: [[u16; 256]; 8] = {
     tables
 };
 
-/// The checksum of `bytes`, and whether an opening brace is among them. Eight bytes at a time: what they do is looked up at once,
-/// and only the next eight wait for it.
+/// The CRC of `bytes`, and whether they contain `{`. Processes eight bytes per step with independent lookups.
 fn crc16(bytes: &[u8]) -> (u16, bool) {
     const ONES: u64 = u64::from_be_bytes([1; 8]);
     let (first, eights) = bytes.as_rchunks::<8>();
-    // Zeros at the start change nothing.
+    // Leading zeros do not change this CRC, so the first partial word is zero-padded.
     let first = (!first.is_empty()).then(|| first.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
     let eights = eights.iter().map(|eight| u64::from_be_bytes(*eight));
     first.into_iter().chain(eights).fold((0, false), |(crc, braced), word| {
-        // Not 0 if and only if one of the others is 0 (Mycroft's test).
+        // The XOR turns each `{` into a zero byte, which Mycroft's test then detects.
         let others = word ^ (ONES * u64::from(b'{'));
         let braced = braced | (others.wrapping_sub(ONES) & !others & (ONES << 7) != 0);
         let word = word ^ u64::from(crc) << 48;
@@ -55,8 +53,7 @@ fn crc16(bytes: &[u8]) -> (u16, bool) {
     })
 }
 
-/// The part of a key with a brace that decides its slot: what stands between the first `{` and the first `}` after it, if that
-/// is not empty, else the whole key.
+/// The hash tag: the bytes between the first `{` and the next `}`. Without a non-empty tag, the whole key.
 fn tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
     let inside = &key[open + 1..];
@@ -76,7 +73,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
 /// First and last slot (inclusive) of `count` partitions that cover all slots in order, as even as can be.
 ///
 /// # Panics
-/// If `count` is 0 or more than there are slots: founding lists are checked when they are read.
+/// If `count` is 0 or exceeds [`SLOTS`]. Decoding a bootstrap proposal rules out both.
 pub fn even_partitions(count: u32) -> Vec<(Slot, Slot)> {
     assert!(count > 0 && count <= u32::from(SLOTS), "{count} partitions of {SLOTS} slots");
     let start = |index: u32| (index * u32::from(SLOTS) / count) as u16;
@@ -88,13 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_checksum_has_the_catalogued_check_value() {
+    fn crc16_matches_the_xmodem_check_value() {
         assert_eq!(crc16(b"123456789").0, 0x31c3);
         assert_eq!(crc16(b"").0, 0);
     }
 
     #[test]
-    fn bytes_looked_up_together_do_what_they_do_one_by_one() {
+    fn table_driven_crc_matches_bitwise_crc() {
         let bytes: Vec<u8> = (0..40_u8).map(|index| index.wrapping_mul(151) ^ 0x5a).collect();
         for len in 0..=bytes.len() {
             let one_by_one = bytes[..len].iter().fold(0_u16, |crc, byte| {
@@ -114,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_brace_is_noticed_wherever_it_stands() {
+    fn opening_brace_is_detected_at_any_offset() {
         for byte in 0..=u8::MAX {
             for at in 0..20 {
                 let mut key = [byte.wrapping_add(1); 20];
@@ -125,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_alone_decides() {
+    fn hash_tag_alone_determines_the_slot() {
         assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"user1000"));
         assert_eq!(slot_of(b"{user1000}.followers"), slot_of(b"user1000"));
         assert_eq!(slot_of(b"a}b{foo}c{bar}"), slot_of(b"foo"));
@@ -133,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_or_open_tag_is_no_tag() {
+    fn empty_or_unclosed_hash_tag_is_ignored() {
         for key in [&b"foo{}{bar}"[..], b"foo{bar", b"foo}bar", b"{", b"{}", b""] {
             assert_eq!(slot_of(key), Slot(crc16(key).0 % SLOTS));
         }

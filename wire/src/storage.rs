@@ -25,7 +25,7 @@ pub struct Manifest {
     pub lineage: u64,
     /// Set if the node must not use this directory again.
     pub revoked: Option<Revocation>,
-    /// Recent boots, oldest first, each with the batches that it found.
+    /// Recent boots, oldest first, each with the number of log batches found at startup.
     pub boots: Vec<SyncMark>,
     /// The size of every segment.
     pub segment_bytes: u64,
@@ -40,7 +40,7 @@ pub struct Stamp {
     pub inode: u64,
     /// Its birth time in nanoseconds, if the file system records one.
     pub born: Option<u64>,
-    /// The same for the directory.
+    /// The directory's birth time in nanoseconds, if recorded.
     pub directory_born: Option<u64>,
     /// Whether the files were restored from a copy, and the node's peers have yet to confirm them.
     pub is_restored: bool,
@@ -73,7 +73,7 @@ pub struct Extent {
 /// Where the replay of a stream gets its initial state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// There is none.
+    /// The stream starts with an empty state.
     Empty,
     /// A checkpoint.
     Checkpoint {
@@ -82,7 +82,7 @@ pub enum Origin {
     },
     /// The replay of another stream splits it off.
     Split {
-        /// That stream.
+        /// The parent partition's stream.
         parent: u64,
     },
 }
@@ -99,7 +99,7 @@ pub struct Tombstone {
 /// What a node remembers of a replica that it has removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retired {
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// The node must never vote in this view or an earlier one again.
     pub voted: Option<Tombstone>,
@@ -107,33 +107,33 @@ pub struct Retired {
     pub next: Option<ViewStart>,
 }
 
-/// The newest mark heard from a peer.
+/// The latest sync position that a peer has reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Witness {
     /// The peer.
     pub node: NodeId,
-    /// Its mark.
+    /// The peer's sync position.
     pub mark: SyncMark,
 }
 
 /// What a node has learned from its peers' profiles.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerFacts {
-    /// The epoch at which `mode` was in force.
+    /// The epoch at which `mode` was in effect.
     pub epoch: Epoch,
     /// The newest known mode.
     pub mode: ClusterMode,
-    /// The marks of durable peers.
+    /// The sync positions of durable peers.
     pub witnesses: Vec<Witness>,
 }
 
 /// A record of the write-ahead log.
 ///
-/// A *stream* is the part of a replica's life that its log entries explain. Installing a snapshot or a forced recovery starts
-/// another. A *base* is a point from which a stream can be replayed.
+/// A *stream* is a period in which a replica's state follows from its log entries alone. Installing a snapshot or a
+/// forced recovery starts another. A *base* is a point from which a stream can be replayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// A base. The replica's ballots and unapplied entries follow. It is void until it is committed.
+    /// Starts a base. The replica's ballots and unapplied entries follow. It is ignored until it is committed.
     Begin {
         /// The stream.
         stream: u64,
@@ -148,7 +148,7 @@ pub enum Record {
     },
     /// From now on, the group's replica is replayed from this base.
     Commit {
-        /// The group.
+        /// The replication group.
         group: GroupId,
         /// The stream.
         stream: u64,
@@ -186,7 +186,7 @@ pub enum Record {
     },
     /// The group has no replica here any more.
     Drop {
-        /// The group.
+        /// The replication group.
         group: GroupId,
         /// Whether a forced recovery overruled it. Its stream is then kept until [`Self::Exported`].
         overruled: bool,

@@ -1,4 +1,4 @@
-//! Monotonic time as an argument.
+//! Monotonic time, supplied by the caller.
 
 use core::ops::{Add, AddAssign, Sub};
 pub use std::time::Duration;
@@ -30,29 +30,28 @@ impl Instant {
     }
 }
 
-/// Who sleeps sleeps no shorter than this, unless something arrives or it must be punctual. Linux wakes up every 4 ms anyway
-/// (`CONFIG_HZ=250`, the usual one), and a timer that is due before that has to be set in hardware: on a virtual machine
-/// twice 1 to 2 us, as much as it takes to send a datagram.
+/// Minimum sleep for timers that need not be precise. Linux usually ticks every 4 ms (`CONFIG_HZ=250`). An earlier
+/// timer must be programmed in hardware, which in a VM costs 2 to 4 µs, as much as sending a datagram.
 pub(crate) const NAP: Duration = Duration::from_millis(4);
 
-/// Until when to sleep from `now` on, if something is due at `due` that may be some milliseconds late.
+/// The wake-up time for a deadline that may fire a few milliseconds late.
 pub fn nap(now: Instant, due: Instant) -> Instant {
     if due <= now { due } else { due.max(now + NAP) }
 }
 
-/// The first of some deadlines, of which some may not be set.
+/// The earliest of the deadlines that are set.
 pub fn earliest<const N: usize>(deadlines: [Option<Instant>; N]) -> Option<Instant> {
     const NEVER: Instant = Instant(u64::MAX);
     let first = deadlines.into_iter().fold(NEVER, |first, at| first.min(at.unwrap_or(NEVER)));
     (first < NEVER).then_some(first)
 }
 
-/// So many nanoseconds. What is asked for with each packet is below a second, and then takes no division.
+/// Like `Duration::from_nanos`, but avoids the division for the sub-second values of the packet path.
 pub(crate) const fn span(nanos: u64) -> Duration {
     if nanos < 1_000_000_000 { Duration::new(0, nanos as u32) } else { Duration::from_nanos(nanos) }
 }
 
-/// `Duration` in nanoseconds, saturating after 584 years: a peer may claim any.
+/// Converts to nanoseconds, saturating at 584 years because peers can send any value.
 pub(crate) const fn nanos(duration: Duration) -> u64 {
     duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos() as u64)
 }
@@ -96,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn naps_are_never_short_and_what_is_due_is_done() {
+    fn short_sleeps_are_extended_unless_already_due() {
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
         for (due, until) in
             [(at(3), at(3)), (at(10), at(10)), (at(11), at(14)), (at(14), at(14)), (at(99), at(99))]

@@ -1,4 +1,4 @@
-//! VERNEG and RESET: the two datagrams that a process of any version understands. Hints, never verdicts.
+//! VERNEG and RESET, which every version understands. They only trigger handshakes and never end a session.
 
 use bytes::BufMut;
 
@@ -25,9 +25,8 @@ pub fn put_version_negotiation(
     out.put_u32(crc32fast::hash(&out[start..]));
 }
 
-/// Appends a RESET for a connection id that is not known here; nothing, and false, unless it is shorter than the
-/// datagram of `trigger_len` bytes that named the id, so that two processes which know nothing of each other
-/// fall silent.
+/// Appends a RESET for an unknown connection ID. Returns false and appends nothing unless the RESET is shorter than its
+/// trigger (`trigger_len` bytes), which prevents amplification and reset loops.
 pub fn put_reset(
     out: &mut Vec<u8>,
     trigger_len: usize,
@@ -60,7 +59,7 @@ fn reset_crc(network: NetworkId, header: &[u8]) -> u32 {
 /// A RESET that arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reset {
-    /// The connection id that its sender does not know: ours of the other end, not our own.
+    /// The unknown connection ID. For the RESET's receiver, this is the remote ID, not the local one.
     pub unknown: ConnectionId,
     flags: u8,
     proof: Proof,
@@ -85,11 +84,10 @@ impl Reset {
         Ok(Self { unknown, flags, proof })
     }
 
-    /// Checks the RESET against what the other end told of itself in the handshake: its reset token, or `None` if
-    /// the association is not sealed.
+    /// Verifies the RESET against the remote's token from the handshake, which is `None` on an unsealed association.
     ///
     /// # Errors
-    /// If it is sealed where it must not be, or the other way round, or does not match.
+    /// If the token or CRC does not match, or only one side is sealed.
     pub fn verify(&self, network: NetworkId, token: Option<&ResetToken>) -> Result<(), DropReason> {
         let matches = match (self.proof, token) {
             (Proof::Crc(_), Some(_)) => return Err(DropReason::Unsealed),

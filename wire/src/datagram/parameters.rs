@@ -1,4 +1,4 @@
-//! What a long datagram says beyond its header: type, length, value.
+//! The type-length-value parameters of long datagrams.
 
 use bytes::BufMut;
 
@@ -14,24 +14,24 @@ pub(super) const COOKIE_TYPE: u16 = 4;
 const RESET_TOKEN_TYPE: u16 = 5;
 const SESSION_TYPE: u16 = CRITICAL | 6;
 const MESSAGE_TYPE: u16 = CRITICAL | 7;
-/// 256 types that never get a meaning.
+/// The first of 256 types that are reserved for padding (GREASE).
 pub(super) const GREASE_TYPE: u16 = 0x2a00;
 const PARAMETER_HEADER_BYTES: usize = 4;
 
-/// What a long datagram says beyond its header. Each at most once.
+/// The parameters of a long datagram. Each occurs at most once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Parameters<'a> {
     /// The versions its sender speaks. HELLO and WELCOME must have it.
     pub versions: Option<Versions>,
     /// Optional abilities of the sender, as bits.
     pub features: Option<u64>,
-    /// The sender's share in the association's keys: random a in a HELLO, random b in a WELCOME.
+    /// The sender's contribution to key derivation: `random_a` in a HELLO, `random_b` in a WELCOME.
     pub random: Option<[u8; 16]>,
     /// In a RETRY: to be returned in the next HELLO. At most [`COOKIE_MAX_BYTES`].
     pub cookie: Option<&'a [u8]>,
-    /// What will prove a RESET of the sender's connection id; without keys there is none.
+    /// The token that authenticates a RESET of the sender's connection ID. Absent on unsealed networks.
     pub reset_token: Option<ResetToken>,
-    /// Which of the sessions that the two processes have had the sender means. Opaque here: the link's.
+    /// In a WELCOME: the responder's current session with the initiator, or 0.
     pub session: Option<u64>,
     /// A message outside any association. At most 65,535 bytes.
     pub message: Option<&'a [u8]>,
@@ -70,7 +70,7 @@ impl<'a> Parameters<'a> {
     /// Reads parameters to the end of `bytes`.
     ///
     /// # Errors
-    /// If one is unknown and critical, twice there, of the wrong length, or cut short.
+    /// If a parameter is unknown and critical, duplicated, of the wrong length, or truncated.
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let mut parameters = Self::default();
@@ -113,7 +113,7 @@ fn put_parameter(out: &mut Vec<u8>, kind: u16, value: &[u8]) {
     out.put_slice(value);
 }
 
-/// Appends a parameter without a meaning that brings what started at `start` to at least `len` bytes.
+/// Pads the datagram that begins at `start` to at least `len` bytes with a GREASE parameter.
 pub(crate) fn put_grease(out: &mut Vec<u8>, start: usize, len: usize, counter: u64) {
     let missing = (start + len).saturating_sub(out.len());
     if missing > 0 {

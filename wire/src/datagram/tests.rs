@@ -1,4 +1,4 @@
-//! What all versions share has its bytes for ever, parameters come back, and everything else is refused.
+//! Golden bytes, round trips and invalid input for datagram headers and parameters.
 
 use proptest::collection::vec;
 use proptest::option;
@@ -46,9 +46,9 @@ fn peek_reset(datagram: &[u8]) -> Reset {
     reset
 }
 
-/// Computed by another program from the description of the module, like all golden bytes here.
+/// The golden bytes in this file were computed by an independent program from the module's documentation.
 #[test]
-fn what_all_versions_share_has_its_golden_bytes() {
+fn version_negotiation_and_reset_match_golden_bytes() {
     assert_eq!(verneg(), hex("c000686179730600000000000000c500000000000000d0010268972f2c"));
     assert_eq!(reset(&KeyRing::empty()), hex("c0006861797305010203040506070807e18318"));
     assert_eq!(reset(&cluster()), hex("e0006861797305010203040506070848c4a25fecd45eed495c36c728fdb045"));
@@ -58,7 +58,7 @@ fn what_all_versions_share_has_its_golden_bytes() {
 }
 
 #[test]
-fn a_stranger_of_any_version_can_be_told_from_its_first_bytes() {
+fn peek_parses_headers_of_unknown_versions() {
     let mut hello = hex("c0ff686179730100000000000000000000000000000009");
     hello.resize(HELLO_MIN_BYTES, 0x5a);
     let (dst_cid, src_cid) = (ConnectionId(0), ConnectionId(9));
@@ -96,7 +96,7 @@ fn a_reset_is_shorter_than_its_trigger_or_not_sent() {
 }
 
 #[test]
-fn a_reset_proves_itself_to_those_who_were_told_its_token() {
+fn reset_verifies_only_with_the_matching_token_or_network() {
     let unknown = ConnectionId(0x0102_0304_0506_0708);
     let sealed = peek_reset(&reset(&cluster()));
     let token = cluster().reset_token(NETWORK, unknown).unwrap();
@@ -113,7 +113,7 @@ fn a_reset_proves_itself_to_those_who_were_told_its_token() {
 }
 
 #[test]
-fn a_damaged_reset_proves_nothing() {
+fn corrupted_reset_fails_verification() {
     let token = cluster().reset_token(NETWORK, ConnectionId(0x0102_0304_0506_0708)).unwrap();
     let told = |unknown| cluster().reset_token(NETWORK, unknown).unwrap();
     for (whole, told_token) in [(reset(&KeyRing::empty()), None), (reset(&cluster()), Some(&token))] {
@@ -130,7 +130,7 @@ fn a_damaged_reset_proves_nothing() {
 }
 
 #[test]
-fn versions_agree_on_the_minimum_of_the_maxima() {
+fn negotiation_picks_the_highest_common_version() {
     let range = |min, max| Versions { min, max };
     assert_eq!(range(1, 2).agree(range(2, 3)), Some(2));
     assert_eq!(range(2, 3).agree(range(1, 2)), Some(2));
@@ -142,7 +142,7 @@ fn versions_agree_on_the_minimum_of_the_maxima() {
 }
 
 #[test]
-fn parameters_have_their_golden_bytes() {
+fn parameters_match_golden_bytes() {
     let parameters = Parameters {
         versions: Some(Versions { min: 1, max: 2 }),
         features: Some(5),
@@ -179,7 +179,7 @@ fn unknown_parameters_are_skipped_unless_critical() {
 }
 
 #[test]
-fn parameters_twice_or_of_the_wrong_length_are_refused() {
+fn duplicate_or_wrong_length_parameters_are_rejected() {
     let of = |kind: u16, len: u16| {
         let mut bytes = kind.to_be_bytes().to_vec();
         bytes.extend(len.to_be_bytes());
@@ -203,7 +203,7 @@ fn parameters_twice_or_of_the_wrong_length_are_refused() {
 }
 
 #[test]
-fn padding_reaches_its_length_and_means_nothing() {
+fn padding_reaches_the_target_length_and_is_skipped() {
     for missing in 0..20 {
         let mut out = vec![9; 3];
         put_grease(&mut out, 3, missing, 0x1ff);
@@ -215,7 +215,7 @@ fn padding_reaches_its_length_and_means_nothing() {
 }
 
 #[test]
-fn every_reason_to_drop_has_a_counter_and_a_name_of_its_own() {
+fn drop_reasons_have_unique_indexes_and_names() {
     let reasons = [
         DropReason::Short,
         DropReason::Foreign,
@@ -238,7 +238,7 @@ fn every_reason_to_drop_has_a_counter_and_a_name_of_its_own() {
 }
 
 #[test]
-fn what_is_not_ours_is_refused_for_its_reason() {
+fn peek_rejects_invalid_headers_with_the_right_reason() {
     let peek_hex = |digits: &str| peek(&hex(digits)).unwrap_err();
     assert_eq!(peek_hex(""), DropReason::Short);
     assert_eq!(peek_hex("0001"), DropReason::Foreign);
@@ -254,7 +254,7 @@ proptest! {
     #![proptest_config(config(4000))]
 
     #[test]
-    fn parameters_come_back(
+    fn parameters_round_trip(
         min: u8, max: u8, features in option::of(any::<u64>()), random in option::of(any::<[u8; 16]>()),
         cookie in option::of(vec(any::<u8>(), 0..=COOKIE_MAX_BYTES)), token in option::of(any::<[u8; 16]>()),
         session in option::of(any::<u64>()), message in option::of(vec(any::<u8>(), 0..300)), pad in 0usize..800,
@@ -275,7 +275,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_peeked_at_or_refused(
+    fn peek_never_panics_on_arbitrary_bytes(
         mut bytes in vec(any::<u8>(), 0..120), start in 0usize..5, flips in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
     ) {
         let starts = [verneg(), reset(&KeyRing::empty()), reset(&cluster()), hex("c0016861797301"), hex("4001")];

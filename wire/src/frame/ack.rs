@@ -9,7 +9,7 @@ use super::ACK;
 use crate::codec::VARINT_MAX;
 use crate::codec::{DecodeError, Reader, put_varint, varint_len};
 
-/// Most ranges in one ACK (docs/reference/protocol.md#frames).
+/// Maximum ranges in one ACK (docs/reference/protocol.md#frames).
 pub const ACK_RANGES_MAX: usize = 32;
 
 /// Appends an ACK of as many of `ranges` as fit into `room` bytes, at most [`ACK_RANGES_MAX`], and returns how many.
@@ -82,7 +82,7 @@ impl<'a> AckRanges<'a> {
         let below = || DecodeError::Invalid("ack range");
         let mut low = largest.checked_sub(reader.varint("ack range")?).ok_or_else(below)?;
         for _ in 1..count {
-            // A varint is below 2^62, so that two more is no overflow.
+            // A varint is below 2^62, so adding 2 cannot overflow.
             let high = low.checked_sub(reader.varint("ack gap")? + 2).ok_or_else(below)?;
             low = high.checked_sub(reader.varint("ack range")?).ok_or_else(below)?;
         }
@@ -121,7 +121,7 @@ impl<'a> IntoIterator for AckRanges<'a> {
 /// Walks the ranges of an ACK.
 #[derive(Clone, Debug)]
 pub struct AckRangesIter<'a> {
-    /// The largest number acknowledged at first, then the lowest one of the range before.
+    /// The lowest number of the previous range; initially the largest acknowledged number.
     ceiling: u64,
     left: u8,
     first: bool,

@@ -1,4 +1,4 @@
-//! Frames have the bytes of the table, come back from them, and refuse everything else.
+//! Golden bytes, round trips and invalid input for frames.
 
 use core::ops::RangeInclusive;
 
@@ -9,7 +9,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::codec::VARINT_MAX;
 
-/// The same cases in every run, and no files left behind.
+/// A deterministic proptest configuration that writes no regression files.
 fn config(cases: u32) -> ProptestConfig {
     ProptestConfig {
         cases,
@@ -32,7 +32,7 @@ const BODY: &[u8] = b"hay";
 const CRC: u32 = 0xecba_d0f4;
 
 #[test]
-fn every_frame_has_its_golden_bytes() {
+fn every_frame_matches_golden_bytes() {
     use Class::{Broadcast, Bulk, Client, Membership};
     let message =
         |class, part| Frame::Message { class, sequence: SequenceBits(0x0102_0304), part, payload: BODY };
@@ -69,7 +69,7 @@ fn every_frame_has_its_golden_bytes() {
 }
 
 #[test]
-fn payloads_up_to_the_end_have_their_golden_bytes() {
+fn frames_without_length_prefix_match_golden_bytes() {
     let mut out = Vec::new();
     put_datagram(&mut out, BODY, Extent::Rest);
     assert_eq!(out, b"\x12hay");
@@ -83,10 +83,10 @@ fn payloads_up_to_the_end_have_their_golden_bytes() {
 }
 
 #[test]
-fn acks_have_their_golden_bytes() {
+fn acks_match_golden_bytes() {
     let mut out = Vec::new();
     assert_eq!(put_ack(&mut out, 100, 0x4000, [90..=100, 70..=80, 0..=0]), 3);
-    // Between 90 and 80 nine numbers are missing, one less is written; between 70 and 0 they are 69.
+    // A gap is encoded as its length minus 1: here 9 missing numbers (81-89), then 69 (1-69).
     assert_eq!(out, b"\x02\x40\x64\x80\x00\x40\x00\x03\x0a\x08\x0a\x40\x44\x00");
     let frame = ack_of(&out);
     assert_eq!(frame.encoded_len(), out.len());
@@ -99,11 +99,11 @@ fn acks_have_their_golden_bytes() {
 }
 
 #[test]
-fn acks_of_what_cannot_be_are_refused() {
+fn invalid_ack_ranges_are_rejected() {
     let invalid = |bytes: &[u8]| all(bytes).pop().unwrap().unwrap_err();
     assert_eq!(invalid(b"\x02\x05\x00\x00"), DecodeError::Invalid("ack range count"));
     assert_eq!(invalid(b"\x02\x05\x00\x21\x00"), DecodeError::TooLong("ack range count"));
-    // More numbers than there are below the largest, in the first range, the gap and the second range.
+    // Underflow below packet 0 in the first range, the gap and the second range.
     assert_eq!(invalid(b"\x02\x05\x00\x01\x06"), DecodeError::Invalid("ack range"));
     assert_eq!(invalid(b"\x02\x05\x00\x02\x00\x04\x00"), DecodeError::Invalid("ack range"));
     assert_eq!(invalid(b"\x02\x05\x00\x02\x00\x03\x01"), DecodeError::Invalid("ack range"));
@@ -116,12 +116,12 @@ fn acks_of_what_cannot_be_are_refused() {
 
 #[test]
 #[should_panic(expected = "ranges descend with a gap")]
-fn ranges_that_touch_are_a_bug_of_the_sender() {
+fn encoding_adjacent_ack_ranges_panics() {
     put_ack(&mut Vec::new(), 100, 0, [5..=9, 2..=4]);
 }
 
 #[test]
-fn an_ack_without_room_or_ranges_is_not_begun() {
+fn ack_is_not_written_without_room_or_ranges() {
     let mut out = Vec::new();
     assert_eq!(put_ack(&mut out, 100, 0, []), 0);
     assert_eq!(put_ack(&mut out, 4, 0, [1..=1]), 0);
@@ -130,7 +130,7 @@ fn an_ack_without_room_or_ranges_is_not_begun() {
 }
 
 #[test]
-fn a_message_of_100_bytes_costs_five_more_alone_and_at_most_eight_coalesced() {
+fn message_frame_overhead_is_5_bytes_or_7_with_length() {
     let payload = [7; 100];
     for sequence in [0, 1 << 31, u64::MAX] {
         for (extent, cost) in [(Extent::Rest, 5), (Extent::Delimited, 7)] {
@@ -143,7 +143,7 @@ fn a_message_of_100_bytes_costs_five_more_alone_and_at_most_eight_coalesced() {
 }
 
 #[test]
-fn rooms_are_the_longest_payloads_that_fit() {
+fn room_functions_return_the_longest_payload_that_fits() {
     let parts = [
         Part::Whole,
         Part::Piece { offset: 70 },
@@ -183,7 +183,7 @@ fn runs_of_padding_are_one_frame() {
 }
 
 #[test]
-fn frames_of_later_versions_are_skipped_and_only_odd_ones_close() {
+fn unknown_frames_are_skipped_and_only_odd_kinds_are_fatal() {
     for kind in LENGTH_PREFIXED..=u8::MAX {
         let unknown = Frame::Unknown { kind, body: BODY };
         let mut out = Vec::new();
@@ -196,17 +196,17 @@ fn frames_of_later_versions_are_skipped_and_only_odd_ones_close() {
 }
 
 #[test]
-fn kinds_without_a_meaning_are_refused_and_nothing_is_read_after_them() {
+fn unassigned_frame_kind_stops_decoding() {
     let known = |kind: u8| matches!(kind, 0..=2 | 4 | 8..=0x13 | 0x20..=0x3f);
     for kind in (0..LENGTH_PREFIXED).filter(|kind| !known(*kind)) {
         assert_eq!(all(&[1, kind, 1, 1]), [Ok(Frame::Ping), Err(DecodeError::Invalid("frame kind"))]);
     }
-    // The fourth part of a message does not exist.
+    // Part code 3 is unassigned.
     assert_eq!(all(b"\x26\0\0\0\0hay"), [Err(DecodeError::Invalid("message part"))]);
 }
 
 #[test]
-fn parts_stay_inside_the_longest_message_and_are_not_empty() {
+fn empty_or_out_of_range_fragments_are_rejected() {
     let max = MESSAGE_MAX_BYTES as u32;
     for (offset, payload, fits) in [(max - 3, 3, true), (max - 3, 4, false), (0, 0, false), (max, 0, false)] {
         let mut out = vec![0x22, 0, 0, 0, 0];
@@ -229,7 +229,7 @@ fn acks_padding_and_close_elicit_no_ack() {
 }
 
 #[test]
-fn classes_keep_their_index_and_bits() {
+fn class_index_and_bits_round_trip() {
     for (index, class) in Class::ALL.into_iter().enumerate() {
         assert_eq!(class.index(), index);
         assert_eq!(Class::from_bits(0xfc | class.bits()), class);
@@ -262,7 +262,7 @@ fn frame_from(data: &[u8], pick: u8, a: u64, b: u64) -> Frame<'_> {
     }
 }
 
-/// Descending ranges from steps up: (missing numbers before the range beyond one, numbers in it beyond one).
+/// Builds descending ranges from ascending `(gap length - 1, range length - 1)` steps.
 fn ranges_from(steps: &[(u64, u64)]) -> Vec<RangeInclusive<u64>> {
     let mut ranges = Vec::new();
     let mut next = 0;
@@ -279,7 +279,7 @@ proptest! {
     #![proptest_config(config(1500))]
 
     #[test]
-    fn frames_come_back_from_their_bytes(
+    fn frames_round_trip(
         picks in vec((vec(any::<u8>(), 0..300), 0u8..=63, any::<u64>(), any::<u64>()), 0..20),
     ) {
         let frames: Vec<_> = picks.iter().map(|(data, pick, a, b)| frame_from(data, *pick, *a, *b)).collect();
@@ -294,7 +294,7 @@ proptest! {
     }
 
     #[test]
-    fn taking_the_last_length_out_changes_no_meaning(
+    fn frame_decodes_equally_after_stripping_its_length(
         data in vec(any::<u8>(), 0..300), pick in 0u8..=63, a: u64, b: u64, before in 0usize..3,
     ) {
         let frame = frame_from(&data, pick, a, b);
@@ -305,7 +305,7 @@ proptest! {
         strip_last_length(&mut out, before, payload.len());
         prop_assert_eq!(full - out.len(), varint_len(payload.len() as u64));
         prop_assert_eq!(all(&out[before..]), [Ok(frame.clone())]);
-        // Once more, it does nothing.
+        // Stripping twice changes nothing.
         let once = out.clone();
         strip_last_length(&mut out, before, payload.len());
         prop_assert_eq!(out, once);
@@ -337,7 +337,7 @@ proptest! {
     }
 
     #[test]
-    fn sequences_come_back_from_their_low_bits(expected in 0..=u64::MAX - (1 << 31), distance in -(1i64 << 31) + 1..1 << 31) {
+    fn sequence_is_reconstructed_from_its_low_bits(expected in 0..=u64::MAX - (1 << 31), distance in -(1i64 << 31) + 1..1 << 31) {
         let sequence = expected.saturating_add_signed(distance);
         prop_assert_eq!(SequenceBits::of(sequence).nearest(expected), sequence);
     }
@@ -346,14 +346,14 @@ proptest! {
 proptest! {
     #![proptest_config(config(6000))]
 
-    /// Whatever the bytes: no panic, no frame from nowhere, and what is understood means the same once more.
+    /// Decoding never panics, and every decoded frame survives re-encoding.
     #[test]
-    fn any_bytes_are_refused_or_understood(
+    fn arbitrary_bytes_are_rejected_or_round_trip(
         mut bytes in vec(any::<u8>(), 0..400),
         picks in vec((vec(any::<u8>(), 0..40), 0u8..=63, any::<u64>(), any::<u64>()), 0..6),
         flips in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
     ) {
-        // Half of the cases are valid frames with some bits turned.
+        // Half of the cases are valid frames with flipped bits.
         if bytes.len() % 2 == 0 {
             bytes.clear();
             put_ack(&mut bytes, 100, 7, [90..=100, 3..=4, 1..=1]);

@@ -1,4 +1,4 @@
-//! Key files say what they must, and what is derived from a key never changes.
+//! Key file parsing and golden values of derived keys.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -27,9 +27,9 @@ fn a_cluster_key_file_has_its_golden_text_and_gives_all_roles_a_key() {
     assert_eq!(ring.find(KeyId::NONE).map(|key| key.id), None);
 }
 
-/// Computed by another program from the description of the module.
+/// The expected values were computed by an independent program from the module's documentation.
 #[test]
-fn derived_keys_have_their_golden_bytes() {
+fn derived_keys_match_golden_bytes() {
     let ring = cluster();
     let ids = [0xd112_49d5, 0xd4d8_da49, 0xe5fa_c51f, 0x1267_bcda, 0x4ff5_5359, 0x023c_7fdc, 0xb0a4_70b6];
     for (bits, id) in (1..).zip(ids) {
@@ -69,14 +69,14 @@ fn an_empty_ring_seals_nothing() {
 }
 
 #[test]
-fn comments_blank_lines_and_capital_digits_are_read() {
+fn key_file_allows_comments_blank_lines_and_uppercase_hex() {
     let digits = DIGITS.to_uppercase();
     let text = format!("# made by hand\r\n\r\n  haystack-cluster-key-1\t{digits} \r\n# end");
     assert_eq!(KeyRing::from_file_text(&text).unwrap().active(Role::Peer), cluster().active(Role::Peer));
 }
 
 #[test]
-fn a_wrong_key_file_is_told_with_its_line_and_the_cure_but_no_digit_of_the_key() {
+fn key_file_errors_give_line_and_remedy_but_no_key_material() {
     let cases = [
         (String::new(), KeyError::Empty, "haystackctl key new"),
         ("# nothing\n".into(), KeyError::Empty, "haystackctl key new"),
@@ -116,7 +116,7 @@ fn a_wrong_key_file_is_told_with_its_line_and_the_cure_but_no_digit_of_the_key()
 }
 
 #[test]
-fn nothing_shows_a_secret() {
+fn debug_output_redacts_secrets() {
     let ring = cluster();
     let shown = format!("{ring:?} {:?}", ring.reset_token(NetworkId::default(), ConnectionId(1)));
     assert!(shown.contains("(secret)") && shown.contains("ResetToken(..)"));
@@ -125,7 +125,7 @@ fn nothing_shows_a_secret() {
 }
 
 #[test]
-fn rights_keep_their_bits_and_letters() {
+fn rights_round_trip_through_bits_and_letters() {
     for bits in 0..=7 {
         let rights = Rights::from_bits(bits);
         assert_eq!(rights.bits(), bits);
@@ -170,7 +170,7 @@ proptest! {
     })]
 
     #[test]
-    fn any_text_is_a_key_or_an_error(
+    fn key_file_parser_never_panics(
         words in "(haystack-cluster-key-1|haystack-client-key-1|#)? ?(rwa|rw|é)? ?[0-9a-fA-F]{62,66}\n?\\PC{0,20}",
         noise in "\\PC*",
     ) {
@@ -183,7 +183,7 @@ proptest! {
 }
 
 #[test]
-fn of_two_cluster_keys_the_first_is_spoken_and_both_are_heard() {
+fn first_of_two_cluster_keys_is_primary_and_both_are_accepted() {
     let [old, new] = [[1; 32], [2; 32]].map(new_cluster_key);
     let ring = |text: &str| KeyRing::from_file_text(text).unwrap();
     let both = ring(&format!("{old}{new}"));

@@ -132,7 +132,7 @@ pub struct Limits {
     /// Maximum queued fair-loss messages per link; the oldest is dropped first. Kept small because only 20 per second
     /// bypass a full window, and heartbeats must not queue for long.
     pub datagrams: usize,
-    /// Most packets under one key of an association. New keys are requested from half of this on.
+    /// Maximum packets under one key of an association. New keys are requested from half of this on.
     pub packets_per_key: u64,
     /// The congestion control algorithm.
     pub congestion: Congestion,

@@ -1,4 +1,4 @@
-//! What an administrator asks of a daemon.
+//! Admin requests and replies, cluster events and status.
 
 use std::net::SocketAddr;
 
@@ -8,24 +8,24 @@ use super::directory::{
     FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeState, REPLICAS_LIMIT, Standing,
 };
 use super::format::{
-    ADDR_LEAST, Addr, Amount, Boxed, Counter, Flag, Format, Many, Maybe, Plain, Text, record, tagged,
+    ADDR_MIN, Addr, Amount, Boxed, Counter, Flag, Format, Many, Maybe, Plain, Text, record, tagged,
 };
 use super::membership::MemberState;
 use super::plan::{Order, PlanId, Plans, Purpose, Settings};
 use crate::codec::{DecodeError, Reader};
 use crate::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
 
-/// Longest sentence for people, in bytes; longer ones are cut.
+/// Maximum bytes of a human-readable message; longer ones are truncated.
 pub const TEXT_LIMIT: usize = 4096;
 /// Longest version or configured address, in bytes.
 pub const WORD_LIMIT: usize = 300;
-/// Most events in an answer.
+/// Maximum events in an answer.
 pub const EVENTS_LIMIT: usize = 1024;
-/// Most counters in a status.
+/// Maximum counters in a status.
 pub const COUNTERS_LIMIT: usize = 1024;
 
-/// The counter with the milliseconds since anything arrived from a peer. A status has it only for peers that the answerer
-/// needs and does not reach.
+/// The name of the counter for a peer's silence in milliseconds. A status has it only for peers that the daemon needs
+/// but cannot reach.
 pub fn silence_counter(peer: NodeId) -> String {
     format!("peer.{peer}.silence_ms")
 }
@@ -42,71 +42,72 @@ pub const LATENCY_COUNTERS: [&str; 2] = ["latency.read.", "latency.write."];
 /// An administrator's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminRequest {
-    /// How things stand, as this daemon sees them.
+    /// Requests this daemon's view of the cluster's status.
     Status,
-    /// Give up the cluster named in the life file, and its data, and found anew.
+    /// Abandons the cluster in the identity file, with its data, and bootstraps a new one.
     AbandonOldData,
-    /// What happened in the cluster, as this daemon saw it, from the event of this number on; 0 for all that it keeps.
+    /// Requests the cluster events that this daemon has recorded.
     Events {
-        /// The first number wanted.
+        /// The first event number to return; 0 for all retained events.
         from: u64,
     },
-    /// Have the coordinator do something.
+    /// Asks the coordinator to perform an action.
     Order {
-        /// What.
+        /// The action.
         order: Order,
-        /// Whether only to tell what would be planned.
+        /// Whether to only report the resulting plans (dry run).
         dry: bool,
     },
-    /// What the coordinator is changing.
+    /// Requests the coordinator's open plans.
     Plans,
-    /// This daemon is to go on alone with what it has of a group, in another history: a majority of it is lost for good.
+    /// Forces recovery of a group that has permanently lost its majority. This daemon continues alone from its replica,
+    /// in a new history.
     Recover {
-        /// The group.
+        /// The replication group.
         group: GroupId,
         /// The history that is given up.
         history: HistoryId,
     },
-    /// The settings in force.
+    /// Requests the current cluster settings.
     Settings,
 }
 
-/// The answer.
+/// The reply to an [`AdminRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminReply {
-    /// How things stand.
+    /// The cluster's status.
     Status(Box<Status>),
-    /// Done; what happens next, in a sentence.
+    /// The request succeeded. The text says what happens next.
     Done(String),
-    /// Refused; why and what to do, in a sentence.
+    /// The request was refused. The text gives the reason and the remedy.
     Refused(String),
-    /// What happened, oldest first. Numbers that are missing at the beginning were forgotten.
+    /// Events, oldest first. A gap at the start means that older events were discarded.
     Events(Vec<EventRecord>),
-    /// What is being changed, or would be.
+    /// The open plans, or the result of a dry run.
     Plans(Plans),
-    /// The settings in force.
+    /// The settings in effect.
     Settings(Settings),
-    /// Not known: it may be done, or may be yet; how to find out, in a sentence.
+    /// The request may or may not take effect. The text says how to check.
     Unknown(String),
-    /// Nothing was done, since something is just changing, as the coordinator itself; why, in a sentence. Ask again in a moment.
+    /// Nothing was done because of a transient condition, such as a change of coordinator. Retry shortly.
     Again(String),
 }
 
-/// Something that happened in the cluster, as one daemon saw it.
+/// A cluster event that one daemon observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventRecord {
-    /// Its number, one more than the one before it; they begin with 1 in every life.
+    /// A consecutive number that restarts at 1 when the daemon restarts.
     pub number: u64,
     /// How long ago it was, in milliseconds.
     pub age_ms: u64,
-    /// What it was.
+    /// The event.
     pub event: ClusterEvent,
 }
 
-/// What happens in a cluster.
+/// A change of membership, leadership or placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterEvent {
-    /// A node is alive, new or again.
+    /// A node joined or is alive again.
     Alive {
         /// The node.
         info: NodeInfo,
@@ -116,12 +117,12 @@ pub enum ClusterEvent {
         /// The node.
         node: NodeId,
     },
-    /// It does no longer.
+    /// The failure detector no longer suspects a node.
     Restore {
         /// The node.
         node: NodeId,
     },
-    /// The members take a node for dead.
+    /// Gossip declared a node dead.
     Dead {
         /// The node.
         node: NodeId,
@@ -131,68 +132,68 @@ pub enum ClusterEvent {
         /// The node.
         node: NodeId,
     },
-    /// The directory decided something about a node.
+    /// The directory changed a node's state.
     Decided {
         /// The node.
         node: NodeId,
-        /// What.
+        /// The new state.
         state: NodeState,
     },
-    /// A group's leader changed, of those that this daemon has a replica of.
+    /// The leader of a locally replicated group changed.
     Leader {
-        /// The group.
+        /// The replication group.
         group: GroupId,
-        /// The new one; none if nobody answers.
+        /// The new leader's ballot, or `None` if the group has no leader.
         leader: Option<Ballot>,
     },
     /// A group's view changed.
     View {
-        /// The group.
+        /// The replication group.
         group: GroupId,
-        /// The new one.
+        /// The new view.
         view: ViewId,
     },
-    /// Another coordinator.
+    /// The coordinator changed.
     Coordinator {
         /// The ballot in which it leads the directory.
         leader: Ballot,
     },
     /// A new partition map.
     Map {
-        /// Its version.
+        /// The new map's epoch.
         epoch: Epoch,
     },
-    /// Two processes claim what only one can have; a sentence.
+    /// Two processes claim something that must be unique. The text describes the conflict.
     Conflict(String),
-    /// The directory plans another view of a group, or a split. Only its own replicas see that, and what comes of it.
+    /// The directory planned a reconfiguration or a split. Only directory replicas report plan events.
     Planned {
         /// The plan.
         plan: PlanId,
-        /// The group.
+        /// The replication group.
         group: GroupId,
-        /// Why.
+        /// The reason for the plan.
         purpose: Purpose,
-        /// The replicas that the group is to have.
+        /// The target replicas.
         replicas: Vec<NodeId>,
     },
-    /// A group has done what a plan says.
+    /// A group completed a plan.
     Done {
         /// The plan.
         plan: PlanId,
-        /// The group.
+        /// The replication group.
         group: GroupId,
     },
-    /// A plan was let go of, or its group did something else.
+    /// A plan was aborted, or superseded by another change of its group.
     Aborted {
         /// The plan.
         plan: PlanId,
-        /// The group.
+        /// The replication group.
         group: GroupId,
     },
 }
 
 impl ClusterEvent {
-    /// The word for it, which the output of the tools is documented to hold.
+    /// The event's name in the tools' documented output.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Alive { .. } => "alive",
@@ -213,18 +214,18 @@ impl ClusterEvent {
     }
 }
 
-/// How things stand, as one daemon sees them.
+/// The cluster's status as one daemon sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The answerer.
+    /// The responding daemon.
     pub node: NodeId,
     /// Its name.
     pub name: String,
     /// Its version, `MAJOR.MINOR.PATCH`.
     pub version: String,
-    /// Where it stands.
+    /// The daemon's phase.
     pub standing: Standing,
-    /// Why, and what it waits for; empty if all is well.
+    /// What the daemon is waiting for; empty if nothing.
     pub waits_for: String,
     /// The cluster.
     pub cluster: Option<ClusterId>,
@@ -232,21 +233,21 @@ pub struct Status {
     pub history: HistoryId,
     /// The version of its map.
     pub epoch: Epoch,
-    /// Replicas that every group is to have; 0 before there is a map.
+    /// The replication factor; 0 before there is a map.
     pub degree: u32,
-    /// The coordinator that it knows of, by the ballot in which it leads the directory.
+    /// The ballot of the known coordinator.
     pub coordinator: Option<Ballot>,
-    /// The configured founders.
+    /// The configured initial members.
     pub founders: Vec<String>,
     /// The nodes that it knows, itself included.
     pub nodes: Vec<NodeStatus>,
     /// The groups, the directory first.
     pub groups: Vec<GroupStatus>,
-    /// Counters by name, for people: drops by reason, traffic.
+    /// Named diagnostic counters, such as traffic and drops.
     pub counters: Vec<(String, u64)>,
 }
 
-/// A node as another sees it.
+/// A node's status as the responding daemon sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// The process; unknown until its first handshake.
@@ -255,30 +256,30 @@ pub struct NodeStatus {
     pub name: String,
     /// Its address.
     pub addr: SocketAddr,
-    /// Whether it answers.
+    /// Whether the node is reachable.
     pub up: bool,
-    /// Where it says it stands, once it said so.
+    /// The node's self-reported phase, if known.
     pub standing: Option<Standing>,
-    /// What the directory has decided about it, if it is in the node table.
+    /// The node's state in the directory, if it is in the node table.
     pub state: Option<NodeState>,
-    /// What the members take it for, if it is one.
+    /// The node's state in gossip, if it is a member.
     pub member: Option<MemberState>,
-    /// Whether it told of its replicas when it was asked for this status.
+    /// Whether the node returned its replica reports for this status.
     pub reported: bool,
     /// Its zone; empty if it has none.
     pub zone: String,
-    /// Its host; empty if that is not told.
+    /// The node's host; empty if unknown.
     pub host: String,
     /// Smoothed round-trip time in microseconds.
     pub rtt_us: u64,
-    /// Packets from there that were lost, in parts per million of those it sent.
+    /// Loss rate of packets from the node, in parts per million.
     pub loss_ppm: u32,
 }
 
 /// A group, put together from what its replicas report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// The slots that it serves; none for the directory.
     pub slots: Option<SlotRange>,
@@ -288,16 +289,16 @@ pub struct GroupStatus {
     pub view: ViewId,
     /// The leader's ballot: the highest that a replica reports and whose leader reports that it leads.
     pub leader: Option<Ballot>,
-    /// Its replicas, in order of preference for leading. Without a leader those that report a later view follow them.
+    /// Its replicas, in order of leader preference. Without a leader those that report a later view follow them.
     pub replicas: Vec<ReplicaStatus>,
 }
 
-/// Slots next to each other.
+/// A contiguous range of hash slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotRange {
-    /// The first.
+    /// The first slot.
     pub first: Slot,
-    /// The last, inclusive.
+    /// The last slot, inclusive.
     pub last: Slot,
 }
 
@@ -310,21 +311,21 @@ pub struct ReplicaStatus {
     pub report: Option<ReplicaReport>,
 }
 
-/// What a node tells of one of its replicas.
+/// The status of one replica, as its node reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaReport {
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// Its history.
     pub history: HistoryId,
     /// Its view.
     pub view: ViewId,
-    /// The ballot in which its log was last made equal to a leader's: of two replicas of a view that of the higher one
-    /// has everything that was decided.
+    /// The ballot in which the log was last synchronized with a leader. Within a view, a replica with a higher ballot
+    /// has everything that was decided in lower ones.
     pub accepted: Ballot,
     /// The leader that it follows, or the ballot in which it leads.
     pub leader: Option<Ballot>,
-    /// How many replicas answered its last round, itself included.
+    /// Replicas that answered its last heartbeat round, including itself.
     pub live: u32,
     /// The length of its log.
     pub len: LogIndex,
@@ -338,8 +339,8 @@ pub struct ReplicaReport {
     pub bytes: u64,
     /// Open sessions.
     pub sessions: u64,
-    /// Whether it serves nobody and never will by itself: its view has ended, and of the next one too few replicas answer
-    /// for it to begin.
+    /// Whether the replica cannot serve without intervention: its view has ended, and too few replicas of the next view
+    /// respond.
     pub stuck: bool,
 }
 
@@ -357,15 +358,15 @@ tagged!(AdminReply {
     1 => Status(status: Boxed),
     2 => Done(what: Text(TEXT_LIMIT)),
     3 => Refused(why: Text(TEXT_LIMIT)),
-    4 => Events(events: Many::cut(EVENTS_LIMIT, EVENT_LEAST, Plain)),
+    4 => Events(events: Many::cut(EVENTS_LIMIT, EVENT_MIN, Plain)),
     5 => Plans(plans: Plain),
     6 => Settings(settings: Plain),
     7 => Unknown(why: Text(TEXT_LIMIT)),
     8 => Again(why: Text(TEXT_LIMIT)),
 });
 
-/// Fewest bytes of an [`EventRecord`].
-const EVENT_LEAST: usize = 4;
+/// Minimum encoded size of an [`EventRecord`].
+const EVENT_MIN: usize = 4;
 
 record!(EventRecord { number: Counter, age_ms: Amount, event: Plain });
 
@@ -398,13 +399,13 @@ record!(Status {
     degree: Amount,
     coordinator: Maybe(Plain),
     founders: Many::cut(FOUNDERS_LIMIT, 1, Text(WORD_LIMIT)),
-    nodes: Many::cut(NODES_LIMIT, NODE_STATUS_LEAST, Plain),
-    groups: Many::cut(GROUPS_LIMIT + 1, GROUP_STATUS_LEAST, Plain),
+    nodes: Many::cut(NODES_LIMIT, NODE_STATUS_MIN, Plain),
+    groups: Many::cut(GROUPS_LIMIT + 1, GROUP_STATUS_MIN, Plain),
     counters: Many::cut(COUNTERS_LIMIT, 2, NamedCounter),
 });
 
-/// Fewest bytes of a [`NodeStatus`].
-const NODE_STATUS_LEAST: usize = 11 + ADDR_LEAST;
+/// Minimum encoded size of a [`NodeStatus`].
+const NODE_STATUS_MIN: usize = 11 + ADDR_MIN;
 
 record!(NodeStatus {
     node: Maybe(Plain),
@@ -421,8 +422,8 @@ record!(NodeStatus {
     loss_ppm: Amount,
 });
 
-/// Fewest bytes of a [`GroupStatus`].
-const GROUP_STATUS_LEAST: usize = 6;
+/// Minimum encoded size of a [`GroupStatus`].
+const GROUP_STATUS_MIN: usize = 6;
 
 record!(GroupStatus {
     group: Plain,
@@ -436,8 +437,8 @@ record!(GroupStatus {
 record!(SlotRange { first: Plain, last: Plain });
 record!(ReplicaStatus { node: Plain, report: Maybe(Plain) });
 
-/// Fewest bytes of a [`ReplicaReport`].
-pub(super) const REPORT_LEAST: usize = 29;
+/// Minimum encoded size of a [`ReplicaReport`].
+pub(super) const REPORT_MIN: usize = 29;
 
 record!(ReplicaReport {
     group: Plain,

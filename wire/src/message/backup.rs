@@ -20,7 +20,7 @@ pub const HOLD_MAX: Duration = Duration::from_millis(150);
 pub const IDLE_MAX: Duration = Duration::from_secs(30);
 
 const KEY: Blob = Blob(KEY_LIMIT);
-/// The elements of a page, which the message bounds.
+/// The list format of a page, limited only by the message size.
 const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 3, 3, Plain);
 
 /// One step of a backup in one partition. It needs the rights to read and to administer, and may be repeated.

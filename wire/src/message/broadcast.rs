@@ -22,7 +22,7 @@ pub enum BroadcastMessage {
         /// The candidate's log length.
         len: LogIndex,
     },
-    /// No ballot below this one will be answered. Carries no suffix: the candidate pulls it in chunks.
+    /// The sender will reject lower ballots. Carries no log suffix: the candidate pulls that in chunks.
     Promise {
         /// The ballot promised.
         ballot: Ballot,
@@ -54,15 +54,15 @@ pub enum BroadcastMessage {
         /// The entries.
         entries: Entries,
     },
-    /// A piece of what makes a follower's log equal to the leader's at `end`.
+    /// One chunk of the synchronization that makes a follower's log equal to the leader's up to `end`.
     Sync {
         /// The leader's ballot.
         ballot: Ballot,
-        /// Where the follower's log is cut and continued. With a snapshot: its index.
+        /// The follower truncates its log here. With a snapshot, this is the snapshot's index.
         from: LogIndex,
-        /// Length of the log when this Sync is whole.
+        /// The log length once synchronization is complete.
         end: LogIndex,
-        /// The snapshot that stands for everything below `from`, where the leader's log does not reach so far back.
+        /// Replaces the entries below `from` if the leader has compacted them.
         snapshot: Option<SnapshotId>,
         /// Position of the first entry of this piece.
         first: LogIndex,
@@ -92,7 +92,7 @@ pub enum BroadcastMessage {
         ballot: Ballot,
         /// The follower's log length.
         len: LogIndex,
-        /// The first position of a gap that hides buffered entries, to be sent again.
+        /// The start of a gap before buffered entries, from which the leader must retransmit.
         missing: Option<LogIndex>,
         /// How many bytes of entries the follower can still buffer.
         credit: u64,
@@ -102,8 +102,8 @@ pub enum BroadcastMessage {
         /// The ballot promised.
         promised: Ballot,
     },
-    /// What is decided, for followers that nothing else is sent to. Sent once, and answered by nothing: if it is lost,
-    /// heartbeats tell the same.
+    /// Announces the decided index when there is no Accept to carry it. It is neither acknowledged nor retried, since
+    /// heartbeats carry the index too.
     Decided {
         /// The leader's ballot.
         ballot: Ballot,

@@ -1,6 +1,6 @@
-//! What clients ask and are told, and the commands that their writes become in the log.
+//! Client requests and replies, and the log commands for their writes.
 //!
-//! A write travels as a [`Command`]: the leader appends the very bytes that the client sent.
+//! A write is sent as an encoded [`Command`], which the leader appends without re-encoding.
 
 mod borrowed;
 mod codec;
@@ -19,12 +19,12 @@ pub const KEY_LIMIT: usize = 64 * 1024;
 /// Longest value that any configuration allows: 1.5 MiB, so that a CAS with an expected and a new value of this size
 /// fits one message of class 1 (4 MiB).
 pub const VALUE_LIMIT: usize = 1536 * 1024;
-/// Longest command, encoded: a CAS with two values of [`VALUE_LIMIT`] and the longest key fits, and as an entry it fits
-/// one message of class 1 (4 MiB) with what goes around it.
+/// Maximum size of an encoded command. It holds a CAS with the longest key and two values of [`VALUE_LIMIT`], and fits
+/// in a class 1 message (4 MiB) with its headers.
 pub const COMMAND_LIMIT: usize = 4 * 1024 * 1024 - 64 * 1024;
-/// Most sessions that one command ends.
+/// Maximum sessions that one command ends.
 pub const EXPIRE_LIMIT: usize = 16 * 1024;
-/// How many operations of one session may be under way: the replicated window of remembered replies.
+/// Maximum outstanding operations per session: the size of its replicated reply cache.
 pub const SESSION_WINDOW: u64 = 64;
 
 /// A command of a data group's state machine: the body of a log entry.
@@ -32,11 +32,11 @@ pub const SESSION_WINDOW: u64 = 64;
 pub enum Command {
     /// Opens a session, whose id is the position of this entry.
     OpenSession,
-    /// Writes once per (session, seq), whatever is retried.
+    /// A write that applies at most once per (session, seq), however often it is retried.
     Write {
         /// The session, of this group.
         session: SessionId,
-        /// The operation's number in its session, from 1, for ever.
+        /// The operation's sequence number in its session. Starts at 1 and is never reused.
         seq: u64,
         /// Replies below this are not needed any more.
         ack_below: u64,
@@ -52,17 +52,17 @@ pub enum Command {
         /// The operation's key, which the group must own to answer.
         key: Bytes,
     },
-    /// Ends sessions that were idle too long, by the leader's judgement.
+    /// Ends sessions that the leader found idle for too long.
     ExpireSessions {
         /// The sessions, those that came from another group in a split included.
         sessions: Vec<SessionId>,
     },
-    /// Ends a session that its client needs no more, if no reply is remembered that it has not acknowledged: the
-    /// operation of such a one may still be asked for.
+    /// Closes a session at its client's request, unless it still caches an unacknowledged reply, which a retry may
+    /// need.
     CloseSession {
         /// The session.
         session: SessionId,
-        /// Replies below this are not needed any more, and no number from here on was ever used.
+        /// The first unused sequence number. Acknowledges all replies below it.
         ack_below: u64,
     },
 }
@@ -82,11 +82,11 @@ pub enum Write {
         /// The key.
         key: Bytes,
     },
-    /// Sets the value if what is there is as expected.
+    /// Compare-and-swap: sets the value if the key is in the expected state.
     Cas {
         /// The key.
         key: Bytes,
-        /// What must be there.
+        /// The expected state of the key.
         expect: Expect,
         /// The new value.
         value: Bytes,
@@ -94,7 +94,7 @@ pub enum Write {
 }
 
 impl Write {
-    /// The key that it is about.
+    /// The key that is written.
     pub const fn key(&self) -> &Bytes {
         match self {
             Self::Put { key, .. } | Self::Delete { key } | Self::Cas { key, .. } => key,
@@ -105,28 +105,28 @@ impl Write {
 /// What a CAS expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expect {
-    /// Nothing.
+    /// The key does not exist.
     Absent,
-    /// This value.
+    /// The key has this value.
     Value(Bytes),
-    /// This version.
+    /// The key has this version.
     Version(Version),
 }
 
 /// A client's request to the group that serves a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The client's mark, unique on its link and below 2^62, returned with the answer.
+    /// The request ID: unique per link, below 2^62, and echoed in the reply.
     pub id: u64,
     /// The group that the client believes responsible.
     pub group: GroupId,
     /// That group's history, as the client knows it; a request of another one is refused.
     pub history: HistoryId,
-    /// What is asked.
+    /// The operation.
     pub body: RequestBody,
 }
 
-/// A [`Request`] for a [`Command::Write`] as its sender has it: what is written is only borrowed.
+/// Encodes a [`Request`] for a [`Command::Write`] from a borrowed write.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteRequest<'a> {
     /// As in a [`Request`].
@@ -145,7 +145,7 @@ pub struct WriteRequest<'a> {
     pub write: &'a Write,
 }
 
-/// What is asked.
+/// The operation of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestBody {
     /// A command for the log, as its encoded bytes; the group validates it before it appends it.
@@ -159,17 +159,17 @@ pub enum RequestBody {
     },
     /// Reads a page of the group's keys in order, linearizable as one read.
     Scan {
-        /// The slots that the client believes the group to serve: if it serves others it refuses, as a page would leave
-        /// out what is in another group now.
+        /// The slots that the client expects the group to serve. A mismatch is refused, since the scan would miss keys
+        /// that have moved.
         slots: SlotRange,
         /// Keys after this one; from the start if absent.
         after: Option<Bytes>,
-        /// About how many bytes of keys and values to return; at least one pair is.
+        /// Approximate bytes of keys and values to return. At least one pair is returned.
         limit: u32,
     },
 }
 
-/// A key with what is stored under it.
+/// A key with its value and version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
     /// The key.
@@ -192,26 +192,26 @@ pub struct Versioned {
 /// The answer to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// The mark of the request.
+    /// The ID of the request being answered.
     pub id: u64,
-    /// Where to send the next request for this group, if the answerer was not the leader.
+    /// Where to send the next request for this group, if the responder was not the leader.
     pub hint: Option<RouteHint>,
     /// The answer.
     pub outcome: Outcome,
 }
 
-/// Who leads a group, as far as the answerer knows.
+/// A group's leader, as far as the responder knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteHint {
-    /// The answerer's map.
+    /// The epoch of the responder's partition map.
     pub epoch: Epoch,
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// Its leader.
     pub leader: Option<NodeId>,
 }
 
-/// The answer itself.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// A session is open.
@@ -221,16 +221,16 @@ pub enum Outcome {
     },
     /// A write was applied at `at`, now or when it was first tried.
     Applied {
-        /// The group and the position where it was applied: after a split that may be another group than answers.
+        /// The group and position at which the write applied. After a split, this may not be the responding group.
         at: Version,
-        /// What it did.
+        /// The write's effect.
         effect: Effect,
     },
     /// A read saw the state in which everything below `at` was applied.
     Read {
         /// The position of the read.
         at: LogIndex,
-        /// What is stored.
+        /// The stored data.
         found: Option<Versioned>,
     },
     /// A page was read from the state in which everything below `at` was applied.
@@ -242,23 +242,23 @@ pub enum Outcome {
         /// Whether keys are left after the last one.
         more: bool,
     },
-    /// A stale read, from whatever the answerer had applied.
+    /// A stale read, from whatever the responder had applied.
     Stale {
-        /// The answerer's view.
+        /// The responder's view.
         view: ViewId,
         /// The position of the read.
         at: LogIndex,
-        /// Milliseconds since the answerer last heard from a leader.
+        /// Milliseconds since the responder last heard from a leader.
         age_ms: u64,
-        /// What was stored.
+        /// The stored data.
         found: Option<Versioned>,
     },
-    /// The fence says: the operation never applied and never will.
+    /// The result of [`Command::Resolve`]: the operation has not applied and never will.
     NeverApplies,
-    /// The session is gone: an operation of it may have applied, and will not any more. To a [`Command::CloseSession`]
-    /// the answer that it asked for.
+    /// The session no longer exists. The operation may have applied earlier, but cannot apply now. This is also the
+    /// success reply to [`Command::CloseSession`].
     SessionExpired,
-    /// Surely nothing was appended.
+    /// The request was refused, and nothing was appended to the log.
     Refused(Refusal),
     /// A transaction was evaluated at `at`, now or when it was first tried.
     Executed {
@@ -286,7 +286,7 @@ impl From<Response> for Outcome {
 }
 
 impl Outcome {
-    /// Bytes of keys and values that a read found: an answer takes no less.
+    /// Bytes of keys and values in a read result: a lower bound on the reply's size.
     pub fn payload(&self) -> usize {
         match self {
             Self::Read { found, .. } | Self::Stale { found, .. } => {
@@ -306,59 +306,57 @@ impl Outcome {
 pub enum Effect {
     /// The value is set.
     Written,
-    /// The key is gone. Of what was there only the version is told: a remembered reply would else keep the value in
-    /// memory that the delete was to free.
+    /// The key is deleted. The old value is not returned, because the cached reply would keep it in memory.
     Deleted {
         /// The version of what was removed.
         previous: Option<Version>,
     },
-    /// The CAS found something else and changed nothing.
+    /// The CAS comparison failed and nothing changed.
     Mismatch {
-        /// What it found.
+        /// The current value, if the key exists.
         actual: Option<Versioned>,
     },
 }
 
-/// Why surely nothing was appended.
+/// Why a request was refused without being appended to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The answerer does not lead the group; see the hint.
+    /// The responder does not lead the group; see the hint.
     NotLeader,
     /// The group does not own the slot.
     WrongGroup {
         /// The slot.
         slot: Slot,
-        /// The epoch in which the answerer knows that.
+        /// The epoch of the responder's partition map.
         epoch: Epoch,
     },
-    /// Too much is under way: try again after a while.
+    /// Too many requests are pending. Retry after a delay.
     Overloaded,
-    /// The memory limit is reached: only writes are refused that may grow the data, or the values that remembered
-    /// replies hold.
+    /// The memory limit is reached. Only writes that may grow the data or the cached replies are refused.
     Full,
-    /// A key or value is over its limit of so many bytes.
+    /// A key or value exceeds its size limit.
     TooLarge {
         /// The limit in bytes.
         limit: u64,
     },
     /// `seq` is outside the session's window, or below what it already acknowledged.
     OutOfWindow,
-    /// The cluster is not founded, or this daemon has no part in it yet.
+    /// The cluster is not bootstrapped, or this daemon has not joined it yet.
     NotReady,
     /// The client's key does not allow this.
     Forbidden,
     /// The request belongs to another history of the group.
     HistoryForked {
-        /// The history that is in force.
+        /// The history that is in effect.
         history: HistoryId,
     },
-    /// The request means nothing to this daemon.
+    /// This daemon cannot decode or does not support the request.
     Malformed,
-    /// Fewer replicas answer than a write needs by the cluster's settings.
+    /// Fewer replicas respond than the `min_replicas_for_writes` setting requires.
     TooFewReplicas {
-        /// How many answer.
+        /// The number of responding replicas.
         answer: u32,
-        /// How many are needed.
+        /// The required number of replicas.
         needed: u32,
     },
 }

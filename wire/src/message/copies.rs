@@ -69,7 +69,7 @@ pub struct Reference {
     pub is_held: bool,
     /// The inquirer's last known address.
     pub known_at: Option<SocketAddr>,
-    /// How far the inquirer was seen to sync.
+    /// The inquirer's highest log sync position that the sender has witnessed.
     pub witnessed: Option<SyncMark>,
     /// The address of another process with the inquirer's ID that is responding now.
     pub duplicate: Option<SocketAddr>,
@@ -78,7 +78,7 @@ pub struct Reference {
 /// The position of a replica in quarantine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaPosition {
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// The slots that its state covers.
     pub slots: SlotRange,

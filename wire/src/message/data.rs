@@ -17,9 +17,9 @@ pub use transaction::{
     Action, Change, Condition, Expiry, Failure, Op, OpResult, Test, Transaction, Verdict, parse_number,
 };
 
-/// Most conditions and operations of one transaction, both branches together.
+/// Maximum conditions and operations of one transaction, both branches together.
 pub const OPERATIONS_MAX: usize = 10_000;
-/// Most bytes of an encoded [`Call::Execute`], and of its encoded [`Decision`]: 3.5 MiB, which holds a CAS of the longest values.
+/// Maximum bytes of an encoded [`Call::Execute`], and of its encoded [`Decision`]: 3.5 MiB, which holds a CAS of the longest values.
 pub const TRANSACTION_BYTES_MAX: usize = 3584 * 1024;
 /// Longest time to live: 10 years.
 pub const TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
@@ -27,9 +27,9 @@ pub const TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
 pub const PATIENCE_MAX_MS: u32 = 30_000;
 /// Longest time for which a leader holds a [`Query::Watch`] that has no changes to return.
 pub const WATCH_WAIT_MAX_MS: u32 = 10_000;
-/// Most watchers that wait at one partition's leader, and most distinct patterns that one partition records changes for.
+/// Per partition, the maximum number of waiting watchers and of distinct watched patterns.
 pub const WATCHERS_MAX: usize = 10_000;
-/// Most bytes of the distinct patterns of one partition.
+/// Maximum bytes of the distinct patterns of one partition.
 pub const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 /// The version of a value that a transaction reads after writing it. No stored value has it.
 pub const UNCOMMITTED: Version = Version { group: GroupId::DIRECTORY, index: LogIndex::ZERO };
@@ -45,7 +45,7 @@ pub struct Item {
     pub ttl_ms: Option<u64>,
 }
 
-/// Identifies a transaction across partitions by the number that its [`Call::Execute`] has, or will have.
+/// Identifies a transaction across partitions by the session and sequence number of its [`Call::Execute`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId {
     /// A session of the home partition.
@@ -70,7 +70,7 @@ pub struct Wanted {
 pub struct Remote {
     /// The key.
     pub key: Bytes,
-    /// What the lock protects.
+    /// The lock and the key's state under it.
     pub locked: Locked,
 }
 
@@ -79,7 +79,7 @@ pub struct Remote {
 pub struct Locked {
     /// The entry that took the lock. A delayed duplicate of a Prepare takes another lock, to which no update applies.
     pub lock: Version,
-    /// What is stored.
+    /// The stored data.
     pub item: Option<Item>,
 }
 
@@ -138,9 +138,9 @@ pub enum Call {
     Execute {
         /// A session of the partition that owns the transaction's highest slot.
         session: SessionId,
-        /// As for a write.
+        /// The sequence number in the session.
         seq: u64,
-        /// As for a write.
+        /// Acknowledges the replies below this sequence number.
         ack_below: u64,
         /// The transaction.
         transaction: Transaction,
@@ -175,16 +175,16 @@ pub enum Call {
     },
     /// Starts or continues recording changes. A leader makes it from a [`Query::Watch`], and it is answered like one.
     Subscribe {
-        /// As in the query.
+        /// See [`Query::Watch`].
         slots: SlotRange,
-        /// As in the query.
+        /// The watched keys.
         pattern: Pattern,
-        /// As in the query.
+        /// The log position to resume from, or `None` for a new watch.
         from: Option<LogIndex>,
     },
     /// Advances the partition's clock. Only leaders propose it.
     Tick {
-        /// Most expired keys and outdated changes to free.
+        /// Maximum expired keys and outdated changes to free.
         free: u32,
     },
     /// Ends an idle session whose decisions have reached all partitions. Only leaders propose it.
@@ -214,7 +214,7 @@ pub enum Query {
         prefix: Bytes,
         /// Only keys after this one.
         after: Option<Bytes>,
-        /// About how many bytes to return; at least one key is.
+        /// Approximate bytes to return. At least one key is returned.
         limit: u32,
         /// Whether to return values.
         values: bool,
@@ -251,7 +251,7 @@ pub enum Observed {
     Present(Item),
     /// It does not exist.
     Absent {
-        /// It was not set at or after this position. The bound is not exact, since keys share it.
+        /// The key was not set at or after this position. The bound is conservative, since several keys share it.
         unset_from: LogIndex,
     },
 }
@@ -261,7 +261,7 @@ pub enum Observed {
 pub struct Listed {
     /// The key.
     pub key: Bytes,
-    /// What is stored.
+    /// The stored data.
     pub item: Item,
 }
 
@@ -300,7 +300,7 @@ pub enum Response {
     Items {
         /// The read saw the state in which everything below this was applied.
         at: LogIndex,
-        /// What is stored.
+        /// The stored data.
         items: Vec<Option<Item>>,
     },
     /// The values together exceed [`TRANSACTION_BYTES_MAX`]. Nothing was locked.
@@ -347,7 +347,7 @@ pub enum Response {
     Observed {
         /// As in [`Self::Items`].
         at: LogIndex,
-        /// What is stored.
+        /// The stored data.
         keys: Vec<Observed>,
     },
     /// The number of keys. During a mass expiry it includes some that have expired.

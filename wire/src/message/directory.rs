@@ -1,4 +1,4 @@
-//! Introduction, founding, and the partition map.
+//! Messages for introductions, bootstrap and the partition map.
 
 mod codec;
 mod map;
@@ -11,35 +11,35 @@ use crate::ids::{ClusterId, Epoch, GroupId, HistoryId, NodeId, Slot, ViewId};
 
 /// Longest name of a node, in bytes.
 pub const NAME_LIMIT: usize = 64;
-/// Most founders that a list may have.
+/// Maximum number of initial members.
 pub const FOUNDERS_LIMIT: usize = 64;
-/// Most nodes in a map.
+/// Maximum nodes in a map.
 pub const NODES_LIMIT: usize = 1024;
-/// Most groups in a map, the directory not counted.
+/// Maximum groups in a map, the directory not counted.
 pub const GROUPS_LIMIT: usize = 1024;
-/// Most replicas of a group (judgement: four may fail at once, and each one more makes every write dearer).
+/// Maximum replicas per group. Nine tolerate four failures, and each replica makes writes more expensive.
 pub const REPLICAS_LIMIT: usize = 9;
-/// Most predecessors that a life testifies for.
+/// Maximum number of previous node IDs that a daemon reports.
 pub const SUCCEEDS_LIMIT: usize = 64;
 
-/// Names a founding list: hash of its proposer and its processes.
+/// Identifies a bootstrap proposal: a hash of its proposer and members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListId(pub u64);
 
 /// A process with its attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
-    /// The process.
+    /// The node's identity.
     pub node: NodeId,
     /// Its configured name.
     pub name: String,
-    /// The address that others reach it at.
+    /// The node's advertised address.
     pub addr: SocketAddr,
-    /// What fails with it at large, a rack or a site, up to [`NAME_LIMIT`] bytes; empty if that is not told. Replicas
-    /// of a group are kept in different zones as far as there are any.
+    /// The failure domain, such as a rack or site: up to [`NAME_LIMIT`] bytes, empty if unset. A group's replicas are
+    /// spread over zones where possible.
     pub zone: String,
-    /// The machine that it runs on, up to [`NAME_LIMIT`] bytes; empty if that is not told. Replicas of a group are kept
-    /// on different hosts as far as there are any.
+    /// The machine: up to [`NAME_LIMIT`] bytes, empty if unset. A group's replicas are spread over hosts where
+    /// possible.
     pub host: String,
 }
 
@@ -47,29 +47,29 @@ impl NodeInfo {
     /// The address of a node that is not [located](Self::is_located).
     pub const UNLOCATED: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-    /// A process of which neither zone nor host is told.
+    /// A node without zone or host.
     pub fn new(node: NodeId, name: &str, addr: SocketAddr) -> Self {
         Self { node, name: name.to_owned(), addr, zone: String::new(), host: String::new() }
     }
 
-    /// Whether its address is known. That of a process that only a lost directory admitted is not, until it is seen.
+    /// Whether the address is known. After the directory was lost, it may be unknown until the node is seen again.
     pub const fn is_located(&self) -> bool {
         self.addr.port() != 0
     }
 }
 
-/// What the directory has decided about a node.
+/// A node's state in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeState {
     /// Admitted, and not heard of by the coordinator yet.
     Joining,
-    /// Takes part.
+    /// Reachable and in service.
     Up,
     /// Does not answer; may come back.
     Suspect,
-    /// Has not answered for as long as the hold-down takes: what it held is to be replaced.
+    /// Unreachable for longer than the hold-down time, so its replicas are replaced.
     Down,
-    /// Gives its replicas away, to leave.
+    /// Its replicas are being moved away so that it can leave.
     Draining,
     /// Proven to have ended: never comes back under this identity.
     Gone,
@@ -78,59 +78,59 @@ pub enum NodeState {
 /// A row of the node table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// The process.
+    /// The node's identity.
     pub info: NodeInfo,
-    /// What is decided about it.
+    /// The node's state.
     pub state: NodeState,
 }
 
-/// Who makes up a group.
+/// A group's view and its voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupView {
     /// The view.
     pub view: ViewId,
-    /// The replicas, in order of preference for leading.
+    /// The replicas, in order of leader preference.
     pub replicas: Vec<NodeId>,
 }
 
-/// A list of processes that found a cluster together, in the order of the configured addresses.
+/// A bootstrap proposal: the initial members, in the order of their configured addresses, and the cluster's parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundingList {
-    /// The lowest of the processes, which alone counts grants.
+    /// The member with the lowest ID, which collects the grants.
     pub proposer: NodeId,
     /// The cluster's id, minted by the proposer.
     pub cluster: ClusterId,
     /// Partition groups to make: 1 to [`GROUPS_LIMIT`].
     pub partitions: u32,
-    /// Replicas that every group is to have: 1 to [`REPLICAS_LIMIT`].
+    /// The replication factor: 1 to [`REPLICAS_LIMIT`].
     pub degree: u32,
-    /// The processes.
+    /// The initial members.
     pub founders: Vec<NodeInfo>,
 }
 
-/// What a process knows about a founding list.
+/// The status of a bootstrap proposal, as one process knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Testimony {
-    /// It is founded.
+    /// The proposal succeeded and the cluster exists.
     Founded,
-    /// The answerer granted it and knows no more.
+    /// The responder granted the proposal but does not know the outcome.
     Granted,
-    /// The answerer proposed it and still counts.
+    /// The responder is the proposer and is still collecting grants.
     Counting,
-    /// It is dead: its proposer gave it up, or a listed process never granted it and now never will.
+    /// The proposal can never succeed: its proposer abandoned it, or a member will never grant it.
     Dead,
-    /// The answerer cannot say.
+    /// The responder does not know.
     Unknown,
 }
 
-/// Where a process stands.
+/// A node's phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Waits for its founders.
+    /// Waits for the other initial members, to bootstrap the cluster.
     Founding,
-    /// Is a member of a founded cluster.
+    /// A member of a bootstrapped cluster.
     Member,
-    /// Belongs to a cluster, by its life file, in which it has no vote.
+    /// Waits to be admitted to the cluster in its identity file, and has no vote.
     Standby,
 }
 
@@ -141,56 +141,56 @@ pub enum DirectoryMessage {
     Introduce {
         /// The sender.
         info: NodeInfo,
-        /// Where it stands.
+        /// The sender's phase.
         standing: Standing,
         /// The cluster that it belongs to.
         cluster: Option<ClusterId>,
-        /// Its configured founders, hashed: unlike lists cannot found together.
+        /// Hash of the configured initial members. Must match for a joint bootstrap.
         founders_hash: u64,
-        /// Its configured number of partitions; daemons that differ in it cannot found together.
+        /// The configured number of partitions. Must match for a joint bootstrap.
         partitions: u32,
-        /// Its configured number of replicas; likewise.
+        /// The configured replication factor. Must match for a joint bootstrap.
         degree: u32,
-        /// The processes whose lives ended before the sender's began, in the same state directory, newest first.
+        /// Node IDs that previously used the sender's state directory, newest first.
         succeeds: Vec<NodeId>,
     },
-    /// The proposer asks for a grant.
+    /// Asks an initial member to grant a bootstrap proposal.
     Propose(FoundingList),
-    /// The sender grants the list, and will grant no other.
+    /// The sender grants the proposal, and will grant no other.
     Grant {
-        /// The list.
+        /// The bootstrap proposal.
         list: ListId,
     },
-    /// The sender will never grant the list.
+    /// The sender will never grant the proposal.
     Refuse {
-        /// The list.
+        /// The bootstrap proposal.
         list: ListId,
     },
     /// All have granted: the cluster exists.
     Founded(FoundingList),
-    /// Asks what the receiver knows about a list.
+    /// Asks for the status of a bootstrap proposal.
     Query {
-        /// The list.
+        /// The bootstrap proposal.
         list: ListId,
-        /// The process of the list for which the receiver is asked to testify: itself or its predecessor.
+        /// The listed member that the receiver should answer for: itself or a predecessor.
         subject: NodeId,
-        /// The list's proposer.
+        /// The proposer.
         proposer: NodeId,
     },
-    /// The answer.
+    /// The reply to [`Self::Query`].
     Testify {
-        /// The list.
+        /// The bootstrap proposal.
         list: ListId,
-        /// For whom.
+        /// The member that the sender answers for.
         subject: NodeId,
-        /// What is known.
+        /// The proposal's status.
         testimony: Testimony,
-        /// The whole list, where it is founded.
+        /// The full proposal, if it succeeded.
         founded: Option<FoundingList>,
     },
     /// Asks for the partition map if it is newer.
     MapPull {
-        /// The epoch that the asker holds.
+        /// The epoch that the requester holds.
         held: Epoch,
     },
     /// The partition map.
@@ -223,7 +223,7 @@ pub struct MapDelta {
 /// Slots and the group that serves them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// Its history: another one after a recovery that may have lost data.
     pub history: HistoryId,
@@ -233,7 +233,7 @@ pub struct Partition {
     pub first: Slot,
     /// Last slot, inclusive.
     pub last: Slot,
-    /// The replicas, in order of preference for leading.
+    /// The replicas, in order of leader preference.
     pub replicas: Vec<NodeId>,
 }
 
@@ -253,13 +253,13 @@ pub struct PartitionMap {
     pub history: HistoryId,
     /// The version of the map.
     pub epoch: Epoch,
-    /// Replicas that every group is to have: 1 to [`REPLICAS_LIMIT`].
+    /// The replication factor: 1 to [`REPLICAS_LIMIT`].
     pub degree: u32,
-    /// What everybody is held to.
+    /// The cluster-wide settings.
     pub settings: Settings,
     /// The directory group.
     pub directory: GroupView,
-    /// The node table, by node id. Who is gone stays as long as a group names it.
+    /// The node table, sorted by ID. A node that is gone stays listed while a group still refers to it.
     pub nodes: Vec<NodeRecord>,
     /// The partitions, by first slot, covering all slots.
     pub partitions: Vec<Partition>,

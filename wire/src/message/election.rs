@@ -1,4 +1,4 @@
-//! Ballot leader election and read rounds: nonced heartbeats of a group.
+//! Per-group heartbeats for ballot leader election, linearizable reads and leases.
 
 use bytes::BufMut;
 
@@ -6,16 +6,16 @@ use super::format::{Fixed, Format, Plain, record};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{Ballot, GroupId, LogIndex, ViewId};
 
-/// Most bytes of one group's heartbeat: an answer with three unlike ballots and the largest numbers. The usual one
-/// has one ballot and takes about 45.
+/// Maximum encoded size of one group's heartbeat: a reply with three distinct ballots. A typical one takes about 45
+/// bytes.
 pub const HEARTBEAT_MOST: usize = 8 + 8 + 1 + 8 + 3 * (8 + 8 + 16) + 8 + 8;
-/// Fewest bytes of one group's heartbeat.
-pub(super) const HEARTBEAT_LEAST: usize = 1 + 1 + 1 + 18;
+/// Minimum encoded size of one group's heartbeat.
+pub(super) const HEARTBEAT_MIN: usize = 1 + 1 + 1 + 18;
 
 /// One group's part of a heartbeat message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupHeartbeat {
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// The view.
     pub view: ViewId,
@@ -23,66 +23,65 @@ pub struct GroupHeartbeat {
     pub body: HeartbeatBody,
 }
 
-/// Longest lease of a leader in milliseconds: for so long at most a replica keeps a promise that it has lent.
+/// Maximum duration of a leader lease, in milliseconds.
 pub const LEASE_MOST: u16 = 1_000;
 
-/// A round's question, its answer, or the word of a leader that goes.
+/// A heartbeat request or reply, or a notice from a leader that steps down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeartbeatBody {
-    /// A round's question.
+    /// A heartbeat request.
     Ask(Heartbeat),
-    /// A round's answer.
+    /// A heartbeat reply.
     Answer(HeartbeatAck),
     /// The leader of `ballot` stops on purpose and asks the receiver to take over at once.
     HandOver {
         /// The ballot in which the sender leads.
         ballot: Ballot,
     },
-    /// The leader of `ballot` gives back for good what it was lent in it: the receiver may promise other ballots.
+    /// The leader of `ballot` permanently releases its lease, so the receiver may promise other ballots.
     GiveBack {
         /// The ballot in which the sender leads.
         ballot: Ballot,
     },
 }
 
-/// A round's question.
+/// A heartbeat request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
     /// New for every round, so that a late answer can never count for a later one. Its lowest bit asks for the
     /// answer as a reliable message.
     pub nonce: u64,
-    /// The highest leader's ballot that the asker knows; before anybody led, the highest claim to lead, with
-    /// n = 0.
+    /// The highest leader ballot that the sender knows. Before the first election, the highest candidacy, with n = 0.
     pub ballot: Ballot,
-    /// The asker's log length; repairs a lost tail, never acknowledges.
+    /// The sender's log length. It reveals a lost log tail, but never counts as an acknowledgement.
     pub len: LogIndex,
-    /// The asker's decided index.
+    /// The requester's decided index.
     pub decided: LogIndex,
-    /// For how many milliseconds the asker, which leads `ballot`, wants the receiver to promise nobody else another
-    /// ballot: 1 to [`LEASE_MOST`]; 0 if it does not ask for that.
+    /// The lease that the leader of `ballot` requests, in milliseconds up to [`LEASE_MOST`]; 0 for none. During a lease
+    /// the receiver promises no other node's ballot.
     pub lease: u16,
 }
 
-/// A round's answer, true at the moment it was made.
+/// A heartbeat reply: the responder's state when it was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeartbeatAck {
     /// The round's nonce.
     pub nonce: u64,
-    /// What the answerer has promised.
+    /// The highest ballot that the responder has promised.
     pub promised: Ballot,
-    /// The ballot in which the answerer last accepted.
+    /// The ballot in which the responder last accepted.
     pub accepted_round: Ballot,
-    /// The answerer's log length; never an acknowledgement.
+    /// The responder's log length; never an acknowledgement.
     pub len: LogIndex,
-    /// The answerer's decided index.
+    /// The responder's decided index.
     pub decided: LogIndex,
-    /// The highest leader's ballot that the answerer knows.
+    /// The highest leader's ballot that the responder knows.
     pub leader: Ballot,
-    /// Whether a majority answered the answerer's own last round.
+    /// Whether a majority replied to the responder's own last heartbeat round.
     pub quorum_connected: bool,
-    /// Whether the answerer leads well or follows a leader that does.
+    /// Whether the responder is a healthy leader or follows one.
     pub happy: bool,
-    /// Whether the answerer lends its promise for as long as the question asked, from when this was sent.
+    /// Whether the responder grants the requested lease, counted from when this reply was sent.
     pub lends: bool,
 }
 
@@ -94,18 +93,18 @@ mod lead {
     pub(super) const ASK: u8 = 1;
     pub(super) const ANSWER: u8 = 2;
     pub(super) const HAND_OVER: u8 = 3;
-    /// A question asks for a lease, whose length follows it.
+    /// In a request: a lease is requested, and its duration follows.
     pub(super) const LEASE: u8 = 0b0000_0100;
-    /// With [`HAND_OVER`]: nobody is to take over, but what was lent is given back.
+    /// With [`HAND_OVER`]: the leader only releases its lease, without a handover.
     pub(super) const GIVE_BACK: u8 = 0b0000_0100;
-    /// A majority answered the answerer.
+    /// In a reply: the responder is connected to a majority.
     pub(super) const QUORUM_CONNECTED: u8 = 0b0000_0100;
     pub(super) const HAPPY: u8 = 0b0000_1000;
-    /// `accepted_round` is as `promised`, and not sent.
+    /// `accepted_round` equals `promised` and is omitted.
     pub(super) const SAME_ROUND: u8 = 0b0001_0000;
-    /// `leader` is as `promised`, and not sent.
+    /// `leader` equals `promised` and is omitted.
     pub(super) const SAME_LEADER: u8 = 0b0010_0000;
-    /// The promise is lent.
+    /// In a reply: the lease is granted.
     pub(super) const LENDS: u8 = 0b0100_0000;
     pub(super) const FLAGS: u8 = QUORUM_CONNECTED | HAPPY | SAME_ROUND | SAME_LEADER | LENDS;
 }

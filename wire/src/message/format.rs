@@ -1,5 +1,5 @@
-//! How fields look on the wire: one small format per kind of field, and two tables (`record!`, `tagged!`) that
-//! make size, encoding and decoding of a type out of the same lines, so that they cannot drift apart.
+//! Field encodings, and the `record!` and `tagged!` macros. They generate a type's size, encoder and decoder from one
+//! declaration, so the three cannot diverge.
 //!
 //! Tags start at 1 and are only ever appended. Numbers are QUIC varints unless a field is random or a hash.
 
@@ -14,11 +14,11 @@ use crate::ids::{
 };
 use crate::slot::SLOTS;
 
-/// Largest counter (position, round, epoch, sequence) that is taken from outside: 2^60. Two bits of room to a
-/// varint's end let anyone count on from a hostile number without ever failing to encode the result.
+/// Largest accepted counter (position, round, epoch, sequence): 2^60. The two spare bits of a varint ensure that a
+/// hostile value can be incremented and still be encoded.
 pub const COUNTER_LIMIT: u64 = 1 << 60;
 
-/// How a field of type `T` looks on the wire.
+/// The wire encoding of a field of type `T`.
 pub(crate) trait Format<T> {
     /// Bytes that `value` takes.
     fn len(&self, value: &T) -> usize;
@@ -28,7 +28,7 @@ pub(crate) trait Format<T> {
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError>;
 }
 
-/// As the type itself says.
+/// Uses the type's own [`Encode`] and [`Decode`].
 pub(crate) struct Plain;
 
 impl<T: Encode + Decode> Format<T> for Plain {
@@ -43,7 +43,7 @@ impl<T: Encode + Decode> Format<T> for Plain {
     }
 }
 
-/// As the boxed type itself says.
+/// Like [`Plain`], for a boxed value.
 pub(crate) struct Boxed;
 
 impl<T: Encode + Decode> Format<Box<T>> for Boxed {
@@ -58,7 +58,7 @@ impl<T: Encode + Decode> Format<Box<T>> for Boxed {
     }
 }
 
-/// A varint that others count on from: at most [`COUNTER_LIMIT`].
+/// A varint that the receiver may increment: at most [`COUNTER_LIMIT`].
 pub(crate) struct Counter;
 
 impl Format<u64> for Counter {
@@ -74,7 +74,7 @@ impl Format<u64> for Counter {
     }
 }
 
-/// A varint that is only ever given back: any value below 2^62.
+/// A varint that the receiver only echoes, such as a request ID: any value below 2^62.
 pub(crate) struct Mark;
 
 impl Format<u64> for Mark {
@@ -89,7 +89,7 @@ impl Format<u64> for Mark {
     }
 }
 
-/// A varint that measures something; what is over 2^62 - 1 is said as 2^62 - 1.
+/// A varint for measurements, which saturates at 2^62 - 1.
 pub(crate) struct Amount;
 
 impl Format<u64> for Amount {
@@ -116,7 +116,7 @@ impl Format<u32> for Amount {
     }
 }
 
-/// Big-endian in full: for random numbers and hashes, which no varint shortens.
+/// A fixed-width big-endian number, for random values and hashes.
 pub(crate) struct Fixed;
 
 impl Format<u64> for Fixed {
@@ -158,7 +158,7 @@ impl Format<bool> for Flag {
     }
 }
 
-/// Length-prefixed bytes of at most so many.
+/// Length-prefixed bytes with the given maximum length.
 pub(crate) struct Blob(pub(crate) usize);
 
 impl Format<Bytes> for Blob {
@@ -173,8 +173,8 @@ impl Format<Bytes> for Blob {
     }
 }
 
-/// Length-prefixed UTF-8 of at most so many bytes. Longer text is cut when it is sent: a long sentence must not
-/// make the whole message unreadable.
+/// Length-prefixed UTF-8 with the given maximum length. The encoder truncates longer text, so that the message stays
+/// decodable.
 pub(crate) struct Text(pub(crate) usize);
 
 impl Text {
@@ -202,7 +202,7 @@ impl Format<String> for Text {
     }
 }
 
-/// A byte, 0 or 1, and after 1 the value.
+/// An option: a flag byte, followed by the value if the flag is 1.
 pub(crate) struct Maybe<F>(pub(crate) F);
 
 impl<T, F: Format<T>> Format<Option<T>> for Maybe<F> {
@@ -220,7 +220,7 @@ impl<T, F: Format<T>> Format<Option<T>> for Maybe<F> {
     }
 }
 
-/// A varint count and so many values.
+/// A list: a varint count followed by the values.
 pub(crate) struct Many<F> {
     limit: usize,
     least: usize,
@@ -235,7 +235,7 @@ impl<F> Many<F> {
         Self { limit, least, each, cut: false }
     }
 
-    /// The same for what people read: what is over the limit stays behind.
+    /// Like [`Self::of`], but the encoder truncates a longer list. For informational data.
     pub(crate) const fn cut(limit: usize, least: usize, each: F) -> Self {
         Self { limit, least, each, cut: true }
     }
@@ -276,16 +276,15 @@ impl<T, F: Format<T>> Format<Vec<T>> for Many<F> {
     }
 }
 
-/// A socket address: 4 or 6, the address, the port. Flow label and scope mean nothing on another host and stay
-/// behind.
+/// A socket address: family byte (4 or 6), IP and port. The host-local flow label and scope are omitted.
 pub(crate) struct Addr;
 
-/// Fewest bytes of an [`Addr`].
-pub(crate) const ADDR_LEAST: usize = 1 + 4 + 2;
+/// Minimum encoded size of an [`Addr`].
+pub(crate) const ADDR_MIN: usize = 1 + 4 + 2;
 
 impl Format<SocketAddr> for Addr {
     fn len(&self, value: &SocketAddr) -> usize {
-        if value.is_ipv4() { ADDR_LEAST } else { 1 + 16 + 2 }
+        if value.is_ipv4() { ADDR_MIN } else { 1 + 16 + 2 }
     }
     fn put<B: BufMut>(&self, value: &SocketAddr, out: &mut B) {
         match value.ip() {
@@ -409,7 +408,7 @@ macro_rules! wrapped {
     };
 }
 
-/// Sixteen bytes as they are.
+/// Sixteen raw bytes.
 struct Raw;
 
 impl Format<[u8; 16]> for Raw {

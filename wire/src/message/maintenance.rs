@@ -4,7 +4,7 @@ use super::admin::Status;
 use super::format::{Amount, Counter, Fixed, Flag, Maybe, Plain, record, tagged};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 
-/// The feature level of the first release, which knows nothing of levels.
+/// The feature level of the first release, which predates feature levels.
 pub const LEVEL_MIN: u32 = 1;
 /// The level that adds digest comparison and restores.
 pub const LEVEL_RESTORE: u32 = 2;
@@ -95,7 +95,7 @@ pub struct Profile {
     pub supported: u32,
     /// The cluster that `mode` belongs to.
     pub cluster: Option<ClusterId>,
-    /// The epoch at which `mode` was in force.
+    /// The epoch at which `mode` was in effect.
     pub epoch: Epoch,
     /// The newest mode that the sender knows.
     pub mode: ClusterMode,
@@ -109,9 +109,9 @@ pub struct Profile {
     pub vacant: u32,
     /// How many files and directories the sender has in quarantine.
     pub quarantined: u32,
-    /// The sender's own mark. It is sent only after the receiver's `witnessed` was checked.
+    /// The sender's own sync position. It is sent only after the receiver's `witnessed` was checked.
     pub synced: Option<SyncMark>,
-    /// The receiver's mark as the sender knew it when the link came up.
+    /// The receiver's sync position as the sender knew it when the link came up.
     pub witnessed: Option<SyncMark>,
 }
 

@@ -6,40 +6,40 @@ use core::net::SocketAddr;
 use bytes::BufMut;
 
 use super::directory::{NAME_LIMIT, SUCCEEDS_LIMIT};
-use super::format::{ADDR_LEAST, Addr, Amount, Counter, Fixed, Format, Many, Mark, Maybe, Plain, Text};
+use super::format::{ADDR_MIN, Addr, Amount, Counter, Fixed, Format, Many, Mark, Maybe, Plain, Text};
 use super::format::{record, tagged};
 use crate::codec::{Decode, DecodeError, Encode, Reader, put_varint, varint_len};
 use crate::ids::{Ballot, Boot, ClusterId, Epoch, HistoryId, NodeId, ViewId};
 
-/// Longest gossip in a datagram of its own, in bytes: a byte before it says what it is.
+/// Maximum size of a connectionless gossip message, excluding its tag byte.
 pub const GOSSIP_LIMIT: usize = crate::link::GOSSIP_MAX_BYTES - 1;
-/// Most bytes of a member's name and metadata together.
+/// Maximum bytes of a member's name and metadata together.
 pub const ATTRIBUTES_LIMIT: usize = 512;
-/// Most bytes of a member's metadata: the name needs its length and [`NAME_LIMIT`].
+/// Maximum bytes of a member's metadata: the name needs its length and [`NAME_LIMIT`].
 pub const META_LIMIT: usize = ATTRIBUTES_LIMIT - NAME_LIMIT - 2;
 /// Longest zone, host, or key or value of a tag, in bytes.
 pub const META_TEXT_LIMIT: usize = 128;
-/// Most tags.
+/// Maximum tags.
 pub const TAGS_LIMIT: usize = 32;
-/// Most updates in one gossip.
+/// Maximum updates in one gossip.
 pub const UPDATES_LIMIT: usize = 64;
-/// Parts into which a digest divides the members, by the first six bits of their identities.
+/// The number of buckets in a digest. The first six bits of a member's ID select its bucket.
 pub const BUCKETS: usize = 64;
-/// Most entries of one page of a digest, which so fits a datagram.
+/// Maximum entries per digest page, so that a page fits in one datagram.
 pub const ENTRIES_LIMIT: usize = 48;
-/// Most members asked for at once: as many as a page names.
+/// Maximum members per pull request: one digest page.
 pub const PULL_LIMIT: usize = ENTRIES_LIMIT;
 
-/// What is believed of a member. At equal incarnation the later in this order wins.
+/// A member's SWIM state. At equal incarnation, the later variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberState {
-    /// It answers.
+    /// The member responds to probes.
     Alive,
-    /// Somebody's probes failed; it may still refute.
+    /// A probe failed; the member may still refute the suspicion.
     Suspect,
-    /// Nobody refuted in time. A process that was only cut off comes back with a higher incarnation.
+    /// The suspicion was not refuted in time. A member that was only partitioned returns with a higher incarnation.
     Dead,
-    /// It left, or is proven to have ended: this life never returns.
+    /// The member left or is proven to have stopped. This boot never returns.
     Left,
 }
 
@@ -50,7 +50,7 @@ pub struct Meta {
     pub zone: String,
     /// The machine.
     pub host: String,
-    /// Whatever else its administrator says of it.
+    /// Additional key-value attributes.
     pub tags: Vec<(String, String)>,
 }
 
@@ -70,7 +70,7 @@ impl Meta {
         self.tags.iter().find(|(name, _)| name == tag)?.1.parse().ok()
     }
 
-    /// Leaves behind the last tags that do not fit [`META_LIMIT`].
+    /// Drops tags from the end until the metadata fits [`META_LIMIT`].
     pub fn cut(&mut self) {
         self.tags.truncate(TAGS_LIMIT);
         while self.encoded_len() > META_LIMIT {
@@ -79,18 +79,18 @@ impl Meta {
     }
 }
 
-/// A process of the cluster, as its own words or those of others describe it.
+/// The full gossip record of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The process.
+    /// The node's identity.
     pub node: NodeId,
-    /// Its persisted life.
+    /// The node's boot number.
     pub boot: Boot,
-    /// Its refutation counter: only the member itself raises it.
+    /// The SWIM incarnation number: only the member itself raises it.
     pub incarnation: u64,
-    /// What is believed of it.
+    /// The member's SWIM state.
     pub state: MemberState,
-    /// The address that others reach it at.
+    /// The node's advertised address.
     pub addr: SocketAddr,
     /// Lowest and highest wire version that it speaks.
     pub versions: (u8, u8),
@@ -100,29 +100,28 @@ pub struct Member {
     pub meta: Meta,
 }
 
-/// The word of the directory group that rides on every gossip, so that each node soon knows where the coordinator
-/// is and whether its map is old.
+/// Directory state that is piggybacked on every gossip message, so each node learns the coordinator and whether its map
+/// is stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Beacon {
     /// The highest epoch of the partition map.
     pub epoch: Epoch,
-    /// The line of history of `view` and `coordinator`.
+    /// The directory history that `view` and `coordinator` belong to.
     pub history: HistoryId,
     /// The directory group's view.
     pub view: ViewId,
-    /// The ballot in which the directory group is led.
+    /// The coordinator's ballot.
     pub coordinator: Ballot,
 }
 
 impl Beacon {
-    /// Order of age of what it says of the directory group.
+    /// Compares two beacons by history, view and ballot.
     fn group_order(&self, other: &Self) -> Ordering {
         let key = |beacon: &Self| (beacon.history, beacon.view, beacon.coordinator);
         key(self).cmp(&key(other))
     }
 
-    /// Takes what is newer from `other`: the epoch for itself, the directory group's line, view and ballot
-    /// together. Tells whether anything was.
+    /// Adopts the newer epoch and, independently, the newer (history, view, ballot). Returns whether anything changed.
     pub fn merge(&mut self, other: &Self) -> bool {
         let newer_epoch = other.epoch > self.epoch;
         if newer_epoch {
@@ -136,18 +135,18 @@ impl Beacon {
     }
 }
 
-/// One gossip: a body with the sender's beacon and, as many as fit, updates on its back.
+/// A gossip message: a body, the sender's beacon, and as many piggybacked updates as fit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gossip {
     /// The sender's cluster; none for a process that belongs to none yet, which may only ask to join.
     pub cluster: Option<ClusterId>,
     /// The sender.
     pub from: NodeId,
-    /// The sender's word of the directory group.
+    /// The sender's knowledge of the directory.
     pub beacon: Beacon,
     /// The body.
     pub body: GossipBody,
-    /// News of members.
+    /// Piggybacked membership updates.
     pub updates: Vec<Update>,
 }
 
@@ -162,139 +161,140 @@ impl Gossip {
     }
 }
 
-/// What a gossip is for.
+/// The kind and content of a gossip message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GossipBody {
     /// Asks `target` for an [`GossipBody::Ack`]. Another process at its address does not answer for it.
     Ping {
-        /// The asker's mark, returned.
+        /// The request ID, echoed in the reply.
         sequence: u64,
-        /// Who is meant.
+        /// The member to probe.
         target: NodeId,
     },
-    /// `of` answered the ping of the receiver, which the sender may only pass on.
+    /// Acknowledges a ping, directly or relayed for an indirect probe.
     Ack {
-        /// The mark of the receiver's question.
+        /// The ID of the request being answered.
         sequence: u64,
-        /// Who answered, if not the sender.
+        /// The probed member, if the sender only relays its ack.
         of: Option<NodeId>,
     },
     /// Asks the receiver to ping `target`.
     PingReq {
-        /// The asker's mark, returned.
+        /// The request ID, echoed in the reply.
         sequence: u64,
-        /// Who is meant.
+        /// The member to probe.
         target: NodeId,
-        /// Its address as the asker knows it.
+        /// Its address as the requester knows it.
         addr: SocketAddr,
     },
-    /// The target of a [`GossipBody::PingReq`] did not answer the sender in time, but the sender was there
+    /// The target of a [`GossipBody::PingReq`] did not reply in time. It shows the requester that its own network works
     /// (Lifeguard's local health).
     Nack {
-        /// The mark of the receiver's question.
+        /// The ID of the request being answered.
         sequence: u64,
     },
-    /// The sender, whose own word is the first update, wants to belong.
+    /// A join request. The first update is the sender's own member record.
     Join {
-        /// Processes whose state directory the sender lives in: proof that they ended. Newest first, as many as fit.
+        /// Previous users of the sender's state directory, which must therefore have stopped. Newest first, as many as
+        /// fit.
         succeeds: Vec<NodeId>,
-        /// Hash of the sender's list of founders, 0 without one.
+        /// Hash of the sender's configured initial members, or 0 if it has none.
         founders_hash: u64,
-        /// Zeros at the end, so that the answer need not be longer than the question.
+        /// Padding bytes that make the request as long as its reply, to prevent amplification.
         padding: u16,
     },
-    /// The sender's live members in one hash. Whoever has another answers with [`GossipBody::Buckets`].
+    /// Starts anti-entropy. A receiver with a different hash replies with [`GossipBody::Buckets`].
     Digest {
         /// Hash over all live members.
         hash: u64,
     },
-    /// The same hash of each of the [`BUCKETS`] parts. Answered with the first pages of the parts that differ.
+    /// The digest split into [`BUCKETS`] hashes. Answered with the first pages of the buckets that differ.
     Buckets {
-        /// A hash for each part.
+        /// One hash per bucket.
         hashes: Vec<u64>,
     },
-    /// All that the sender knows of some parts. Answered with what is newer, and a [`GossipBody::Pull`].
+    /// The sender's members in some buckets. Answered with newer records and a [`GossipBody::Pull`].
     Entries {
-        /// The parts, the first in the lowest bit.
+        /// Bit set of the buckets covered.
         parts: u64,
-        /// The members in them.
+        /// The members in those buckets.
         entries: Vec<DigestEntry>,
     },
-    /// Asks for the whole records of members. Of none: the sender does not know the receiver, and asks who it is.
+    /// Requests full member records. An empty list requests the receiver's own record.
     Pull {
         /// The members.
         nodes: Vec<NodeId>,
     },
-    /// Nothing but updates.
+    /// Carries only updates.
     Delta,
-    /// Nothing but updates, the first of them that the sender leaves.
+    /// Carries only updates, the first of which announces that the sender is leaving.
     Leave,
 }
 
 /// A member in a digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DigestEntry {
-    /// The process.
+    /// The node's identity.
     pub node: NodeId,
-    /// Its persisted life.
+    /// The node's boot number.
     pub boot: Boot,
-    /// Its refutation counter.
+    /// The SWIM incarnation number.
     pub incarnation: u64,
-    /// What is believed of it.
+    /// The member's SWIM state.
     pub state: MemberState,
 }
 
-/// News of a member.
+/// A membership update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Update {
-    /// All that there is to know of it.
+    /// A member's full record.
     Member(Member),
-    /// `by` could not reach it: different accusers confirm each other.
+    /// A probe of the member failed. Suspicions from different accusers confirm each other.
     Suspect {
-        /// The life and incarnation that is suspected.
+        /// The suspected member.
         whom: Accused,
         /// The accuser.
         by: NodeId,
     },
-    /// It did not refute in time.
+    /// The member did not refute a suspicion in time.
     Dead {
-        /// The life and incarnation that is declared dead.
+        /// The member that is declared dead.
         whom: Accused,
     },
-    /// It left, or is proven to have ended.
+    /// The member left or is proven to have stopped.
     Left {
-        /// The life that ended.
+        /// The departed member.
         whom: Accused,
     },
 }
 
-/// A member's life and incarnation, of which something is said.
+/// The member, boot and incarnation that an update refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Accused {
-    /// The process.
+    /// The node's identity.
     pub node: NodeId,
-    /// Its persisted life.
+    /// The node's boot number.
     pub boot: Boot,
-    /// Its refutation counter.
+    /// The SWIM incarnation number.
     pub incarnation: u64,
 }
 
 /// A heartbeat between nodes that share a group. Fair-loss, class 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Beat {
-    /// One more with every beat to this receiver: gaps measure the loss.
+    /// Incremented per heartbeat to this receiver, so gaps measure loss.
     pub sequence: u64,
     /// How long ago the sender last heard the receiver, in milliseconds; none if never, or over 60 s ago.
     pub heard_ms: Option<u32>,
 }
 
-/// Fewest bytes of an [`DigestEntry`], and of an [`Accused`].
-const ENTRY_LEAST: usize = 16 + 1 + 1;
-/// Fewest bytes of an [`Update`].
-const UPDATE_LEAST: usize = 1 + ENTRY_LEAST;
-/// Fewest bytes of a [`Member`].
-const MEMBER_LEAST: usize = 16 + 1 + 1 + 1 + ADDR_LEAST + 2 + 1 + 3;
-const _: () = assert!(UPDATE_LEAST <= 1 + MEMBER_LEAST);
+/// Minimum encoded size of an [`DigestEntry`], and of an [`Accused`].
+const ENTRY_MIN: usize = 16 + 1 + 1;
+/// Minimum encoded size of an [`Update`].
+const UPDATE_MIN: usize = 1 + ENTRY_MIN;
+/// Minimum encoded size of a [`Member`].
+const MEMBER_MIN: usize = 16 + 1 + 1 + 1 + ADDR_MIN + 2 + 1 + 3;
+const _: () = assert!(UPDATE_MIN <= 1 + MEMBER_MIN);
 
 /// Two bytes.
 struct Pair;
@@ -344,7 +344,7 @@ impl Format<Meta> for Bounded {
     }
 }
 
-/// So many zeros, after their count.
+/// Padding: a count followed by that many zero bytes.
 struct Zeros;
 
 impl Format<u16> for Zeros {
@@ -388,7 +388,7 @@ record!(Gossip {
     from: Plain,
     beacon: Plain,
     body: Plain,
-    updates: Many::of(UPDATES_LIMIT, UPDATE_LEAST, Plain),
+    updates: Many::of(UPDATES_LIMIT, UPDATE_MIN, Plain),
 });
 
 tagged!(GossipBody {
@@ -399,7 +399,7 @@ tagged!(GossipBody {
     5 => Join { succeeds: Many::of(SUCCEEDS_LIMIT, 16, Plain), founders_hash: Fixed, padding: Zeros },
     6 => Digest { hash: Fixed },
     7 => Buckets { hashes: Many::of(BUCKETS, 8, Fixed) },
-    8 => Entries { parts: Fixed, entries: Many::of(ENTRIES_LIMIT, ENTRY_LEAST, Plain) },
+    8 => Entries { parts: Fixed, entries: Many::of(ENTRIES_LIMIT, ENTRY_MIN, Plain) },
     9 => Pull { nodes: Many::of(PULL_LIMIT, 16, Plain) },
     10 => Delta,
     11 => Leave,

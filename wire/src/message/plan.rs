@@ -1,4 +1,4 @@
-//! Plans: what the coordinator is changing, why, and what administrators order.
+//! Reconfiguration plans, cluster settings, and admin requests to the coordinator.
 
 use bytes::BufMut;
 
@@ -32,7 +32,7 @@ impl Decode for PlanId {
     }
 }
 
-/// Most plans that are open at once: one for every group.
+/// Maximum plans that are open at once: one for every group.
 pub const PLANS_LIMIT: usize = super::directory::GROUPS_LIMIT + 1;
 
 /// Why replicas move.
@@ -44,11 +44,11 @@ pub enum Purpose {
     Drain,
     /// An administrator replaces a node by another.
     Replace,
-    /// The group has more or fewer replicas than it is to have.
+    /// The group's size differs from the replication factor.
     Degree,
-    /// Some nodes carry more than others.
+    /// Replicas are unevenly spread over the nodes.
     Balance,
-    /// A partition is divided in two.
+    /// A partition is split in two.
     Split,
 }
 
@@ -57,13 +57,13 @@ pub enum Purpose {
 pub struct Plan {
     /// Its number.
     pub id: PlanId,
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// The view that it ends.
     pub view: ViewId,
-    /// Who is to vote in the next one, in order of preference for leading.
+    /// The next view's voters, in order of leader preference.
     pub replicas: Vec<NodeId>,
-    /// Why.
+    /// The reason for the plan.
     pub purpose: Purpose,
     /// For a split: the new group with the slots that it takes over, in view 0.
     pub split: Option<Partition>,
@@ -74,38 +74,36 @@ pub struct Plan {
 pub struct PlanStatus {
     /// The plan.
     pub plan: Plan,
-    /// Who votes now.
+    /// The current voters.
     pub before: Vec<NodeId>,
-    /// How long ago the coordinator in office first saw it, in milliseconds.
+    /// Milliseconds since the current coordinator first saw the plan.
     pub age_ms: u64,
-    /// Bytes that the newcomers have, together.
+    /// Total bytes copied to the learners so far.
     pub copied: u64,
-    /// Bytes that they are to have; 0 if that is not known yet.
+    /// Total bytes to copy; 0 if not yet known.
     pub total: u64,
 }
 
-/// What is being changed, or would be.
+/// The open plans, or the result of a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plans {
     /// The open plans, in the order of their numbers.
     pub plans: Vec<PlanStatus>,
-    /// Why nothing (more) is planned although something is missing, or which copies may never end, in sentences; else
-    /// empty.
+    /// Explains why a needed change is not planned, or which copies may never finish. Empty otherwise.
     pub held_up: String,
 }
 
-/// What the directory holds everybody to.
+/// Cluster-wide settings, stored in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Writes are refused while fewer replicas of their group than this answer. 1 to the most replicas; a majority is
-    /// needed in any case.
+    /// Writes are refused while fewer replicas of their group respond. At least 1; a majority is always required.
     pub min_replicas_for_writes: u32,
-    /// How long a node may be silent, in milliseconds, before its replicas are replaced; a process that is proven to
-    /// have ended is replaced at once. None: as the coordinator's own configuration says.
+    /// Milliseconds of silence before a node's replicas are replaced. A process proven to have stopped is replaced at
+    /// once. `None` uses the coordinator's configuration.
     pub repair_after_ms: Option<u64>,
-    /// Most groups that are changed at once, 1 or more.
+    /// Maximum groups that are changed at once, 1 or more.
     pub max_concurrent_repairs: u32,
-    /// Bytes per second that a node copies to newcomers at most, all groups together; 0 for no limit.
+    /// Maximum bytes per second that a node sends to learners, over all groups; 0 for no limit.
     pub snapshot_rate: u64,
     /// Whether nodes that are silent (not proven to have ended) are left alone until an administrator removes them.
     pub pause_repairs: bool,
@@ -123,65 +121,64 @@ impl Default for Settings {
     }
 }
 
-/// What an administrator wants done by the coordinator.
+/// An action that an administrator requests from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Move everything off a node, which is then let go of.
+    /// Move all replicas off a node, then remove it.
     Drain {
         /// The node.
         node: NodeId,
     },
-    /// Keep a node that is being drained.
+    /// Cancel the draining of a node.
     Keep {
         /// The node.
         node: NodeId,
     },
-    /// Give up a node that does not answer, for good.
+    /// Permanently remove an unreachable node.
     Remove {
         /// The node.
         node: NodeId,
-        /// Whether to do so even if partitions need it for a majority, whose data is lost then.
+        /// Whether to proceed even if partitions lose their majority, and with it data.
         accept_data_loss: bool,
     },
-    /// Give everything that a node has to another, which may be new.
+    /// Move all replicas of one node to another, which may be new.
     Replace {
         /// The node to be drained.
         old: NodeId,
-        /// The one that takes its place.
+        /// The replacement node.
         new: NodeId,
     },
-    /// Level replicas and leaderships between nodes now, whatever is worth it.
+    /// Rebalance replicas and leaders now, however small the gain.
     Rebalance,
-    /// So many replicas for every partition from now on.
+    /// Change the replication factor of all partitions.
     Degree {
-        /// How many.
+        /// The new replication factor.
         degree: u32,
     },
-    /// Divide a partition in two.
+    /// Split a partition in two.
     Split {
         /// Its group.
         group: GroupId,
     },
-    /// Let a group be led by one of its replicas.
+    /// Transfer a group's leadership to one of its replicas.
     Lead {
-        /// The group.
+        /// The replication group.
         group: GroupId,
         /// The replica.
         node: NodeId,
     },
-    /// Let go of a plan, unless its group has decided it already.
+    /// Abort a plan, unless its group has already decided it.
     Abort {
         /// The plan.
         plan: PlanId,
     },
-    /// Hold everybody to these settings.
+    /// Replace the cluster settings.
     Set(Settings),
 }
 
-/// A replication degree or another small number that may be checked by its receiver only.
 const REPLICAS: Many<Plain> = Many::of(REPLICAS_LIMIT, 16, Plain);
-/// Fewest bytes of a [`PlanStatus`].
-const PLAN_STATUS_LEAST: usize = 10;
+/// Minimum encoded size of a [`PlanStatus`].
+const PLAN_STATUS_MIN: usize = 10;
 
 tagged!(Purpose {
     1 => Repair,
@@ -201,7 +198,7 @@ record!(Plan {
 });
 record!(PlanStatus { plan: Plain, before: REPLICAS, age_ms: Amount, copied: Amount, total: Amount });
 record!(Plans {
-    plans: Many::cut(PLANS_LIMIT, PLAN_STATUS_LEAST, Plain),
+    plans: Many::cut(PLANS_LIMIT, PLAN_STATUS_MIN, Plain),
     held_up: Text(super::admin::TEXT_LIMIT),
 });
 record!(Settings {

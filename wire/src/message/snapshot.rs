@@ -9,27 +9,28 @@ use crate::ids::SessionId;
 /// A part of a frozen state. Any replica that has frozen the same state can be asked for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// What there is: how much, and keys that divide the records into parts of similar size. All of a directory.
+    /// The table of contents: sizes, and keys that split the records into similar parts. For the directory, the whole
+    /// state.
     Contents,
     /// Sessions, in the order of their ids.
     Sessions {
-        /// The last one that is not wanted; none to begin with the first.
+        /// Start after this session; `None` starts at the first.
         after: Option<SessionId>,
-        /// How many remembered replies of the next one are not wanted; if any, its head is not either.
+        /// Cached replies of the next session to skip. If nonzero, its header is skipped too.
         skip: u64,
     },
     /// Records, in the order of their keys.
     Records {
-        /// The least key wanted.
+        /// The inclusive start key.
         from: Bytes,
-        /// The least key that is not wanted any more; none for all.
+        /// The exclusive end key; `None` for no bound.
         until: Option<Bytes>,
     },
     /// The rows of a table of feature level 3, in the order of their keys.
     Table {
         /// The table's number.
         table: u32,
-        /// The least key wanted: a prefix of up to 16 bytes, and a user's key.
+        /// The inclusive start key: a prefix of up to 16 bytes followed by a user key.
         from: Bytes,
     },
 }

@@ -1,4 +1,4 @@
-//! Every message survives its way over the wire, and no bytes survive that are no message.
+//! Round trips of all messages, and decoder robustness against invalid input.
 
 mod arbitrary;
 mod golden;
@@ -19,7 +19,7 @@ use super::{ClientMessage, PeerMessage, ReplyMessage, ServerMessage};
 use crate::codec::{Decode, DecodeError, Encode, decode_whole, encode_whole};
 use crate::storage::{CheckpointFrame, Manifest, Record};
 
-/// The same cases in every run, and no files left behind.
+/// A deterministic proptest configuration that writes no regression files.
 fn config(cases: u32) -> ProptestConfig {
     ProptestConfig {
         cases,
@@ -33,8 +33,8 @@ fn read<T: Decode>(bytes: &Bytes) -> Result<T, DecodeError> {
     decode_whole(bytes, "message")
 }
 
-/// The value comes back from its bytes, which are as many as announced, and from no part of them.
-fn there_and_back<T: Encode + Decode + PartialEq + Debug>(value: &T) {
+/// Asserts that the value round-trips, that `encoded_len` is exact, and that truncated encodings are rejected.
+fn assert_round_trip<T: Encode + Decode + PartialEq + Debug>(value: &T) {
     let bytes = encode_whole(value);
     assert_eq!(bytes.len(), value.encoded_len(), "{value:?}");
     assert_eq!(read::<T>(&bytes).as_ref(), Ok(value));
@@ -47,7 +47,7 @@ fn there_and_back<T: Encode + Decode + PartialEq + Debug>(value: &T) {
     }
 }
 
-/// Bytes from outside are refused, or mean something that is at most as long and means the same again.
+/// Asserts that `bytes` is rejected, or decodes to a value that round-trips in at most as many bytes.
 fn survives<T: Encode + Decode + PartialEq + Debug>(bytes: &Bytes) {
     if let Ok(value) = read::<T>(bytes) {
         let again = encode_whole(&value);
@@ -74,7 +74,7 @@ fn is_write(command: &Command) -> bool {
     matches!(command, Command::Write { .. })
 }
 
-/// The command that was read where it lies.
+/// Converts a borrowed write to the equivalent owned command.
 fn owned(write: BorrowedWrite<'_>) -> Command {
     let own = Bytes::copy_from_slice;
     let BorrowedWrite { session, seq, ack_below, change } = write;
@@ -94,7 +94,7 @@ fn owned(write: BorrowedWrite<'_>) -> Command {
     Command::Write { session, seq, ack_below, write }
 }
 
-/// `bytes` with each of the changes made: at a place, the bits that turn.
+/// `bytes` with each `(position, XOR mask)` applied.
 fn mutated(bytes: &[u8], changes: &[(usize, u8)]) -> Bytes {
     let mut bytes = bytes.to_vec();
     for (at, bits) in changes {
@@ -110,38 +110,38 @@ proptest! {
     #![proptest_config(config(600))]
 
     #[test]
-    fn peer_messages_come_back(message in arbitrary::peer_message()) {
-        there_and_back(&message);
+    fn peer_messages_round_trip(message in arbitrary::peer_message()) {
+        assert_round_trip(&message);
     }
 
     #[test]
-    fn client_messages_come_back(message in arbitrary::client_message()) {
-        there_and_back(&message);
+    fn client_messages_round_trip(message in arbitrary::client_message()) {
+        assert_round_trip(&message);
     }
 
     #[test]
-    fn server_messages_come_back(message in arbitrary::server_message()) {
-        there_and_back(&message);
+    fn server_messages_round_trip(message in arbitrary::server_message()) {
+        assert_round_trip(&message);
     }
 
     #[test]
-    fn commands_come_back(command in arbitrary::command()) {
-        there_and_back(&command);
+    fn commands_round_trip(command in arbitrary::command()) {
+        assert_round_trip(&command);
     }
 
     #[test]
-    fn stored_values_come_back(
+    fn stored_values_round_trip(
         record in arbitrary::storage::record(),
         manifest in arbitrary::storage::manifest(),
         frame in arbitrary::storage::checkpoint_frame(),
     ) {
-        there_and_back(&record);
-        there_and_back(&manifest);
-        there_and_back(&frame);
+        assert_round_trip(&record);
+        assert_round_trip(&manifest);
+        assert_round_trip(&frame);
     }
 
     #[test]
-    fn borrowed_writes_have_the_bytes_of_their_message(
+    fn borrowed_write_encodes_like_the_owned_request(
         request in arbitrary::request(),
         command in arbitrary::command(),
     ) {
@@ -159,16 +159,16 @@ proptest! {
     }
 
     #[test]
-    fn borrowed_replies_have_the_bytes_of_their_message(reply in arbitrary::reply()) {
+    fn borrowed_reply_encodes_like_the_owned_message(reply in arbitrary::reply()) {
         let bytes = encode_whole(&ReplyMessage(&reply));
         prop_assert_eq!(ReplyMessage(&reply).encoded_len(), bytes.len());
         prop_assert_eq!(bytes, encode_whole(&ServerMessage::Reply(reply)));
     }
 
     #[test]
-    fn heartbeats_fit_their_bounds(heartbeat in arbitrary::group_heartbeat()) {
+    fn heartbeat_sizes_stay_within_declared_bounds(heartbeat in arbitrary::group_heartbeat()) {
         let len = heartbeat.encoded_len();
-        prop_assert!((super::election::HEARTBEAT_LEAST..=super::election::HEARTBEAT_MOST).contains(&len));
+        prop_assert!((super::election::HEARTBEAT_MIN..=super::election::HEARTBEAT_MOST).contains(&len));
     }
 
     #[test]
@@ -195,7 +195,7 @@ proptest! {
     }
 
     #[test]
-    fn decoders_survive_bytes_that_start_well(
+    fn decoders_survive_random_bytes_after_valid_tags(
         tags in vec(1..23_u8, 1..6),
         bytes in vec(prop_oneof![3 => 0..4_u8, 1 => any::<u8>()], 0..120),
     ) {
@@ -205,7 +205,7 @@ proptest! {
 
 /// Every single-bit change and every cut of every golden message, for every decoder.
 #[test]
-fn decoders_survive_every_bit_of_every_kind() {
+fn decoders_survive_bit_flips_and_truncation_of_golden_messages() {
     for bytes in golden::all_bytes() {
         for bit in 0..bytes.len() * 8 {
             all_survive(&mutated(&bytes, &[(bit / 8, 1 << (bit % 8))]));
@@ -217,7 +217,7 @@ fn decoders_survive_every_bit_of_every_kind() {
 }
 
 #[test]
-fn unknown_kinds_are_invalid() {
+fn unknown_message_tags_are_rejected() {
     for tag in [0, 26, 64, 255] {
         let bytes = Bytes::from(vec![tag; 64]);
         assert_eq!(read::<PeerMessage>(&bytes), Err(DecodeError::Invalid("PeerMessage")));
@@ -243,7 +243,7 @@ fn bodies_of_entries_are_slices_of_the_message() {
 }
 
 #[test]
-fn an_entry_of_a_hundred_bytes_takes_two_more() {
+fn entry_of_100_bytes_has_2_bytes_of_overhead() {
     let entry = Entry { kind: EntryKind::Command, body: Bytes::from(vec![7; 100]) };
     assert_eq!(entry.encoded_len(), 102);
 }

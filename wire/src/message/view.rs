@@ -1,4 +1,4 @@
-//! Views of a group: how one begins, what ends it, and what the coordinator wants changed.
+//! Reconfiguration messages: view announcements, stop-signs and the coordinator's change requests.
 
 use super::admin::SlotRange;
 use super::directory::REPLICAS_LIMIT;
@@ -9,32 +9,32 @@ use crate::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
 /// Replicas by id.
 const REPLICAS: Many<Plain> = Many::of(REPLICAS_LIMIT, 16, Plain);
 
-/// How a view began: all that a process needs to take part in it, but the state.
+/// The start of a view: everything that a replica needs to join it, except the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewStart {
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// Its history.
     pub history: HistoryId,
     /// The view.
     pub view: ViewId,
-    /// Who votes in it, in order of preference for leading.
+    /// The view's voters, in order of leader preference.
     pub replicas: Vec<NodeId>,
     /// The first position of its log. Everything below was decided in the views before.
     pub start: LogIndex,
     /// Chained hash of the log below `start`.
     pub chain: u64,
-    /// The slots that the group began with: whoever comes later may be sent its log from there on, and gives away what it
-    /// gave away. None for the directory.
+    /// The group's original slots. A later learner may replay the log from the start, and then repeats its splits.
+    /// `None` for the directory.
     pub slots: Option<SlotRange>,
 }
 
-/// A partition becomes two, between two of its views.
+/// A partition split, which takes effect between two views.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Division {
-    /// The first slot that it gives away, with all after it.
+    /// This slot and all higher ones move to the new group.
     pub at: Slot,
-    /// The number of the group that gets them, whose first view has the replicas of the next view.
+    /// The new group. Its first view has the same replicas as the parent's next view.
     pub new: GroupId,
 }
 
@@ -45,47 +45,47 @@ pub struct StopSign {
     pub plan: PlanId,
     /// The next view.
     pub view: ViewId,
-    /// Who votes in it, in order of preference for leading.
+    /// The view's voters, in order of leader preference.
     pub replicas: Vec<NodeId>,
-    /// Whether the partition becomes two before it begins.
+    /// The split to perform before the next view starts, if any.
     pub division: Option<Division>,
 }
 
-/// What the coordinator asks of a group's leader, again and again until it is done. A leader that is not asked any
-/// more lets go of what it began.
+/// A reconfiguration request from the coordinator to a group's leader, repeated until it is done. The leader abandons
+/// the change if the requests stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The directory's plan.
     pub plan: PlanId,
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
-    /// The view that is to end: another one makes the change void.
+    /// The view to end. The request is ignored in any other view.
     pub view: ViewId,
-    /// Who is to vote in the next one, in order of preference for leading.
+    /// The next view's voters, in order of leader preference.
     pub replicas: Vec<NodeId>,
-    /// Whether the partition is to become two.
+    /// The split to perform, if any.
     pub division: Option<Division>,
 }
 
-/// How far the copies of a change are.
+/// The snapshot transfer progress of a reconfiguration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The directory's plan.
     pub plan: PlanId,
-    /// Bytes that the newcomers have, together.
+    /// Total bytes copied to the learners so far.
     pub copied: u64,
-    /// Bytes that they are to have.
+    /// Total bytes to copy.
     pub total: u64,
 }
 
-/// What a group's leader tells the coordinator, again and again until the map says so too.
+/// A leader's report to the coordinator, repeated until the partition map reflects it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
-    /// The group.
+    /// The replication group.
     pub group: GroupId,
     /// Its history.
     pub history: HistoryId,
-    /// The view in force: a majority of it has the state and votes.
+    /// The view in effect: a majority of it has the state and votes.
     pub view: ViewId,
     /// Its replicas.
     pub replicas: Vec<NodeId>,
@@ -98,38 +98,38 @@ pub struct GroupReport {
 /// Messages about views, between daemons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ViewMessage {
-    /// The view has begun. Whoever took part in an earlier one leaves that for good.
+    /// Announces a new view. Replicas of an earlier view leave that view permanently.
     Begun {
         /// The view.
         start: ViewStart,
-        /// Who is asked to lead it at once.
+        /// The replica that should become leader at once, if any.
         leader: Option<NodeId>,
     },
-    /// The receiver is to learn what this view decides, without a vote.
+    /// Makes the receiver a learner of this view.
     Learn(ViewStart),
     /// Asks for the view of a group that the receiver knows.
     Ask {
-        /// The group.
+        /// The replication group.
         group: GroupId,
     },
     /// The coordinator wants a group changed.
     Change {
-        /// What it wants.
+        /// The requested change.
         change: Change,
-        /// Whether somebody has passed it on, who hears both: nobody does so again.
+        /// Whether another node relayed the message. It is relayed at most once.
         relayed: bool,
     },
-    /// A leader tells the coordinator how its group stands.
+    /// A leader reports its group's state to the coordinator.
     Report {
-        /// How it stands.
+        /// The group's state.
         report: GroupReport,
-        /// Whether somebody has passed it on, as above.
+        /// Whether another node relayed the message. It is relayed at most once.
         relayed: bool,
     },
-    /// A leader of this view has no stop-sign in its log: one that an earlier ballot has left to the receiver, who has no
-    /// part in the view, was never decided and never will be.
+    /// Tells a non-voter that the view's leader has no stop-sign in its log. A stop-sign that the receiver holds from
+    /// an earlier ballot can therefore never be decided.
     Needless {
-        /// The group.
+        /// The replication group.
         group: GroupId,
         /// The view.
         view: ViewId,
@@ -138,7 +138,7 @@ pub enum ViewMessage {
     },
     /// The coordinator wants a group led by another replica.
     Lead {
-        /// The group.
+        /// The replication group.
         group: GroupId,
         /// The replica.
         node: NodeId,

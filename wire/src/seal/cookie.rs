@@ -1,4 +1,4 @@
-//! Cookies: proof that someone receives what is sent to its address, kept by the someone.
+//! Stateless address validation cookies.
 
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
@@ -16,8 +16,8 @@ pub const COOKIE_LIFETIME: Duration = Duration::from_secs(10);
 /// Bytes of a cookie: when it was made, and a MAC.
 pub const COOKIE_BYTES: usize = 8 + 32;
 
-/// Makes and knows again the cookies of RETRY, without remembering any: a cookie that comes back proves that its
-/// bearer receives what is sent to its address.
+/// Issues and verifies RETRY cookies without storing them. A returned cookie proves that the initiator receives at its
+/// address.
 pub struct CookieKey(hmac::Key);
 
 impl fmt::Debug for CookieKey {
@@ -27,12 +27,12 @@ impl fmt::Debug for CookieKey {
 }
 
 impl CookieKey {
-    /// A key of this process alone, from a CSPRNG.
+    /// Creates a per-process key from CSPRNG output.
     pub fn new(random: [u8; 32]) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA256, &random))
     }
 
-    /// A cookie for `initiator`, who says it is at `addr`.
+    /// Issues a cookie for `initiator` at `addr`.
     pub fn mint(&self, now: Instant, addr: SocketAddr, initiator: LinkEnd) -> [u8; COOKIE_BYTES] {
         let made = now.as_nanos().to_be_bytes();
         let mut cookie = [0; COOKIE_BYTES];

@@ -19,37 +19,37 @@ use crate::keys::{Key, KeyId, KeyRing, Role};
 
 const LABEL_LONG: &[u8] = b"haystack 1 long\0";
 
-/// Where a long datagram goes.
+/// The header fields that the caller chooses for a long datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// What it is for: neither RESET nor VERNEG, which are nobody's secret.
+    /// The datagram type. Never RESET or VERNEG, which are not encrypted.
     pub kind: LongKind,
     /// The wire version.
     pub version: u8,
     /// The receiver's connection id, 0 if none is known.
     pub dst_cid: ConnectionId,
-    /// The sender's own.
+    /// The sender's connection ID.
     pub src_cid: ConnectionId,
     /// The key: [`LongSealer::active_key`] to begin a handshake, the key of the datagram that is answered otherwise.
     pub key_id: KeyId,
-    /// The receiver, for kinds that bind it, and for no other.
+    /// The receiver. Set exactly if [`LongKind::binds_receiver`].
     pub receiver: Option<LinkEnd>,
 }
 
-/// A long datagram that proved to be authentic, and allowed to its sender.
+/// An authenticated long datagram that its sender's role permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenedLong<'a> {
     /// The header.
     pub header: LongHeader,
-    /// What it says; what its kind must say is there (see [`LongSealer::seal`]).
+    /// The parameters, including all that the kind requires (see [`LongSealer::seal`]).
     pub parameters: Parameters<'a>,
 }
 
 /// Seals and opens the long datagrams of one process.
 ///
-/// There must be one per process life, made with bytes that no other process has: they make the key, and the
-/// counter that starts at 0 under it the nonce. The process random is incremented every [`PACKETS_PER_KEY_MAX`]
-/// datagrams. That changes the key without coordination, because receivers derive it from each header.
+/// Each process needs exactly one, with a unique process random: the key is derived from it, and the nonce is a counter
+/// from 0. The random is incremented every [`PACKETS_PER_KEY_MAX`] datagrams. That changes the key without
+/// coordination, because receivers derive it from each header.
 pub struct LongSealer {
     network: NetworkId,
     local: LinkEnd,
@@ -86,7 +86,7 @@ impl LongSealer {
         Ok(Self { network, local, role, keys, process_random, counter: 0, derived: Vec::new() })
     }
 
-    /// Speaks with other keys from now on. The counter goes on, so that no nonce comes twice under a key that stays.
+    /// Replaces the key ring. The counter continues, so no nonce repeats under a retained key.
     ///
     /// # Errors
     /// If the ring has no key for the role. Nothing has changed then.
@@ -184,7 +184,7 @@ impl LongSealer {
         u128::from_be_bytes(self.process_random).wrapping_add(generation).to_be_bytes()
     }
 
-    /// The place in `derived` of the key, `None` inside if nothing is sealed.
+    /// The key's index in `derived`. `Ok(None)` on an unsealed network.
     fn sealing_key(&mut self, id: KeyId) -> Result<Option<usize>, SealError> {
         let Some(key) = find(&self.keys, id)? else { return Ok(None) };
         let known = self.derived.iter().position(|(derived, _)| *derived == id);
@@ -195,10 +195,10 @@ impl LongSealer {
         })))
     }
 
-    /// Opens a datagram in place; its bytes are of no use afterwards but for what is returned.
+    /// Authenticates and decrypts a datagram in place, overwriting it even on failure.
     ///
     /// # Errors
-    /// If it is not authentic, not for this process, or not what its sender may send.
+    /// If the datagram is not authentic, not for this process, or not permitted for its sender's role.
     pub fn open<'a>(&self, datagram: &'a mut [u8]) -> Result<OpenedLong<'a>, DropReason> {
         let header = LongHeader::decode(datagram)?;
         if header.network != self.network {
@@ -240,9 +240,9 @@ impl LongSealer {
         Ok(OpenedLong { header, parameters })
     }
 
-    /// Whether the sender may speak as what it says it is, with this key, to this process. Daemons answer clients
-    /// with the client's key, so that key must not make a daemon out of a client: a daemon hears the cluster key
-    /// from daemons and a client's own key from clients, and a client hears its own key from daemons.
+    /// Whether this key authorizes the sender's claimed role. Daemons reply with the client's key, so that key must not
+    /// let a client pose as a daemon to another daemon. A daemon requires the cluster key from peers and the matching
+    /// client key from clients; a client requires its own key.
     fn allows(&self, header: &LongHeader, key: Option<&Key>) -> bool {
         let answer = matches!(header.kind, LongKind::Retry | LongKind::Welcome);
         let (allowed, key_role) = match (self.role, header.role) {
@@ -257,7 +257,7 @@ impl LongSealer {
     }
 }
 
-/// Whether everything is there that this kind cannot do without.
+/// Whether all parameters that `kind` requires are present.
 const fn complete(kind: LongKind, parameters: &Parameters<'_>) -> bool {
     match kind {
         LongKind::Hello | LongKind::Welcome => parameters.versions.is_some() && parameters.random.is_some(),
@@ -281,7 +281,7 @@ fn long_aad(
 ) -> [u8; LONG_HEADER_BYTES + LINK_END_BYTES] {
     let mut aad = [0; LONG_HEADER_BYTES + LINK_END_BYTES];
     aad[..LONG_HEADER_BYTES].copy_from_slice(header);
-    // The kind, which is in the header, says whether these are a link end or nothing.
+    // Zeros are unambiguous, since the kind in the header determines whether a receiver is bound.
     aad[LONG_HEADER_BYTES..].copy_from_slice(&receiver.map_or([0; LINK_END_BYTES], link_end_bytes));
     aad
 }

@@ -1,4 +1,4 @@
-//! A datagram opens for those it was sealed for, unchanged, and for nobody else.
+//! A datagram opens only if it is unmodified, and only for its intended receiver.
 
 mod golden;
 mod long;
@@ -38,7 +38,7 @@ fn cluster() -> KeyRing {
     KeyRing::from_file_text(&new_cluster_key(core::array::from_fn(|index| index as u8))).unwrap()
 }
 
-/// Without keys, and with the cluster key.
+/// An empty key ring and a cluster key ring.
 fn rings() -> [KeyRing; 2] {
     [KeyRing::empty(), cluster()]
 }
@@ -56,25 +56,25 @@ fn seal(sealer: &mut Sealer, packet_number: u64, frames: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Opens a copy, and keeps only what went wrong or the frames.
+/// Opens a copy of the datagram and returns its frames.
 fn open(sealer: &Sealer, datagram: &[u8]) -> Result<Vec<u8>, DropReason> {
     let mut copy = datagram.to_vec();
     sealer.open(&mut copy).map(|opened| opened.frames.to_vec())
 }
 
 #[test]
-fn a_lone_message_of_100_bytes_costs_27_more_and_39_sealed() {
+fn single_message_overhead_is_27_bytes_or_39_sealed() {
     for (keys, cost) in rings().iter().zip([27, 39]) {
-        let (mut out_way, _) = sealers(keys, &ASSOCIATION);
+        let (mut forward, _) = sealers(keys, &ASSOCIATION);
         let mut frames = Vec::new();
         put_message(&mut frames, Class::Client, 1 << 40, Part::Whole, &[7; 100], Extent::Rest);
-        assert_eq!(seal(&mut out_way, 1 << 40, &frames).len(), 100 + cost);
-        assert_eq!(out_way.overhead() + 5, cost);
+        assert_eq!(seal(&mut forward, 1 << 40, &frames).len(), 100 + cost);
+        assert_eq!(forward.overhead() + 5, cost);
     }
 }
 
 #[test]
-fn what_was_sealed_opens_with_its_number_and_wish() {
+fn sealing_preserves_packet_number_and_immediate_ack_flag() {
     for keys in rings() {
         let (mut sealer, _) = sealers(&keys, &ASSOCIATION);
         let (opener, _) = sealers(&keys, &ASSOCIATION);
@@ -104,7 +104,7 @@ fn datagrams_without_frames_open_and_shorter_ones_do_not() {
 }
 
 #[test]
-fn no_datagram_opens_with_a_bit_turned_a_byte_more_or_a_byte_less() {
+fn bit_flipped_extended_or_truncated_datagram_is_rejected() {
     for keys in rings() {
         let (mut sealer, _) = sealers(&keys, &ASSOCIATION);
         let mut whole = Vec::new();
@@ -112,9 +112,9 @@ fn no_datagram_opens_with_a_bit_turned_a_byte_more_or_a_byte_less() {
         put_message(&mut whole, Class::Client, 9, Part::Whole, &[7; 100], Extent::Rest);
         sealer.finish(&mut whole, draft);
         for bit in 0..whole.len() * 8 {
-            let mut turned = whole.clone();
-            turned[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(&sealer, &turned).is_err(), "bit {bit}");
+            let mut flipped = whole.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(open(&sealer, &flipped).is_err(), "bit {bit}");
         }
         let longer = [&whole[..], &[0]].concat();
         assert_eq!(open(&sealer, &longer), Err(DropReason::Authentic));
@@ -124,7 +124,7 @@ fn no_datagram_opens_with_a_bit_turned_a_byte_more_or_a_byte_less() {
 }
 
 #[test]
-fn reserved_bits_are_ignored_but_covered() {
+fn reserved_bits_are_ignored_but_authenticated() {
     for keys in rings() {
         let (mut sealer, _) = sealers(&keys, &ASSOCIATION);
         let mut out = Vec::new();
@@ -139,18 +139,18 @@ fn reserved_bits_are_ignored_but_covered() {
 }
 
 #[test]
-fn the_wrong_direction_never_opens() {
+fn datagram_of_the_opposite_direction_is_rejected() {
     for keys in rings() {
-        let (mut out_way, mut back) = sealers(&keys, &ASSOCIATION);
-        let there = seal(&mut out_way, 1, b"frames");
+        let (mut forward, mut back) = sealers(&keys, &ASSOCIATION);
+        let there = seal(&mut forward, 1, b"frames");
         let here = seal(&mut back, 1, b"frames");
         assert_eq!(open(&back, &there), Err(DropReason::Authentic));
-        assert_eq!(open(&out_way, &here), Err(DropReason::Authentic));
+        assert_eq!(open(&forward, &here), Err(DropReason::Authentic));
     }
 }
 
 #[test]
-fn another_association_never_opens() {
+fn datagram_of_another_association_is_rejected() {
     let other = |change: fn(&mut Association)| {
         let mut association = ASSOCIATION;
         change(&mut association);
@@ -170,8 +170,8 @@ fn another_association_never_opens() {
     for keys in rings() {
         let datagram = seal(&mut sealers(&keys, &ASSOCIATION).0, 1, b"frames");
         for association in &others {
-            let (out_way, back) = sealers(&keys, association);
-            assert_eq!(open(&out_way, &datagram), Err(DropReason::Authentic), "{association:?}");
+            let (forward, back) = sealers(&keys, association);
+            assert_eq!(open(&forward, &datagram), Err(DropReason::Authentic), "{association:?}");
             assert_eq!(open(&back, &datagram), Err(DropReason::Authentic), "{association:?}");
         }
         let later = other(|a| a.version = 2);
@@ -183,7 +183,7 @@ fn another_association_never_opens() {
 }
 
 #[test]
-fn another_key_never_opens() {
+fn datagram_under_another_key_is_rejected() {
     let datagram = seal(&mut sealers(&cluster(), &ASSOCIATION).0, 1, b"frames");
     let stranger = KeyRing::from_file_text(&new_cluster_key([9; 32])).unwrap();
     assert_eq!(open(&sealers(&stranger, &ASSOCIATION).0, &datagram), Err(DropReason::Authentic));
@@ -193,7 +193,7 @@ fn another_key_never_opens() {
 }
 
 #[test]
-fn the_sealed_and_the_unsealed_refuse_each_other() {
+fn sealed_and_unsealed_endpoints_reject_each_other() {
     let (mut plain, _) = sealers(&KeyRing::empty(), &ASSOCIATION);
     let (mut sealed, _) = sealers(&cluster(), &ASSOCIATION);
     let (plain_datagram, sealed_datagram) = (seal(&mut plain, 1, &[1; 20]), seal(&mut sealed, 1, &[1; 20]));
@@ -205,7 +205,7 @@ fn the_sealed_and_the_unsealed_refuse_each_other() {
 }
 
 #[test]
-fn the_other_key_phase_is_dropped_and_counted_as_such() {
+fn datagram_with_key_phase_bit_is_rejected() {
     for keys in rings() {
         let (mut sealer, _) = sealers(&keys, &ASSOCIATION);
         let mut datagram = seal(&mut sealer, 1, b"frames");
@@ -215,7 +215,7 @@ fn the_other_key_phase_is_dropped_and_counted_as_such() {
 }
 
 #[test]
-fn long_datagrams_and_hints_are_no_short_ones() {
+fn short_datagram_opener_rejects_a_reset() {
     let mut out = Vec::new();
     crate::datagram::put_reset(&mut out, 100, CID, NETWORK, &cluster());
     let (sealer, _) = sealers(&cluster(), &ASSOCIATION);
@@ -247,7 +247,7 @@ fn a_key_seals_nothing_beyond_the_confidentiality_limit() {
 }
 
 #[test]
-fn no_packet_number_of_2_to_the_62_is_sealed_or_opened() {
+fn packet_numbers_above_varint_max_are_rejected() {
     for keys in rings() {
         let (mut sealer, _) = sealers(&keys, &ASSOCIATION);
         let mut out = Vec::new();
@@ -263,7 +263,7 @@ fn no_packet_number_of_2_to_the_62_is_sealed_or_opened() {
     }
 }
 
-/// Frames stay where they are and the buffer stays the same one, in both directions.
+/// Neither sealing nor opening moves the frames or reallocates the buffer.
 #[test]
 fn sealing_and_opening_happen_in_place() {
     for keys in rings() {
@@ -291,7 +291,7 @@ fn sealed_frames_cannot_be_read_and_differ_by_packet_number() {
 }
 
 #[test]
-fn nothing_shows_a_key() {
+fn debug_output_redacts_keys() {
     let (sealer, _) = sealers(&cluster(), &ASSOCIATION);
     assert_eq!(format!("{sealer:?}"), "Sealer { sealed: true, next: 0, .. }");
     assert_eq!(format!("{:?}", CookieKey::new([7; 32])), "CookieKey(..)");
@@ -307,7 +307,7 @@ mod cookies {
     }
 
     #[test]
-    fn a_cookie_is_good_for_its_bearer_at_its_address_for_a_while() {
+    fn cookie_is_bound_to_initiator_address_and_lifetime() {
         let key = CookieKey::new([7; 32]);
         let now = Instant::from_nanos(5_000_000_000);
         let home = addr("192.0.2.1:7400");
@@ -315,7 +315,7 @@ mod cookies {
         assert!(cookie.len() <= crate::datagram::COOKIE_MAX_BYTES);
         assert!(key.check(now, home, ALICE, &cookie));
         assert!(key.check(now + COOKIE_LIFETIME, home, ALICE, &cookie));
-        // A socket for both families names an IPv4 address as an IPv6 one.
+        // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6.
         assert!(key.check(now, addr("[::ffff:192.0.2.1]:7400"), ALICE, &cookie));
 
         assert!(!key.check(now + COOKIE_LIFETIME + Duration::from_nanos(1), home, ALICE, &cookie));
@@ -328,7 +328,7 @@ mod cookies {
     }
 
     #[test]
-    fn a_changed_or_cut_cookie_is_no_good() {
+    fn modified_or_truncated_cookie_is_rejected() {
         let key = CookieKey::new([7; 32]);
         let now = Instant::from_nanos(5_000_000_000);
         let home = addr("[2001:db8::1]:7400");
@@ -347,7 +347,7 @@ proptest! {
     #![proptest_config(config(1000))]
 
     #[test]
-    fn any_frames_come_back(frames in vec(any::<u8>(), 0..1500), number in 0..=VARINT_MAX, with_keys: bool) {
+    fn arbitrary_frames_survive_seal_and_open(frames in vec(any::<u8>(), 0..1500), number in 0..=VARINT_MAX, with_keys: bool) {
         let (mut sealer, _) = sealers(&rings()[usize::from(with_keys)], &ASSOCIATION);
         let datagram = seal(&mut sealer, number, &frames);
         prop_assert_eq!(datagram.len(), frames.len() + sealer.overhead());
@@ -355,7 +355,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused(
+    fn arbitrary_bytes_fail_authentication(
         mut bytes in vec(any::<u8>(), 0..200), with_keys: bool, header: bool,
         flips in vec((any::<prop::sample::Index>(), 1u8..), 0..4),
     ) {

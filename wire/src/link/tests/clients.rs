@@ -66,9 +66,9 @@ fn client_hoarding_reassembly_memory_does_not_block_other_clients() {
 
 #[test]
 fn unacknowledged_replies_share_one_memory_limit() {
-    const MOST: usize = 32 << 20;
+    const LIMIT: usize = 32 << 20;
     for replaced in [false, true] {
-        let mut sim = served(4, 6, |limits| limits.unacknowledged_bytes = MOST);
+        let mut sim = served(4, 6, |limits| limits.unacknowledged_bytes = LIMIT);
         let (now, answer, alive) = (sim.now, message(0, 1 << 20), 7);
         let links: Vec<LinkId> = (2..alive).map(|client| sim.link(0, client).unwrap()).collect();
         (2..alive).for_each(|client| sim.cut(0, client));
@@ -81,11 +81,11 @@ fn unacknowledged_replies_share_one_memory_limit() {
             }
         }
         let held: usize = links.iter().map(|link| endpoint.unacknowledged(*link, Class::Client)).sum();
-        assert!(held > MOST / 2 && held <= MOST, "{held} bytes");
+        assert!(held > LIMIT / 2 && held <= LIMIT, "{held} bytes");
         // A live client still gets replies, and large ones once the silent clients are disconnected.
         sim.send(0, alive, Class::Client, 100_000).unwrap();
         sim.run(30 * SECOND);
-        assert!(sim.hosts[0].endpoint.owed <= MOST / 2);
+        assert!(sim.hosts[0].endpoint.owed <= LIMIT / 2);
         (0..4).for_each(|_| sim.send(0, alive, Class::Client, 1 << 20).unwrap());
         sim.run(5 * SECOND);
         assert_eq!(sim.checker.deliveries, 5);

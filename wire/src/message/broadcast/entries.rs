@@ -1,4 +1,4 @@
-//! Entries of a log. They have one form, on the wire and in memory, so that many pass from one to the other as a block.
+//! Log entries. They have the same encoding on the wire and in memory, so runs of them are copied as one block.
 
 use core::fmt;
 use core::ops::Range;
@@ -11,14 +11,14 @@ use crate::message::{MESSAGE_LIMIT, MESSAGE_ROOM};
 
 /// Longest body of an entry: a message that carries nothing else fits the links' limit.
 pub const ENTRY_LIMIT: usize = MESSAGE_LIMIT - MESSAGE_ROOM;
-/// Most entries of one message. A message of 256 KiB, the most that carries more than one entry, holds no more
+/// Maximum entries of one message. A message of 256 KiB, the most that carries more than one entry, holds no more
 /// than this, because a command takes at least one byte and its head another.
 pub const ENTRIES_LIMIT: usize = 128 * 1024;
 
-/// An entry starts with one varint: its length above these bits, its kind in them.
+/// An entry starts with a varint that holds its kind in these low bits and its length in the rest.
 const KIND_BITS: u32 = 3;
 
-/// What an entry is, where the broadcast itself has to know.
+/// The kinds of entry that consensus must distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     /// A command of the group's state machine.
@@ -27,12 +27,12 @@ pub enum EntryKind {
     StopSign = 2,
 }
 
-/// An entry of the log, with a body of its own or a borrowed one.
+/// A log entry with an owned or borrowed body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<Body = Bytes> {
-    /// What it is.
+    /// Command or stop-sign.
     pub kind: EntryKind,
-    /// Its meaning to the state machine.
+    /// The encoded command or stop-sign.
     pub body: Body,
 }
 
@@ -70,13 +70,13 @@ impl<'a> Entry<&'a [u8]> {
         Ok(Self { kind, body: reader.take(len, "Entry.body")? })
     }
 
-    /// The same with a body of its own.
+    /// Copies the body into an owned entry.
     pub fn copied(self) -> Entry {
         Entry { kind: self.kind, body: Bytes::copy_from_slice(self.body) }
     }
 }
 
-/// Entries that follow each other, encoded.
+/// A run of consecutive encoded entries.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Entries {
     count: usize,
@@ -84,22 +84,22 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// The `count` entries that were encoded into `bytes`. Nothing is checked: bytes from outside are [decoded](Decode).
+    /// Wraps `count` encoded entries without validation. Use [`Decode`] for untrusted bytes.
     pub const fn from_encoded(count: usize, bytes: Bytes) -> Self {
         Self { count, bytes }
     }
 
-    /// How many there are.
+    /// The number of entries.
     pub const fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Whether there are no entries.
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// All of them, one after another.
+    /// The concatenated encodings.
     pub const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
@@ -109,10 +109,10 @@ impl Entries {
         self.placed().map(|(entry, _)| entry)
     }
 
-    /// The entries, each with where it lies in [`bytes`](Self::bytes).
+    /// The entries, each with its range in [`bytes`](Self::bytes).
     ///
     /// # Panics
-    /// If [`from_encoded`](Self::from_encoded) was given anything else.
+    /// If [`from_encoded`](Self::from_encoded) was given invalid bytes.
     pub fn placed(&self) -> impl Iterator<Item = (Entry<&[u8]>, Range<usize>)> {
         let (mut reader, len, mut end) = (Reader::new(&self.bytes), self.bytes.len(), 0);
         (0..self.count).map(move |_| {
@@ -122,16 +122,16 @@ impl Entries {
         })
     }
 
-    /// The same, [fit to be kept](arena::detached).
+    /// A copy that [pins no arena chunk](arena::detached).
     #[must_use]
     pub fn detached(&self) -> Self {
         Self { count: self.count, bytes: arena::detached(&self.bytes) }
     }
 
-    /// Some of the entries, counted from 0, in the same memory.
+    /// The entries in `range` (0-based), without copying.
     ///
     /// # Panics
-    /// If there are no such.
+    /// If `range` is out of bounds.
     #[must_use]
     pub fn slice(&self, range: Range<usize>) -> Self {
         let start_of = |nth| match nth == self.count {

@@ -1,5 +1,4 @@
-//! Writes read where they lie. Every write is read by the leader that admits it and by each replica that applies it, so that
-//! it pays to leave key and value in their place.
+//! Zero-copy decoding of writes. The leader decodes every write for admission, and each replica again to apply it.
 
 use crate::codec::{Decode as _, DecodeError, Reader};
 use crate::ids::{SessionId, Version};
@@ -10,20 +9,20 @@ use super::{KEY_LIMIT, VALUE_LIMIT};
 #[cfg(doc)]
 use super::{Command, Expect, Write};
 
-/// A [`Command::Write`] in its bytes.
+/// A [`Command::Write`] that borrows from its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BorrowedWrite<'a> {
-    /// As in the command.
+    /// See [`Command::Write`].
     pub session: SessionId,
-    /// As in the command.
+    /// See [`Command::Write`].
     pub seq: u64,
-    /// As in the command.
+    /// See [`Command::Write`].
     pub ack_below: u64,
     /// What to write.
     pub change: BorrowedChange<'a>,
 }
 
-/// A [`Write`] in its bytes.
+/// A [`Write`] that borrows from its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BorrowedChange<'a> {
     /// Sets the value.
@@ -38,30 +37,30 @@ pub enum BorrowedChange<'a> {
         /// The key.
         key: &'a [u8],
     },
-    /// Sets the value if what is there is as expected.
+    /// Compare-and-swap: sets the value if the key is in the expected state.
     Cas {
         /// The key.
         key: &'a [u8],
-        /// What must be there.
+        /// The expected state of the key.
         expect: BorrowedExpect<'a>,
         /// The new value.
         value: &'a [u8],
     },
 }
 
-/// An [`Expect`] in its bytes.
+/// An [`Expect`] that borrows from its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BorrowedExpect<'a> {
-    /// Nothing.
+    /// The key does not exist.
     Absent,
-    /// This value.
+    /// The key has this value.
     Value(&'a [u8]),
-    /// This version.
+    /// The key has this version.
     Version(Version),
 }
 
 impl<'a> BorrowedWrite<'a> {
-    /// The write that `command` is, if it is one: whatever [`Command`] takes for a write, and nothing else.
+    /// Decodes a write. Accepts exactly the inputs that decode as [`Command::Write`].
     pub fn of(command: &'a [u8]) -> Option<Self> {
         if command.first() != Some(&2) {
             return None;
@@ -101,7 +100,7 @@ impl<'a> BorrowedChange<'a> {
         })
     }
 
-    /// The key that it is about.
+    /// The key that is written.
     pub const fn key(&self) -> &'a [u8] {
         match self {
             Self::Put { key, .. } | Self::Delete { key } | Self::Cas { key, .. } => key,

@@ -1,4 +1,4 @@
-//! Bytes of what clients and groups say to each other, and of commands.
+//! The encodings of client requests, replies and commands.
 
 use bytes::{BufMut, Bytes};
 
@@ -11,14 +11,12 @@ use crate::message::MESSAGE_LIMIT;
 use crate::message::data::TRANSACTION_BYTES_MAX;
 use crate::message::format::{Amount, Blob, Boxed, Counter, Flag, Many, Mark, Maybe, Plain, record, tagged};
 
-/// A key.
 const KEY: Blob = Blob(KEY_LIMIT);
-/// A value.
 const VALUE: Blob = Blob(VALUE_LIMIT);
-/// Pairs of a page; the message bounds them.
-const PAIRS: Many<Plain> = Many::of(MESSAGE_LIMIT / PAIR_LEAST, PAIR_LEAST, Plain);
-/// Fewest bytes of a [`Pair`].
-const PAIR_LEAST: usize = 4;
+/// The list format of a page, limited only by the message size.
+const PAIRS: Many<Plain> = Many::of(MESSAGE_LIMIT / PAIR_MIN, PAIR_MIN, Plain);
+/// Minimum encoded size of a [`Pair`].
+const PAIR_MIN: usize = 4;
 
 impl RequestBody {
     /// The bytes that [`RequestBody::Command`] carries, and that become the body of a log entry as they are.
@@ -28,7 +26,7 @@ impl RequestBody {
 }
 
 impl WriteRequest<'_> {
-    /// Tags of what it stands for: `ClientMessage::Request`, [`RequestBody::Command`], [`Command::Write`].
+    /// The tags of `ClientMessage::Request`, [`RequestBody::Command`] and [`Command::Write`].
     const TAGS: [u8; 3] = [1, 1, 2];
 
     fn command_len(&self) -> usize {
@@ -37,8 +35,7 @@ impl WriteRequest<'_> {
     }
 }
 
-/// The message that a client sends. Its bytes are those of the [`Request`] by the tables below, which a test holds, but key and
-/// value are copied only once: into it.
+/// Produces the same bytes as the equivalent [`Request`], but copies the key and value only once.
 impl Encode for WriteRequest<'_> {
     #[inline]
     fn encode<B: BufMut>(&self, out: &mut B) {

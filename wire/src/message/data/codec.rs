@@ -16,7 +16,7 @@ const KEY: Blob = Blob(KEY_LIMIT);
 const VALUE: Blob = Blob(VALUE_LIMIT);
 /// At most one element per operation of a transaction.
 const LIST: Many<Plain> = Many::of(OPERATIONS_MAX, 1, Plain);
-/// The elements of a page, which the message bounds.
+/// The list format of a page, limited only by the message size.
 const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 4, 4, Plain);
 /// The first byte of a stamped entry.
 const STAMPED: u8 = 6;

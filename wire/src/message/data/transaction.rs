@@ -74,14 +74,14 @@ pub enum Action {
     Increment(i64),
     /// Changes the expiry of the key, if it exists. Yields [`OpResult::Done`].
     Expire(Expiry),
-    /// The same, but the value is written again, so that conditions on its version notice the change.
+    /// Like [`Self::Expire`], but also rewrites the value, so that its version changes.
     Touch(Expiry),
 }
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// As before; never if the key is new.
+    /// Keeps the current expiry. A new key does not expire.
     Keep,
     /// Never.
     Never,
@@ -108,7 +108,7 @@ pub enum Change {
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpResult {
-    /// What is stored.
+    /// The stored data.
     Got(Option<Item>),
     /// The write was done.
     Done {
@@ -124,7 +124,7 @@ pub enum OpResult {
 pub enum Verdict {
     /// The conditions held. One result per operation.
     Then(Vec<OpResult>),
-    /// They did not. One result per operation.
+    /// A condition failed. One result per operation of the `otherwise` branch.
     Otherwise(Vec<OpResult>),
     /// Nothing was changed.
     Failed(Failure),

@@ -1,4 +1,4 @@
-//! Bytes of what daemons say outside the groups, and of the partition map.
+//! The encodings of directory messages and the partition map.
 
 use bytes::BufMut;
 
@@ -8,17 +8,15 @@ use super::{
     Standing, Testimony,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader};
-use crate::message::format::{ADDR_LEAST, Addr, Fixed, Format, Many, Maybe, Plain, Text, record, tagged};
+use crate::message::format::{ADDR_MIN, Addr, Fixed, Format, Many, Maybe, Plain, Text, record, tagged};
 
-/// Fewest bytes of a [`NodeInfo`]: an id, a name, an address, a zone, a host.
-pub(super) const INFO_LEAST: usize = 16 + 1 + ADDR_LEAST + 1 + 1;
+/// Minimum encoded size of a [`NodeInfo`]: an id, a name, an address, a zone, a host.
+pub(super) const INFO_MIN: usize = 16 + 1 + ADDR_MIN + 1 + 1;
 
-/// Processes.
 const fn infos(limit: usize) -> Many<Plain> {
-    Many::of(limit, INFO_LEAST, Plain)
+    Many::of(limit, INFO_MIN, Plain)
 }
 
-/// Processes by id.
 const fn ids(limit: usize) -> Many<Plain> {
     Many::of(limit, 16, Plain)
 }
@@ -147,10 +145,10 @@ impl Decode for ListId {
     }
 }
 
-/// Fewest bytes of a [`Partition`].
-const PARTITION_LEAST: usize = 1 + 1 + 1 + 2 + 2 + 1;
-const PARTITIONS: Many<Plain> = Many::of(GROUPS_LIMIT, PARTITION_LEAST, Plain);
-const RECORDS: Many<Plain> = Many::of(NODES_LIMIT, INFO_LEAST + 1, Plain);
+/// Minimum encoded size of a [`Partition`].
+const PARTITION_MIN: usize = 1 + 1 + 1 + 2 + 2 + 1;
+const PARTITIONS: Many<Plain> = Many::of(GROUPS_LIMIT, PARTITION_MIN, Plain);
+const RECORDS: Many<Plain> = Many::of(NODES_LIMIT, INFO_MIN + 1, Plain);
 
 record!(MapDelta {
     epoch: Plain,
@@ -187,7 +185,7 @@ impl Encode for PartitionMap {
     }
 }
 
-/// A map that does not hold together is no map: nobody has to check one that was read.
+/// Decoding validates the map, so callers need not.
 impl Decode for PartitionMap {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let map = Self {

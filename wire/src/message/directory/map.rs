@@ -1,4 +1,4 @@
-//! Routing by the partition map, and what makes a map whole.
+//! Lookups in the partition map, and its validation.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ impl PartitionMap {
 
     /// The partition that a slot belongs to: always there in a valid map. Takes O(log partitions).
     pub fn partition_of(&self, slot: Slot) -> Option<&Partition> {
-        // Until some are split, all are of one size.
+        // Partitions have equal size until one is split, so try the proportional index first.
         let guess = usize::from(slot.0) * self.partitions.len() / usize::from(SLOTS);
         if let Some(partition) = self.partitions.get(guess).filter(|it| (it.first..=it.last).contains(&slot))
         {
@@ -43,7 +43,7 @@ impl PartitionMap {
         self.partitions.iter().find(|partition| partition.group == group)
     }
 
-    /// Who makes up a group, in order of preference for leading.
+    /// A group's replicas, in order of leader preference.
     pub fn replicas_of(&self, group: GroupId) -> Option<&[NodeId]> {
         if group == GroupId::DIRECTORY {
             return Some(&self.directory.replicas);
@@ -51,12 +51,11 @@ impl PartitionMap {
         self.partition(group).map(|partition| &*partition.replicas)
     }
 
-    /// Checks that the partitions cover all slots once and in order, that each has a group of its own other than
-    /// the directory and replicas that the map knows, all different, that the nodes are in order, and that every limit
-    /// is kept.
+    /// Checks that the partitions cover all slots exactly once and in order, that each has a unique data group and
+    /// distinct known replicas, that the nodes are sorted, and that all limits hold.
     ///
     /// # Errors
-    /// The first thing found wrong.
+    /// The first violation found.
     pub fn validate(&self) -> Result<(), DecodeError> {
         let nodes = self.valid_nodes()?;
         if self.partitions.len() > GROUPS_LIMIT {
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn every_slot_has_the_partition_that_holds_it() {
+    fn every_slot_maps_to_its_partition() {
         for count in [1, 2, 3, 8, 1000, 1024] {
             let map = map(count);
             assert_eq!(map.validate(), Ok(()));
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_that_no_partition_holds_have_none() {
+    fn lookup_of_an_uncovered_slot_returns_none() {
         let mut holed = map(3);
         holed.partitions.remove(1);
         assert_eq!(holed.group_of(Slot(0)), Some(GroupId(1)));
@@ -201,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_whose_groups_are_not_their_own_are_refused() {
+    fn maps_with_duplicate_or_directory_group_ids_are_rejected() {
         let group = DecodeError::Invalid("Partition.group");
         assert_eq!(refused(|map| map.partitions[2].group = GroupId(1)), group);
         assert_eq!(refused(|map| map.partitions[2].group = GroupId::DIRECTORY), group);
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_without_a_sound_directory_degree_or_order_of_nodes_are_refused() {
+    fn maps_with_invalid_directory_degree_or_node_order_are_rejected() {
         let replicas = DecodeError::Invalid("Partition.replicas");
         assert_eq!(refused(|map| map.directory.replicas.clear()), replicas);
         assert_eq!(refused(|map| map.directory.replicas[1] = node(9)), replicas);
@@ -231,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_and_groups_are_found() {
+    fn nodes_and_groups_are_looked_up_by_id() {
         let map = map(4);
         assert_eq!(map.record(node(2)).map(|record| &*record.info.name), Some("n2"));
         assert_eq!(map.record(node(9)), None);

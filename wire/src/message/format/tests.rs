@@ -8,7 +8,7 @@ fn put<T, F: Format<T>>(format: &F, value: &T) -> Vec<u8> {
 }
 
 #[test]
-fn counters_leave_room_to_count_on() {
+fn counters_above_the_limit_are_rejected() {
     let most = put(&Counter, &COUNTER_LIMIT);
     assert_eq!(Counter.get(&mut Reader::new(&most), "c"), Ok(COUNTER_LIMIT));
     let over = put(&Counter, &(COUNTER_LIMIT + 1));
@@ -18,7 +18,7 @@ fn counters_leave_room_to_count_on() {
 }
 
 #[test]
-fn amounts_saturate() {
+fn amount_encoding_saturates_at_varint_max() {
     let out = put::<u64, _>(&Amount, &u64::MAX);
     assert_eq!(Amount.get(&mut Reader::new(&out), "a"), Ok(VARINT_MAX));
     let wide = put::<u64, _>(&Amount, &(1 << 32));
@@ -27,7 +27,7 @@ fn amounts_saturate() {
 }
 
 #[test]
-fn long_text_is_cut_between_characters() {
+fn long_text_is_truncated_at_a_character_boundary() {
     let out = put(&Text(5), &"häystack".to_owned());
     assert_eq!(out, "\u{5}häys".as_bytes());
     let out = put(&Text(2), &"häystack".to_owned());
@@ -37,7 +37,7 @@ fn long_text_is_cut_between_characters() {
 }
 
 #[test]
-fn a_count_over_what_the_rest_can_hold_takes_no_memory() {
+fn list_count_exceeding_the_input_is_rejected_before_allocating() {
     let list = Many::of(usize::MAX, 16, Plain);
     let mut huge = Vec::new();
     put_varint(&mut huge, VARINT_MAX);
@@ -50,14 +50,14 @@ fn a_count_over_what_the_rest_can_hold_takes_no_memory() {
 }
 
 #[test]
-fn lists_for_people_are_cut() {
+fn informational_lists_are_truncated_to_their_limit() {
     let names = vec!["a".to_owned(), "b".to_owned(), "c".to_owned()];
     assert_eq!(put(&Many::cut(2, 1, Text(9)), &names), b"\x02\x01a\x01b");
 }
 
 #[test]
 #[should_panic(expected = "3 values in a list of at most 2")]
-fn other_lists_over_the_limit_are_a_bug() {
+fn encoding_an_oversized_list_panics() {
     put(&Many::of(2, 1, Flag), &vec![true; 3]);
 }
 

@@ -1,4 +1,4 @@
-//! Values of every type.
+//! Proptest strategies for every message type.
 
 mod maintenance;
 mod membership;
@@ -28,7 +28,7 @@ use crate::message::snapshot::Part;
 use crate::message::{COUNTER_LIMIT, ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
 use crate::slot::{SLOTS, even_partitions};
 
-/// Numbers of every varint length, with their ends.
+/// Numbers of every varint length, including the boundary values.
 fn up_to(most: u64) -> BoxedStrategy<u64> {
     let ends: Vec<u64> = [0, 0x3f, 0x40, 0x3fff, 0x4000, 0x3fff_ffff, 0x4000_0000, most]
         .into_iter()
@@ -121,7 +121,7 @@ fn text() -> impl Strategy<Value = String> {
     vec(any::<char>(), 0..16).prop_map(String::from_iter)
 }
 
-/// Addresses as they travel: no flow label, no scope.
+/// Addresses without flow label or scope, which are not encoded.
 fn addr() -> impl Strategy<Value = SocketAddr> {
     prop_oneof![
         any::<([u8; 4], u16)>().prop_map(SocketAddr::from),
@@ -179,7 +179,7 @@ fn broadcast() -> BoxedStrategy<BroadcastMessage> {
     .boxed()
 }
 
-/// Answers whose three ballots are often the same.
+/// Heartbeat replies whose three ballots are often equal.
 fn heartbeat_ack() -> impl Strategy<Value = HeartbeatAck> {
     (any::<u64>(), [ballot(), ballot(), ballot()], any::<[bool; 5]>(), index(), index()).prop_map(
         |(
@@ -258,7 +258,7 @@ fn testimony() -> impl Strategy<Value = Testimony> {
     select(vec![Founded, Granted, Counting, Dead, Unknown])
 }
 
-/// Maps that hold together: nodes numbered, groups numbered, slots divided evenly.
+/// Valid partition maps with evenly divided slots.
 fn map() -> BoxedStrategy<PartitionMap> {
     let record = || (info(), node_state()).prop_map(|(info, state)| NodeRecord { info, state });
     let degree = 1..=REPLICAS_LIMIT as u32;

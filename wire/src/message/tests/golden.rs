@@ -38,11 +38,11 @@ const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(0x1fff) };
 const A: NodeId = NodeId([0xaa; 16]);
 const B: NodeId = NodeId([0xbb; 16]);
 const CLUSTER: ClusterId = ClusterId([0xcc; 16]);
-/// `412c 07 aa*16`
+/// Encodes as `412c 07 aa*16`.
 const BALLOT: Ballot = Ballot { n: 300, priority: 7, node: A };
-/// `01 00 bb*16`
+/// Encodes as `01 00 bb*16`.
 const OLD: Ballot = Ballot { n: 1, priority: 0, node: B };
-/// `43e8 d1*16 c1*8`
+/// Encodes as `43e8 d1*16 c1*8`.
 pub(super) const SNAPSHOT: SnapshotId = SnapshotId {
     index: LogIndex(1000),
     digest: u128::from_be_bytes([0xd1; 16]),
@@ -50,16 +50,16 @@ pub(super) const SNAPSHOT: SnapshotId = SnapshotId {
 };
 const CHAIN: u64 = u64::from_be_bytes([0xc4; 8]);
 const NONCE: u64 = 0x0102_0304_0506_0708;
-/// `05 40c8`
+/// Encodes as `05 40c8`.
 const SESSION: SessionId = SessionId { group: GROUP, index: LogIndex(200) };
-/// `05 09`
+/// Encodes as `05 09`.
 const VERSION: Version = Version { group: GROUP, index: LogIndex(9) };
 
 fn text(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
-/// `01 'v' 05 09`
+/// Encodes as `01 'v' 05 09`.
 fn versioned() -> Versioned {
     Versioned { value: text("v"), version: VERSION }
 }
@@ -89,11 +89,11 @@ where
         let bytes = unhex(notation);
         assert_eq!(encode_whole(value)[..], bytes, "{value:?}");
         assert_eq!(read::<T>(&Bytes::from(bytes)).as_ref(), Ok(value));
-        super::there_and_back(value);
+        super::assert_round_trip(value);
     }
 }
 
-/// That the samples have every tag from 1 up, and that the next one means nothing.
+/// Asserts that the samples cover the tags 1 to `last` at byte `at`, and that the next tag is invalid.
 fn has_all_kinds<T>(samples: &[(T, &str)], at: usize, last: u8)
 where
     T: crate::codec::Decode + PartialEq + core::fmt::Debug,
@@ -391,25 +391,25 @@ pub(super) fn all_bytes() -> Vec<Bytes> {
 }
 
 #[test]
-fn consensus_has_these_bytes() {
+fn consensus_messages_match_golden_bytes() {
     check(&broadcasts());
     has_all_kinds(&broadcasts(), 0, 9);
 }
 
 #[test]
-fn heartbeats_have_these_bytes() {
+fn heartbeats_match_golden_bytes() {
     check(&heartbeats());
 }
 
 #[test]
-fn heartbeats_of_a_calm_group_are_small() {
+fn steady_state_heartbeats_take_at_most_40_bytes() {
     for (heartbeat, _) in &heartbeats()[..2] {
         assert!(heartbeat.encoded_len() <= 40, "{}", heartbeat.encoded_len());
     }
 }
 
 #[test]
-fn an_answer_with_unknown_flags_is_invalid() {
+fn heartbeat_with_unknown_flags_is_rejected() {
     let (_, notation) = heartbeats()[1];
     for flag in [0x40, 0x80] {
         let mut bytes = unhex(notation);
@@ -422,14 +422,14 @@ fn an_answer_with_unknown_flags_is_invalid() {
 }
 
 #[test]
-fn the_directory_has_these_bytes() {
+fn directory_messages_match_golden_bytes() {
     let samples = borrowed(directories());
     check(&samples);
     has_all_kinds(&samples, 0, 10);
 }
 
 #[test]
-fn commands_have_these_bytes() {
+fn commands_match_golden_bytes() {
     check(&commands());
     has_all_kinds(&commands(), 0, 5);
     has_all_kinds(&commands()[1..4], 7, 3);
@@ -437,28 +437,28 @@ fn commands_have_these_bytes() {
 }
 
 #[test]
-fn requests_have_these_bytes() {
+fn requests_match_golden_bytes() {
     check(&requests());
     has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 5);
     has_all_kinds(&requests()[..4], 5, 3);
 }
 
 #[test]
-fn outcomes_have_these_bytes() {
+fn outcomes_match_golden_bytes() {
     check(&outcomes());
     has_all_kinds(&[outcomes(), data::outcomes()].concat(), 0, 10);
     has_all_kinds(&outcomes()[10..], 1, 11);
 }
 
 #[test]
-fn answers_have_these_bytes() {
+fn server_messages_match_golden_bytes() {
     let samples = borrowed(servers());
     check(&samples);
     has_all_kinds(&samples, 0, 3);
 }
 
 #[test]
-fn peers_have_these_bytes() {
+fn peer_messages_match_golden_bytes() {
     let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
     has_all_kinds(&samples, 0, 25);

@@ -1,5 +1,5 @@
-//! Bytes that another program (Python's `cryptography`, `hmac` and `zlib`) computed from the documentation: they hold
-//! the derivation of keys, the nonces, the associated data and the pseudo-headers.
+//! Golden bytes, computed from the documentation with Python's `cryptography`, `hmac` and `zlib`. They pin key
+//! derivation, nonces, associated data and pseudo-headers.
 
 use ring::digest::{SHA256, digest};
 
@@ -12,15 +12,15 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn short_datagrams_have_their_golden_bytes() {
+fn short_datagrams_match_golden_bytes() {
     let golden = [
         ["260dd9f9", "5c4638c8"].map(|crc| format!("48010102030405060708000000000000002a01{crc}")),
         ["be9ef84dfa1972291a2bdee738b1716b9d", "761b4e263ae04d2ecf135b36429101478f"]
             .map(|sealed| format!("68010102030405060708000000000000002a{sealed}")),
     ];
     for (keys, [there, back]) in rings().iter().zip(golden) {
-        let (out_way, back_way) = sealers(keys, &ASSOCIATION);
-        for (mut sealer, golden) in [(out_way, there), (back_way, back)] {
+        let (forward, reverse) = sealers(keys, &ASSOCIATION);
+        for (mut sealer, golden) in [(forward, there), (reverse, back)] {
             let mut out = Vec::new();
             let draft = sealer.start(&mut out, CID, 42, true).unwrap();
             out.push(1);
@@ -65,7 +65,7 @@ fn datagrams(keys: KeyRing) -> [Vec<u8>; 5] {
 }
 
 #[test]
-fn long_datagrams_have_their_golden_bytes() {
+fn long_datagrams_match_golden_bytes() {
     let hellos = [
         "4d543b4dccdf26ab0d6aa30b84f02c0ee61d52d1b3295aec1236e9f0a6b20aec",
         "7c45df949e5a19023f0532d94e6f74a8058b5895cdfc0c8d55406d828df15c48",

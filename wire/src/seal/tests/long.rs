@@ -1,4 +1,4 @@
-//! Long datagrams open for the process they are for, and only if the key allows what the sender says it is.
+//! Long datagrams open only for their intended receiver, and only if the key permits the sender's role.
 
 use super::*;
 use crate::datagram::{HELLO_MIN_BYTES, LONG_HEADER_BYTES, LongHeader, LongKind, Parameters, Versions};
@@ -8,7 +8,7 @@ pub(super) fn sealer(local: LinkEnd, role: Role, keys: KeyRing, process_random: 
     LongSealer::new(NETWORK, local, role, keys, process_random).unwrap()
 }
 
-/// What came out, without the parameters' borrow.
+/// An owned summary of an opened datagram.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Received {
     pub(super) header: LongHeader,
@@ -28,7 +28,7 @@ fn open(sealer: &LongSealer, datagram: &[u8]) -> Result<Received, DropReason> {
 const KINDS: [LongKind; 5] =
     [LongKind::Hello, LongKind::Retry, LongKind::Welcome, LongKind::Confirm, LongKind::Gossip];
 
-/// A datagram of `kind` with all that any kind needs, to BOB.
+/// Seals a datagram of `kind` for `BOB`, with the parameters that any kind requires.
 fn seal_with(sealer: &mut LongSealer, kind: LongKind, key_id: KeyId) -> Vec<u8> {
     let parameters = Parameters {
         versions: Some(Versions { min: 1, max: 1 }),
@@ -65,15 +65,15 @@ fn client_ring(rights: Rights) -> KeyRing {
 }
 
 #[test]
-fn no_long_datagram_opens_with_a_bit_turned_or_cut_short() {
+fn bit_flipped_or_truncated_long_datagram_is_rejected() {
     for keys in rings() {
         let (mut alice, bob) = (alice(&keys), bob(&keys));
         for kind in KINDS {
             let whole = seal(&mut alice, kind);
             for bit in 0..whole.len() * 8 {
-                let mut turned = whole.clone();
-                turned[bit / 8] ^= 1 << (bit % 8);
-                assert!(open(&bob, &turned).is_err(), "{kind:?} bit {bit}");
+                let mut flipped = whole.clone();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                assert!(open(&bob, &flipped).is_err(), "{kind:?} bit {bit}");
             }
             assert!((0..whole.len()).all(|len| open(&bob, &whole[..len]).is_err()));
             assert!(open(&bob, &[&whole[..], &[0]].concat()).is_err());
@@ -83,7 +83,7 @@ fn no_long_datagram_opens_with_a_bit_turned_or_cut_short() {
 }
 
 #[test]
-fn an_answer_opens_only_for_the_process_that_asked() {
+fn handshake_reply_opens_only_for_its_intended_receiver() {
     for keys in rings() {
         let mut alice = alice(&keys);
         let others = [
@@ -117,7 +117,7 @@ fn hellos_are_padded_and_refused_if_they_are_not() {
 }
 
 #[test]
-fn strangers_are_refused_for_their_reason() {
+fn foreign_datagrams_are_dropped_with_the_right_reason() {
     let hello = |keys: &KeyRing| seal(&mut alice(keys), LongKind::Hello);
     let [none, cluster] = rings();
     let stranger = KeyRing::from_file_text(&new_cluster_key([9; 32])).unwrap();
@@ -143,7 +143,7 @@ fn strangers_are_refused_for_their_reason() {
     assert_eq!(patched(91, 1), DropReason::Unsealed, "a key id, but not sealed");
 }
 
-/// Who may send what to whom, with which key: everything else is refused before anything is authenticated.
+/// Covers every combination of receiver role, sender role, key and datagram kind.
 #[test]
 fn a_key_allows_its_role_and_no_other() {
     let roles = [Role::Peer, Role::Client(READER), Role::Client(Rights::ALL)];
@@ -175,7 +175,7 @@ fn a_key_allows_its_role_and_no_other() {
 }
 
 #[test]
-fn without_keys_a_client_still_cannot_speak_as_a_daemon_does() {
+fn client_cannot_send_daemon_datagrams_even_when_unsealed() {
     let none = KeyRing::empty();
     let mut client = sealer(ALICE, Role::Client(Rights::ALL), none.clone(), [0x77; 16]);
     for kind in KINDS {
@@ -194,7 +194,7 @@ fn a_client_that_writes_more_rights_into_its_key_file_is_refused() {
 }
 
 #[test]
-fn a_client_and_a_daemon_with_the_cluster_key_understand_each_other() {
+fn client_key_interoperates_with_the_cluster_key() {
     let ring = client_ring(READER);
     let role = ring.client_role();
     let mut client = sealer(BOB, role, ring.clone(), [0x78; 16]);
@@ -213,7 +213,7 @@ fn a_client_and_a_daemon_with_the_cluster_key_understand_each_other() {
 }
 
 #[test]
-fn a_ring_without_a_key_for_the_role_makes_no_sealer() {
+fn sealer_creation_fails_without_a_key_for_the_role() {
     let made = |role, keys| LongSealer::new(NETWORK, ALICE, role, keys, [0; 16]).err();
     assert_eq!(made(Role::Peer, client_ring(Rights::ALL)), Some(SealError::UnknownKey));
     assert_eq!(made(Role::Client(READER), client_ring(Rights::ALL)), Some(SealError::UnknownKey));
@@ -231,16 +231,16 @@ fn a_ring_without_a_key_for_the_role_makes_no_sealer() {
     assert_eq!((sealed, out.len()), (Err(SealError::UnknownKey), 0), "a ring never goes unsealed");
 }
 
-/// Key and nonce: the process random makes the key, the counter the nonce.
+/// The process random determines the key, and the counter is the nonce.
 #[test]
 fn no_two_long_datagrams_share_a_nonce() {
     let mut process = alice(&cluster());
-    let mut reborn = sealer(ALICE, Role::Peer, cluster(), [0x79; 16]);
+    let mut restarted = sealer(ALICE, Role::Peer, cluster(), [0x79; 16]);
     let nonce_of = |datagram: &[u8]| datagram[64..88].to_vec();
     let mut seen = std::collections::BTreeSet::new();
     for kind in KINDS.into_iter().cycle().take(50) {
         assert!(seen.insert(nonce_of(&seal(&mut process, kind))));
-        assert!(seen.insert(nonce_of(&seal(&mut reborn, kind))));
+        assert!(seen.insert(nonce_of(&seal(&mut restarted, kind))));
     }
 }
 
@@ -251,7 +251,7 @@ fn parameters_are_not_read_before_the_datagram_is_authentic() {
         let bob = bob(&keys);
         let trailer = if keys.is_empty() { 4 } else { 16 };
         let mut gossip = seal(&mut alice, LongKind::Gossip);
-        // A critical parameter that nobody knows, but with the wrong CRC or tag.
+        // An unknown critical parameter, with an invalid CRC or tag.
         gossip.truncate(LONG_HEADER_BYTES);
         gossip.extend_from_slice(&[0xff, 0xff, 0, 0]);
         gossip.resize(gossip.len() + trailer, 0);
@@ -266,7 +266,7 @@ fn parameters_are_not_read_before_the_datagram_is_authentic() {
 }
 
 #[test]
-fn a_kind_without_its_parameters_is_refused() {
+fn datagram_missing_required_parameters_is_rejected() {
     let keys = KeyRing::empty();
     for kind in KINDS {
         let mut datagram = seal(&mut alice(&keys), kind);
@@ -288,7 +288,7 @@ fn a_kind_without_its_parameters_is_refused() {
 }
 
 #[test]
-fn nothing_shows_a_key() {
+fn debug_output_redacts_keys() {
     let mut alice = alice(&cluster());
     seal(&mut alice, LongKind::Hello);
     assert!(format!("{alice:?}").ends_with("counter: 1, .. }"));
@@ -298,7 +298,7 @@ proptest! {
     #![proptest_config(config(1500))]
 
     #[test]
-    fn any_bytes_are_refused(
+    fn arbitrary_bytes_fail_authentication(
         mut bytes in vec(any::<u8>(), 0..300), with_keys: bool, kind in 0usize..KINDS.len(), keep in 0usize..LONG_HEADER_BYTES + 1,
         flips in vec((any::<prop::sample::Index>(), 1u8..), 0..4),
     ) {

@@ -1,4 +1,4 @@
-//! Views, plans, orders and settings.
+//! Strategies for views, plans, admin requests and settings.
 
 use super::*;
 use crate::message::plan::{Order, Plan, PlanId, PlanStatus, Plans, Purpose, Settings};

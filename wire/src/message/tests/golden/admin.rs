@@ -1,4 +1,4 @@
-//! What administrators are told.
+//! Golden samples of status reports and cluster events.
 
 use super::*;
 use crate::message::admin::{GroupStatus, NodeStatus, ReplicaStatus, Status};

@@ -4,18 +4,18 @@ use super::*;
 use crate::message::backup::*;
 use crate::message::data::{Change, Item, Kind, Listed, Query, TransactionId, Update};
 
-/// `05 40c8 07 0102`
+/// Encodes as `05 40c8 07 0102`.
 const TRANSACTION: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
 const SOURCE: Source = Source { node: NodeId([0xab; 16]), index: LogIndex(9) };
 const SOURCE_BYTES: &str = "abababababababababababababababab 09";
 
-/// `01 'k' 05 09`
+/// Encodes as `01 'k' 05 09`.
 fn lock() -> KeyLock {
     KeyLock { key: text("k"), version: VERSION }
 }
 
 #[test]
-fn requests_have_these_bytes_and_are_invalid_queries_to_older_releases() {
+fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
     let steps = [
         (Step::Probe, "28"),
         (Step::Hold, "29"),
@@ -39,7 +39,7 @@ fn requests_have_these_bytes_and_are_invalid_queries_to_older_releases() {
 }
 
 #[test]
-fn replies_have_these_bytes() {
+fn replies_match_golden_bytes() {
     let page = FrozenPage {
         entries: vec![Listed {
             key: text("j"),

@@ -47,7 +47,7 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
 }
 
 #[test]
-fn a_stamp_has_these_bytes() {
+fn a_stamp_matches_golden_bytes() {
     let stamp = Stamp { inode: 1, born: Some(2), directory_born: None, is_restored: true };
     check(&[(stamp, "0000000000000001 01 0000000000000002 00 01")]);
 }

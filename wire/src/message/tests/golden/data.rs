@@ -3,15 +3,15 @@
 use super::*;
 use crate::message::data::*;
 
-/// `05 40c8 07 0102`
+/// Encodes as `05 40c8 07 0102`.
 const ID: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
 
-/// `01 'v' 05 09 01 43e8`
+/// Encodes as `01 'v' 05 09 01 43e8`.
 fn item() -> Item {
     Item { value: text("v"), version: VERSION, ttl_ms: Some(1000) }
 }
 
-/// `01 01 'k' 01`
+/// Encodes as `01 01 'k' 01`.
 fn wanted() -> Vec<Wanted> {
     vec![Wanted { key: text("k"), needs_value: true }]
 }
@@ -162,7 +162,7 @@ pub(super) fn all_bytes() -> impl Iterator<Item = Vec<u8>> {
 }
 
 #[test]
-fn calls_and_queries_have_these_bytes_and_are_no_commands() {
+fn calls_and_queries_match_golden_bytes_and_do_not_decode_as_commands() {
     check(&calls());
     check(&queries());
     for (call, _) in calls() {
@@ -180,7 +180,7 @@ fn calls_and_queries_have_these_bytes_and_are_no_commands() {
 }
 
 #[test]
-fn their_results_have_these_bytes() {
+fn call_and_query_results_match_golden_bytes() {
     check(&decisions());
     check(&outcomes());
     has_all_kinds(&outcomes()[..12], 1, 12);
@@ -190,7 +190,7 @@ fn their_results_have_these_bytes() {
 }
 
 #[test]
-fn stamps_and_table_parts_have_these_bytes() {
+fn stamps_and_table_parts_match_golden_bytes() {
     assert_eq!(stamp(1000, b"x"), unhex("06 43e8 'x'"));
     assert_eq!(unstamp(&unhex("06 43e8 'x'")), Some((1000, &b"x"[..])));
     assert_eq!(unstamp(&unhex("06 00 'x'")), None);

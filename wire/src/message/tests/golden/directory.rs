@@ -1,4 +1,4 @@
-//! Nodes, lists of founders, maps, and what the directory's daemons say.
+//! Golden samples of nodes, bootstrap proposals, partition maps and directory messages.
 
 use super::*;
 use crate::message::plan::Settings;

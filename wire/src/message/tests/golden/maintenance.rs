@@ -3,9 +3,9 @@
 use super::*;
 use crate::message::maintenance::{ClusterMode, DiskState, Maintenance, Profile, Restore, SyncMark};
 
-/// `43e8 09`
+/// Encodes as `43e8 09`.
 pub(super) const MARK: SyncMark = SyncMark { boot: Boot(1000), batches: 9 };
-/// `02 01 0102030405060708 03 bb*16`
+/// Encodes as `02 01 0102030405060708 03 bb*16`.
 pub(super) const RESTORING: ClusterMode =
     ClusterMode { level: 2, restore: Some(Restore { backup: NONCE, history: HistoryId(3), client: B }) };
 
@@ -81,7 +81,7 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
 }
 
 #[test]
-fn maintenance_has_these_bytes() {
+fn maintenance_matches_golden_bytes() {
     check(&requests());
     has_all_kinds(&requests(), 0, 4);
     check(&disks());

@@ -5,9 +5,9 @@ use crate::message::membership::*;
 
 /// `cc*16` in cluster, `aa*16` from, `07 00 02 412c 07 aa*16` beacon.
 const HEAD: &str = "01 cc*16 aa*16 07 00 02 412c 07 aa*16";
-/// `bb*16 00 03`
+/// Encodes as `bb*16 00 03`.
 const WHOM: Accused = Accused { node: B, boot: Boot(0), incarnation: 3 };
-/// `bb*16 00 03 01 04 7f000001 1ce8 0102 02 'n2' 02 'z1' 02 'h2' 01 01 'k' 01 'v'`
+/// Encodes as `bb*16 00 03 01 04 7f000001 1ce8 0102 02 'n2' 02 'z1' 02 'h2' 01 01 'k' 01 'v'`.
 const MEMBER: &str = "bb*16 00 03 01 04 7f000001 1ce8 0102 02 'n2' 02 'z1' 02 'h2' 01 01 'k' 01 'v'";
 
 fn member() -> Member {
@@ -76,7 +76,7 @@ fn beats() -> Vec<(Beat, String)> {
     ]
 }
 
-/// As messages between daemons.
+/// The samples wrapped in [`PeerMessage`].
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     let wrap = |(body, bytes)| (gossip(body, vec![]), format!("{HEAD} {bytes} 00"));
     let mut all: Vec<_> = bodies().into_iter().map(wrap).collect();
@@ -93,7 +93,7 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
 }
 
 #[test]
-fn gossip_has_these_bytes() {
+fn gossip_matches_golden_bytes() {
     check(&borrowed(bodies()));
     has_all_kinds(&borrowed(bodies()), 0, 11);
     check(&borrowed(updates()));
@@ -102,7 +102,7 @@ fn gossip_has_these_bytes() {
 }
 
 #[test]
-fn a_ping_between_calm_members_is_small() {
+fn ping_without_updates_takes_at_most_80_bytes() {
     let ping = gossip(GossipBody::Ping { sequence: 1 << 20, target: B }, vec![]);
     assert!(ping.encoded_len() <= 80, "{}", ping.encoded_len());
 }
@@ -138,7 +138,7 @@ fn attributes_over_their_limit_are_refused() {
 }
 
 #[test]
-fn a_beacon_takes_what_is_newer_and_only_that() {
+fn beacon_merge_adopts_only_newer_fields() {
     let (low, high) = (OLD, BALLOT);
     let at = |epoch, history, view, coordinator| Beacon {
         epoch: Epoch(epoch),

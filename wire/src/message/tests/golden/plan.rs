@@ -1,11 +1,11 @@
-//! Views, plans, orders and settings.
+//! Golden samples of views, plans, admin requests and settings.
 
 use super::*;
 use crate::message::admin::SlotRange;
 use crate::message::plan::{Order, Plan, PlanId, PlanStatus, Plans, Purpose, Settings};
 use crate::message::view::{Change, Division, GroupReport, Progress, StopSign, ViewMessage, ViewStart};
 
-/// `40c8`
+/// Encodes as `40c8`.
 const PLAN: PlanId = PlanId(200);
 const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(0x1fff) };
 
@@ -136,7 +136,7 @@ pub(super) fn replies() -> Vec<(AdminReply, String)> {
 }
 
 #[test]
-fn views_have_these_bytes() {
+fn views_match_golden_bytes() {
     let samples = borrowed(views());
     check(&samples);
     has_all_kinds(&samples, 0, 7);
@@ -149,14 +149,14 @@ fn views_have_these_bytes() {
 }
 
 #[test]
-fn orders_have_these_bytes() {
+fn coordinator_requests_match_golden_bytes() {
     let samples = borrowed(orders());
     check(&samples);
     has_all_kinds(&samples, 0, 10);
 }
 
 #[test]
-fn purposes_have_these_bytes() {
+fn plan_purposes_match_golden_bytes() {
     use Purpose::*;
     let samples =
         [(Repair, "01"), (Drain, "02"), (Replace, "03"), (Degree, "04"), (Balance, "05"), (Split, "06")];
@@ -165,7 +165,7 @@ fn purposes_have_these_bytes() {
 }
 
 #[test]
-fn administrators_requests_and_replies_have_these_bytes() {
+fn administrators_requests_and_replies_match_golden_bytes() {
     let rest = [
         (AdminReply::Status(Box::new(status())), format!("01 {STATUS}")),
         (AdminReply::Done("ok".to_owned()), "02 02 'ok'".to_owned()),

@@ -94,20 +94,20 @@ pub(super) fn all_bytes() -> impl Iterator<Item = Vec<u8>> {
 }
 
 #[test]
-fn manifests_have_these_bytes() {
+fn manifests_match_golden_bytes() {
     check(&manifests());
     has_all_kinds(&manifests()[1..], 33, 3);
 }
 
 #[test]
-fn log_records_have_these_bytes() {
+fn log_records_match_golden_bytes() {
     check(&records());
     has_all_kinds(&records(), 0, 11);
     has_all_kinds(&records()[..3], 3, 3);
 }
 
 #[test]
-fn checkpoint_frames_have_these_bytes() {
+fn checkpoint_frames_match_golden_bytes() {
     check(&frames());
     has_all_kinds(&frames(), 0, 2);
 }
