@@ -1,68 +1,64 @@
 //! The state machine of a data group: an ordered map of byte keys to versioned values, and client sessions.
 //!
-//! # Before the log and after it
+//! # Admission and application
 //!
-//! [`Store::admit`] judges a client's command before the leader appends it, by what the leader has applied so far
-//! and by its own limits: what it refuses was surely not appended. [`Store::apply`] is the judgement that counts. It
-//! depends on the log alone (no limits, no clock, no order of a hash map), so every replica gives the same answer
-//! and has the same [`Store::digest`] at the same position.
+//! [`Store::admit`] checks a command against the leader's applied state and local limits. A refused command is never
+//! appended. [`Store::apply`] is authoritative and depends only on the log (not on limits, clocks or hash order), so
+//! all replicas give the same reply and have the same [`Store::digest`] at the same position.
 //!
-//! # What a client is told
+//! # Outcomes
 //!
 //! | case | at admission | when applied |
 //! |---|---|---|
-//! | first time | appended | its effect, remembered until acknowledged |
-//! | again, reply remembered | the original reply, nothing appended | the original reply |
+//! | first time | appended | its effect, cached until acknowledged |
+//! | retry, reply cached | the original reply, nothing appended | the original reply |
 //! | session unknown, of whatever group | `SessionExpired` (appended if the session may be opened by an entry not applied yet), or as for a slot of another group | the same |
 //! | `seq` 0, or below the session's or its own `ack_below` | `Refused(OutOfWindow)` | `SessionExpired` |
 //! | `seq` at or beyond `ack_below + 64` | `Refused(OutOfWindow)` | `Refused(OutOfWindow)` |
-//! | slot of another group | `Refused(WrongGroup)` | `Refused(WrongGroup)`, unless a reply is remembered |
-//! | bytes without meaning | `Refused(Malformed)` | `Refused(Malformed)`, on which the replica halts |
-//! | fence, reply remembered | the reply, nothing appended | the reply |
-//! | fence, nothing remembered | appended | `NeverApplies`, remembered as the reply of that `seq` |
+//! | slot of another group | `Refused(WrongGroup)` | `Refused(WrongGroup)`, unless a reply is cached |
+//! | undecodable command | `Refused(Malformed)` | `Refused(Malformed)`, on which the replica halts |
+//! | fence, reply cached | the reply, nothing appended | the reply |
+//! | fence, nothing cached | appended | `NeverApplies`, cached as the reply of that `seq` |
 //! | close, all replies acknowledged by it | appended | `SessionExpired`: the session is gone |
-//! | close, other replies remembered | `Refused(OutOfWindow)` | `Refused(OutOfWindow)` |
+//! | close, other replies cached | `Refused(OutOfWindow)` | `Refused(OutOfWindow)` |
 //!
-//! An entry below the window is never applied. Its operation may have been: the reply is forgotten, because the client
-//! said that it needs it no more. "It may have applied and will not any more" is all that is known, and that is
-//! what `SessionExpired` says; the session itself goes on. `Refused` from `apply` means that this entry had no effect
-//! and will not get one, which for the client is as good as not appended: its rule, that an operation failed only if
-//! *every* attempt was refused, stays right, since an earlier attempt that did apply was not refused.
-//! Replies are looked up before the slot is checked: a retry must not be told "wrong group, nothing happened" of an
-//! operation that did happen, unless that reply went to another group in a split ([`Store::divide`]), which has it
-//! now. The epoch of `WrongGroup` is left 0 for the caller, who knows the map.
+//! An entry below the window is never applied. An earlier attempt may have been, but its reply was acknowledged and
+//! dropped. The outcome is therefore `SessionExpired` ("may have applied, and cannot apply now"), although the session
+//! stays open.
 //!
-//! A fence for `seq` also moves `ack_below` up to `seq - 63`: only a client that had all replies below that could
-//! have used `seq`. Without this a fence could come from beyond a window that lags, and find no place to stay.
+//! `Refused` from `apply` means that this entry had no effect. A client reports failure only if *every* attempt was
+//! refused, which is safe because an attempt that applied is never refused. For the same reason, cached replies are
+//! looked up before the slot is checked. After a split ([`Store::divide`]), the new group has the replies for its
+//! slots. The caller fills in the epoch of `WrongGroup`.
 //!
-//! A close ends a session for its client, which says with it that it has all replies and used no number beyond them.
-//! Where a reply is remembered that it does not acknowledge, that was a mistake, and the session stays: whoever holds
-//! the ticket of that operation can still settle it. Attempts that arrive after the close find no session.
+//! A fence for `seq` also raises `ack_below` to `seq - 63`, since the client could use `seq` only after receiving all
+//! replies below that. The fence thus always falls inside the window.
+//!
+//! By closing a session, a client asserts that it has all replies. If an unacknowledged reply is still cached, the
+//! close is refused, so that the operation can still be resolved. Attempts that arrive after a close find no session.
 //!
 //! A transaction is answered like a write. A write or call that meets a key which another transaction has locked has no
 //! effect, and is `Refused(Overloaded)`. Deadlines, locks and watches are described in docs/internals/operations.md.
 //!
 //! # Memory
 //!
-//! [`Store::bytes`] counts keys, values, sessions and remembered replies with a fixed overhead for each
-//! ([`RECORD_OVERHEAD`], [`SESSION_OVERHEAD`], [`REPLY_OVERHEAD`]). At [`Limits::memory`] only writes that grow are
-//! refused, by `Full`: a record that gets longer, or a CAS whose reply may hold the value that it found. What is under
-//! way ([`Pending`]) counts as if it did the worst that it can, and what a request's own `ack_below` frees counts for it.
-//! DELETE, opening and closing a session, and fences go on: they take [`SESSION_OVERHEAD`] or [`REPLY_OVERHEAD`] each,
-//! whose number is bounded otherwise, and without them nothing would ever be freed.
+//! [`Store::bytes`] counts keys, values, sessions and cached replies, each with a fixed overhead ([`RECORD_OVERHEAD`],
+//! [`SESSION_OVERHEAD`], [`REPLY_OVERHEAD`]). At [`Limits::memory`], only writes that grow the state are refused as
+//! `Full`: a longer record, or a CAS whose reply may retain a value. Unapplied entries ([`Pending`]) count with their
+//! worst-case growth, and a request is credited with the replies that it acknowledges. DELETE, fences, and opening and
+//! closing sessions stay allowed: their overhead is bounded by other limits, and they are needed to free memory.
 //!
-//! A session whose replies would hold more than [`Limits::pinned`] bytes of values gets `Overloaded` for a CAS that may
-//! fail, until it acknowledges some. At most [`Limits::sessions`] sessions are opened, not counting those that came with
-//! a split. These limits bind the leader that admits, never `apply`.
+//! If a session's cached replies would exceed [`Limits::pinned`] bytes of values, a CAS that may fail is refused as
+//! `Overloaded` until the client acknowledges some. At most [`Limits::sessions`] sessions are open, excluding those
+//! inherited in a split. These limits apply only at admission, never in `apply`.
 //!
 //! # Snapshots
 //!
-//! [`Store::freeze`] takes no pass over the state: it notes the position. A record or a session that changes later
-//! goes into an overlay the first time (its version, or last change, tells whether it is older than the freeze).
-//! [`Store::chunk`] merges the two in canonical order: sessions by id, records by key. Any part can be asked for in any
-//! order, of any replica that froze the same state. One snapshot is frozen at a time; a second `freeze` returns the
-//! first, unchanged, until [`Store::thaw`]. An overlay over [`Limits::overlay`] bytes ends the snapshot, and so does a
-//! split; chunks of it are [`Chunk::Gone`]. [`Restore`] is the way back.
+//! [`Store::freeze`] only records the position. The first later change to a record or session copies its old form to an
+//! overlay. [`Store::chunk`] merges overlay and live state in canonical order: sessions by ID, records by key. Parts
+//! can be requested in any order, from any replica that froze the same state. Only one snapshot is frozen at a time:
+//! `freeze` returns the existing one until [`Store::thaw`]. A split, or an overlay above [`Limits::overlay`] bytes,
+//! discards the snapshot ([`Chunk::Gone`]). [`Restore`] rebuilds a store from the chunks.
 
 mod activity;
 mod admit;
@@ -116,19 +112,18 @@ use subscriptions::Subscriptions;
 use tables::Table;
 use tree::Shape;
 
-/// What a record costs beyond its key and value, in bytes: header, slot, its part of nodes and of spare room
-/// (measured: 34 for records of 116 B that came in random order, less for ordered ones).
+/// Memory per record beyond its key and value: header, slot, inner nodes and slack. Measured with 116-byte records
+/// inserted in random order; sequential inserts need less.
 pub const RECORD_OVERHEAD: u64 = 34;
-/// What a session costs without its replies, in bytes (its places in a hash table and an ordered set).
+/// Memory per session without its replies: its entries in a hash map and an ordered set.
 pub const SESSION_OVERHEAD: u64 = 160;
-/// What a remembered reply costs without a value, in bytes.
+/// Memory per cached reply, excluding any value.
 pub const REPLY_OVERHEAD: u64 = 48;
-/// Most bytes of values that the remembered replies of one session hold: 8 MiB. A window of 64 failed CAS of the
-/// longest values would be 96 MiB that no key shows; with a twelfth of it a client still has five of them under way,
-/// enough to hide the round trip, and hundreds of any usual size.
+/// Maximum bytes of values in one session's cached replies. A full window of failed CAS on the largest values would
+/// retain 96 MiB. 8 MiB still allows five of them in flight, enough to hide the round trip.
 pub const PINNED_LIMIT: u64 = 8 * 1024 * 1024;
 
-/// What the leader holds clients to. Replicas may differ in them: none of this decides what an entry does.
+/// Admission limits. They never affect how an entry applies, so replicas may differ in them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes of state ([`Store::bytes`]) beyond which writes that grow are refused.
@@ -137,14 +132,14 @@ pub struct Limits {
     pub key: usize,
     /// Longest value, in bytes, at most [`haystack_wire::message::client::VALUE_LIMIT`].
     pub value: usize,
-    /// Most sessions that the group opened itself (judgement).
+    /// Maximum open sessions, excluding those inherited in a split.
     pub sessions: u64,
-    /// Most bytes of values that the remembered replies of one session hold, if it is more than one. The session's oldest
-    /// transaction may add its reply to that.
+    /// Maximum bytes of values in one session's cached replies. A single value, and the reply of the session's oldest
+    /// transaction, may exceed it.
     pub pinned: u64,
-    /// Bytes of records and sessions kept aside for a frozen snapshot, beyond which it is dropped (judgement).
+    /// Maximum bytes of old records and sessions retained for a snapshot. Beyond it, the snapshot is dropped.
     pub overlay: u64,
-    /// Rules broken on purpose: empty but in tests.
+    /// Deliberate bugs for mutation testing. Empty in production.
     pub mutations: Mutations,
 }
 
@@ -163,7 +158,7 @@ impl Default for Limits {
 }
 
 counters! {
-    /// How often things happened since the process started. Not part of the state.
+    /// Counters since the process started. Not part of the replicated state.
     pub struct StoreStats;
 
     /// Log entries applied, regardless of outcome.
@@ -216,7 +211,7 @@ pub struct Store {
     sessions: Sessions,
     /// See [`Self::clock`]. While it is 0, the tables and subscriptions are empty.
     clock: u64,
-    /// By [`Table`].
+    /// Indexed by [`Table`].
     tables: Box<[Records; 4]>,
     /// The sum of the bytes that the locks reserve for their updates.
     reserved: u64,
@@ -224,7 +219,7 @@ pub struct Store {
     removals: Removals,
     /// The entry and ordinal of the change that was recorded last. It matters only within one entry.
     last_change: (LogIndex, u16),
-    /// Of the slots, the records and the tables.
+    /// The running digest of the slot range, records and tables. Sessions have their own.
     digest: Digest,
     overlays: Overlays,
     stats: StoreStats,
@@ -262,7 +257,7 @@ impl Store {
         self.limits = limits;
     }
 
-    /// What the leader holds clients to.
+    /// The current admission limits.
     pub const fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -272,12 +267,12 @@ impl Store {
         SlotRange { first: self.first, last: self.last }
     }
 
-    /// Everything of this state comes from entries below this position.
+    /// The applied index: the state reflects exactly the entries below it.
     pub const fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// Digest of the whole state: keys, values, versions, sessions, remembered replies. Hashes the sessions that changed
+    /// Digest of the whole state: keys, values, versions, sessions, cached replies. Hashes the sessions that changed
     /// last, at most a thousand, and the subscriptions.
     pub fn digest(&self) -> u128 {
         let digest = self.digest.with(self.sessions.digest());
@@ -304,7 +299,7 @@ impl Store {
         self.record_bytes() + self.session_bytes() + self.table_bytes()
     }
 
-    /// Those of deadlines, transaction locks and watches.
+    /// The part of [`Self::bytes`] for deadlines, transaction locks and watches.
     pub fn table_bytes(&self) -> u64 {
         if self.clock == 0 {
             return 0;
@@ -313,19 +308,19 @@ impl Store {
         rows.sum::<u64>() + self.reserved + self.subscriptions.bytes()
     }
 
-    /// Those of keys and values.
+    /// The part of [`Self::bytes`] for keys and values.
     pub fn record_bytes(&self) -> u64 {
         self.records.bytes() + self.len() * RECORD_OVERHEAD
     }
 
-    /// Those of sessions and remembered replies.
+    /// The part of [`Self::bytes`] for sessions and cached replies.
     pub fn session_bytes(&self) -> u64 {
         self.sessions.len() * SESSION_OVERHEAD
             + self.sessions.replies() * REPLY_OVERHEAD
             + self.sessions.pinned()
     }
 
-    /// Bytes kept aside for a snapshot and a checkpoint in progress, beside [`Self::bytes`].
+    /// Bytes of old data retained for a snapshot and a checkpoint. Not included in [`Self::bytes`].
     pub fn overlay_bytes(&self) -> u64 {
         self.overlays.snapshot.iter().chain(&self.overlays.checkpoint).map(|frozen| frozen.bytes()).sum()
     }
@@ -335,12 +330,12 @@ impl Store {
         self.sessions.len()
     }
 
-    /// What happened so far.
+    /// The store's counters.
     pub const fn stats(&self) -> &StoreStats {
         &self.stats
     }
 
-    /// The slot of a key that this group owns. To be asked before every read.
+    /// Checks that this group owns `key`, and returns its slot. Must precede every read.
     ///
     /// # Errors
     /// [`Refusal::WrongGroup`] with epoch 0 if the group does not own it; the caller fills in the epoch.
@@ -356,7 +351,7 @@ impl Store {
         }
     }
 
-    /// What is stored under a key, without a copy.
+    /// Borrows a key's value and version.
     pub fn view(&self, key: &[u8]) -> Option<(&[u8], Version)> {
         self.records.get(key).filter(|_| !self.is_expired(key)).map(|record| (record.value, record.version))
     }
@@ -367,7 +362,7 @@ impl Store {
         self.digest = self.digest.with(Digest::new(self.group, self.first, self.last));
     }
 
-    /// What is left when nobody needs this store any more, to be freed little by little.
+    /// Discards the store, returning its records so that they can be freed incrementally.
     pub fn into_remains(self) -> Remains {
         let tables = *self.tables;
         Remains(tree::Remains::of([self.records].into_iter().chain(tables).flat_map(Records::into_trees)))
@@ -379,8 +374,7 @@ impl Store {
     }
 }
 
-/// The records of a store that nobody needs any more. Freeing those of a gigabyte takes tens of milliseconds, too long
-/// to do at once.
+/// The records of a discarded store. Freeing a gigabyte at once would stall the event loop for tens of milliseconds.
 #[derive(Debug)]
 pub struct Remains(tree::Remains);
 

@@ -34,7 +34,7 @@ impl Dice {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number in `0..bound`; 0 if `bound` is.
+    /// A number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }
@@ -49,7 +49,7 @@ impl Dice {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// A number in `low..=high` whose magnitude is uniform: as many between 1 and 10 as between 10 and 100.
+    /// A log-uniform number in `low..=high`.
     pub fn magnitude(&mut self, low: u64, high: u64) -> u64 {
         let bits = |number: u64| u64::from(64 - number.max(1).leading_zeros());
         let exponent = self.range(bits(low), bits(high)).min(63);
@@ -82,7 +82,7 @@ impl Dice {
         self.u64() >> 63 == 1
     }
 
-    /// A waiting time of mean `mean`, memoryless enough: the least of two uniform draws with the same mean.
+    /// A roughly exponential waiting time with the given mean: the minimum of two uniform draws.
     pub fn wait(&mut self, mean: u64) -> u64 {
         let most = mean.saturating_mul(3);
         self.below(most).min(self.below(most)) + 1
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_gives_one_stream_and_parts_do_not_share_it() {
+    fn stream_depends_on_seed_and_component_name() {
         let draw = |seed, part| Dice::new(seed, part).u64();
         assert_eq!(draw(1, "net"), draw(1, "net"));
         assert_ne!(draw(1, "net"), draw(1, "work"));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn draws_keep_their_bounds_and_shares() {
+    fn draws_respect_their_bounds_and_distributions() {
         let mut dice = Dice::new(7, "");
         assert!((0..1000).all(|_| (3..=5).contains(&dice.range(3, 5))));
         assert!((0..1000).all(|_| (10..=2000).contains(&dice.magnitude(10, 2000))));

@@ -1,4 +1,4 @@
-//! A file system with a page cache above its medium.
+//! A simulated file system with a volatile page cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -75,7 +75,7 @@ impl File {
     }
 }
 
-/// A change of names that reaches the medium atomically.
+/// An atomic directory operation: create, rename or remove.
 #[derive(Clone, Debug)]
 struct Change {
     inode: u64,
@@ -96,7 +96,7 @@ impl Change {
 /// once their directory is. Paths are relative, and the empty path is the root. A clone is a disk image.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    /// By inode. All other inodes are directories.
+    /// Regular files by inode. All other inodes are directories.
     files: BTreeMap<u64, File>,
     cached_names: BTreeMap<Name, u64>,
     durable_names: BTreeMap<Name, u64>,

@@ -1,4 +1,4 @@
-//! What a network can do to messages.
+//! Network fault models.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub struct Faults {
     pub mtu: usize,
     /// Rate of independent loss.
     pub loss: f64,
-    /// When a link is in a burst of loss.
+    /// The burst loss model, if any.
     pub bursts: Option<Bursts>,
     /// Rate of loss during a burst.
     pub burst_loss: f64,
@@ -104,7 +104,7 @@ pub enum LinkFault {
 /// What happened to the bytes of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// Nothing.
+    /// The datagram is intact.
     None,
     /// Up to three bits are flipped.
     Flipped,

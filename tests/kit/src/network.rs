@@ -33,7 +33,7 @@ pub struct Envelope<M, A = usize> {
 pub struct Arrival {
     /// When it arrives.
     pub at: u64,
-    /// In which condition.
+    /// The damage to apply to this copy.
     pub damage: Damage,
 }
 
@@ -87,7 +87,7 @@ impl Link {
     }
 }
 
-/// Counts a hit and passes it on.
+/// Increments `counter` if `hit`, and returns `hit`.
 fn count(counter: &mut u64, hit: bool) -> bool {
     *counter += u64::from(hit);
     hit

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_by_time_and_then_by_order() {
+    fn events_pop_by_time_then_insertion_order() {
         let mut queue = Queue::default();
         queue.push(5, 'c');
         queue.push(3, 'a');

@@ -1,4 +1,4 @@
-//! Which sessions are in use, as far as the leader saw.
+//! The leader's detection of idle sessions.
 
 use haystack_wire::ids::SessionId;
 use haystack_wire::time::{Duration, Instant};
@@ -9,39 +9,37 @@ use haystack_wire::message::client::EXPIRE_LIMIT;
 use super::Store;
 use super::sessions::BySession;
 
-/// When sessions were last used. Volatile and of the leader alone: every time that a node begins to lead it
-/// must start with an empty one (notes of an earlier reign know nothing of what sessions did under others), and
-/// so gives every session a whole idle time from when it first comes across it.
+/// When each session was last used. This is volatile leader state. A new leader must start empty, because it has not
+/// seen the activity under other leaders. Each session then gets a full idle period from when it is first scanned.
 ///
-/// The leader notes the session of every command that it admits, and every session that a decided entry opened.
-/// What it finds idle it may propose to expire; only that entry, when applied, ends a session.
+/// The leader records the session of every admitted command and every newly opened session. It proposes expiry for idle
+/// ones, which takes effect only when that entry is applied.
 #[derive(Debug)]
 pub struct Activity {
     idle: Duration,
     last: BySession<Instant>,
-    /// The latest of them, which all writes of a batch repeat.
+    /// The last recorded use. Saves a map update for the other writes of a batch.
     latest: Option<(SessionId, Instant)>,
-    /// Sessions up to here were looked at in this round.
+    /// The cursor of the current scan.
     swept: Option<SessionId>,
 }
 
 impl Activity {
-    /// A leader's view in which a session is idle after a time without use.
+    /// Creates a tracker in which sessions become idle after `idle` without use.
     pub fn new(idle: Duration) -> Self {
         Self { idle, last: BySession::default(), latest: None, swept: None }
     }
 
-    /// Notes that a session was used. Must be a session of the store, or the note stays until the round ends.
+    /// Records a use of a session. Records of unknown sessions stay at least until the current scan ends.
     pub fn note(&mut self, now: Instant, session: SessionId) {
         if self.latest.replace((session, now)) != Some((session, now)) {
             self.last.insert(session, now);
         }
     }
 
-    /// Looks at up to `budget` sessions, going round, and returns those of them that are idle, which are forgotten
-    /// here (at most [`EXPIRE_LIMIT`] fit into one command): if the proposal to expire them fails, they are found
-    /// again an idle time later. Call it about once a second; with a budget of a hundredth of the sessions, an idle
-    /// one is found within 100 s.
+    /// Scans up to `budget` sessions round-robin, and returns and forgets the idle ones (at most [`EXPIRE_LIMIT`] fit
+    /// in one command). If their expiry fails, they are found again one idle period later. Called once a second with 1
+    /// % of the sessions as budget, it finds an idle session within 100 s.
     pub fn idle(&mut self, now: Instant, store: &Store, budget: usize) -> Vec<SessionId> {
         let mut idle = Vec::new();
         let mut seen = 0;
@@ -57,7 +55,7 @@ impl Activity {
         }
         if seen < budget {
             self.swept = None;
-            // Sessions that others ended leave notes behind.
+            // Drop the records of sessions that were closed or expired meanwhile.
             if self.last.len() as u64 > 2 * store.sessions() + 1024 {
                 self.last.retain(|id, _| store.sessions.get(*id).is_some());
             }

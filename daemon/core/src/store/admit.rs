@@ -1,4 +1,4 @@
-//! The leader's judgement of a client's command before it appends it.
+//! Admission control: the leader's checks before it appends a client's command.
 
 mod calls;
 
@@ -18,44 +18,44 @@ use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
 /// What to do with a command that is not refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admitted {
-    /// Append it.
+    /// Append the command to the log.
     Append(Admission),
-    /// Answer at once: the state that is applied already settles it for good.
+    /// Reply at once: the applied state already determines the outcome.
     Answer(Outcome),
     /// Try again when a transaction has unlocked this key.
     Wait(Bytes),
 }
 
-/// How the state says that a command is settled or refused.
+/// `Ok(Some(_))` if the outcome is already known, `Ok(None)` if the command must be appended.
 type Verdict = Result<Option<Outcome>, Refusal>;
 
-/// A write of a session that is known, or may be opened by an entry that is not applied yet.
-struct Asked<'s> {
+/// A write under admission. `session` is `None` if the entry that opens it may not be applied yet.
+struct Request<'s> {
     session: Option<&'s Session>,
     id: SessionId,
-    /// What it acknowledges, or the session has before.
+    /// The higher of the request's and the session's `ack_below`.
     ack_below: u64,
     slot: Slot,
 }
 
-impl Asked<'_> {
-    /// Replies below this are surely forgotten when it is applied.
+impl Request<'_> {
+    /// Applying this write is guaranteed to free the cached replies below the result.
     fn forgets_below(&self, pending: &mut Pending) -> u64 {
-        // If something of the session is under way, it may be the same operation: then this entry will do nothing.
+        // A pending entry of this session may be the same operation, in which case this duplicate frees nothing.
         if pending.index().user(self.id).entries == 0 { self.ack_below } else { 0 }
     }
 }
 
-/// What a write may add to the state at most, beside a reply without a value.
+/// A write's worst-case memory growth, excluding the fixed reply overhead.
 #[derive(Clone, Copy)]
-struct Foreseen {
+struct Growth {
     /// Bytes of its record.
     record: u64,
-    /// Bytes of the value that its reply holds. Never both: a CAS that holds one has changed nothing.
+    /// Bytes of the value that its cached reply retains. A CAS either writes a record or retains a value, never both.
     pins: u64,
 }
 
-/// Whether what is stored is what a CAS expects.
+/// Whether the stored record satisfies a CAS condition.
 pub(super) fn is_as_expected(expect: BorrowedExpect<'_>, found: Option<&Record<'_>>) -> bool {
     match (expect, found) {
         (BorrowedExpect::Absent, found) => found.is_none(),
@@ -66,9 +66,8 @@ pub(super) fn is_as_expected(expect: BorrowedExpect<'_>, found: Option<&Record<'
 }
 
 impl Store {
-    /// What a leader should do with a client's command, by what is applied here and [`Limits`](super::Limits); the
-    /// outcomes are those of the table in [the module's documentation](super). `pending` is what it has appended and
-    /// not applied yet.
+    /// Decides whether the leader appends a command, based on the applied state, the unapplied entries in `pending` and
+    /// the [`Limits`](super::Limits). See the table in [the module's documentation](super).
     ///
     /// # Errors
     /// A refusal: the command must not be appended.
@@ -91,9 +90,9 @@ impl Store {
             }
             Command::Resolve { session, seq, key } => {
                 self.check_sizes(&key, None)?;
-                // First: of a session that was opened where the key is now, this group knows nothing, and that says nothing.
+                // Check the slot first: a session opened in the key's new group is unknown here, but has not expired.
                 let slot = Some(self.owned_slot(&key)?);
-                if let Some(outcome) = self.judge_fence(session, seq)? {
+                if let Some(outcome) = self.check_fence(session, seq)? {
                     return Ok(Admitted::Answer(outcome));
                 }
                 Admission { slot, session: Some(session), growth: REPLY_OVERHEAD, ..Admission::default() }
@@ -104,7 +103,7 @@ impl Store {
                     Ok(Some(session)) if !session.is_answered(ack_below) => return Err(Refusal::OutOfWindow),
                     Ok(_) => {}
                 }
-                // Not to be noted as active: it ends.
+                // A closing session is not recorded as active.
                 Admission::default()
             }
         };
@@ -139,23 +138,23 @@ impl Store {
         if self.blocks_writes(key) {
             return Ok(Admitted::Wait(Bytes::copy_from_slice(key)));
         }
-        let asked = Asked { session, id, ack_below, slot };
-        let foreseen = self.foresee(&asked, change, pending);
-        if foreseen.pins > 0 {
-            self.check_pins(&asked, foreseen.pins, pending)?;
+        let request = Request { session, id, ack_below, slot };
+        let estimate = self.estimate_growth(&request, change, pending);
+        if estimate.pins > 0 {
+            self.check_pins(&request, estimate.pins, pending)?;
         }
-        let grown = self.check_memory(&asked, change, foreseen, pending)?;
+        let grown = self.check_memory(&request, change, estimate, pending)?;
         Ok(Admitted::Append(Admission {
             slot: Some(slot),
             session: Some(id),
             growth: grown + REPLY_OVERHEAD,
-            pins: foreseen.pins,
+            pins: estimate.pins,
             sets: Some(value.map_or(0, |value| value.len() as u64)),
             opens: false,
         }))
     }
 
-    /// The session, or what its absence says: nothing yet, if the entry that opens it may not be applied here.
+    /// Looks up a session. `Ok(None)` if the entry that opens it may not be applied yet.
     fn find_session(&self, id: SessionId) -> Result<Option<&Session>, Outcome> {
         match self.sessions.get(id) {
             Some(session) => Ok(Some(session)),
@@ -164,7 +163,7 @@ impl Store {
         }
     }
 
-    fn judge_fence(&self, id: SessionId, seq: u64) -> Verdict {
+    fn check_fence(&self, id: SessionId, seq: u64) -> Verdict {
         match self.find_session(id) {
             Err(outcome) => Ok(Some(outcome)),
             _ if seq == 0 => Err(Refusal::OutOfWindow),
@@ -186,42 +185,47 @@ impl Store {
         Ok(())
     }
 
-    /// What a write may add. Of a PUT that is not looked up: only near the limit it is worth it.
-    fn foresee(&self, asked: &Asked<'_>, change: BorrowedChange<'_>, pending: &mut Pending) -> Foreseen {
+    /// Estimates a write's growth. For a PUT it skips the lookup of the old value, which matters only near the limit.
+    fn estimate_growth(
+        &self,
+        request: &Request<'_>,
+        change: BorrowedChange<'_>,
+        pending: &mut Pending,
+    ) -> Growth {
         match change {
-            BorrowedChange::Delete { .. } => Foreseen { record: 0, pins: 0 },
-            BorrowedChange::Put { key, value } => Foreseen { record: record_bytes(key, value), pins: 0 },
+            BorrowedChange::Delete { .. } => Growth { record: 0, pins: 0 },
+            BorrowedChange::Put { key, value } => Growth { record: record_bytes(key, value), pins: 0 },
             BorrowedChange::Cas { key, expect, value } => {
                 let found = self.records.get(key);
                 let there = found.as_ref().map_or(0, |found| found.value.len() as u64);
                 let record = record_bytes(key, value).saturating_sub(bytes_of(found));
-                match pending.index().writes(asked.slot) {
-                    // What will be there, nobody knows yet, but not how long it is at most.
-                    Some(writes) => Foreseen { record, pins: there.max(writes.longest) },
-                    None if is_as_expected(expect, found.as_ref()) => Foreseen { record, pins: 0 },
-                    None => Foreseen { record: 0, pins: there },
+                match pending.index().writes(request.slot) {
+                    // Pending writes make the outcome unknown, so assume the longest value that they may set.
+                    Some(writes) => Growth { record, pins: there.max(writes.longest) },
+                    None if is_as_expected(expect, found.as_ref()) => Growth { record, pins: 0 },
+                    None => Growth { record: 0, pins: there },
                 }
             }
         }
     }
 
-    /// One session may hold so much in replies, and a single value in any case.
-    fn check_pins(&self, asked: &Asked<'_>, pins: u64, pending: &mut Pending) -> Result<(), Refusal> {
-        let held = asked.session.map_or(0, |session| session.pinned_from(asked.forgets_below(pending)));
-        let held = held + pending.index().user(asked.id).pins;
+    /// Enforces the per-session limit on retained values. A single value is always allowed.
+    fn check_pins(&self, request: &Request<'_>, pins: u64, pending: &mut Pending) -> Result<(), Refusal> {
+        let held = request.session.map_or(0, |session| session.pinned_from(request.forgets_below(pending)));
+        let held = held + pending.index().user(request.id).pins;
         if held > 0 && held + pins > self.limits.pinned { Err(Refusal::Overloaded) } else { Ok(()) }
     }
 
-    /// What a write may grow the state by beside a reply without a value, if that is within the limit. What neither
-    /// grows its record nor holds a value is always let in: its reply is small, and needed to free anything.
+    /// Checks the memory limit and returns the write's growth, excluding the reply overhead. A write that neither grows
+    /// its record nor retains a value is always admitted, so that memory can be freed.
     fn check_memory(
         &self,
-        asked: &Asked<'_>,
+        request: &Request<'_>,
         change: BorrowedChange<'_>,
-        foreseen: Foreseen,
+        estimate: Growth,
         pending: &mut Pending,
     ) -> Result<u64, Refusal> {
-        let grown = foreseen.record.max(foreseen.pins);
+        let grown = estimate.record.max(estimate.pins);
         let used = self.bytes().saturating_add(pending.growth).saturating_add(REPLY_OVERHEAD);
         if grown == 0 || used.saturating_add(grown) <= self.limits.memory {
             return Ok(grown);
@@ -230,7 +234,7 @@ impl Store {
             BorrowedChange::Put { key, .. } => grown.saturating_sub(bytes_of(self.records.get(key))),
             _ => grown,
         };
-        let freed = asked.session.map_or(0, |session| session.freed(asked.forgets_below(pending)));
+        let freed = request.session.map_or(0, |session| session.freed(request.forgets_below(pending)));
         if grown > 0 && used.saturating_add(grown) > self.limits.memory.saturating_add(freed) {
             return Err(Refusal::Full);
         }
@@ -238,12 +242,10 @@ impl Store {
     }
 }
 
-/// Bytes of a record.
 fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64 + RECORD_OVERHEAD
 }
 
-/// Bytes of a record that may be there.
 fn bytes_of(found: Option<Record<'_>>) -> u64 {
     found.map_or(0, |record| record_bytes(record.key, record.value))
 }

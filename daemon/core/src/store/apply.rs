@@ -1,4 +1,4 @@
-//! What decided entries do. Nothing here may depend on anything but the entries.
+//! Applies decided entries. The results must depend only on the log.
 
 use bytes::Bytes;
 use haystack_wire::cache::prefetch;
@@ -13,18 +13,18 @@ use super::Store;
 use super::admit::is_as_expected;
 use super::digest::{Digest, KeyHash};
 use super::overlays::Overlays;
-use super::sessions::{Answer, Open, Remembered, Session, Window, window};
+use super::sessions::{Answer, CachedReply, Open, Session, Window, window};
 use super::tables::Table;
 use super::tree::{Change, Contents, Lookup, Record};
 use crate::mutation::mutated;
 
 impl Store {
-    /// Applies the command at `index` of the log and returns what whoever waits for this entry is told. Bodies that
-    /// mean nothing have no effect. The outcomes are those of the table in [the module's documentation](super); for
-    /// expired sessions nobody waits, the outcome is `SessionExpired`.
+    /// Applies the command at `index` and returns the client's outcome, as listed in [the module's
+    /// documentation](super). An undecodable body has no effect. `ExpireSessions`, which has no client, returns
+    /// `SessionExpired`.
     ///
     /// # Panics
-    /// If an entry at or after `index` was applied before: applying twice is the bug this store exists to prevent.
+    /// If `index` is below the applied index, which would apply an entry twice.
     pub fn apply(&mut self, index: LogIndex, body: &[u8]) -> Outcome {
         assert!(index >= self.applied, "entry {index} comes after {} was applied", self.applied);
         self.applied = index + 1;
@@ -100,7 +100,7 @@ impl Store {
         Outcome::SessionExpired
     }
 
-    /// Ends a session, if there is such a one.
+    /// Ends a session if it exists.
     pub(super) fn end(&mut self, id: SessionId) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.stats.sessions_ended += 1;
@@ -139,7 +139,7 @@ impl Store {
         if let Some(outcome) = again {
             return outcome;
         }
-        let reply = Remembered { seq, slot, answer: Answer::new(version, effect) };
+        let reply = CachedReply { seq, slot, answer: Answer::new(version, effect) };
         remember(index, session, &mut self.overlays, ack_below, reply)
     }
 
@@ -160,19 +160,19 @@ impl Store {
             Err(refusal) => return self.refuse_slot(refusal),
         };
         self.stats.fences += 1;
-        // Whoever used this number has acknowledged all below its window.
+        // A client uses `seq` only after it has all replies more than a window below it.
         let ack_below = (seq + 1).saturating_sub(SESSION_WINDOW);
-        self.remember(id, ack_below, Remembered { seq, slot, answer: Answer::NeverApplies })
+        self.remember(id, ack_below, CachedReply { seq, slot, answer: Answer::NeverApplies })
     }
 
-    /// Remembers the current entry's reply in a session that exists, and gives the outcome.
-    pub(super) fn remember(&mut self, id: SessionId, ack_below: u64, reply: Remembered) -> Outcome {
+    /// Caches the current entry's reply in a session that exists, and returns the outcome.
+    pub(super) fn remember(&mut self, id: SessionId, ack_below: u64, reply: CachedReply) -> Outcome {
         let index = self.current_version().index;
         let session = self.sessions.open(id).expect("the caller has looked it up");
         remember(index, session, &mut self.overlays, ack_below, reply)
     }
 
-    /// Of a session that is not here, the group of the key may know more.
+    /// The outcome for an unknown session. `WrongGroup` takes precedence, since the key's group may know the session.
     pub(super) fn unknown(&mut self, slot: Result<Slot, Refusal>) -> Outcome {
         match slot {
             Ok(_) => self.expired(),
@@ -205,13 +205,13 @@ impl Store {
     }
 }
 
-/// Remembers a reply in a session, and gives the outcome.
+/// Caches a reply in a session, and returns the outcome.
 fn remember(
     index: LogIndex,
     mut session: Open<'_>,
     overlays: &mut Overlays,
     ack_below: u64,
-    reply: Remembered,
+    reply: CachedReply,
 ) -> Outcome {
     let outcome = reply.answer.outcome();
     overlays.save_session(session.id, &session);
@@ -221,7 +221,7 @@ fn remember(
     outcome
 }
 
-/// A record, or a row of a table, on its way to change.
+/// The context for changing one record or table row.
 pub(super) struct Changing<'s> {
     pub(super) table: Option<Table>,
     pub(super) key: KeyHash,
@@ -230,7 +230,7 @@ pub(super) struct Changing<'s> {
 }
 
 impl Changing<'_> {
-    /// What a write does to what is there.
+    /// Computes a write's change and effect from the existing record.
     fn decide<'w>(
         &mut self,
         old: Option<Record<'_>>,
@@ -267,7 +267,7 @@ impl Changing<'_> {
         Change::Put(self.version, Contents::Copy(value))
     }
 
-    /// Takes leave of a record.
+    /// Removes the old record from the digest and saves it for frozen states.
     pub(super) fn leave(&mut self, old: Option<Record<'_>>, digest: &mut Digest) {
         let Some(old) = old else { return };
         digest.remove_record(self.key, old.value, old.version);

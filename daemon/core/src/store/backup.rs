@@ -21,7 +21,7 @@ use super::tree::{self, Change, Contents, Record, Shape, Tree};
 use super::{PAGE_LIMIT, RECORD_OVERHEAD, REPLY_OVERHEAD, Remains, Store};
 use crate::mutation::mutated;
 
-/// The keys that the client has received. The order is that of its progress.
+/// The keys that the client has acknowledged. Ordered by progress.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Received {
     Nothing,
@@ -97,7 +97,7 @@ impl Backup {
         row.version.group != self.group || row.version.index < self.index
     }
 
-    /// Drops the old values that have arrived: a page's worth.
+    /// Drops the saved values that the client has acknowledged, usually one page.
     fn acknowledge(&mut self, received: Received) {
         for saved in [&mut self.records, &mut self.deadlines, &mut self.locks] {
             while let Some(row) = saved.iter(None).next().filter(|row| received.covers(row.key)) {
@@ -186,7 +186,7 @@ impl Store {
         self.overlays.backups.iter().map(|backup| (backup.id, backup.bytes()))
     }
 
-    /// The sum of those bytes.
+    /// Total bytes retained for backups.
     pub fn backup_bytes(&self) -> u64 {
         self.backups().map(|(_, bytes)| bytes).sum()
     }

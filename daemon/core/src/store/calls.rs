@@ -14,7 +14,7 @@ use haystack_wire::message::data::{
 
 use super::Store;
 use super::history::Happened;
-use super::sessions::{Answer, Remembered, Session, Window, window};
+use super::sessions::{Answer, CachedReply, Session, Window, window};
 use crate::mutation::mutated;
 
 /// Expired keys that an entry frees for each deadline that it sets.
@@ -81,7 +81,7 @@ impl Store {
                 Ok(()) => self.subscribe(&pattern, from).into(),
                 Err(refusal) => self.refuse_slot(refusal),
             },
-            // Nobody waits for these three.
+            // The leader proposes the next three calls itself, so their outcome is unused.
             Call::TrimHistory => {
                 self.trim_history();
                 Outcome::SessionExpired
@@ -160,7 +160,7 @@ impl Store {
         }
         let answer = Answer::Executed(Box::new((self.current_version(), self.commit(transaction, remotes))));
         self.stats.transactions += 1;
-        self.remember(id, ack_below, Remembered { seq, slot, answer })
+        self.remember(id, ack_below, CachedReply { seq, slot, answer })
     }
 
     /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
@@ -179,7 +179,7 @@ impl Store {
             Some(locked) => locked.item.clone(),
             None => self.item(key, needs_value, self.clock),
         });
-        // Touching copies values that the entry does not carry.
+        // `Touch` rewrites values that are not in the entry, so the entry's size limit does not bound them.
         let written = changes
             .values()
             .map(|change| if let Change::Put { value, .. } = change { value.len() } else { 0 });
@@ -234,7 +234,7 @@ impl Store {
         }
     }
 
-    /// Fences a transaction's number, and returns its decision.
+    /// Fences a transaction's sequence number, so that it cannot commit later, and returns its decision.
     ///
     /// A forgotten reply counts as an abort. That is right because a reply with updates is forgotten only after they are applied.
     fn recover(&mut self, id: TransactionId) -> Outcome {

@@ -1,18 +1,18 @@
-//! The digest of a state, kept while the state changes.
+//! An incrementally maintained digest of the store's state.
 //!
-//! A state is a multiset of elements (records, sessions, remembered replies). Its digest is the sum, modulo
-//! 2^128, of the elements' xxh3-128 hashes: adding or removing one costs one addition, in any order, so the
-//! digest is at hand at every position of the log and for every snapshot without a pass over the state. Records are
-//! added and removed as they change, sessions with their replies some time later (see `Sessions`). Each
-//! kind of element has a tag of its own, and strings inside are hashed first, so that no two elements hash the
-//! same bytes. A record, of which every write hashes two, hashes its value only, from a start that key and version make.
-//! The hash finds errors, not forgers: who can write to the log is trusted.
+//! The digest is the sum, modulo 2^128, of the xxh3-128 hashes of all elements (records, sessions, cached replies). It
+//! is order-independent and updated in constant time, so it is available at every log position without a scan. Records
+//! are updated as they change, sessions lazily (see `Sessions`).
+//!
+//! Each kind of element has its own tag, and strings are hashed first, so distinct elements never hash the same bytes.
+//! For speed, a record hashes only its value, seeded by its key and version. The digest detects bugs, not attacks: log
+//! writers are trusted.
 
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::client::{Effect, Versioned};
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
-use super::sessions::{Answer, Remembered, Session};
+use super::sessions::{Answer, CachedReply, Session};
 
 /// A running digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ const fn words(hash: u128) -> [u64; 2] {
     [hash as u64, (hash >> 64) as u64]
 }
 
-/// The hash of a key, which a write of it needs twice.
+/// A key's hash, computed once per write for both the old and the new record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyHash([u64; 2]);
 
@@ -51,13 +51,13 @@ impl KeyHash {
 
     fn record(self, value: &[u8], version: Version) -> u128 {
         let kind = RECORD | u64::from(version.group.0);
-        // Both halves of the product count, so that no bit of either factor is without effect.
+        // Fold both halves of the product into the seed, so that every input bit affects it.
         let product = u128::from(self.0[0] ^ kind) * u128::from(self.0[1] ^ version.index.0);
         xxh3_128_with_seed(value, product as u64 ^ (product >> 64) as u64)
     }
 }
 
-fn reply(session: SessionId, reply: &Remembered) -> u128 {
+fn reply(session: SessionId, reply: &CachedReply) -> u128 {
     let first = |kind| kind | u64::from(reply.slot.0) << 32 | u64::from(session.group.0);
     match &reply.answer {
         Answer::NeverApplies => element([first(NEVER), session.index.0, reply.seq]),
@@ -92,7 +92,7 @@ fn session(id: SessionId, ack_below: u64) -> u128 {
 }
 
 impl Digest {
-    /// The digest of no elements. No others ever have it.
+    /// The digest of the empty set. No other set is expected to have it.
     pub(super) const NOTHING: Self = Self(0);
 
     /// The digest of an empty state of a group that owns the slots from `first` to `last`.
@@ -106,23 +106,22 @@ impl Digest {
         Self(xxh3_128_with_seed(bytes, BYTES))
     }
 
-    /// The same elements, of a group that owns other slots now.
+    /// Replaces the slot range in the digest.
     pub(super) fn with_slots(self, group: GroupId, old: (Slot, Slot), new: (Slot, Slot)) -> Self {
         let (old, new) = (Self::new(group, old.0, old.1), Self::new(group, new.0, new.1));
         Self(self.0.wrapping_sub(old.0).wrapping_add(new.0))
     }
 
-    /// The elements of both.
+    /// Adds the elements of `part`.
     pub(super) const fn with(self, part: Self) -> Self {
         Self(self.0.wrapping_add(part.0))
     }
 
-    /// The elements that are not in `part`, which has some of them.
+    /// Removes the elements of `part`, which must be a subset.
     pub(super) const fn without(self, part: Self) -> Self {
         Self(self.0.wrapping_sub(part.0))
     }
 
-    /// The digest itself.
     pub(super) const fn value(self) -> u128 {
         self.0
     }
@@ -158,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// Every field of every element counts: none of these differ in more than one.
+    /// Varies one field at a time, to show that every field affects the hash.
     #[test]
     fn elements_that_differ_in_one_field_have_different_hashes() {
         let version = |group, index| Version { group: GroupId(group), index: LogIndex(index) };
@@ -201,7 +200,7 @@ mod tests {
             for (id, seq, slot) in
                 [(id(1, 1), 1, 1), (id(2, 1), 1, 1), (id(1, 2), 1, 1), (id(1, 1), 2, 1), (id(1, 1), 1, 2)]
             {
-                hashes.push(reply(id, &Remembered { seq, slot: Slot(slot), answer: answer.clone() }));
+                hashes.push(reply(id, &CachedReply { seq, slot: Slot(slot), answer: answer.clone() }));
             }
         }
         for (group, first, last) in [(1, 1, 2), (2, 1, 2), (1, 0, 2), (1, 1, 3)] {

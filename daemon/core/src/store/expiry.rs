@@ -6,11 +6,11 @@ use super::Store;
 use super::history::Happened;
 use super::tables::{Table, leading_number};
 
-/// Most rows that one entry frees, whatever it asks for.
+/// Maximum rows that one entry frees, whatever it asks for.
 const FREE_MAX: usize = 1024;
 /// An entry frees no more keys once it has freed this many bytes of them, so that its changes fit in one reply to a watcher.
 const FREE_KEY_BYTES: usize = 64 * 1024;
-/// Bounds the work of a count.
+/// Maximum expired keys that [`Store::count`] scans to exclude them.
 const UNCOUNTED_MAX: usize = 4096;
 
 fn schedule_key(deadline: u64, key: &[u8]) -> Vec<u8> {
@@ -56,7 +56,7 @@ impl Store {
         self.table(Table::Schedule).iter(None).map(|row| leading_number(row.key))
     }
 
-    /// Whether a key is overdue at `time` that no decided stamp has expired yet.
+    /// Whether any key's deadline lies after the decided clock but not after `time`.
     pub(super) fn has_overdue(&self, time: u64) -> bool {
         let mut later = self.table(Table::Schedule).iter_from(&(self.clock + 1).to_be_bytes());
         later.next().is_some_and(|row| leading_number(row.key) <= time)

@@ -1,9 +1,9 @@
-//! Frozen snapshots: the state at one position, readable in parts while the state goes on.
+//! Copy-on-write snapshots: the state at one log position, readable in parts while writes continue.
 //!
 //! # The canonical encoding
 //!
-//! Numbers are varints unless noted. One state has one encoding of its sessions, and one of the records between two keys,
-//! whoever is asked and however it is cut into pieces.
+//! Numbers are varints unless noted. The encoding of a state's sessions, and of any key range, is the same on every
+//! replica and for every piece size.
 //!
 //! Contents: format (1 byte, 2), group, first slot and last slot (2 bytes each), number of sessions, number of records,
 //! then to the end keys that divide the records (length and key), in order. Only these may differ between replicas.
@@ -16,7 +16,7 @@
 //! 0 never applies, 1 written, 2 deleted nothing, 3 deleted a value, 4 mismatch with nothing, 5 mismatch with a value,
 //! 6 a transaction, with length and bytes of its decision.
 //!
-//! Records in the order of keys: length of the key, version (group, index), length of the value, key, value. The rows of
+//! Records in key order: length of the key, version (group, index), length of the value, key, value. The rows of
 //! a table look the same.
 //!
 //! A piece ends between two replies or two records.
@@ -40,22 +40,21 @@ use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
 
 /// First byte of the encoding.
 pub(super) const FORMAT: u8 = 2;
-/// The same for a state with a clock, tables and subscriptions.
+/// The format byte of a state with a clock, tables and subscriptions.
 pub(super) const FORMAT_TABLES: u8 = 3;
-/// Most bytes that one call returns, whatever is asked, but for a single larger element: 1 MiB takes about a
-/// millisecond (judgement).
+/// Maximum bytes per chunk, about a millisecond of work. A single larger element may exceed it.
 pub const CHUNK_LIMIT: usize = 1024 * 1024;
-/// Most records and sessions that one call looks at: a few milliseconds (judgement).
+/// Maximum records and sessions scanned per chunk: a few milliseconds of work.
 const WALK_LIMIT: usize = 32 * 1024;
-/// Most parts that contents divide the records into: of some 300 KiB each while the state is below 5 GiB (judgement).
+/// Maximum number of record parts. Parts stay near 300 KiB for states up to 5 GiB.
 const PARTS_LIMIT: usize = 16 * 1024;
-/// Longer keys divide nothing, in bytes, so that contents stay below a few MiB.
+/// Maximum length of a key used as a part boundary, which keeps the table of contents to a few MiB.
 const DIVIDER_LIMIT: usize = 128;
 
-/// Which state is frozen.
+/// Identifies a frozen state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FrozenId {
-    /// Entries below this are in it.
+    /// The state includes the entries below this index.
     pub index: LogIndex,
     /// Its digest.
     pub digest: u128,
@@ -66,7 +65,7 @@ pub struct FrozenId {
 pub enum Chunk {
     /// The beginning of the part that was asked for.
     Bytes {
-        /// Whole elements. There may be none, even if something is left: the way to the next one was long.
+        /// Whole elements. May be empty before the end, if the scan budget ran out.
         bytes: Bytes,
         /// What is left of the part.
         rest: Option<Part>,
@@ -75,21 +74,21 @@ pub enum Chunk {
     Gone,
 }
 
-/// A frozen snapshot: what changed since, as it was.
+/// A snapshot's overlay: the old form of everything that changed since the freeze.
 #[derive(Debug)]
 pub(super) struct Frozen {
     id: FrozenId,
     group: GroupId,
     pub(super) header: Vec<u8>,
     records: Tree,
-    /// By [`Table`]. Empty in a state without a clock, whose snapshot has no tables.
+    /// Indexed by [`Table`]. Empty if the state has no clock, and hence no tables.
     tables: Vec<Tree>,
     sessions: BTreeMap<SessionId, Session>,
     session_bytes: u64,
 }
 
 impl Frozen {
-    /// Bytes kept aside, about.
+    /// Approximate size of the overlay in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let trees = self.tables.iter().chain([&self.records]);
         trees.map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>() + self.session_bytes
@@ -99,7 +98,7 @@ impl Frozen {
         (table as usize) < self.tables.len()
     }
 
-    /// Keeps a record, or a row of a table, that is about to change, the first time.
+    /// Saves a record or table row before its first change since the freeze.
     pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
         if self.current(old) {
             let saved = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
@@ -107,7 +106,7 @@ impl Frozen {
         }
     }
 
-    /// Keeps a session that is about to change, the first time.
+    /// Saves a session before its first change since the freeze.
     pub(super) fn save_touched(&mut self, id: SessionId, session: &Session) {
         if self.unsaved(session) {
             let replies = session.replies.len() as u64 * REPLY_OVERHEAD;
@@ -116,24 +115,24 @@ impl Frozen {
         }
     }
 
-    /// Whether a session is as it was when the snapshot was frozen. One that was opened since was touched since.
+    /// Whether a session is unchanged since the freeze. False for sessions opened later.
     fn unsaved(&self, session: &Session) -> bool {
         session.touched < self.id.index
     }
 
-    /// Whether a record is as it was.
+    /// Whether a record was written before the freeze.
     fn current(&self, record: &Record<'_>) -> bool {
         record.version.group != self.group || record.version.index < self.id.index
     }
 
-    /// What there is, and where to divide it.
+    /// The table of contents: the header, followed by the keys that split the records into parts.
     fn contents(&self, live: &Records) -> Vec<u8> {
         let mut out = self.header.clone();
         live.dividers(PARTS_LIMIT, DIVIDER_LIMIT).into_iter().for_each(|key| put_bytes(&mut out, key));
         out
     }
 
-    /// Appends sessions to `out`, and says what is left.
+    /// Appends sessions to `out` and returns the remaining part.
     fn write_sessions(
         &self,
         live: &Sessions,
@@ -167,7 +166,7 @@ impl Frozen {
         }
     }
 
-    /// Appends records or rows to `out`, and returns the least key that is left.
+    /// Appends records or rows to `out` and returns the key to continue from.
     fn write_records(
         &self,
         (saved, live): (&Tree, &Records),
@@ -192,7 +191,7 @@ impl Frozen {
     }
 }
 
-/// The next record as it was, or one that came since. Of a record that was kept aside, the present one does not count.
+/// Merges saved and live records in key order, preferring the saved one. Records added since the freeze are included.
 pub(super) fn next_frozen<'a>(
     saved: &mut Peekable<Iter<'a>>,
     live: &mut Peekable<Walk<'a>>,
@@ -221,7 +220,7 @@ struct Piece {
 }
 
 impl Piece {
-    /// Counts an element; true if there is no room or time for it.
+    /// Charges one element to the scan budget. Returns true if the size limit or the budget is exhausted.
     fn is_full(&mut self) -> bool {
         if self.budget == 0 || self.bytes.len() >= self.limit {
             return true;
@@ -230,7 +229,7 @@ impl Piece {
         false
     }
 
-    /// Whether so many bytes more fit. One element always does.
+    /// Whether `size` more bytes fit. The first element always does.
     fn has_room(&self, size: usize) -> bool {
         self.bytes.is_empty() || self.bytes.len() + size <= self.limit
     }
@@ -245,7 +244,7 @@ fn write_session(id: SessionId, session: &Session, skip: u64, out: &mut Piece) -
     }
     let mut done = skip;
     for reply in session.replies.iter().skip(skip as usize) {
-        // The head alone is no piece: it would be asked for again.
+        // Always write the first reply: with `skip` still 0, the next request would repeat the session header.
         if done > 0 && !out.has_room(reply.answer.pinned() as usize) {
             break;
         }
@@ -341,12 +340,12 @@ impl Store {
         self.overlays.snapshot.as_ref().map(|frozen| frozen.id)
     }
 
-    /// Lets go of the frozen snapshot, if there is one.
+    /// Releases the frozen snapshot, if any.
     pub fn thaw(&mut self) {
         self.overlays.snapshot = None;
     }
 
-    /// Drops the snapshot if too much changed since.
+    /// Drops the snapshot if its overlay exceeds the limit.
     pub(super) fn end_overrun(&mut self) {
         if self.overlays.snapshot.as_ref().is_some_and(|frozen| frozen.bytes() > self.limits.overlay) {
             self.overlays.snapshot = None;

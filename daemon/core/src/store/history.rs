@@ -9,13 +9,13 @@ use super::tree::Record;
 use super::{PAGE_LIMIT, RECORD_OVERHEAD, Store};
 use crate::mutation::mutated;
 
-/// Bytes of history that the partitions share by their numbers of slots.
+/// Total history budget in bytes, shared among partitions in proportion to their slots.
 const SHARED_BYTES: u64 = 64 << 20;
 /// Bytes of history that any partition may keep.
 const PARTITION_BYTES_MIN: u64 = 4 << 20;
 /// Bytes of history that a partition keeps even when memory is short.
 const TRIMMED_BYTES: u64 = 64 << 10;
-/// Most changes that one trim drops.
+/// Maximum changes that one trim drops.
 const TRIM_LIMIT: usize = 1024;
 /// A change is kept for at least this long, in microseconds, unless its bytes are needed.
 const AGE_MAX: u64 = 300_000_000;
@@ -23,7 +23,7 @@ const AGE_MAX: u64 = 300_000_000;
 const AGE_STEP: u64 = 10_000_000;
 /// One request looks at about this many changes: a few hundred microseconds of work.
 const WALK_LIMIT: usize = 4096;
-/// Bytes of a row's value before the user's: the time and the kind.
+/// Bytes of time and kind that precede the user's value in a history row.
 const HEADER_BYTES: usize = 9;
 
 /// A change to record.
@@ -39,9 +39,9 @@ pub(super) enum Happened<'v> {
 pub enum Coverage {
     /// All its changes are recorded.
     Complete,
-    /// They are, but the subscription is due to be renewed.
+    /// All changes are recorded, but the subscription needs renewal.
     Ending,
-    /// Some are not.
+    /// Some changes are no longer recorded.
     Lost,
 }
 

@@ -17,7 +17,7 @@ use super::tables::{Table, leading_number};
 use super::tree::Record;
 use crate::mutation::mutated;
 
-/// Most bytes of keys that one recovery unlocks without an update. The next one unlocks the rest.
+/// Maximum bytes of keys that one recovery unlocks without an update. The next one unlocks the rest.
 const RELEASE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) fn holder(row: &Record<'_>) -> Option<TransactionId> {
@@ -45,7 +45,7 @@ impl Store {
         self.row(Table::Locks, key).is_some()
     }
 
-    /// The transactions whose patience has ended at `time`, with their locked keys.
+    /// The transactions whose lock timeout has passed at `time`, with their locked keys.
     pub fn overdue_transactions(&self, time: u64) -> BTreeMap<TransactionId, Vec<Bytes>> {
         let mut overdue: BTreeMap<TransactionId, Vec<Bytes>> = BTreeMap::new();
         for row in self.table(Table::Locks).iter(None).filter(|row| leading_number(row.value) <= time) {

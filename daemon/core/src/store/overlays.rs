@@ -10,11 +10,11 @@ use super::tree::Record;
 
 #[derive(Debug, Default)]
 pub(super) struct Overlays {
-    /// For other replicas.
+    /// The snapshot being sent to other replicas.
     pub(super) snapshot: Option<Box<Frozen>>,
-    /// For the disk.
+    /// The checkpoint being written to disk.
     pub(super) checkpoint: Option<Box<Frozen>>,
-    /// For clients.
+    /// The backups being read by clients.
     pub(super) backups: Vec<Backup>,
 }
 

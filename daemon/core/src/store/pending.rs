@@ -1,4 +1,4 @@
-//! What a leader has appended and not applied yet, as far as the limits need it.
+//! Tracks the leader's appended but unapplied entries for admission control.
 
 use core::hash::BuildHasherDefault;
 use std::collections::{HashMap, VecDeque};
@@ -8,27 +8,26 @@ use haystack_wire::queue::Queue as _;
 
 use super::sessions::{BySession, PositionHasher};
 
-/// A command that may be appended.
+/// The worst-case resource use of an admitted command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Admission {
     /// The slot of its key, if it has one.
     pub slot: Option<Slot>,
-    /// Its session, if it has one: to be noted as active.
+    /// The session to record as active, if any.
     pub session: Option<SessionId>,
     /// Bytes that the state grows by at most when it is applied.
     pub growth: u64,
-    /// Of these, bytes of a value that its reply may hold.
+    /// The part of `growth` that is a value retained by the cached reply.
     pub pins: u64,
-    /// Bytes of the value that a write may set; none if it is no write.
+    /// Bytes of the value that a write may set; `None` for other commands.
     pub sets: Option<u64>,
     /// Whether it opens a session.
     pub opens: bool,
 }
 
-/// What the leader has appended and not applied yet: sums and bounds of [`Admission`]s.
+/// The [`Admission`]s of the leader's appended but unapplied entries.
 ///
-/// Only a CAS, and a write near the memory limit, ask what is under way of a session or a slot. So entries are sorted by these
-/// when somebody asks, each once, and most never.
+/// Only a CAS or a write near the memory limit needs per-session or per-slot totals, so entries are indexed lazily.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
     /// Bytes that the state may still grow by.
@@ -49,7 +48,7 @@ pub(super) struct Index {
     slots: HashMap<Slot, Writes, BuildHasherDefault<PositionHasher>>,
 }
 
-/// Entries of one session.
+/// Totals of one session's pending entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) entries: u64,
@@ -57,7 +56,7 @@ pub(super) struct User {
     pub(super) pins: u64,
 }
 
-/// Writes of keys of one slot.
+/// Totals of the pending writes to one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Writes {
     entries: u64,
@@ -73,10 +72,10 @@ impl Pending {
         self.entries.push_back(admission);
     }
 
-    /// Notes that the oldest was applied.
+    /// Removes the oldest entry, which has been applied.
     ///
     /// # Panics
-    /// If there is none.
+    /// If no entry is pending.
     pub fn pop(&mut self) {
         let admission = self.entries.pop_oldest().expect("what is applied was appended");
         self.growth -= admission.growth;
@@ -87,7 +86,7 @@ impl Pending {
         }
     }
 
-    /// All entries by session and by slot.
+    /// Brings the index up to date and returns it.
     pub(super) fn index(&mut self) -> &Index {
         self.entries.range(self.indexed..).for_each(|admission| self.index.add(admission));
         self.indexed = self.entries.len();
@@ -131,7 +130,7 @@ impl Index {
         self.users.get(&session).copied().unwrap_or_default()
     }
 
-    /// Writes under way to keys of a slot, if there are any.
+    /// Pending writes to keys of a slot, if there are any.
     pub(super) fn writes(&self, slot: Slot) -> Option<Writes> {
         self.slots.get(&slot).copied()
     }
@@ -145,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_index_has_what_is_under_way_however_seldom_it_is_asked() {
+    fn lazy_index_matches_the_pending_entries() {
         let (mut rng, mut pending) = (Rng::from_u64(1), Pending::default());
         let id = |number| SessionId { group: GroupId(1), index: LogIndex(number) };
         for _ in 0..10_000 {

@@ -9,12 +9,11 @@ use super::tables::Table;
 use super::tree::{Lookup, Record};
 use crate::mutation::mutated;
 
-/// Most that the pairs of a page take, in bytes, whatever is asked (judgement: a page is read in one go, and
-/// 1 MiB takes about a millisecond). A single larger pair is a page of its own.
+/// Maximum bytes per page, about a millisecond of work. A single larger pair gets its own page.
 pub const PAGE_LIMIT: usize = 1024 * 1024;
-/// What a pair takes of a page beside key and value: their lengths and the version, at most.
+/// Maximum encoded bytes of a pair's lengths and version.
 pub(super) const PAIR_OVERHEAD: usize = 24;
-/// A client's page skips one expired key for this many bytes of its limit, which is about the same work.
+/// Skipping an expired key costs about as much as returning this many bytes, and is charged accordingly.
 pub(super) const BYTES_PER_SKIP: usize = 64;
 
 /// Why a linearizable read must wait.
@@ -22,7 +21,7 @@ pub(super) const BYTES_PER_SKIP: usize = 64;
 pub enum Obstacle {
     /// A transaction has locked this key, and may already have committed a change to it.
     Lock(Bytes),
-    /// A key is overdue. It has expired only once a stamp of this time is decided.
+    /// A key's deadline has passed, but it expires only once an entry with this time stamp is decided.
     Clock(u64),
 }
 
@@ -42,7 +41,7 @@ pub struct Listing<'a> {
     pub prefix: &'a [u8],
     /// Only keys after this one.
     pub after: Option<&'a [u8]>,
-    /// About how many bytes to return, up to [`PAGE_LIMIT`]. At least one key is.
+    /// Approximate bytes to return, up to [`PAGE_LIMIT`]. At least one key is returned.
     pub limit: usize,
     /// Whether to return values.
     pub values: bool,
@@ -54,7 +53,7 @@ pub(super) fn remaining_ms(deadline: u64, time: u64) -> u64 {
 }
 
 impl Store {
-    /// What is stored under a key. A value that does not stand alone (below about 2 KiB) is copied, a larger one shared.
+    /// A key's value and version. Values below about 2 KiB are copied, larger ones shared.
     pub fn get(&self, key: &[u8]) -> Option<Versioned> {
         let record = self.records.get(key).filter(|_| !self.is_expired(key))?;
         Some(Versioned { value: record.share(), version: record.version })
@@ -62,7 +61,7 @@ impl Store {
 
     /// The lookup that reading a key will need.
     pub fn read_lookup<'a>(&'a self, key: &'a [u8]) -> Lookup<'a> {
-        /// The processor follows a longer value by itself.
+        /// The hardware prefetcher handles the rest of a longer value.
         const VALUE_BYTES: usize = 100;
         self.records.lookup(key, VALUE_BYTES)
     }
@@ -79,7 +78,7 @@ impl Store {
         Some(Item { value, version: record.version, ttl_ms: self.ttl_ms(deadline, time) })
     }
 
-    /// Like [`Self::item`], and tells of an absent key since when it has been so.
+    /// Like [`Self::item`], but for an absent key returns a position since which it has not been set.
     pub fn observe(&self, key: &[u8], needs_value: bool, time: u64) -> Observed {
         let absent = || {
             let expired = self.records.get(key).map(|record| record.version.index + 1);
@@ -107,7 +106,7 @@ impl Store {
         (entries.into_iter().map(Pair::from).collect(), more)
     }
 
-    /// A page of the decided state in the order of keys, regardless of locks, and whether more may follow.
+    /// A page of the decided state in key order, regardless of locks, and whether more may follow.
     pub fn list(&self, listing: Listing<'_>) -> (Vec<Listed>, bool) {
         let (entries, end) = self.page(listing, None, usize::MAX, self.clock);
         (entries, end.is_some())

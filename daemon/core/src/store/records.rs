@@ -1,9 +1,8 @@
 //! The records of a store: one tree, or two while a split is prepared.
 //!
-//! Records lie in the order of keys and split by slot, so that every leaf has some of both halves, and a gigabyte takes
-//! seconds to divide. So that is done beforehand, a few records at a time: those that will go are moved into a tree of
-//! their own, in the order of keys, and where a record is follows from its key and slot alone. Nothing of this shows in
-//! the state.
+//! Records are ordered by key but split by slot, so a split touches every leaf and takes seconds per gigabyte. It is
+//! therefore prepared incrementally: outgoing records move to a second tree in key order, and a record's key and slot
+//! determine which tree holds it. This does not affect the replicated state.
 
 use core::iter::Peekable;
 
@@ -13,36 +12,36 @@ use haystack_wire::slot::slot_of;
 use super::digest::{Digest, KeyHash};
 use super::tree::{Change, Contents, Iter, Lookup, Record, Shape, Tree};
 
-/// Records that are moved before their old places are cleared.
+/// Records copied per step before they are removed from the source tree.
 const BATCH: usize = 64;
-/// Bytes that cost as much to hash as a record to move.
+/// Hashing this many bytes costs as much as moving one record.
 const COST: usize = 1024;
 
-/// The records.
+/// An ordered set of records that can be split by slot.
 #[derive(Debug)]
 pub(super) struct Records {
     tree: Tree,
-    going: Option<Box<Going>>,
+    outgoing: Option<Box<Outgoing>>,
     /// Bytes at the start of a key that its slot does not depend on.
     prefix: usize,
 }
 
-/// Records that will go, as far as they are gathered.
+/// The records that have been moved so far for a prepared split.
 #[derive(Debug)]
-struct Going {
-    /// The first slot of those that go.
+struct Outgoing {
+    /// The first slot of the new group.
     at: Slot,
     /// As in [`Records`].
     prefix: usize,
     tree: Tree,
-    /// Of the records in the tree.
+    /// The digest of the records in `tree`.
     digest: Digest,
-    /// Up to this key, inclusive, records were put back as another split was asked for.
+    /// Records up to and including this key were moved back, because a different split was requested.
     from: Option<Box<[u8]>>,
     upto: Upto,
 }
 
-/// How far records are gathered.
+/// The progress of split preparation.
 #[derive(Debug)]
 enum Upto {
     /// Up to this key, inclusive.
@@ -50,7 +49,7 @@ enum Upto {
     End,
 }
 
-impl Going {
+impl Outgoing {
     fn has(&self, key: &[u8]) -> bool {
         let is_gathered = match &self.upto {
             Upto::Key(upto) => key <= &**upto,
@@ -65,40 +64,38 @@ impl Going {
 }
 
 impl Records {
-    /// No records of the group `home`.
+    /// An empty set for the group `home`.
     pub(super) fn new(home: GroupId, shape: Shape) -> Self {
         Self::of(Tree::new(home, shape))
     }
 
-    /// The same, for keys whose first `prefix` bytes do not count for their slots.
+    /// Ignores the first `prefix` bytes of each key when computing its slot.
     pub(super) fn with_prefix(self, prefix: usize) -> Self {
         Self { prefix, ..self }
     }
 
-    /// These records.
     pub(super) const fn of(tree: Tree) -> Self {
-        Self { tree, going: None, prefix: 0 }
+        Self { tree, outgoing: None, prefix: 0 }
     }
 
-    /// The trees, of no use any more.
+    /// Returns the trees, for incremental freeing.
     pub(super) fn into_trees(self) -> impl Iterator<Item = Tree> {
-        core::iter::once(self.tree).chain(self.going.map(|going| going.tree))
+        core::iter::once(self.tree).chain(self.outgoing.map(|outgoing| outgoing.tree))
     }
 
-    /// How many there are.
     pub(super) fn len(&self) -> u64 {
-        self.tree.len() + self.going.as_ref().map_or(0, |going| going.tree.len())
+        self.tree.len() + self.outgoing.as_ref().map_or(0, |outgoing| outgoing.tree.len())
     }
 
     /// Bytes of all keys and values.
     pub(super) fn bytes(&self) -> u64 {
-        self.tree.bytes() + self.going.as_ref().map_or(0, |going| going.tree.bytes())
+        self.tree.bytes() + self.outgoing.as_ref().map_or(0, |outgoing| outgoing.tree.bytes())
     }
 
     /// The record under `key`.
     pub(super) fn get(&self, key: &[u8]) -> Option<Record<'_>> {
-        match &self.going {
-            Some(going) if going.has(key) => going.tree.get(key),
+        match &self.outgoing {
+            Some(outgoing) if outgoing.has(key) => outgoing.tree.get(key),
             _ => self.tree.get(key),
         }
     }
@@ -108,42 +105,42 @@ impl Records {
         self.tree.is_sequential()
     }
 
-    /// Ignores a split in preparation, which at worst loads the wrong memory.
+    /// Prepares a prefetch. Ignores a split in preparation, which at worst prefetches the wrong memory.
     pub(super) fn lookup<'a>(&'a self, key: &'a [u8], value_len: usize) -> Lookup<'a> {
         self.tree.lookup(key, value_len)
     }
 
-    /// Shows the record under `key` to `decide`, which keeps the store's digest in step, and does what it says.
+    /// Applies the change that `decide` returns for the record under `key`. `decide` must update the digest.
     pub(super) fn update<'v, R>(
         &mut self,
         key: &[u8],
         digest: &mut Digest,
         decide: impl FnOnce(Option<Record<'_>>, &mut Digest) -> (Change<'v>, R),
     ) -> R {
-        match &mut self.going {
-            Some(going) if going.has(key) => {
+        match &mut self.outgoing {
+            Some(outgoing) if outgoing.has(key) => {
                 let before = *digest;
-                let answer = going.tree.update(key, |old| decide(old, digest));
-                going.digest = going.digest.with(digest.without(before));
+                let answer = outgoing.tree.update(key, |old| decide(old, digest));
+                outgoing.digest = outgoing.digest.with(digest.without(before));
                 answer
             }
             _ => self.tree.update(key, |old| decide(old, digest)),
         }
     }
 
-    /// The records after `after`, or all of them, in the order of keys.
+    /// The records after `after`, or all of them, in key order.
     pub(super) fn iter(&self, after: Option<&[u8]>) -> Walk<'_> {
-        let going = self.going.as_ref().map(|going| going.tree.iter(after).peekable());
-        Walk { tree: self.tree.iter(after).peekable(), going }
+        let outgoing = self.outgoing.as_ref().map(|outgoing| outgoing.tree.iter(after).peekable());
+        Walk { tree: self.tree.iter(after).peekable(), outgoing }
     }
 
-    /// The records from the key `from` on, in the order of keys.
+    /// The records from the key `from` on, in key order.
     pub(super) fn iter_from(&self, from: &[u8]) -> Walk<'_> {
-        let going = self.going.as_ref().map(|going| going.tree.iter_from(from).peekable());
-        Walk { tree: self.tree.iter_from(from).peekable(), going }
+        let outgoing = self.outgoing.as_ref().map(|outgoing| outgoing.tree.iter_from(from).peekable());
+        Walk { tree: self.tree.iter_from(from).peekable(), outgoing }
     }
 
-    /// The records whose keys start with `prefix` and follow `after`, in the order of keys.
+    /// The records whose keys start with `prefix` and follow `after`, in key order.
     pub(super) fn range(&self, prefix: &[u8], after: Option<&[u8]>) -> impl Iterator<Item = Record<'_>> {
         let walk = if after.is_some_and(|after| after >= prefix) {
             self.iter(after)
@@ -155,28 +152,32 @@ impl Records {
 
     /// Keys that divide the records into parts of similar size, at most `most` of them and none longer than `longest`.
     pub(super) fn dividers(&self, most: usize, longest: usize) -> Vec<&[u8]> {
-        // Of the larger one: about half of all records lie in the other.
-        let going =
-            self.going.as_ref().map(|going| &going.tree).filter(|going| going.len() > self.tree.len());
-        going.unwrap_or(&self.tree).dividers(most, longest)
+        // During split preparation, the larger tree is a good enough sample.
+        let outgoing = self
+            .outgoing
+            .as_ref()
+            .map(|outgoing| &outgoing.tree)
+            .filter(|outgoing| outgoing.len() > self.tree.len());
+        outgoing.unwrap_or(&self.tree).dividers(most, longest)
     }
 
-    /// Gathers the records of the slots from `at` on, for the group `new`, as far as `budget` goes: a record costs one,
-    /// and one more for each KiB. Returns whether all are gathered.
+    /// Moves records of slots `at` and above to the tree for group `new`. Each costs 1 of `budget`, plus 1 per KiB.
+    /// Returns whether all are moved.
     pub(super) fn gather(&mut self, at: Slot, new: GroupId, budget: usize) -> bool {
         let mut left = budget;
         while left > 0 {
             let batch = left.min(BATCH);
-            let spent = match &mut self.going {
-                Some(going) if going.at != at || going.from.is_some() => self.put_back(batch),
-                Some(going) if matches!(going.upto, Upto::End) => return true,
+            let spent = match &mut self.outgoing {
+                Some(outgoing) if outgoing.at != at || outgoing.from.is_some() => self.put_back(batch),
+                Some(outgoing) if matches!(outgoing.upto, Upto::End) => return true,
                 Some(_) => self.gather_some(batch),
                 None => {
                     let shape = self.tree.shape();
                     let (tree, digest) = (Tree::new(new, shape), Digest::NOTHING);
-                    // After the empty key come all others. It has slot 0 itself, the first of all, which never goes.
+                    // Starting after the empty key misses nothing: it has slot 0, which never moves.
                     let (from, upto) = (None, Upto::Key(Box::default()));
-                    self.going = Some(Box::new(Going { at, prefix: self.prefix, tree, digest, from, upto }));
+                    self.outgoing =
+                        Some(Box::new(Outgoing { at, prefix: self.prefix, tree, digest, from, upto }));
                     0
                 }
             };
@@ -185,23 +186,23 @@ impl Records {
         false
     }
 
-    /// Gathers a batch and returns what it cost.
+    /// Moves one batch to the outgoing tree and returns its cost.
     fn gather_some(&mut self, batch: usize) -> usize {
-        let Some(going) = &mut self.going else { return 0 };
-        let Upto::Key(upto) = &going.upto else { return 0 };
+        let Some(outgoing) = &mut self.outgoing else { return 0 };
+        let Upto::Key(upto) = &outgoing.upto else { return 0 };
         let (mut moved, mut last, mut seen, mut cost) = (Keys::default(), None, 0, 0);
         let after = upto.clone();
         for record in self.tree.iter(Some(&after)).take(batch) {
             seen += 1;
             cost += 1;
             last = Some(record.key);
-            if going.goes(record.key) {
+            if outgoing.goes(record.key) {
                 cost += record.size() / COST;
-                going.take(&record);
+                outgoing.take(&record);
                 moved.push(record.key);
             }
         }
-        going.upto = match last {
+        outgoing.upto = match last {
             Some(last) if seen == batch => Upto::Key(last.into()),
             _ => Upto::End,
         };
@@ -209,34 +210,33 @@ impl Records {
         cost
     }
 
-    /// Puts a batch back that was gathered for another split, and returns what it cost.
+    /// Moves one batch of an abandoned split back and returns its cost.
     fn put_back(&mut self, batch: usize) -> usize {
-        let Some(going) = &mut self.going else { return 0 };
+        let Some(outgoing) = &mut self.outgoing else { return 0 };
         let (mut moved, mut cost) = (Keys::default(), 0);
-        for record in going.tree.iter(None).take(batch) {
+        for record in outgoing.tree.iter(None).take(batch) {
             self.tree.put(record.key, record.version, Contents::of(&record));
-            going.digest.remove_record(KeyHash::new(record.key), record.value, record.version);
+            outgoing.digest.remove_record(KeyHash::new(record.key), record.value, record.version);
             moved.push(record.key);
             cost += 1 + record.size() / COST;
         }
-        moved.iter().for_each(|key| going.tree.update(key, |_| (Change::Remove, ())));
-        going.from = moved.iter().last().map(Into::into);
-        if going.tree.len() == 0 {
-            self.going = None;
+        moved.iter().for_each(|key| outgoing.tree.update(key, |_| (Change::Remove, ())));
+        outgoing.from = moved.iter().last().map(Into::into);
+        if outgoing.tree.len() == 0 {
+            self.outgoing = None;
         }
         cost
     }
 
-    /// Takes the records of the slots from `at` on out, for the group `new`, with their digest. Takes no time if they are
-    /// gathered.
+    /// Removes and returns the records of slots `at` and above, with their digest. Instant if the split was prepared.
     pub(super) fn split(&mut self, at: Slot, new: GroupId) -> (Self, Digest) {
         while !self.gather(at, new, usize::MAX) {}
-        let going = self.going.take().expect("all are gathered");
-        (Self::of(going.tree).with_prefix(self.prefix), going.digest)
+        let outgoing = self.outgoing.take().expect("all are gathered");
+        (Self::of(outgoing.tree).with_prefix(self.prefix), outgoing.digest)
     }
 }
 
-impl Going {
+impl Outgoing {
     fn take(&mut self, record: &Record<'_>) {
         self.tree.put(record.key, record.version, Contents::of(record));
         self.digest.add_record(KeyHash::new(record.key), record.value, record.version);
@@ -262,25 +262,25 @@ impl Keys {
     }
 }
 
-/// The records after some key, in the order of keys.
+/// The records after some key, in key order.
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
     tree: Peekable<Iter<'a>>,
-    going: Option<Peekable<Iter<'a>>>,
+    outgoing: Option<Peekable<Iter<'a>>>,
 }
 
 impl<'a> Iterator for Walk<'a> {
     type Item = Record<'a>;
 
     fn next(&mut self) -> Option<Record<'a>> {
-        match &mut self.going {
+        match &mut self.outgoing {
             None => self.tree.next(),
-            Some(going) => next_by_key(&mut self.tree, going),
+            Some(outgoing) => next_by_key(&mut self.tree, outgoing),
         }
     }
 }
 
-/// The next record of two walks over distinct keys.
+/// Merges two iterators over disjoint keys: takes the record with the smaller key.
 pub(super) fn next_by_key<'a>(
     a: &mut Peekable<impl Iterator<Item = Record<'a>>>,
     b: &mut Peekable<impl Iterator<Item = Record<'a>>>,

@@ -1,11 +1,12 @@
 //! Evidence of removed records, so that a reader who finds a key absent twice can tell whether it existed in between.
 //!
-//! This is not part of the replicated state. A replica that starts from a snapshot knows nothing below it, and says so.
+//! This is not replicated state. A replica restored from a snapshot conservatively reports the snapshot's index as the
+//! bound.
 
 use haystack_wire::ids::LogIndex;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Keys that share a bucket are mistaken for each other, if one is both set and removed between the two reads.
+/// Keys are hashed into this many buckets. A collision can only cause a false report of a change.
 const BUCKETS: usize = 256;
 
 #[derive(Clone, Debug, Default)]

@@ -1,4 +1,4 @@
-//! From the pieces of a snapshot back to a store.
+//! Rebuilds a store from snapshot pieces.
 
 use core::ops::Bound;
 use std::collections::BTreeMap;
@@ -16,41 +16,41 @@ use super::digest::{Digest, KeyHash};
 use super::frozen::{FORMAT, FORMAT_TABLES, FrozenId};
 use super::records::Records;
 use super::removals::Removals;
-use super::sessions::{Answer, Remembered, Session};
+use super::sessions::{Answer, CachedReply, Session};
 use super::subscriptions::Subscriptions;
 use super::tables::{ROW_EXTRA_MAX, Table};
 use super::tree::{self, Change, Contents, Run, Tree};
 use super::{Limits, Remains, Store};
 
-/// Why a snapshot was not taken.
+/// Why a snapshot was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RestoreError {
-    /// Bytes mean nothing.
+    /// A piece cannot be decoded.
     #[error("cannot decode snapshot: {0}")]
     Decode(#[from] DecodeError),
-    /// Something is where it may not be.
+    /// The data violates the snapshot's ordering or bounds.
     #[error("malformed snapshot: {0}")]
     Malformed(&'static str),
-    /// It ended too early.
+    /// Some announced elements are missing.
     #[error("the snapshot is truncated")]
     Incomplete,
-    /// It is well-formed, but another state.
+    /// The snapshot is well-formed, but its digest does not match.
     #[error("snapshot digest mismatch")]
     Digest,
 }
 
-/// A snapshot being collected into a store that is not used before it is whole and has the digest that was announced.
-/// Takes about the memory of that store: pieces are taken in as they come, those of different parts in any order.
+/// Builds a store from snapshot pieces as they arrive, with parts in any order. It needs about the memory of the final
+/// store, which is released only when it is complete and its digest matches.
 #[derive(Debug)]
 pub struct Restore {
     id: FrozenId,
     store: Store,
-    /// Whether the contents are known.
+    /// Whether the table of contents has arrived.
     begun: bool,
-    /// Elements that the contents announced and that are not here yet.
+    /// Announced sessions that have not arrived yet.
     sessions: u64,
     records: u64,
-    /// By [`Table`].
+    /// Announced rows that have not arrived yet, indexed by [`Table`].
     rows: [u64; 4],
     last_session: Option<SessionId>,
     /// How many replies of the last session are still to come.
@@ -58,13 +58,13 @@ pub struct Restore {
     /// The records, by the least key of each part.
     runs: BTreeMap<Bytes, Run>,
     received: u64,
-    /// Nothing is taken after an error.
+    /// The first error, which all later calls return.
     failed: Option<RestoreError>,
 }
 
 impl Restore {
-    /// Starts to collect the snapshot `id` of a group that owns the slots from `first` to `last`, or some of them: it may
-    /// have given others away since.
+    /// Starts restoring snapshot `id` of a group with the slots `first..=last`. After a split, the snapshot may cover
+    /// fewer.
     pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, id: FrozenId) -> Self {
         let mut store = Store::new(group, first, last, limits);
         (store.applied, store.removals) = (id.index, Removals::starting_at(id.index));
@@ -88,17 +88,16 @@ impl Restore {
         self.id
     }
 
-    /// How many bytes are here.
+    /// Bytes received so far.
     pub const fn received(&self) -> u64 {
         self.received
     }
 
-    /// Takes the beginning of `part`, or, if nothing is `left` of it, all of it. What is left is a part to be taken next.
-    /// The contents come first, and say what other parts there are; those are returned, and can be taken in any order.
-    /// Nothing is taken twice.
+    /// Adds a piece from the start of `part`; `left` says whether more of the part follows. The table of contents must
+    /// come first. It returns the other parts, which may arrive in any order. No piece may be added twice.
     ///
     /// # Errors
-    /// If the bytes are no snapshot of this group; then this and every later call, and [`Self::finish`], fail alike.
+    /// If the piece is invalid for this group. All later calls, and [`Self::finish`], then fail the same way.
     pub fn push(&mut self, part: &Part, bytes: &[u8], left: bool) -> Result<Vec<Part>, RestoreError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -117,10 +116,10 @@ impl Restore {
         result
     }
 
-    /// The store, if the snapshot is whole and the state is what was announced.
+    /// Verifies and returns the restored store.
     ///
     /// # Errors
-    /// If it is not.
+    /// If the snapshot is incomplete or its digest does not match.
     pub fn finish(mut self) -> Result<Store, RestoreError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -132,7 +131,7 @@ impl Restore {
             return Err(RestoreError::Digest);
         }
         let mut runs = core::mem::take(&mut self.runs);
-        // A part whose last piece is missing was empty from there on: its end is the next one's start.
+        // All records have arrived, so a part that is still open has an empty tail. End it where the next begins.
         let ends: Vec<Bytes> = runs.keys().skip(1).cloned().collect();
         for (run, end) in runs.values_mut().zip(&ends) {
             run.end(Some(end));
@@ -142,7 +141,7 @@ impl Restore {
         Ok(self.store)
     }
 
-    /// What is here, to be freed little by little.
+    /// Abandons the restore, returning its records for incremental freeing.
     pub fn into_remains(self) -> Remains {
         let tables = (*self.store.tables).into_iter().flat_map(Records::into_trees);
         Remains(tree::Remains::of_runs(self.runs.into_values()).and(tables))
@@ -215,7 +214,7 @@ impl Restore {
         until: Option<&Bytes>,
         left: bool,
     ) -> Result<(), RestoreError> {
-        // Whatever was asked for, a part of the map takes no key of the next one.
+        // A part must end exactly where the next one begins.
         let end = self.runs.range::<Bytes, _>((Bound::Excluded(from), Bound::Unbounded)).next();
         if until != end.map(|(end, _)| end) {
             return Err(RestoreError::Malformed("invalid part"));
@@ -285,14 +284,14 @@ impl Restore {
         if ahead >= SESSION_WINDOW {
             return Err(RestoreError::Malformed("a reply outside its window"));
         }
-        let session = self.store.sessions.get(id).expect("it came just before");
+        let session = self.store.sessions.get(id).expect("the session was just inserted");
         let seq = session.ack_below + ahead;
         if session.replies.last().is_some_and(|last| last.seq >= seq) {
             return Err(RestoreError::Malformed("replies not in order"));
         }
-        let mut session = self.store.sessions.open(id).expect("it came just before");
+        let mut session = self.store.sessions.open(id).expect("the session was just inserted");
         session.touch(LogIndex::ZERO);
-        session.remember(Remembered { seq, slot, answer });
+        session.remember(CachedReply { seq, slot, answer });
         self.replies -= 1;
         Ok(())
     }

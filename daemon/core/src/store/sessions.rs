@@ -1,8 +1,7 @@
-//! Client sessions and the replies they remember.
+//! Client sessions and their reply caches.
 //!
-//! Of a session the state holds `ack_below` and the replies of a window of [`SESSION_WINDOW`] sequence numbers from
-//! there on. Nothing below is ever applied (any more), nothing above the window is applied yet; inside, a reply is
-//! there if and only if the operation applied or was fenced off.
+//! A session holds `ack_below` and the replies for the [`SESSION_WINDOW`] sequence numbers from there. Operations
+//! outside this window are not applied. Inside it, a reply exists exactly if the operation was applied or fenced.
 
 use core::hash::{BuildHasherDefault, Hasher};
 use core::ops::Bound;
@@ -16,19 +15,19 @@ use smallvec::SmallVec;
 use super::REPLY_OVERHEAD;
 use super::digest::Digest;
 
-/// Most sessions that the running digest waits for (judgement): to hash them takes whoever asks for the digest some hundred
-/// microseconds, and longer only where their replies hold long values.
+/// Maximum changed sessions that await rehashing. Bounds a digest query to a few hundred microseconds, unless their
+/// replies hold large values.
 const CHANGED_LIMIT: usize = 1024;
 
-/// What a remembered reply says.
+/// The content of a cached reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// Fenced off.
+    /// The operation was fenced and can never apply.
     NeverApplies,
-    /// Set a value, as this group at this position: by far the most, so they need no allocation, and no [`Version`],
-    /// whose padding would make every reply longer.
+    /// A value was written at this group and position. The common case, so it avoids an allocation and the padding of
+    /// [`Version`].
     Written(GroupId, LogIndex),
-    /// Applied with another effect.
+    /// A delete or a failed CAS.
     Saw(Box<(Version, Effect)>),
     /// A transaction, and its encoded decision.
     Executed(Box<(Version, Bytes)>),
@@ -68,8 +67,8 @@ impl Answer {
 
 /// The reply to one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Remembered {
-    /// The operation.
+pub(super) struct CachedReply {
+    /// The operation's sequence number.
     pub(super) seq: u64,
     /// The slot of its key, by which a split knows which replies move.
     pub(super) slot: Slot,
@@ -86,10 +85,10 @@ pub(super) struct Session {
     pub(super) touched: LogIndex,
     /// Bytes of values in the replies.
     pub(super) pinned: u64,
-    /// What the running digest has of the session: nothing once it changed, until it is counted again.
+    /// The session's contribution to the running digest; empty while it awaits rehashing.
     pub(super) counted: Digest,
     /// In the order of `seq`. A client that waits for each reply has one, which is stored inline.
-    pub(super) replies: SmallVec<[Remembered; 1]>,
+    pub(super) replies: SmallVec<[CachedReply; 1]>,
 }
 
 /// Where a sequence number is in a session's window.
@@ -100,7 +99,7 @@ pub(super) enum Window {
     Beyond,
 }
 
-/// The window that starts at `ack_below`.
+/// Locates `seq` relative to the window that starts at `ack_below`.
 pub(super) const fn window(ack_below: u64, seq: u64) -> Window {
     match seq.checked_sub(ack_below) {
         None => Window::Below,
@@ -110,23 +109,22 @@ pub(super) const fn window(ack_below: u64, seq: u64) -> Window {
 }
 
 impl Session {
-    /// A session as it is opened.
     pub(super) const fn new(touched: LogIndex) -> Self {
         Self { ack_below: 1, touched, pinned: 0, counted: Digest::NOTHING, replies: SmallVec::new_const() }
     }
 
-    /// Adds its elements to a running digest that has none of them.
+    /// Hashes the session and adds it to a digest that does not yet include it.
     fn count(&mut self, id: SessionId, digest: &mut Digest) {
         self.counted = Digest::of_session(id, self);
         *digest = digest.with(self.counted);
     }
 
-    /// The reply to an operation, if it is remembered.
-    pub(super) fn reply(&self, seq: u64) -> Option<&Remembered> {
+    /// The reply to an operation, if it is cached.
+    pub(super) fn reply(&self, seq: u64) -> Option<&CachedReply> {
         self.place(seq).ok().map(|at| &self.replies[at])
     }
 
-    /// Where the reply to an operation is, or belongs. Mostly it is the next.
+    /// The index of `seq`'s reply, or its insertion point. Appending is the fast path.
     fn place(&self, seq: u64) -> Result<usize, usize> {
         match self.replies.last() {
             Some(last) if last.seq >= seq => self.replies.binary_search_by_key(&seq, |reply| reply.seq),
@@ -134,15 +132,15 @@ impl Session {
         }
     }
 
-    /// Whether a client that acknowledges all replies below `ack_below` has them all.
+    /// Whether `ack_below` acknowledges every cached reply.
     pub(super) fn is_answered(&self, ack_below: u64) -> bool {
         ack_below >= self.ack_below && self.replies.last().is_none_or(|reply| reply.seq < ack_below)
     }
 
     /// Bytes that are freed when the replies below `ack_below` are forgotten.
     pub(super) fn freed(&self, ack_below: u64) -> u64 {
-        let going = self.replies.iter().filter(|reply| reply.seq < ack_below);
-        going.map(|reply| REPLY_OVERHEAD + reply.answer.pinned()).sum()
+        let outgoing = self.replies.iter().filter(|reply| reply.seq < ack_below);
+        outgoing.map(|reply| REPLY_OVERHEAD + reply.answer.pinned()).sum()
     }
 
     /// Bytes of values in the replies from `ack_below` on.
@@ -151,8 +149,8 @@ impl Session {
     }
 }
 
-/// A hasher for log positions and slots: one multiplication. Positions are not the clients' to choose, slots are few,
-/// and the maps that use it are never walked, so it needs no secret.
+/// A one-multiplication hasher for log positions and slots. It needs no secret: clients cannot choose positions, slots
+/// are few, and the maps' order is never observed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PositionHasher(u64);
 
@@ -176,31 +174,29 @@ impl Hasher for PositionHasher {
     }
 }
 
-/// A map by session that is never walked.
+/// A map by session ID. Its iteration order must not affect any result.
 pub(super) type BySession<T> = HashMap<SessionId, T, BuildHasherDefault<PositionHasher>>;
 
 /// All sessions of a group. Keeps totals in step with every change.
 ///
-/// Every write changes a session, and hardly ever does anybody ask for the digest in between. So a session that changes
-/// is taken out of the running digest, and what it is by then is hashed when somebody asks, or when many others changed
-/// since.
+/// Every write changes a session, but the digest is rarely read. A changed session is therefore removed from the
+/// running digest, and rehashed only on demand or after many others have changed.
 #[derive(Debug)]
 pub(super) struct Sessions {
     home: GroupId,
     map: BySession<Session>,
     order: BTreeSet<SessionId>,
-    /// How many were opened by the group itself.
+    /// Sessions opened by this group, as opposed to inherited in a split.
     own: u64,
     replies: u64,
     pinned: u64,
-    /// Of all sessions but those that changed.
+    /// The digest of all sessions that are not in `changed`.
     counted: Digest,
-    /// Those, each once, and some that ended since.
+    /// Sessions that await rehashing, without duplicates. Some may have ended.
     changed: VecDeque<SessionId>,
 }
 
 impl Sessions {
-    /// No sessions of the group `home`.
     pub(super) fn new(home: GroupId) -> Self {
         Self {
             home,
@@ -224,7 +220,7 @@ impl Sessions {
         self.own
     }
 
-    /// How many replies are remembered.
+    /// How many replies are cached.
     pub(super) const fn replies(&self) -> u64 {
         self.replies
     }
@@ -270,19 +266,18 @@ impl Sessions {
         Some(session)
     }
 
-    /// Makes the sessions of the group `home`, to which the slots from `slot` on go: every session, with the replies
-    /// of those slots, which are gone from here.
+    /// Copies all sessions for the new group `home`, and moves the replies for slots from `slot` on into the copies.
     pub(super) fn split(&mut self, slot: Slot, home: GroupId) -> Self {
         let mut map = BySession::with_capacity_and_hasher(self.map.len(), Default::default());
         let mut moved = Self { order: self.order.clone(), ..Self::new(home) };
-        // All are looked at anyway, and hashed as they are from now on.
+        // Every session is visited anyway, so rebuild the digest from scratch.
         self.counted = Digest::NOTHING;
         self.changed.clear();
         for id in &self.order {
             let session = self.map.get_mut(id).expect("every session has its place in the order");
             let mut copy = Session { pinned: 0, replies: SmallVec::new(), ..*session };
-            let going = session.replies.drain_filter(|reply| reply.slot >= slot);
-            for reply in going {
+            let outgoing = session.replies.drain_filter(|reply| reply.slot >= slot);
+            for reply in outgoing {
                 copy.pinned += reply.answer.pinned();
                 copy.replies.push(reply);
             }
@@ -298,9 +293,9 @@ impl Sessions {
         Self { map, ..moved }
     }
 
-    /// A session that may be about to change.
+    /// Looks up a session for modification.
     pub(super) fn open(&mut self, id: SessionId) -> Option<Open<'_>> {
-        // The one that is out of the digest longest goes back, so that whoever asks has little left to do.
+        // Rehash the oldest changed session, to bound the work of a digest query.
         if self.changed.len() > CHANGED_LIMIT
             && let Some(first) = self.changed.pop_front()
             && let Some(session) = self.map.get_mut(&first)
@@ -318,7 +313,7 @@ impl Sessions {
     }
 }
 
-/// A session, looked up to be changed.
+/// A mutable session handle that keeps the totals and the digest up to date.
 #[derive(Debug)]
 pub(super) struct Open<'a> {
     pub(super) id: SessionId,
@@ -337,7 +332,7 @@ impl core::ops::Deref for Open<'_> {
 }
 
 impl Open<'_> {
-    /// The entry at `at` changes it.
+    /// Marks the session as changed by the entry at `at`.
     pub(super) fn touch(&mut self, at: LogIndex) {
         self.session.touched = at;
         if self.session.counted != Digest::NOTHING {
@@ -347,7 +342,7 @@ impl Open<'_> {
         }
     }
 
-    /// Forgets what is below `ack_below`, if that is news.
+    /// Advances the window to `ack_below` and drops the replies below it.
     pub(super) fn acknowledge(&mut self, ack_below: u64) {
         let session = &mut *self.session;
         if ack_below <= session.ack_below {
@@ -355,17 +350,17 @@ impl Open<'_> {
         }
         session.ack_below = ack_below;
         let old = session.replies.partition_point(|reply| reply.seq < ack_below);
-        let going = session.replies.drain(..old);
+        let outgoing = session.replies.drain(..old);
         *self.replies -= old as u64;
         if session.pinned > 0 {
-            let pinned: u64 = going.map(|reply| reply.answer.pinned()).sum();
+            let pinned: u64 = outgoing.map(|reply| reply.answer.pinned()).sum();
             session.pinned -= pinned;
             *self.pinned -= pinned;
         }
     }
 
-    /// Remembers the reply to an operation of the window that has none yet.
-    pub(super) fn remember(&mut self, reply: Remembered) {
+    /// Caches the reply of an operation that is inside the window and has no reply yet.
+    pub(super) fn remember(&mut self, reply: CachedReply) {
         let session = &mut *self.session;
         assert_eq!(window(session.ack_below, reply.seq), Window::Inside, "replies are of the window");
         let pinned = reply.answer.pinned();

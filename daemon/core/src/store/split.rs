@@ -1,18 +1,17 @@
-//! A group that becomes two.
+//! Splits a partition's store in two.
 //!
-//! Every replica divides its store where the split stands in the log, so nothing is copied over the network. What
-//! clients are told stays right whichever half they ask:
+//! Every replica splits its own store at the same log position, so no data crosses the network. Replies stay correct
+//! whichever half a client asks:
 //!
-//! - A remembered reply goes with the slot of its key. A retry that reaches the old group finds none there and is told
-//!   `WrongGroup`, which is true of *this* attempt: it was not appended. The new group has the original reply.
-//! - Both halves have every session, as operations that were numbered in one may be of keys of either. The window of a
-//!   copy stands still until somebody uses it, and moves on with the `ack_below` of whatever comes. Each half ends its
-//!   copy for itself: a client closes a session where it was opened, and the other copy is found idle.
-//! - A session that the old group opens later is unknown to the new one. Nothing of it can have been applied for the
-//!   slots that were given away, so "it will not be applied" is all there is to say, and right.
+//! - A cached reply moves with its key's slot. A retry at the old group gets `WrongGroup`, which is true of *this*
+//!   attempt. The new group has the original reply.
+//! - Both halves get every session, since its operations may concern either half. Each copy's window advances with the
+//!   requests that it receives. A client closes the original, and the other copy expires when idle.
+//! - A session that the old group opens later is unknown to the new group. None of its operations can have applied to
+//!   the moved slots, so `SessionExpired` is correct.
 //!
-//! Positions of the new group go on after that of the split: versions and sessions that came along are older than
-//! everything of its own. A frozen snapshot does not survive a split: its records would have to be kept a second time.
+//! The new group's log continues after the split position, so inherited versions and sessions are older than its own. A
+//! split discards a frozen snapshot, whose records would otherwise be stored twice.
 
 use haystack_wire::ids::{GroupId, LogIndex, Slot};
 
@@ -24,16 +23,14 @@ use super::tree::Shape;
 use super::{Store, StoreStats};
 use crate::mutation::mutated;
 
-/// Most records that one call of [`Store::prepare_split`] looks at; fewer if they are long (judgement).
+/// Maximum records scanned per call of [`Store::prepare_split`]; fewer if they are large.
 const PREPARE_LIMIT: usize = 4 * 1024;
 
 impl Store {
-    /// Gathers the records that a split at `at` would give to the group `new`, some at a time: a million takes a
-    /// few hundred calls of a millisecond or two. Returns whether such a split takes no time for its
-    /// records any more. One that was not prepared is as good, but takes all the time at once.
+    /// Does 1 to 2 ms of preparation for a split at `at` into group `new`, and returns whether it is complete. A
+    /// million records need a few hundred calls. An unprepared split is equally correct, but does all the work at once.
     ///
-    /// Nothing of this shows in the state. Replicas prepare for themselves, and what is prepared for a split that never
-    /// comes does no harm.
+    /// Preparation is local and does not affect the replicated state, so it is harmless if the split never happens.
     pub fn prepare_split(&mut self, at: Slot, new: GroupId) -> bool {
         !self.can_split(at, new)
             || self.records.gather(at, new, PREPARE_LIMIT)
@@ -44,9 +41,9 @@ impl Store {
         self.first < at && at <= self.last && new > self.group
     }
 
-    /// Gives the slots from `at` on to the group `new`, whose store is returned; nothing happens if they are not among
-    /// those of this one, or `new` is not a newer group. Everything below `index`, where the log says so, is applied, and the
-    /// new group's own positions begin behind it.
+    /// Moves the slots from `at` on to group `new` and returns its store. `index` is the split's log position, after
+    /// which the new group's log begins. Returns `None` unless `at` is inside this group's range and `new` is a higher
+    /// group ID.
     pub fn divide(&mut self, index: LogIndex, at: Slot, new: GroupId) -> Option<Self> {
         if !self.can_split(at, new) {
             return None;

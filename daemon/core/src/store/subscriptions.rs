@@ -21,7 +21,7 @@ const OVERHEAD: usize = 96;
 #[derive(Clone, Debug)]
 pub struct ByPattern<T> {
     keys: BTreeMap<Bytes, T>,
-    /// By length, so that a key is looked up once per distinct length.
+    /// Prefixes grouped by length, so that a key needs one lookup per distinct length.
     prefixes: BTreeMap<usize, BTreeMap<Bytes, T>>,
 }
 
@@ -105,7 +105,7 @@ impl Subscriptions {
         self.len as u64
     }
 
-    /// About how much memory they take.
+    /// Approximate memory use in bytes.
     pub(super) const fn bytes(&self) -> u64 {
         (self.pattern_bytes + self.len * OVERHEAD) as u64
     }
@@ -137,7 +137,7 @@ impl Subscriptions {
         self.map.matching(key)
     }
 
-    /// The clock has advanced from `before` to `now`.
+    /// Removes ended subscriptions if the clock crossed a sweep boundary between `before` and `now`.
     pub(super) fn expire(&mut self, before: u64, now: u64) {
         if before / SWEEP_PERIOD != now / SWEEP_PERIOD {
             self.retain(|_, subscription| subscription.until > now);

@@ -11,18 +11,18 @@ use super::digest::KeyHash;
 use super::records::Records;
 use super::tree::{Change, Record};
 
-/// Most bytes that a row has beside a user's key, and beside a user's value.
+/// Maximum bytes that a row adds to the user's key, and to the user's value.
 pub(super) const ROW_EXTRA_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
-    /// Key: deadline.
+    /// Maps a key to its deadline.
     Deadlines,
-    /// Deadline and key: nothing. Locked keys have no row, since they do not expire.
+    /// The set of (deadline, key), in expiry order. Locked keys have no row, since they do not expire.
     Schedule,
-    /// Key: when to recover the transaction, the bytes reserved for the update, and the transaction.
+    /// Maps a locked key to its recovery time, the bytes reserved for its update, and its transaction.
     Locks,
-    /// Log index, ordinal and key: the time of the change, its kind and the value.
+    /// Maps (log index, ordinal, key) to the change's time, kind and value.
     History,
 }
 
@@ -30,7 +30,7 @@ impl Table {
     /// In the order of their numbers in snapshots.
     pub(super) const ALL: [Self; 4] = [Self::Deadlines, Self::Schedule, Self::Locks, Self::History];
 
-    /// Bytes of a row's key before the user's.
+    /// Bytes that precede the user's key in a row's key.
     pub(super) const fn prefix(self) -> usize {
         match self {
             Self::Deadlines | Self::Locks => 0,
@@ -55,13 +55,13 @@ impl Store {
         &self.tables[table as usize]
     }
 
-    /// A row. Every read and write asks, and the table is usually empty.
+    /// Looks up a row, with a fast path for empty tables because every read and write calls it.
     #[inline]
     pub(super) fn row(&self, table: Table, key: &[u8]) -> Option<Record<'_>> {
         if self.clock == 0 || self.table(table).len() == 0 { None } else { self.table(table).get(key) }
     }
 
-    /// The version of whatever the entry that is being applied writes.
+    /// The version for writes of the entry being applied.
     pub(super) fn current_version(&self) -> Version {
         Version { group: self.group, index: LogIndex(self.applied.0 - 1) }
     }

@@ -1,4 +1,4 @@
-//! The store beside a model of it that is too simple to be wrong, and the cases that clients depend on by name.
+//! Tests of the store against a simple reference model, and of individual client guarantees.
 
 mod admission;
 mod digests;
@@ -40,7 +40,7 @@ fn bytes(string: &str) -> Bytes {
     Bytes::copy_from_slice(string.as_bytes())
 }
 
-/// A key in (or out of) the group, the `n`th.
+/// The `n`th key that the group owns, or does not own.
 fn key(own: bool, n: usize) -> Bytes {
     let is_own = |key: &String| (FIRST..=LAST).contains(&slot_of(key.as_bytes()));
     let key = (0..).map(|n| format!("key-{n}")).filter(|key| is_own(key) == own).nth(n);
@@ -74,7 +74,7 @@ struct Log {
 }
 
 impl Log {
-    /// With a session opened by entry 0.
+    /// Creates a store in which entry 0 has opened a session.
     fn new() -> Self {
         let mut log = Self { store: store(), next: 0 };
         log.apply(&Command::OpenSession);

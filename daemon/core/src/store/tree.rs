@@ -1,13 +1,12 @@
-//! An ordered map of byte keys to versioned values that costs little more memory than what it holds.
+//! A memory-efficient ordered map from byte keys to versioned values.
 //!
-//! A B+tree whose leaves are packed: the records of a leaf lie one after another in a single buffer that is
-//! only as large as they need, so a small record has no allocation, no pointer and no allocator header of its
-//! own. Beside the buffer stands one slot per record, in the order of keys, with four bytes of its key, so that a
-//! search touches one or two records only. They come after the prefix that all keys between the leaf's fences
-//! share, or at the edges of the tree all that are there.
-//! Records too large to be packed stand alone in a [`Bytes`], which readers share instead of copying.
+//! It is a B+tree with packed leaves: a leaf's records share one tightly sized buffer, so small records need no
+//! allocation of their own. Each record has a slot, sorted by key, with a *head*: the four key bytes after the leaf's
+//! common prefix. A search therefore reads only one or two records. The prefix comes from the leaf's *fences* (its key
+//! bounds), or from its actual keys at the edges of the tree. Large records are stored out of line in a [`Bytes`],
+//! which readers share.
 //!
-//! What the tree holds depends on the changes made; its shape may depend on their order, and never shows.
+//! The tree's shape may depend on the order of changes, but is never observable.
 
 mod build;
 mod inner;
@@ -27,21 +26,21 @@ pub(super) use build::{Remains, Run};
 pub(super) use iter::Iter;
 pub use lookup::Lookup;
 
-/// A record as it lies in the tree.
+/// A record borrowed from the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record<'a> {
     /// The key.
     pub(super) key: &'a [u8],
     /// The value.
     pub(super) value: &'a [u8],
-    /// Where it was written.
+    /// The log position of the write.
     pub(super) version: Version,
-    /// Key and value in one, if the record stands alone.
+    /// The shared key-and-value buffer of an out-of-line record.
     whole: Option<&'a Bytes>,
 }
 
 impl Record<'_> {
-    /// The value as a value of its own: shared if the record stands alone, else copied.
+    /// The value as owned bytes: shared for an out-of-line record, otherwise copied.
     pub(super) fn share(&self) -> Bytes {
         match self.whole {
             Some(whole) => whole.slice(self.key.len()..),
@@ -49,7 +48,7 @@ impl Record<'_> {
         }
     }
 
-    /// The key as a value of its own, as [`Self::share`] gives the value.
+    /// Like [`Self::share`], for the key.
     pub(super) fn share_key(&self) -> Bytes {
         match self.whole {
             Some(whole) => whole.slice(..self.key.len()),
@@ -57,7 +56,7 @@ impl Record<'_> {
         }
     }
 
-    /// Bytes of key and value if they are packed with others, 0 if the record stands alone.
+    /// Bytes of key and value in the leaf's buffer; 0 for an out-of-line record.
     pub(super) const fn packed_size(&self) -> usize {
         if self.whole.is_some() { 0 } else { self.size() }
     }
@@ -70,19 +69,19 @@ impl Record<'_> {
 
 /// What to do with the record under a key.
 pub(super) enum Change<'v> {
-    /// Leave it, or its absence.
+    /// Change nothing.
     Keep,
-    /// Set it.
+    /// Insert or replace the record.
     Put(Version, Contents<'v>),
-    /// Remove it, if it is there.
+    /// Remove the record if it exists.
     Remove,
 }
 
-/// A value on its way into the tree.
+/// A value to insert.
 pub(super) enum Contents<'v> {
     /// The value, to be copied.
     Copy(&'v [u8]),
-    /// Key and value in one, of a record that stood alone in another tree, to be shared.
+    /// The key-and-value buffer of another tree's out-of-line record, to be shared.
     Whole(Bytes),
 }
 
@@ -107,7 +106,7 @@ impl<'v> Contents<'v> {
 /// Sizes of nodes. Tests make them tiny, to reach every branch with few keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
-    /// A leaf is split when its records take more than so many bytes; a record over a quarter stands alone.
+    /// A leaf splits above this many bytes. Records above a quarter of it are stored out of line.
     pub(super) leaf: usize,
     /// An inner node is split when it has more children than this.
     pub(super) fanout: usize,
@@ -124,17 +123,17 @@ impl Shape {
     }
 }
 
-/// The map.
+/// The B+tree.
 #[derive(Debug)]
 pub(super) struct Tree {
     root: Node,
     context: Context,
 }
 
-/// What all nodes need to know and keep in common.
+/// State shared by all nodes of a tree.
 #[derive(Debug)]
 struct Context {
-    /// Versions of this group need no group in the record.
+    /// The owning group. Records with its versions omit the group ID.
     home: GroupId,
     shape: Shape,
     len: u64,
@@ -160,7 +159,7 @@ type Split = (Box<[u8]>, Node);
 type Fences<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl Tree {
-    /// An empty map for a group whose own versions are the common ones.
+    /// An empty tree for the group `home`.
     pub(super) fn new(home: GroupId, shape: Shape) -> Self {
         let context =
             Context { home, shape, len: 0, bytes: 0, shrunk: false, sequential_run: 0, scratch: Vec::new() };
@@ -191,11 +190,11 @@ impl Tree {
     }
 
     pub(super) const fn is_sequential(&self) -> bool {
-        // One random key in about fifteen looks sequential.
+        // About one in fifteen random keys looks sequential, so require two in a row.
         self.context.sequential_run >= 2
     }
 
-    /// Shows the record under `key` to `decide` and does what it says.
+    /// Applies the change that `decide` returns for the record under `key`.
     pub(super) fn update<'v, R>(
         &mut self,
         key: &[u8],
@@ -211,7 +210,7 @@ impl Tree {
         answer
     }
 
-    /// Cuts or unites the nodes on the way to `key`. Few changes call for that, so it has a descent of its own.
+    /// Splits or merges nodes on the path to `key`. This is rare, so it takes a separate descent.
     fn rebalance(&mut self, key: &[u8]) {
         let context = &self.context;
         if let Some((separator, right)) = self.root.rebalance(key, (None, None), context) {
@@ -232,12 +231,12 @@ impl Tree {
         self.context.shape
     }
 
-    /// The records after `after`, or all of them, in the order of keys.
+    /// The records after `after`, or all of them, in key order.
     pub(super) fn iter(&self, after: Option<&[u8]>) -> Iter<'_> {
         Iter::new(&self.root, after, false, self.context.home)
     }
 
-    /// The records from the key `from` on, in the order of keys.
+    /// The records from the key `from` on, in key order.
     pub(super) fn iter_from(&self, from: &[u8]) -> Iter<'_> {
         Iter::new(&self.root, Some(from), true, self.context.home)
     }
@@ -270,7 +269,7 @@ impl Node {
         }
     }
 
-    /// Whether the node is so small that it should be united with a neighbour.
+    /// Whether the node should be merged with a neighbour.
     fn small(&self, shape: Shape) -> bool {
         match self {
             Self::Leaf(leaf) => leaf.small(shape),
@@ -279,8 +278,8 @@ impl Node {
     }
 }
 
-/// The first four bytes of `key` after `skip` bytes as a number, zeros where it is shorter: of two keys that agree in the first
-/// `skip` bytes, the smaller never has the larger head.
+/// The four bytes of `key` after `skip`, zero-padded, as a number. Preserves the order of keys that share the skipped
+/// prefix.
 fn head(key: &[u8], skip: usize) -> u32 {
     let rest = key.get(skip..).unwrap_or_default();
     match (rest.first_chunk(), key.last_chunk()) {
@@ -290,9 +289,8 @@ fn head(key: &[u8], skip: usize) -> u32 {
     }
 }
 
-/// Where a key with this head may be among sorted heads: those before are below it, those from the second on above.
-/// Looks at every eighth, and then at those between two of them: unlike in a binary search no load waits for another, so that
-/// a node which is not in the cache costs one miss.
+/// The range of sorted `heads` that equal `head`. Scans every eighth, then one group of eight. Unlike in a binary
+/// search the loads are independent, so an uncached node costs one miss.
 fn below<T, H: Ord>(heads: &[T], value: impl Fn(&T) -> H, head: &H) -> (usize, usize) {
     let is_below = |other: &&T| value(other) < *head;
     let (eights, rest) = heads.as_chunks::<8>();

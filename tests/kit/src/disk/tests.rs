@@ -41,7 +41,7 @@ fn a_rename_is_atomic_and_needs_a_sync_of_its_directory() {
 }
 
 #[test]
-fn a_retried_sync_succeeds_without_writing() {
+fn sync_retried_after_failure_succeeds_without_persisting_the_data() {
     let seen = outcomes(|disk| {
         disk.write("a", 0, &[2; SECTOR]).unwrap();
         disk.fails_sync = true;
@@ -73,7 +73,7 @@ fn a_full_copy_on_write_disk_tears_overwrites() {
 }
 
 #[test]
-fn a_copy_has_the_contents_under_other_inodes() {
+fn disk_copy_has_the_same_contents_and_new_inodes() {
     let (disk, copy) = (disk(1), disk(1).copy());
     assert_eq!(disk.contents("a").unwrap(), copy.contents("a").unwrap());
     assert_ne!(disk.inode("a").unwrap(), copy.inode("a").unwrap());

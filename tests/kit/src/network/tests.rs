@@ -23,7 +23,7 @@ fn a_healthy_network_delivers_everything_once_and_in_order() {
 }
 
 #[test]
-fn cuts_have_one_direction_and_overlap() {
+fn link_cuts_are_directional_and_counted() {
     let mut net = network(healthy());
     net.cut(0, 1);
     net.cut(0, 1);
@@ -76,7 +76,7 @@ fn faults_occur_at_their_rates() {
 }
 
 #[test]
-fn bursts_lose_their_share() {
+fn burst_loss_matches_the_expected_rate() {
     for bursts in [Bursts::Timed(5_000 * MS, 250 * MS), Bursts::PerMessage(0.02, 0.4)] {
         let mut net = network(Faults { bursts: Some(bursts), burst_loss: 0.9, ..Faults::NONE });
         let lost = (0..100_000).filter(|n| !net.transmit(n * SECOND / 10, 0, 1, 0)).count();
@@ -92,7 +92,7 @@ fn a_slow_link_queues_and_then_overflows() {
 }
 
 #[test]
-fn datagrams_are_limited_damaged_and_replayed() {
+fn datagrams_are_subject_to_mtu_corruption_and_replay() {
     let received = |faults| {
         let mut net = Network::new(1, faults);
         net.send_datagram(0, 'a', 'b', &[0; 9]);

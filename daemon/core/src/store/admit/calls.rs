@@ -1,4 +1,4 @@
-//! The leader's judgement of a call before it appends it.
+//! Admission control for [`Call`]s.
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
@@ -9,12 +9,12 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::slot::slot_of;
 
-use super::{Admitted, Asked, bytes_of, record_bytes};
+use super::{Admitted, Request, bytes_of, record_bytes};
 use crate::store::calls::{local_keys, remotes};
 use crate::store::sessions::{Window, window};
 use crate::store::{Admission, Pending, RECORD_OVERHEAD, REPLY_OVERHEAD, Store};
 
-/// Most keys of a partition that transactions lock at once, give or take those in flight.
+/// Maximum keys of a partition that transactions lock at once, give or take those in flight.
 const LOCKS_MAX: u64 = 16 * 1024;
 /// A Finish holds a decision's updates, and keys without one.
 const FINISH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 128 * 1024;
@@ -98,9 +98,9 @@ impl Store {
         }
         let remotes = remotes(remote);
         let slot = self.owns_all(local_keys(transaction, &remotes)).and(self.owned(home))?;
-        // Bytes of the records that it may set, and of values that its reply may hold.
+        // Worst-case bytes of written records (`grown`) and of values in the cached reply (`pins`).
         let (mut grown, mut pins, mut longest) = (0, 0, 0);
-        // Bytes of the values that it writes again. Counting them like pins bounds that work for the entries in flight.
+        // Bytes that `Touch` rewrites. Counting them against the reply limit bounds the copying by pending entries.
         let mut touched = 0;
         for Op { key, action } in transaction.ops() {
             let value = written_value(action);
@@ -136,7 +136,7 @@ impl Store {
         let large_reply = if pins > SMALL_REPLY_BYTES { pins } else { 0 };
         // The oldest operation is exempt: the replies of later ones cannot be acknowledged before it has its own.
         if pins + touched > SMALL_REPLY_BYTES && seq != ack_below {
-            self.check_pins(&Asked { session, id, ack_below, slot }, pins + touched, pending)?;
+            self.check_pins(&Request { session, id, ack_below, slot }, pins + touched, pending)?;
         }
         if self.check_growth(grown + large_reply, pending).is_err() {
             // Only near the limit is it worth looking up what the writes replace.
@@ -154,8 +154,8 @@ impl Store {
         }))
     }
 
-    /// Bytes that an operation may add; if `is_net`, less what it replaces. A full partition still sets deadlines and counts,
-    /// so that locks can be renewed and keys can be made to expire.
+    /// Bytes that an operation may add, minus what it replaces if `is_net`. Expiry changes and increments of existing
+    /// keys count as 0, so a full partition can still renew locks and expire keys.
     fn growth_of(&self, key: &[u8], action: &Action, is_net: bool) -> u64 {
         let Some(value) = written_value(action) else { return 0 };
         let old = is_net.then(|| self.records.get(key)).flatten();

@@ -1,4 +1,4 @@
-//! What the leader lets into the log.
+//! Admission control at the leader.
 
 use haystack_wire::message::client::Refusal;
 
@@ -8,7 +8,7 @@ fn admit(store: &Store, command: &Command) -> Result<Admitted, Refusal> {
     store.admit(&body(command), &mut Pending::default())
 }
 
-/// What is appended; any other answer is none.
+/// The command's admission if it would be appended, else `None`.
 fn appended(store: &Store, command: &Command) -> Option<Admission> {
     match admit(store, command) {
         Ok(Admitted::Append(admission)) => Some(admission),
@@ -33,7 +33,7 @@ fn a_write_is_admitted_with_its_slot_its_session_and_an_upper_bound_of_growth() 
 }
 
 #[test]
-fn what_is_settled_is_answered_without_an_entry() {
+fn known_outcome_is_returned_without_a_log_entry() {
     let (mut log, key) = (Log::new(), key(true, 0));
     let first = write(0, 1, 1, put(&key, "x"));
     let outcome = log.apply(&first);
@@ -67,7 +67,7 @@ fn a_close_is_admitted_if_it_loses_no_reply_and_answered_if_the_session_is_gone(
 }
 
 #[test]
-fn numbers_outside_the_window_are_refused() {
+fn sequence_numbers_outside_the_window_are_refused() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.apply(&write(0, 10, 10, put(&key, "x")));
     for (seq, ack_below) in [(0, 0), (9, 1), (11, 12), (74, 10), (74, 1)] {
@@ -79,7 +79,7 @@ fn numbers_outside_the_window_are_refused() {
 }
 
 #[test]
-fn what_means_nothing_or_is_not_for_clients_or_for_others_is_refused() {
+fn malformed_internal_and_wrong_group_commands_are_refused() {
     let log = Log::new();
     let garbage = Bytes::from_static(b"\xff\x00");
     assert_eq!(log.store.admit(&garbage, &mut Pending::default()), Err(Refusal::Malformed));
@@ -89,8 +89,8 @@ fn what_means_nothing_or_is_not_for_clients_or_for_others_is_refused() {
     let refused = Err(Refusal::WrongGroup { slot: slot_of(&other), epoch: Epoch(0) });
     assert_eq!(admit(&log.store, &write(0, 1, 1, put(&other, "x"))), refused);
     assert_eq!(admit(&log.store, &Command::Resolve { session: id(0), seq: 1, key: other.clone() }), refused);
-    // Whoever has an old map may ask here about a write of a session that only the key's new group knows: that it is not
-    // known here does not mean that it has ended.
+    // A client with a stale map may ask about a session of the key's new group. It must not be told that the session
+    // expired.
     let session = SessionId { group: GroupId(GROUP.0 + 1), index: LogIndex(0) };
     assert_eq!(admit(&log.store, &Command::Resolve { session, seq: 1, key: other }), refused);
 }
@@ -109,7 +109,7 @@ fn keys_and_values_over_the_limits_are_refused_with_the_limit() {
 }
 
 #[test]
-fn at_the_memory_limit_only_growth_is_refused_and_the_limit_lifts_by_itself() {
+fn full_store_refuses_only_growth_until_space_is_freed() {
     let (mut log, a, b) = (Log::new(), key(true, 0), key(true, 1));
     log.apply(&write(0, 1, 1, put(&a, "12345")));
     let memory = log.store.bytes();
@@ -141,7 +141,7 @@ fn a_deleted_value_is_not_kept_by_the_reply() {
 }
 
 #[test]
-fn what_is_pending_counts() {
+fn pending_entries_count_against_the_limits() {
     let (mut log, key) = (Log::new(), key(true, 0));
     let command = body(&write(0, 1, 1, put(&key, "x")));
     let memory = log.store.bytes() + 100;
@@ -166,7 +166,7 @@ fn what_is_pending_counts() {
 }
 
 #[test]
-fn a_session_that_holds_too_many_values_in_replies_waits_until_it_acknowledges() {
+fn session_over_its_reply_cache_limit_is_refused_until_it_acknowledges() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.store.set_limits(Limits { pinned: 1300, ..Limits::default() });
     let large = "x".repeat(600);
@@ -183,7 +183,7 @@ fn a_session_that_holds_too_many_values_in_replies_waits_until_it_acknowledges()
     assert!(appended(&log.store, &write(3 + 1, 1, 1, fail())).is_some(), "others do not wait");
 }
 
-/// Admits as a leader would that applies nothing, until it refuses.
+/// Admits commands without applying them, until one is refused.
 fn fill(store: &Store, mut commands: impl Iterator<Item = Command>) -> (Vec<Command>, Refusal) {
     let (mut pending, mut taken) = (Pending::default(), Vec::new());
     loop {
@@ -200,7 +200,7 @@ fn fill(store: &Store, mut commands: impl Iterator<Item = Command>) -> (Vec<Comm
 }
 
 #[test]
-fn failed_cas_fill_the_memory_up_to_the_limit_and_are_then_refused_before_they_are_appended() {
+fn cached_replies_of_failed_cas_count_against_the_memory_limit() {
     let (mut log, large_key, other) = (Log::new(), key(true, 0), key(true, 1));
     let large = "x".repeat(10_000);
     log.apply(&write(0, 1, 1, put(&large_key, &large)));
@@ -213,7 +213,7 @@ fn failed_cas_fill_the_memory_up_to_the_limit_and_are_then_refused_before_they_a
     assert!(log.store.bytes() <= memory);
     assert_eq!(admit(&log.store, &fail(5, 1)), Err(Refusal::Full));
     assert_eq!(admit(&log.store, &write(0, 5, 1, put(&other, &large))), Err(Refusal::Full));
-    // What does not grow goes on, and so does what frees as much as it takes.
+    // Commands without net growth are still admitted.
     assert!(appended(&log.store, &write(0, 5, 1, Write::Delete { key: large_key.clone() })).is_some());
     assert!(appended(&log.store, &write(0, 5, 1, put(&large_key, &large))).is_some());
     let expect = Expect::Value(bytes(&large));
@@ -225,7 +225,7 @@ fn failed_cas_fill_the_memory_up_to_the_limit_and_are_then_refused_before_they_a
 }
 
 #[test]
-fn what_an_acknowledgement_frees_is_promised_once() {
+fn memory_freed_by_an_acknowledgement_is_credited_only_once() {
     let (mut log, large_key) = (Log::new(), key(true, 0));
     let large = "x".repeat(10_000);
     log.apply(&write(0, 1, 1, put(&large_key, &large)));
@@ -241,7 +241,7 @@ fn what_an_acknowledgement_frees_is_promised_once() {
 }
 
 #[test]
-fn a_cas_counts_the_longest_value_that_may_be_there_when_it_is_applied() {
+fn cas_reserves_memory_for_the_longest_pending_value() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.apply(&write(0, 1, 1, put(&key, "small")));
     let memory = log.store.bytes() + 35_000;
@@ -255,7 +255,7 @@ fn a_cas_counts_the_longest_value_that_may_be_there_when_it_is_applied() {
 }
 
 #[test]
-fn the_values_under_way_count_for_their_session() {
+fn pending_cas_replies_count_against_the_session_limit() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.store.set_limits(Limits { pinned: 1300, ..Limits::default() });
     log.apply(&write(0, 1, 1, put(&key, &"x".repeat(600))));

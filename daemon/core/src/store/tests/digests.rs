@@ -1,11 +1,11 @@
-//! The digest as it is kept, beside that of everything there is.
+//! Compares the incremental digest with a full recomputation.
 
 use haystack_wire::rng::Rng;
 
 use super::*;
 use crate::store::digest::KeyHash;
 
-/// The digest of a store, from nothing but what it holds now.
+/// Recomputes a store's digest from its contents.
 pub(super) fn from_scratch(store: &Store) -> u128 {
     let mut digest = Digest::new(store.group, store.first, store.last);
     for record in store.records.iter(None) {
@@ -15,9 +15,9 @@ pub(super) fn from_scratch(store: &Store) -> u128 {
     sessions.fold(digest, Digest::with).value()
 }
 
-/// More sessions change and end than the running digest waits for.
+/// Changes and ends more sessions than `CHANGED_LIMIT`.
 #[test]
-fn the_digest_is_that_of_the_state_however_many_sessions_changed() {
+fn incremental_digest_matches_recomputation_with_many_changed_sessions() {
     let (mut log, mut rng) = (Log::new(), Rng::from_u64(7));
     let sessions = 3_000;
     while log.next < sessions {
@@ -39,7 +39,7 @@ fn the_digest_is_that_of_the_state_however_many_sessions_changed() {
             assert_eq!(log.store.digest(), from_scratch(&log.store), "in round {round}");
         }
     }
-    let there = log.store.divide(LogIndex(log.next), Slot(8192), GroupId(9)).expect("it is a split");
+    let there = log.store.divide(LogIndex(log.next), Slot(8192), GroupId(9)).expect("the split is valid");
     for half in [&log.store, &there] {
         assert!(half.sessions() > 1_000 && half.sessions.replies() > 1_000);
         assert_eq!(half.digest(), from_scratch(half));

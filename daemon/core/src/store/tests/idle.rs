@@ -11,7 +11,7 @@ fn at(seconds: u64) -> Instant {
 }
 
 #[test]
-fn a_session_is_idle_a_whole_time_after_its_last_use_or_the_leaders_first_look() {
+fn idle_timeout_counts_from_last_use_or_first_scan() {
     let mut log = Log::new();
     log.apply(&Command::OpenSession);
     let mut activity = Activity::new(IDLE);
@@ -25,7 +25,7 @@ fn a_session_is_idle_a_whole_time_after_its_last_use_or_the_leaders_first_look()
 }
 
 #[test]
-fn every_look_is_bounded_and_all_sessions_are_looked_at_in_turn() {
+fn idle_scan_is_bounded_and_eventually_covers_all_sessions() {
     let mut log = Log::new();
     for _ in 0..24 {
         log.apply(&Command::OpenSession);
@@ -46,7 +46,7 @@ fn every_look_is_bounded_and_all_sessions_are_looked_at_in_turn() {
 }
 
 #[test]
-fn notes_of_sessions_that_are_gone_do_not_pile_up() {
+fn activity_records_of_ended_sessions_are_dropped() {
     let mut log = Log::new();
     let mut activity = Activity::new(IDLE);
     for index in 0..5000 {
@@ -58,7 +58,7 @@ fn notes_of_sessions_that_are_gone_do_not_pile_up() {
 }
 
 #[test]
-fn a_note_that_was_forgotten_is_taken_again() {
+fn activity_is_recorded_again_after_a_session_was_reported_idle() {
     let (log, mut activity) = (Log::new(), Activity::new(IDLE));
     for _ in 0..2 {
         activity.note(at(0), id(0));

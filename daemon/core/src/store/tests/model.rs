@@ -1,4 +1,4 @@
-//! Random logs, against the model.
+//! Applies random logs to the store and to a reference model.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,7 +14,7 @@ use super::snapshots::{pull, read, restore};
 use super::*;
 use crate::store::frozen::Frozen;
 
-/// What the store should be, with nothing but ordered maps.
+/// The reference model of the store, built from plain ordered maps.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Model {
     group: GroupId,
@@ -23,7 +23,7 @@ pub(super) struct Model {
     pub(super) sessions: BTreeMap<SessionId, ModelSession>,
 }
 
-/// A session, with the replies and the keys that they are about.
+/// A model session, with each reply's slot and outcome.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ModelSession {
     pub(super) ack_below: u64,
@@ -35,7 +35,7 @@ impl Model {
         Self { group: GROUP, slots: FIRST..=LAST, records: BTreeMap::new(), sessions: BTreeMap::new() }
     }
 
-    /// What a split gives away, if it is one.
+    /// Splits the model and returns the new half, or `None` if the split is invalid.
     pub(super) fn split(&mut self, at: Slot, new: GroupId) -> Option<Self> {
         if !self.slots.contains(&at) || at == *self.slots.start() || new <= self.group {
             return None;
@@ -200,7 +200,8 @@ fn pinned(reply: &Outcome) -> usize {
     }
 }
 
-/// Draws commands that meet each other: few sessions, few keys, sequences near the window's ends, repetitions.
+/// Generates commands that are likely to conflict: few sessions and keys, sequence numbers near the window's edges, and
+/// retries.
 pub(super) struct Generator {
     pub(super) rng: Rng,
     pub(super) keys: Vec<Bytes>,
@@ -222,7 +223,7 @@ impl Generator {
     }
 
     fn value(&mut self) -> Bytes {
-        // Most fit into a leaf, some stand alone.
+        // Most values are packed into leaves; some are large enough to be stored separately.
         let len = if self.rng.chance(0.1) { self.rng.below(3000) } else { self.rng.below(40) };
         Bytes::from(vec![self.rng.below(3) as u8; len as usize])
     }
@@ -303,7 +304,7 @@ pub(super) fn model_apply(model: &mut Model, at: u64, bytes: &Bytes) -> Outcome 
 /// A snapshot, the model when it was frozen, and all entries since with their outcomes.
 type Taken = (FrozenId, Model, Vec<(u64, Bytes, Outcome)>);
 
-/// Applies a random log, freezes in the middle, and reads the snapshot while the log goes on.
+/// Applies a random log, freezes midway, and reads the snapshot while more entries are applied.
 fn run(seed: u64, entries: u64) {
     let mut generator = Generator::new(seed);
     let mut rng = Rng::from_u64(!seed);
@@ -311,7 +312,7 @@ fn run(seed: u64, entries: u64) {
     let mut frozen: Option<Taken> = None;
     let mut at = 0;
     for _ in 0..entries {
-        // Marks and stop-signs take positions too, and never come here.
+        // Skip some positions, as entries that never reach the store (such as stop-signs) do.
         at += 1 + u64::from(rng.chance(0.1));
         let bytes = generator.body(at, &model);
         let outcome = store.apply(LogIndex(at), &bytes);
@@ -362,8 +363,8 @@ fn check_snapshot(
     assert_eq!(restored.digest(), store.digest());
 }
 
-/// Lets a random log in as a leader does that applies late: beside small overheads the state stays in its limit, and
-/// the values in each session's replies in theirs.
+/// Admits random commands and applies them with a lag. Checks the memory limit, apart from fixed overheads, and the
+/// per-session reply limit.
 fn run_limited(seed: u64, entries: u64) {
     let (memory, pinned) = (12_000, 4_000);
     let mut generator = Generator::new(seed);
@@ -405,17 +406,17 @@ proptest! {
     })]
 
     #[test]
-    fn random_logs_have_the_models_outcomes_states_and_snapshots(seed: u64) {
+    fn store_matches_the_model_on_random_logs(seed: u64) {
         run(seed, 400);
     }
 
     #[test]
-    fn what_is_admitted_stays_within_the_limits(seed: u64) {
+    fn admitted_commands_never_exceed_the_limits(seed: u64) {
         run_limited(seed, 1500);
     }
 
     #[test]
-    fn any_bytes_are_an_entry_and_a_piece_of_a_snapshot(
+    fn arbitrary_entries_and_snapshot_pieces_cause_no_panic(
         bytes in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
         let mut store = store();
@@ -432,9 +433,9 @@ proptest! {
         prop_assert!(pieces.finish().is_err());
     }
 
-    /// Every damage is noticed, by form or by digest; only bytes that say the same in another way may pass.
+    /// Validation or the digest must catch all corruption, unless it decodes to the same state.
     #[test]
-    fn a_damaged_snapshot_is_refused_or_has_the_same_meaning(seed: u64, place: prop::sample::Index, bit in 0..8u8) {
+    fn corrupted_snapshot_is_rejected_or_restores_the_same_state(seed: u64, place: prop::sample::Index, bit in 0..8u8) {
         let mut generator = Generator::new(seed);
         let (mut store, mut model) = (store(), Model::new());
         for at in 0..60 {

@@ -158,7 +158,7 @@ fn a_locked_key_is_not_read_written_or_expired_and_an_update_applies_once() {
 }
 
 #[test]
-fn a_decision_outlives_its_idle_session_and_a_recovery_fences_an_undecided_transaction() {
+fn transaction_decision_survives_session_expiry_and_recovery_aborts_if_undecided() {
     let mut log = Log::new();
     let own = key(true, 0);
     let other = (0..).map(|n| key(false, n)).find(|key| slot_of(key) < FIRST).unwrap();
@@ -215,7 +215,7 @@ fn history_is_bounded_and_only_watchers_that_missed_a_change_lose_it() {
 }
 
 #[test]
-fn a_page_passes_expired_keys_in_steps() {
+fn listing_skips_expired_keys_in_bounded_steps() {
     let mut log = Log::new();
     let mut keys: Vec<Bytes> = (0..10).map(|n| key(true, n)).collect();
     keys.sort();
@@ -228,7 +228,7 @@ fn a_page_passes_expired_keys_in_steps() {
 }
 
 #[test]
-fn the_oldest_operation_is_admitted_whatever_later_replies_hold() {
+fn oldest_operation_is_exempt_from_the_reply_cache_limit() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.run(1, &key, set(&"v".repeat(1000), Expiry::Never));
     log.store.set_limits(Limits { pinned: 1500, ..Limits::default() });
@@ -266,7 +266,7 @@ fn subscriptions_are_limited() {
 }
 
 #[test]
-fn a_full_partition_still_counts_renews_and_finishes() {
+fn full_partition_still_admits_increments_expiry_changes_and_transaction_finishes() {
     let (mut log, old, new) = (Log::new(), key(true, 0), key(true, 1));
     log.run(1, &old, Action::Increment(1));
     log.store.set_limits(Limits { memory: 0, ..Limits::default() });
@@ -362,7 +362,7 @@ fn the_snapshot_format_with_tables_is_stable() {
 }
 
 #[test]
-fn an_absent_key_shows_that_it_was_set_since_an_earlier_read() {
+fn observe_detects_a_key_that_was_set_and_removed_between_reads() {
     let (mut log, key, other) = (Log::new(), key(true, 0), key(true, 1));
     let was_set_since = |store: &Store, key: &Bytes, at| match store.observe(key, false, 0) {
         Observed::Absent { unset_from } => unset_from > at,
@@ -427,7 +427,7 @@ fn touching_large_values_is_bounded_per_entry_and_in_flight() {
 }
 
 #[test]
-fn a_backup_has_the_deadlines_and_locks_of_its_instant() {
+fn backup_keeps_deadlines_and_locks_as_of_its_freeze() {
     let mut log = Log::new();
     let [expired, expiring, absent, newer] = [0, 1, 2, 3].map(|number| key(true, number));
     log.run(SECOND, &expired, set("v", Expiry::After(500)));

@@ -1,4 +1,4 @@
-//! What clients are told, case by case.
+//! The outcome of each kind of applied command.
 
 use haystack_wire::message::client::Refusal;
 
@@ -31,7 +31,7 @@ fn a_failed_cas_returns_the_actual_value_and_version_also_when_retried() {
 }
 
 #[test]
-fn a_write_below_the_window_never_applies_and_is_not_denied_either() {
+fn write_below_the_window_has_no_effect_and_returns_session_expired() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.apply(&write(0, 1, 1, put(&key, "one")));
     log.apply(&write(0, 2, 2, put(&key, "two")));
@@ -55,7 +55,7 @@ fn a_write_beyond_the_window_has_no_effect_until_the_window_moves() {
 }
 
 #[test]
-fn a_fence_settles_for_ever() {
+fn fenced_write_never_applies() {
     let (mut log, key) = (Log::new(), key(true, 0));
     let resolve = Command::Resolve { session: id(0), seq: 2, key: key.clone() };
     assert_eq!(log.apply(&resolve), Outcome::NeverApplies);
@@ -68,7 +68,7 @@ fn a_fence_settles_for_ever() {
 }
 
 #[test]
-fn a_fence_finds_its_place_although_the_window_lags() {
+fn fence_beyond_the_window_advances_the_window() {
     let (mut log, key) = (Log::new(), key(true, 0));
     for seq in 1..=64 {
         log.apply(&write(0, seq, 1, put(&key, "x")));
@@ -82,7 +82,7 @@ fn a_fence_finds_its_place_although_the_window_lags() {
 }
 
 #[test]
-fn an_unknown_session_is_an_expired_one() {
+fn unknown_session_is_reported_as_expired() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.apply(&Command::ExpireSessions { sessions: vec![id(0), id(77)] });
     assert_eq!(log.store.sessions(), 0);
@@ -98,7 +98,7 @@ fn an_unknown_session_is_an_expired_one() {
 }
 
 #[test]
-fn a_closed_session_is_gone_with_its_replies_and_closing_it_again_says_the_same() {
+fn closing_a_session_frees_its_replies_and_is_idempotent() {
     let (mut log, key) = (Log::new(), key(true, 0));
     let before = (log.store.bytes(), log.store.digest());
     log.apply(&Command::OpenSession);
@@ -124,7 +124,7 @@ fn a_closed_session_is_gone_with_its_replies_and_closing_it_again_says_the_same(
 }
 
 #[test]
-fn a_session_with_a_reply_that_its_client_may_still_ask_for_is_not_closed() {
+fn session_with_an_unacknowledged_reply_is_not_closed() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.apply(&write(0, 1, 1, put(&key, "one")));
     let second = applied(2, Effect::Written);
@@ -141,7 +141,7 @@ fn a_session_with_a_reply_that_its_client_may_still_ask_for_is_not_closed() {
 }
 
 #[test]
-fn a_slot_of_another_group_changes_nothing_and_keeps_the_number_free() {
+fn wrong_group_write_has_no_effect_and_does_not_consume_its_sequence_number() {
     let mut log = Log::new();
     let (own, other) = (key(true, 0), key(false, 0));
     let digest = log.store.digest();
@@ -162,7 +162,7 @@ fn an_entry_is_never_applied_twice() {
 }
 
 #[test]
-fn equal_states_of_different_pasts_have_equal_digests() {
+fn equal_states_from_different_logs_have_equal_digests() {
     let (a, b) = (key(true, 0), key(true, 1));
     let (mut one, mut two) = (Log::new(), Log::new());
     one.apply(&write(0, 1, 1, put(&a, "old")));

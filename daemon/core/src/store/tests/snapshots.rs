@@ -1,4 +1,4 @@
-//! Frozen snapshots beyond what random logs reach.
+//! Snapshot cases that the random tests do not reach.
 
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::rng::Rng;
@@ -21,7 +21,7 @@ fn log() -> Log {
     log
 }
 
-/// A piece, of which part it is the beginning, and whether something is left of that.
+/// The requested part, the returned bytes, and whether more of the part remains.
 pub(super) type Piece = (Part, Bytes, bool);
 
 fn piece(store: &Store, id: FrozenId, part: &Part, limit: usize) -> (Bytes, Option<Part>) {
@@ -31,7 +31,7 @@ fn piece(store: &Store, id: FrozenId, part: &Part, limit: usize) -> (Bytes, Opti
     }
 }
 
-/// All pieces of a frozen snapshot, parts and sizes as they come.
+/// Reads a whole snapshot, with parts in random order and pieces of random size.
 pub(super) fn pull(store: &Store, id: FrozenId, rng: &mut Rng) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut parts = vec![Part::Contents];
@@ -46,7 +46,7 @@ pub(super) fn pull(store: &Store, id: FrozenId, rng: &mut Rng) -> Vec<Piece> {
     pieces
 }
 
-/// The store that a snapshot of another one is.
+/// Restores `pieces` into a store with the group, slots and limits of `like`.
 pub(super) fn restore(like: &Store, id: FrozenId, pieces: &[Piece]) -> Result<Store, RestoreError> {
     let mut restore = Restore::new(like.group, like.first, like.last, like.limits, id);
     for (part, bytes, left) in pieces {
@@ -55,7 +55,7 @@ pub(super) fn restore(like: &Store, id: FrozenId, pieces: &[Piece]) -> Result<St
     restore.finish()
 }
 
-/// All sessions and records as they are encoded, in pieces of a size.
+/// The encoding of all sessions and records, read in pieces of `limit` bytes.
 pub(super) fn read(store: &Store, id: FrozenId, limit: usize) -> Vec<u8> {
     let mut all = Vec::new();
     let sessions = Part::Sessions { after: None, skip: 0 };
@@ -105,11 +105,11 @@ fn an_overlay_that_grows_too_large_ends_the_snapshot() {
 }
 
 #[test]
-fn no_piece_walks_far_and_all_go_on() {
+fn each_snapshot_piece_scans_a_bounded_range_and_makes_progress() {
     let mut log = log();
     let mut seq = 1;
     fill(&mut log, 10, "x", &mut seq);
-    // Sorts behind all that come later.
+    // This key sorts after all the keys that are added below.
     log.apply(&write(0, seq, seq, put(&Bytes::from_static(b"z"), "last")));
     seq += 1;
     let id = log.store.freeze(LogIndex(log.next));
@@ -126,7 +126,7 @@ fn no_piece_walks_far_and_all_go_on() {
 }
 
 #[test]
-fn large_values_are_pieces_of_their_own_also_in_remembered_replies() {
+fn large_values_in_records_and_replies_get_their_own_snapshot_pieces() {
     let mut log = log();
     let mut seq = 1;
     let value: String = (0..300_000).map(|n| char::from(b'a' + (n % 23) as u8)).collect();
@@ -144,7 +144,7 @@ fn large_values_are_pieces_of_their_own_also_in_remembered_replies() {
 }
 
 #[test]
-fn parts_of_different_replicas_make_one_state() {
+fn snapshot_parts_from_different_replicas_restore_one_state() {
     let (mut a, mut b) = (log(), log());
     let shape = Shape { leaf: 512, fanout: 5 };
     b.store = Store::with_shape(GROUP, Slot(0), Slot(16_383), Limits::default(), shape);
@@ -165,7 +165,7 @@ fn parts_of_different_replicas_make_one_state() {
         .map(|(part, bytes, left)| {
             let same = match part {
                 Part::Contents => bytes.clone(),
-                // As much as the other gave.
+                // Request the same length from the other replica.
                 _ => piece(&a.store, id, &part, bytes.len().max(1)).0,
             };
             assert!(same.len() >= bytes.len() && same.starts_with(&bytes));
@@ -176,7 +176,7 @@ fn parts_of_different_replicas_make_one_state() {
 }
 
 #[test]
-fn another_state_or_another_groups_is_refused() {
+fn snapshot_with_wrong_digest_or_group_is_rejected() {
     let mut log = log();
     let mut seq = 1;
     fill(&mut log, 5, "x", &mut seq);
@@ -196,7 +196,7 @@ fn another_state_or_another_groups_is_refused() {
 }
 
 #[test]
-fn announced_counts_cost_nothing_before_they_are_there() {
+fn huge_announced_counts_cause_no_allocation() {
     let mut claim = Vec::new();
     claim.push(frozen::FORMAT);
     haystack_wire::codec::Encode::encode(&GROUP, &mut claim);
@@ -208,7 +208,7 @@ fn announced_counts_cost_nothing_before_they_are_there() {
     assert_eq!(restore.finish().map(|_| ()), Err(RestoreError::Incomplete));
 }
 
-/// A snapshot of three records, each of whose bytes are given.
+/// Restores a hand-encoded snapshot of the given `(key, version index)` records.
 fn of_records(records: &[(&str, u64)]) -> Result<u64, RestoreError> {
     let contents = [frozen::FORMAT, GROUP.0 as u8, 0, 0, 0x3f, 0xff, 0, records.len() as u8];
     let mut encoding = Vec::new();
@@ -229,7 +229,7 @@ fn of_records(records: &[(&str, u64)]) -> Result<u64, RestoreError> {
 }
 
 #[test]
-fn a_right_digest_does_not_excuse_a_wrong_form() {
+fn malformed_snapshot_is_rejected_despite_a_matching_digest() {
     assert_eq!(of_records(&[("a", 1), ("b", 8), ("c", 3)]), Ok(3));
     for wrong in
         [[("a", 1), ("c", 8), ("b", 3)], [("a", 1), ("b", 8), ("b", 8)], [("a", 1), ("b", 9), ("c", 3)]]

@@ -1,4 +1,4 @@
-//! Groups that become two: nothing is lost, and nothing applies twice.
+//! Partition splits lose no data and apply no write twice.
 
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::snapshot;
@@ -14,7 +14,7 @@ const NEW: GroupId = GroupId(9);
 const MIDDLE: Slot = Slot(8192);
 
 impl Log {
-    /// Divides the group by the next entry; the log of the new one, if there is one then.
+    /// Splits the group at the next log position. Returns the new group's log if the split is valid.
     fn split(&mut self, at: Slot, new: GroupId) -> Option<Self> {
         self.next += 1;
         let store = self.store.divide(LogIndex(self.next - 1), at, new)?;
@@ -22,15 +22,15 @@ impl Log {
     }
 }
 
-/// A key that moves in a split at [`MIDDLE`], or stays; the `n`th.
+/// The `n`th key that moves, or stays, in a split at [`MIDDLE`].
 fn half_key(moves: bool, n: usize) -> Bytes {
     let mut keys = (0..).map(|n| key(true, n)).filter(|key| (slot_of(key) >= MIDDLE) == moves);
     keys.nth(n).expect("there are many keys")
 }
 
-/// The log of the new group.
+/// Splits at [`MIDDLE`] and returns the new group's log.
 fn divide(log: &mut Log) -> Log {
-    let new = log.split(MIDDLE, NEW).expect("the split is one");
+    let new = log.split(MIDDLE, NEW).expect("the split is valid");
     assert_eq!(new.store.applied(), LogIndex(log.next));
     new
 }
@@ -39,7 +39,7 @@ fn wrong(key: &Bytes) -> Outcome {
     Outcome::Refused(Refusal::WrongGroup { slot: slot_of(key), epoch: Epoch(0) })
 }
 
-/// A store from its snapshot.
+/// Copies a store through a snapshot.
 fn copy(store: &mut Store, rng: &mut Rng) -> Store {
     store.thaw();
     let id = store.freeze(store.applied());
@@ -49,25 +49,25 @@ fn copy(store: &mut Store, rng: &mut Rng) -> Store {
 }
 
 #[test]
-fn records_and_replies_go_with_their_slots_and_sessions_are_in_both_halves() {
+fn split_moves_records_and_replies_by_slot_and_copies_sessions() {
     let mut log = Log::new();
     let (stays, moves) = (half_key(false, 0), half_key(true, 0));
     let writes = [write(0, 1, 1, put(&stays, "s")), write(0, 2, 1, put(&moves, "m"))];
-    let told = writes.clone().map(|write| log.apply(&write));
+    let original = writes.clone().map(|write| log.apply(&write));
     let mut new = divide(&mut log);
     assert_eq!((log.store.len(), new.store.len()), (1, 1));
     assert_eq!((log.store.sessions(), new.store.sessions()), (1, 1));
     assert_eq!(new.store.get(&moves), found("m", 2));
-    assert_eq!(log.apply(&writes[0]), told[0]);
+    assert_eq!(log.apply(&writes[0]), original[0]);
     assert_eq!(log.apply(&writes[1]), wrong(&moves));
     assert_eq!(
         new.apply(&writes[1]),
-        told[1],
+        original[1],
         "the original reply, with the version that the old group gave"
     );
     assert_eq!(new.apply(&writes[0]), wrong(&stays));
     let mut pending = Pending::default();
-    assert_eq!(new.store.admit(&body(&writes[1]), &mut pending), Ok(Admitted::Answer(told[1].clone())));
+    assert_eq!(new.store.admit(&body(&writes[1]), &mut pending), Ok(Admitted::Answer(original[1].clone())));
 }
 
 #[test]
@@ -78,47 +78,47 @@ fn a_write_that_was_refused_by_the_old_group_applies_once_in_the_new_one() {
     let late = write(0, 1, 1, put(&moves, "m"));
     assert_eq!(log.apply(&late), wrong(&moves));
     let at = Version { group: NEW, index: LogIndex(new.next) };
-    let told = Outcome::Applied { at, effect: Effect::Written };
-    assert_eq!(new.apply(&late), told);
-    assert_eq!(new.apply(&late), told);
+    let original = Outcome::Applied { at, effect: Effect::Written };
+    assert_eq!(new.apply(&late), original);
+    assert_eq!(new.apply(&late), original);
     assert_eq!(new.store.get(&moves).map(|found| found.version), Some(at));
     assert_eq!(new.store.stats().writes, 1);
 }
 
 #[test]
-fn a_fence_is_answered_where_the_key_is() {
+fn after_a_split_only_the_group_owning_the_key_answers_a_fence() {
     let mut log = Log::new();
     let moves = half_key(true, 0);
-    let told = log.apply(&write(0, 1, 1, put(&moves, "m")));
+    let original = log.apply(&write(0, 1, 1, put(&moves, "m")));
     let fence = |seq| Command::Resolve { session: id(0), seq, key: moves.clone() };
     assert_eq!(log.apply(&fence(2)), Outcome::NeverApplies);
     let mut new = divide(&mut log);
     assert_eq!(log.apply(&fence(1)), wrong(&moves));
-    assert_eq!(new.apply(&fence(1)), told);
+    assert_eq!(new.apply(&fence(1)), original);
     assert_eq!(new.apply(&write(0, 2, 1, put(&moves, "x"))), Outcome::NeverApplies, "it was fenced before");
     assert_eq!(new.apply(&fence(3)), Outcome::NeverApplies);
     assert_eq!(new.apply(&write(0, 3, 1, put(&moves, "x"))), Outcome::NeverApplies);
 }
 
 #[test]
-fn each_half_ends_its_copy_of_a_session_for_itself() {
+fn split_halves_end_their_session_copies_independently() {
     let mut log = Log::new();
     let moves = half_key(true, 0);
     let lost = write(0, 1, 1, put(&moves, "m"));
-    let told = log.apply(&lost);
+    let original = log.apply(&lost);
     let mut new = divide(&mut log);
-    // The reply is not acknowledged, but it is not here any more.
+    // The unacknowledged reply has moved to the new group, so the old one allows the close.
     let close = Command::CloseSession { session: id(0), ack_below: 1 };
     assert_eq!(log.apply(&close), Outcome::SessionExpired);
     assert_eq!((log.store.sessions(), new.store.sessions()), (0, 1));
-    // Here nothing is known of what becomes of a write over there.
+    // The old group cannot know the outcome of a write to a moved key.
     let Outcome::Refused(wrong) = wrong(&moves) else { panic!("not refused") };
     assert_eq!(log.store.admit(&body(&lost), &mut Pending::default()), Err(wrong.clone()));
     assert_eq!(log.apply(&lost), Outcome::Refused(wrong.clone()));
     let fence = Command::Resolve { session: id(0), seq: 1, key: moves };
     assert_eq!(log.apply(&fence), Outcome::Refused(wrong));
     assert_eq!(new.apply(&close), Outcome::Refused(Refusal::OutOfWindow));
-    assert_eq!(new.apply(&lost), told);
+    assert_eq!(new.apply(&lost), original);
     new.apply(&Command::ExpireSessions { sessions: vec![id(0)] });
     assert_eq!((new.store.sessions(), new.apply(&lost)), (0, Outcome::SessionExpired));
 }
@@ -137,7 +137,7 @@ fn a_session_that_the_old_group_opens_later_is_unknown_to_the_new_one() {
 }
 
 #[test]
-fn sessions_that_came_along_take_no_place_of_new_ones_and_are_found_idle() {
+fn inherited_sessions_do_not_count_against_the_limit_and_expire_when_idle() {
     use haystack_wire::time::{Duration, Instant};
     let mut log = Log::new();
     log.store.set_limits(Limits { sessions: 1, ..Limits::default() });
@@ -155,7 +155,7 @@ fn sessions_that_came_along_take_no_place_of_new_ones_and_are_found_idle() {
 }
 
 #[test]
-fn what_is_no_split_changes_nothing() {
+fn invalid_split_changes_nothing() {
     let mut log = Log::new();
     log.apply(&write(0, 1, 1, put(&half_key(true, 0), "m")));
     let digest = log.store.digest();
@@ -174,7 +174,7 @@ fn what_is_no_split_changes_nothing() {
 }
 
 #[test]
-fn a_prepared_split_is_the_same_whatever_is_asked_for_meanwhile() {
+fn changing_the_split_point_during_preparation_preserves_the_state() {
     let mut log = Log::new();
     let all: Vec<Bytes> = (0..300).map(|n| key(true, n)).collect();
     for (seq, key) in (1..).zip(&all) {
@@ -197,7 +197,7 @@ fn a_prepared_split_is_the_same_whatever_is_asked_for_meanwhile() {
 }
 
 #[test]
-fn a_frozen_snapshot_ends_with_a_split() {
+fn split_discards_a_frozen_snapshot() {
     let mut log = Log::new();
     let id = log.store.freeze(LogIndex(log.next));
     divide(&mut log);
@@ -207,14 +207,14 @@ fn a_frozen_snapshot_ends_with_a_split() {
     );
 }
 
-/// One of the groups that a first one became.
+/// One of the groups that result from the splits.
 struct Part {
     store: Store,
     model: Model,
     next: u64,
 }
 
-/// Splits a group again and again while clients go on, now and then at the wrong part.
+/// Splits repeatedly under random commands, some of which go to the wrong group.
 fn run(seed: u64, entries: u64) {
     let mut generator = Generator::new(seed);
     let mut rng = Rng::from_u64(!seed);
@@ -244,7 +244,7 @@ fn run(seed: u64, entries: u64) {
             continue;
         }
         if rng.chance(0.1) {
-            // Now the same, now another: a few records at a time.
+            // Prepare a few records at a time, occasionally for a different split point.
             let slot = if rng.chance(0.8) { *prepared.get_or_insert(slot) } else { slot };
             if part.store.can_split(slot, NEW) {
                 part.store.records.gather(slot, NEW, 1 + rng.below(12) as usize);
@@ -255,7 +255,7 @@ fn run(seed: u64, entries: u64) {
         let outcome = part.store.apply(LogIndex(at), &bytes);
         assert_eq!(outcome, model_apply(&mut part.model, at, &bytes), "at {at} of seed {seed}");
         if rng.chance(0.02) {
-            // Whoever goes on from a snapshot is in the same state as those that saw the split.
+            // A replica restored from a snapshot must match one that performed the split.
             part.store = copy(&mut part.store, &mut rng);
         }
     }
@@ -265,12 +265,12 @@ fn run(seed: u64, entries: u64) {
     }
 }
 
-/// Clients that lose every other answer, and ask all parts again until one does not refuse.
+/// Simulates clients that lose replies and retry at every group during splits.
 fn run_clients(seed: u64) {
     let mut rng = Rng::from_u64(seed);
     let mut parts = vec![Log::new()];
     let keys: Vec<Bytes> = (0..40).map(|n| key(true, n)).collect();
-    let mut told: Vec<(Command, Outcome)> = Vec::new();
+    let mut original: Vec<(Command, Outcome)> = Vec::new();
     for seq in 1..=60 {
         if rng.chance(0.1) {
             let (at, count) = (rng.below(parts.len() as u64) as usize, parts.len() as u32);
@@ -282,13 +282,13 @@ fn run_clients(seed: u64) {
         let mut ask = |command: &Command| {
             let answers = parts.iter_mut().map(|part| part.apply(command));
             let answers: Vec<Outcome> = answers
-                .filter(|told| !matches!(told, Outcome::Refused(Refusal::WrongGroup { .. })))
+                .filter(|original| !matches!(original, Outcome::Refused(Refusal::WrongGroup { .. })))
                 .collect();
             assert_eq!(answers.len(), 1, "one part answers, of seed {seed}");
             answers.into_iter().next().expect("there is one")
         };
-        told.push((command.clone(), ask(&command)));
-        for (command, first) in &told {
+        original.push((command.clone(), ask(&command)));
+        for (command, first) in &original {
             assert_eq!(ask(command), *first, "of seed {seed}");
         }
     }
@@ -305,12 +305,12 @@ proptest! {
     })]
 
     #[test]
-    fn random_splits_have_the_models_outcomes_and_states(seed: u64) {
+    fn store_matches_the_model_across_random_splits(seed: u64) {
         run(seed, 400);
     }
 
     #[test]
-    fn retries_get_the_original_reply_from_whichever_part_has_the_key(seed: u64) {
+    fn retry_after_splits_gets_the_original_reply_from_the_owning_group(seed: u64) {
         run_clients(seed);
     }
 }

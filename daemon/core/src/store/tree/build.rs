@@ -1,7 +1,6 @@
-//! Building a map from records that come in the order of keys: without a search, without a split, with full leaves.
+//! Bulk loading: builds a tree with full leaves from sorted records, without searches or splits.
 //!
-//! A *run* takes the records between two keys. Runs of one map are filled beside each other, in any order, and put
-//! together at the end, when all of them are nodes already.
+//! A *run* holds the records of one key range. Runs are filled independently and joined at the end.
 
 use haystack_wire::ids::{GroupId, Version};
 
@@ -9,7 +8,7 @@ use super::inner::Inner;
 use super::leaf::{Filling, Leaf};
 use super::{Contents, Context, Node, Shape, Tree, common};
 
-/// A node and the least key that belongs there; none at the start of the map.
+/// A node with its lower key bound; `None` for the first node.
 type Placed = (Option<Box<[u8]>>, Node);
 
 /// The records between two keys.
@@ -17,7 +16,7 @@ type Placed = (Option<Box<[u8]>>, Node);
 pub(in crate::store) struct Run {
     home: GroupId,
     shape: Shape,
-    /// The least key that belongs into the leaf that is being filled.
+    /// The lower key bound of the leaf being filled.
     low: Option<Box<[u8]>>,
     filling: Filling,
     nodes: Vec<Placed>,
@@ -61,7 +60,7 @@ impl Run {
     ) -> Result<(), Disorder> {
         let late = match self.filling.last() {
             Some(last) => key <= last,
-            // Every leaf has a record before the next begins, so this is the first one.
+            // The current leaf is empty only before the run's first record.
             None => self.low.as_deref().is_some_and(|low| key < low),
         };
         if late || self.ended {
@@ -86,7 +85,7 @@ impl Run {
         self.nodes.push((self.low.take(), Node::Leaf(leaf)));
     }
 
-    /// The run ends before the key `high`, or with the map. A second call does nothing.
+    /// Ends the run at the exclusive bound `high`, or unbounded if `None`. Idempotent.
     pub(in crate::store) fn end(&mut self, high: Option<&[u8]>) {
         if self.ended {
             return;
@@ -97,13 +96,13 @@ impl Run {
         self.nodes = level(core::mem::take(&mut self.nodes), high, self.shape.fanout);
     }
 
-    /// How many records came.
+    /// The number of records pushed.
     pub(in crate::store) const fn len(&self) -> u64 {
         self.len
     }
 }
 
-/// Puts nodes of one kind below as few new ones as can be.
+/// Builds the next tree level, with as few parent nodes as possible.
 fn level(nodes: Vec<Placed>, high: Option<&[u8]>, fanout: usize) -> Vec<Placed> {
     let mut above = Vec::with_capacity(nodes.len().div_ceil(fanout));
     let mut nodes = nodes.into_iter().peekable();
@@ -124,7 +123,7 @@ fn level(nodes: Vec<Placed>, high: Option<&[u8]>, fanout: usize) -> Vec<Placed> 
 }
 
 impl Tree {
-    /// The map of all records of runs that follow each other: each ended where the next one starts.
+    /// Joins adjacent runs into one tree. Each must end where the next begins.
     pub(in crate::store) fn join(home: GroupId, runs: impl IntoIterator<Item = Run>) -> Self {
         let mut tree = Self::new(home, Shape::DEFAULT);
         let mut nodes = Vec::new();
@@ -149,7 +148,7 @@ impl Tree {
         let mut nodes = vec![&**root];
         let mut keys: Vec<&[u8]> = Vec::new();
         loop {
-            // The nodes below, unless they are leaves: those would be parts too small to be worth a question.
+            // Descend one level, but not to the leaves, which are too small to be snapshot parts.
             let below = nodes.iter().flat_map(|node| node.children());
             let below: Option<Vec<&Inner>> = below
                 .map(|node| match node {
@@ -171,28 +170,27 @@ impl Tree {
     }
 }
 
-/// What is left of a map that nobody needs any more, to be freed little by little.
+/// The nodes of discarded trees, to be freed incrementally.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Remains(Vec<Node>);
 
 impl Remains {
-    /// Of maps.
     pub(in crate::store) fn of(trees: impl IntoIterator<Item = Tree>) -> Self {
         Self(trees.into_iter().map(|tree| tree.root).collect())
     }
 
-    /// Of a map that was not finished.
+    /// Takes the nodes of an unfinished bulk load.
     pub(in crate::store) fn of_runs(runs: impl IntoIterator<Item = Run>) -> Self {
         Self(runs.into_iter().flat_map(|run| run.nodes).map(|(_, node)| node).collect())
     }
 
-    /// With those of more maps.
+    /// Adds more trees to free.
     pub(in crate::store) fn and(mut self, trees: impl IntoIterator<Item = Tree>) -> Self {
         self.0.extend(Self::of(trees).0);
         self
     }
 
-    /// Frees about so many records or leaves. True while more is left.
+    /// Frees about `budget` records or leaves. Returns whether more remain.
     pub(in crate::store) fn free(&mut self, budget: usize) -> bool {
         let mut left = budget;
         while left > 0 {
@@ -200,7 +198,7 @@ impl Remains {
                 None => return false,
                 Some(Node::Inner(inner)) => self.0.extend(inner.into_children()),
                 // Records that are packed are freed with their leaf.
-                Some(Node::Leaf(leaf)) => left = left.saturating_sub(1 + leaf.alone()),
+                Some(Node::Leaf(leaf)) => left = left.saturating_sub(1 + leaf.out_of_line()),
             }
         }
         !self.0.is_empty()

@@ -4,10 +4,10 @@ use haystack_wire::cache::prefetch;
 
 use super::{Context, Fences, Node, Split, below, common};
 
-/// Bytes of a head.
+/// Bytes of each separator that are cached for searching.
 const HEAD: usize = size_of::<u128>();
 
-/// As [`super::head`], of sixteen bytes.
+/// Like [`super::head`], with sixteen bytes.
 fn head(key: &[u8], skip: usize) -> u128 {
     let rest = key.get(skip..).unwrap_or_default();
     u128::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(|| {
@@ -20,16 +20,16 @@ fn head(key: &[u8], skip: usize) -> u128 {
 /// An inner node. Child `i` holds the keys from separator `i - 1`, inclusive, to separator `i`, exclusive.
 #[derive(Debug)]
 pub(super) struct Inner {
-    /// Bytes that heads leave out: the separators have them in common with each other and with every key that may come.
+    /// Length of the prefix that all separators and all keys in this node's range share. Heads skip it.
     prefix: usize,
-    /// At the edges of the tree any key may come: the prefix that it has to be compared with first.
+    /// At the tree's edges a key may lack the common prefix, so it is first compared with this copy.
     guard: Option<Box<[u8]>>,
-    /// Sixteen bytes of each separator after the prefix: keys that count up differ late, and to look at the separators
-    /// themselves is to wait for memory.
+    /// Sixteen bytes of each separator after the prefix. Sequential keys differ late, and reading a separator misses
+    /// the cache.
     heads: Vec<u128>,
     separators: Vec<Box<[u8]>>,
     children: Vec<Node>,
-    /// The child that was written to last, a mere guess at the next: keys often come in order, or again and again.
+    /// The last child written to: a search hint, since keys are often sequential or repeated.
     last: usize,
 }
 
@@ -54,7 +54,7 @@ impl Inner {
         root
     }
 
-    /// A node over these, of one kind, with the keys between them.
+    /// Builds a node from children of equal height and their separators.
     pub(super) fn over(separators: Vec<Box<[u8]>>, children: Vec<Node>, fences: Fences<'_>) -> Self {
         let heads = Vec::with_capacity(separators.capacity());
         let mut inner = Self { prefix: 0, guard: None, heads, separators, children, last: 0 };
@@ -62,7 +62,7 @@ impl Inner {
         inner
     }
 
-    /// All children, in the order of keys.
+    /// All children, in key order.
     pub(super) fn children(&self) -> impl Iterator<Item = &Node> {
         self.children.iter()
     }
@@ -77,7 +77,6 @@ impl Inner {
         self.children.len()
     }
 
-    /// A child.
     pub(super) fn child(&self, index: usize) -> &Node {
         &self.children[index]
     }
@@ -94,7 +93,7 @@ impl Inner {
         &mut self.children[self.last]
     }
 
-    /// The children, in the order of keys.
+    /// The children, in key order.
     pub(super) fn into_children(self) -> impl Iterator<Item = Node> {
         self.children.into_iter()
     }
@@ -104,10 +103,10 @@ impl Inner {
         if self.children.len() == 1 { self.children.pop() } else { None }
     }
 
-    /// Computes prefix and heads anew, after any change of the separators or fences.
+    /// Recomputes the common prefix and the key heads, after any change of the separators or fences.
     fn index(&mut self, fences: Fences<'_>) {
         (self.prefix, self.guard) = match (fences, &*self.separators) {
-            // Heads hold all of them.
+            // Every separator fits in its head, so no prefix is needed.
             (_, all) if all.iter().all(|key| key.len() <= HEAD) => (0, None),
             ((Some(low), Some(high)), _) => (common(low, high), None),
             (_, all) => {
@@ -119,7 +118,7 @@ impl Inner {
         self.heads.extend(self.separators.iter().map(|key| head(key, self.prefix)));
     }
 
-    /// The child that `key` belongs to: as many as there are separators up to the key.
+    /// The index of the child that covers `key`.
     pub(super) fn find(&self, key: &[u8]) -> usize {
         if let Some(guard) = &self.guard {
             match key[..key.len().min(guard.len())].cmp(guard) {
@@ -129,7 +128,7 @@ impl Inner {
             }
         }
         let head = head(key, self.prefix);
-        // Both are asked at once: for keys in no order the processor guesses their outcome together, but not each one's.
+        // `&` makes this one branch, which is predictable for random keys; two separate branches are not.
         if let Some((before, after)) = self.heads.split_at_checked(self.last)
             && before.last().is_none_or(|low| *low < head) & after.first().is_none_or(|high| head < *high)
         {
@@ -139,7 +138,7 @@ impl Inner {
         low + self.separators[low..high].partition_point(|separator| &**separator <= key)
     }
 
-    /// Cuts or unites the nodes below here on the way to `key`. Returns a new right neighbour if this node had to be cut.
+    /// Splits or merges descendants on the path to `key`. Returns a new right sibling if this node splits.
     pub(super) fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, context: &Context) -> Option<Split> {
         let at = self.find(key);
         let below = Self::fences(&self.separators, at, at, fences);
@@ -149,7 +148,7 @@ impl Inner {
             return self.split(fences, context.shape.fanout);
         }
         if context.shrunk {
-            self.unite_while_small(at, fences, context);
+            self.merge_while_small(at, fences, context);
         }
         None
     }
@@ -160,13 +159,13 @@ impl Inner {
         (low.or(fences.0), separators.get(last).map(|key| &**key).or(fences.1))
     }
 
-    /// Computes the index after a child came, and cuts this node in two if it has too many.
+    /// Reindexes after a child was added, and splits the node if it exceeds `fanout`.
     fn split(&mut self, fences: Fences<'_>, fanout: usize) -> Option<Split> {
         if self.children.len() <= fanout {
             self.index(fences);
             return None;
         }
-        // As with leaves, a full node is left behind at the end of the tree.
+        // At the right edge inserts are usually sequential, so keep the left node full.
         let cut = if fences.1.is_none() { self.children.len() - 1 } else { self.children.len() / 2 };
         let mut right = Self::with_capacity(fanout);
         right.children.extend(self.children.drain(cut..));
@@ -177,17 +176,17 @@ impl Inner {
         Some((separator, Node::Inner(Box::new(right))))
     }
 
-    /// One union is not enough: a small child on the other side may never be written to again.
-    fn unite_while_small(&mut self, mut at: usize, fences: Fences<'_>, context: &Context) {
+    /// Merges repeatedly, since a small sibling may never be written to again.
+    fn merge_while_small(&mut self, mut at: usize, fences: Fences<'_>, context: &Context) {
         while self.children.get(at).is_some_and(|child| child.small(context.shape))
-            && let Some(united) = self.unite(at, fences, context)
+            && let Some(merged) = self.merge(at, fences, context)
         {
-            at = united;
+            at = merged;
         }
     }
 
-    /// Unites the child `at` with a neighbour, if they fit into one node with room to grow. Returns that node's index.
-    fn unite(&mut self, at: usize, fences: Fences<'_>, context: &Context) -> Option<usize> {
+    /// Merges child `at` with a sibling if the result has room to grow. Returns the merged node's index.
+    fn merge(&mut self, at: usize, fences: Fences<'_>, context: &Context) -> Option<usize> {
         let shape = context.shape;
         let fits = |left: usize| match (self.children.get(left), self.children.get(left + 1)) {
             (Some(Node::Leaf(a)), Some(Node::Leaf(b))) => a.weight() + b.weight() <= shape.leaf / 4 * 3,
@@ -208,9 +207,9 @@ impl Inner {
                 inner.children.append(&mut right.children);
                 let below = Self::fences(&self.separators, left, left, fences);
                 inner.index(below);
-                // Small children that had no neighbour of their own kin have one now.
+                // The children at the seam are now siblings and may be mergeable too.
                 for child in [seam, seam - 1] {
-                    inner.unite_while_small(child, below, context);
+                    inner.merge_while_small(child, below, context);
                 }
             }
             _ => unreachable!("all children of a node are of one kind"),

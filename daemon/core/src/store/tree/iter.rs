@@ -1,4 +1,4 @@
-//! Walking over records in the order of keys.
+//! Walking over records in key order.
 
 use haystack_wire::ids::GroupId;
 
@@ -6,7 +6,7 @@ use super::inner::Inner;
 use super::leaf::Leaf;
 use super::{Node, Record};
 
-/// The records after some key, in the order of keys.
+/// The records after some key, in key order.
 #[derive(Debug)]
 pub(in crate::store) struct Iter<'a> {
     home: GroupId,
@@ -17,7 +17,7 @@ pub(in crate::store) struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
-    /// The records after `after`, or, if `with` it, from that key on.
+    /// Starts after the key `after`, or at it if `with` is set.
     pub(super) fn new(root: &'a Node, after: Option<&[u8]>, with: bool, home: GroupId) -> Self {
         let mut path = Vec::new();
         let mut node = root;
@@ -67,7 +67,7 @@ impl<'a> Iterator for Iter<'a> {
     type Item = Record<'a>;
 
     fn next(&mut self) -> Option<Record<'a>> {
-        // A leaf may be empty where its neighbours have no room for a union.
+        // A leaf may be empty if its siblings were too full to merge with.
         while self.next >= self.leaf.len() {
             self.advance()?;
         }

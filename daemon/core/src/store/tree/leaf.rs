@@ -1,8 +1,8 @@
-//! Leaves: records packed into one buffer, found through slots in the order of keys.
+//! Leaves: records packed into one buffer, found through slots in key order.
 //!
-//! The buffer is `[head; room] [place; room] record*`: for each record, in the order of keys, four bytes of its key
-//! and its place among the records, then the records themselves, in the order in which they came. Heads stand
-//! side by side so that a search finds them in two or three cache lines that load together.
+//! The buffer is `[head; room] [place; room] record*`. Each record has a slot, sorted by key: a *head* (four key bytes)
+//! and a *place* (its offset). The records follow in insertion order. Heads are contiguous, so a search reads two or
+//! three cache lines.
 
 mod filling;
 
@@ -13,28 +13,28 @@ use haystack_wire::ids::{GroupId, LogIndex, Version};
 use super::{Change, Contents, Context, Fences, Record, Shape, below, common, head};
 pub(super) use filling::Filling;
 
-/// Bytes of a head and a place.
+/// Bytes per slot: the key head and the record offset.
 const SLOT: usize = HEAD + PLACE;
 const HEAD: usize = 4;
 const PLACE: usize = 2;
-/// Slots get room by so many.
+/// The slot array grows by this many slots at a time.
 const SLOT_GROWTH: usize = 16;
-/// Set in a place if the record stands alone; the rest is its position among those.
-const ALONE: u16 = 1 << 15;
+/// Marks an offset as an index into the out-of-line records.
+const OUT_OF_LINE: u16 = 1 << 15;
 /// Set in a packed version if a group follows. Log positions stay below 2^60, so the bit is free.
 const FOREIGN: u64 = 1 << 63;
 /// Version (8 B), length of the key (2 B), length of the value (2 B).
 const HEADER: usize = 12;
-/// The group of a foreign version.
+/// Bytes of the group ID in a version from another group.
 const GROUP: usize = 4;
-/// What a record that stands alone weighs in its leaf: about what the leaf keeps of it.
-const ALONE_WEIGHT: usize = 64;
-/// Buffers have few sizes, so that the allocator finds use for what another leaf gave back.
+/// The approximate bytes that an out-of-line record occupies in its leaf.
+const OUT_OF_LINE_WEIGHT: usize = 64;
+/// Buffer sizes are multiples of this, so the allocator can reuse freed buffers.
 const STEP: usize = 256;
-/// More garbage than this part of the records is cleared away when room is needed or records go.
+/// A leaf is compacted on growth or removal if more than 1/`GARBAGE` of its record bytes are unused.
 const GARBAGE: usize = 8;
 
-/// A record that stands alone.
+/// A large record, stored out of line.
 #[derive(Debug)]
 struct Big {
     version: Version,
@@ -43,7 +43,7 @@ struct Big {
     whole: Bytes,
 }
 
-/// The records of a leaf that stand alone, in no order. Boxed in the leaf, for most have none.
+/// A leaf's out-of-line records, unordered. Boxed because most leaves have none.
 #[derive(Debug, Default)]
 struct Bigs(Vec<Big>);
 
@@ -54,15 +54,15 @@ pub(super) struct Leaf {
     bigs: Option<Box<Bigs>>,
     /// How many records there are.
     count: u16,
-    /// For how many slots there is room.
+    /// Capacity of the slot array.
     room: u16,
-    /// Whether it has fences on both sides. At the edges of the tree any key may come.
+    /// Whether the key range is bounded on both sides. False at the edges of the tree.
     fenced: bool,
-    /// How many bytes all keys that may come have in common, or at the edges all that are here.
+    /// Length of the prefix shared by the leaf's key range or, at the tree's edges, by its current keys.
     prefix: u16,
     /// How many bytes after the slots belong to no record.
     garbage: u16,
-    /// The slot after the one that was written to last, a mere guess at the next: keys often come in order.
+    /// The slot after the last one written: a search hint for sequential keys.
     guess: u16,
 }
 
@@ -78,8 +78,8 @@ impl Leaf {
         usize::from(self.count)
     }
 
-    /// How many of them stand alone.
-    pub(super) fn alone(&self) -> usize {
+    /// The number of out-of-line records.
+    pub(super) fn out_of_line(&self) -> usize {
         self.bigs.as_ref().map_or(0, |bigs| bigs.0.len())
     }
 
@@ -93,7 +93,7 @@ impl Leaf {
         let (low, high) = below(heads, |bytes| u32::from_le_bytes(*bytes), &head(key, self.prefix.into()));
         let at = match (low < high).then(|| self.place(low)) {
             None => self.buffer.len(),
-            Some(place) if place & ALONE == 0 => self.start() + usize::from(place),
+            Some(place) if place & OUT_OF_LINE == 0 => self.start() + usize::from(place),
             Some(_) => return,
         };
         prefetch_bytes(self.buffer[at..].as_ptr(), (HEADER + key.len() + value_len).min(STEP));
@@ -109,17 +109,19 @@ impl Leaf {
         self.buffer.len() - self.start()
     }
 
-    /// What splits and unions go by, in bytes.
+    /// The size in bytes that decides splits and merges.
     pub(super) fn weight(&self) -> usize {
-        self.extent() - usize::from(self.garbage) + self.len() * SLOT + self.alone() * ALONE_WEIGHT
+        self.extent() - usize::from(self.garbage)
+            + self.len() * SLOT
+            + self.out_of_line() * OUT_OF_LINE_WEIGHT
     }
 
-    /// Whether it should be united with a neighbour.
+    /// Whether the leaf should be merged with a sibling.
     pub(super) fn small(&self, shape: Shape) -> bool {
         self.weight() < shape.leaf / 4
     }
 
-    /// Where the place of a slot is in the buffer.
+    /// The buffer position of a slot's offset field.
     fn place_at(&self, index: usize) -> usize {
         usize::from(self.room) * HEAD + index * PLACE
     }
@@ -145,9 +147,9 @@ impl Leaf {
     }
 
     fn record_at(&self, place: u16, home: GroupId) -> Record<'_> {
-        if place & ALONE != 0 {
-            let bigs = &self.bigs.as_ref().expect("a slot points to a record that stands alone").0;
-            let big = &bigs[usize::from(place & !ALONE)];
+        if place & OUT_OF_LINE != 0 {
+            let bigs = &self.bigs.as_ref().expect("a slot points to an out-of-line record").0;
+            let big = &bigs[usize::from(place & !OUT_OF_LINE)];
             let (key, value) = big.whole.split_at(big.key_len as usize);
             return Record { key, value, version: big.version, whole: Some(&big.whole) };
         }
@@ -166,9 +168,9 @@ impl Leaf {
         Record { key, value: &rest[..value_len], version, whole: None }
     }
 
-    /// Bytes after the slots that belong to the record at a place: none if it stands alone.
+    /// Buffer bytes of the record at `place`; 0 if it is out of line.
     fn packed_len(&self, place: u16, home: GroupId) -> usize {
-        if place & ALONE != 0 {
+        if place & OUT_OF_LINE != 0 {
             return 0;
         }
         let record = self.record_at(place, home);
@@ -204,7 +206,7 @@ impl Leaf {
         Err(low)
     }
 
-    /// The end where a key belongs that does not begin as all others here do.
+    /// If `key` lacks the leaf's common prefix, its insertion point: the first or last position.
     fn beside(&self, key: &[u8], home: GroupId) -> Option<usize> {
         if self.count == 0 || self.prefix == 0 {
             return None;
@@ -217,7 +219,7 @@ impl Leaf {
         }
     }
 
-    /// Computes prefix and heads anew.
+    /// Recomputes the common prefix and the key heads.
     fn index(&mut self, fences: Fences<'_>, home: GroupId) {
         let Some(last) = self.len().checked_sub(1) else { return };
         let (low, high) = match fences {
@@ -230,7 +232,7 @@ impl Leaf {
         }
     }
 
-    /// Shows the record under `key` to `decide` and does what it says.
+    /// Applies the change that `decide` returns for the record under `key`.
     pub(super) fn update<'v, R>(
         &mut self,
         key: &[u8],
@@ -311,7 +313,7 @@ impl Leaf {
         self.count -= 1;
     }
 
-    /// Makes room for more slots: the records and the places move back.
+    /// Grows the slot array, shifting the offsets and records.
     fn add_room(&mut self, slots: usize) {
         let (old_len, records) = (self.buffer.len(), self.start());
         let (places, places_end) = (self.place_at(0), self.place_at(self.len()));
@@ -322,7 +324,7 @@ impl Leaf {
         self.room += slots as u16;
     }
 
-    /// Writes version and value over those of a packed record that is laid out alike.
+    /// Overwrites the version and value of a packed record with the same layout.
     fn overwrite(&mut self, index: usize, key: &[u8], at: LogIndex, value: &[u8]) {
         assert!(at.0 & FOREIGN == 0, "log positions stay below 2^60");
         let start = self.start() + usize::from(self.place(index));
@@ -331,7 +333,7 @@ impl Leaf {
         record[HEADER + key.len()..].copy_from_slice(value);
     }
 
-    /// Puts a record in the place of another with the same key; where it lay, if it is not larger.
+    /// Replaces a record, in place if the new one is not larger.
     fn replace(
         &mut self,
         index: usize,
@@ -341,7 +343,7 @@ impl Leaf {
         context: &mut Context,
     ) {
         let place = self.place(index);
-        if place & ALONE == 0
+        if place & OUT_OF_LINE == 0
             && let Contents::Copy(value) = contents
         {
             let old_len = self.packed_len(place, context.home);
@@ -353,14 +355,14 @@ impl Leaf {
                 return;
             }
         }
-        // The slot is out of the way while the records may move.
+        // Remove the slot first, since storing may compact the buffer.
         self.remove_slot(index);
         self.discard(place, context.home);
         let place = self.store(key, version, contents, context);
         self.insert_slot(index, key, place);
     }
 
-    /// Places a record and says where.
+    /// Stores a record and returns its offset.
     fn store(&mut self, key: &[u8], version: Version, contents: Contents<'_>, context: &mut Context) -> u16 {
         let whole = match contents {
             Contents::Whole(whole) => whole,
@@ -380,18 +382,18 @@ impl Leaf {
         };
         let bigs = &mut self.bigs.get_or_insert_default().0;
         bigs.push(Big { version, key_len: key.len() as u32, whole });
-        ALONE | place_of(bigs.len() - 1)
+        OUT_OF_LINE | place_of(bigs.len() - 1)
     }
 
-    /// Gives up what lies at a place that no slot points to any more.
+    /// Releases the record at `place`, to which no slot points any more.
     fn discard(&mut self, place: u16, home: GroupId) {
-        if place & ALONE == 0 {
+        if place & OUT_OF_LINE == 0 {
             self.garbage += self.packed_len(place, home) as u16;
             return;
         }
-        let bigs = &mut self.bigs.as_mut().expect("a slot pointed to a record that stands alone").0;
-        bigs.swap_remove(usize::from(place & !ALONE));
-        let moved = ALONE | place_of(bigs.len());
+        let bigs = &mut self.bigs.as_mut().expect("a slot pointed to an out-of-line record").0;
+        bigs.swap_remove(usize::from(place & !OUT_OF_LINE));
+        let moved = OUT_OF_LINE | place_of(bigs.len());
         if bigs.is_empty() {
             self.bigs = None;
         } else if let Some(index) = (0..self.len()).find(|index| self.place(*index) == moved) {
@@ -414,7 +416,7 @@ impl Leaf {
         }
     }
 
-    /// Moves the records together, in the order of keys, and gives memory back if much of it is of no use.
+    /// Removes garbage, sorts the records by key, and releases large excess capacity.
     fn compact(&mut self, context: &mut Context) {
         let mut scratch = core::mem::take(&mut context.scratch);
         scratch.clear();
@@ -422,7 +424,7 @@ impl Leaf {
         scratch.resize(self.len() * SLOT, 0);
         for index in 0..self.len() {
             let mut place = self.place(index);
-            if place & ALONE == 0 {
+            if place & OUT_OF_LINE == 0 {
                 let from = self.start() + usize::from(place);
                 let len = self.packed_len(place, context.home);
                 place = place_of(scratch.len() - self.len() * SLOT);
@@ -439,7 +441,7 @@ impl Leaf {
         context.scratch = scratch;
     }
 
-    /// Cuts a leaf in two that `key` has made overfull, and returns the right one with the least key that belongs there.
+    /// Splits a leaf that `key` has overfilled. Returns the separator and the right leaf.
     pub(super) fn split(
         &mut self,
         key: &[u8],
@@ -450,7 +452,7 @@ impl Leaf {
         if self.weight() <= shape.leaf || len < 2 {
             return None;
         }
-        // At the end of the tree keys mostly come in order: a full leaf is left behind there.
+        // At the right edge inserts are usually sequential, so keep the left leaf full.
         let cut = if fences.1.is_none() { len - 1 } else { self.middle(key, context) };
         let mut old = core::mem::take(self);
         let (last, first) = (old.record(cut - 1, home), old.record(cut, home));
@@ -462,14 +464,15 @@ impl Leaf {
         Some((separator, right))
     }
 
-    /// The slot at which the weight is about halved, neither the first nor beyond the last. Where keys come in order, the half
-    /// that `key` is not in stays as it is for good: so it gets no more than half a leaf, which is one of the allocator's sizes. A
-    /// record more would take a quarter more memory.
+    /// The split point, near the middle by weight, leaving both halves non-empty. With sequential inserts, the half
+    /// without `key` never grows again. It is capped at half a leaf, an allocator size class: one more record would
+    /// cost 25 % more memory.
     fn middle(&self, key: &[u8], context: &Context) -> usize {
         let (len, home, mut sum) = (self.len(), context.home, 0);
         let fits = |index: &usize| {
             let place = self.place(*index);
-            sum += SLOT + if place & ALONE == 0 { self.packed_len(place, home) } else { ALONE_WEIGHT };
+            sum += SLOT
+                + if place & OUT_OF_LINE == 0 { self.packed_len(place, home) } else { OUT_OF_LINE_WEIGHT };
             sum <= context.shape.leaf / 2
         };
         let cut = if key < self.record(len / 2, home).key {
@@ -480,7 +483,7 @@ impl Leaf {
         cut.clamp(1, len - 1)
     }
 
-    /// Unites a leaf with its right neighbour; the fences are those of both together.
+    /// Merges the right sibling into this leaf. `fences` bounds the combined range.
     pub(super) fn absorb(&mut self, mut right: Self, fences: Fences<'_>, home: GroupId) {
         let mut left = core::mem::take(self);
         let (left_len, right_len) = (left.len(), right.len());
@@ -488,24 +491,24 @@ impl Leaf {
         self.fill(&mut right, 0..right_len, fences, home);
     }
 
-    /// Appends records of `other`, exactly sized. What is left of them there is of no use any more.
+    /// Moves the records in `range` from `other`, where they become invalid, and sizes the buffer tightly.
     fn fill(&mut self, other: &mut Self, range: core::ops::Range<usize>, fences: Fences<'_>, home: GroupId) {
         let records: usize = range.clone().map(|index| other.packed_len(other.place(index), home)).sum();
         self.grow(range.len() * SLOT + records);
         self.add_room(range.len());
         for index in range {
             let old = other.place(index);
-            let place = if old & ALONE == 0 {
+            let place = if old & OUT_OF_LINE == 0 {
                 let from = other.start() + usize::from(old);
                 let place = place_of(self.extent());
                 self.buffer.extend_from_slice(&other.buffer[from..from + other.packed_len(old, home)]);
                 place
             } else {
                 let theirs = &mut other.bigs.as_mut().expect("a slot points to it").0;
-                let big = &mut theirs[usize::from(old & !ALONE)];
+                let big = &mut theirs[usize::from(old & !OUT_OF_LINE)];
                 let bigs = &mut self.bigs.get_or_insert_default().0;
                 bigs.push(Big { whole: core::mem::take(&mut big.whole), ..*big });
-                ALONE | place_of(bigs.len() - 1)
+                OUT_OF_LINE | place_of(bigs.len() - 1)
             };
             let at = self.count;
             self.count += 1;
@@ -515,7 +518,7 @@ impl Leaf {
     }
 }
 
-/// Key and value of a record that stands alone.
+/// Builds the key-and-value buffer of an out-of-line record.
 fn whole_of(key: &[u8], value: &[u8]) -> Bytes {
     // Exactly sized, so that it becomes a `Bytes` without another copy.
     let mut whole = Vec::with_capacity(key.len() + value.len());
@@ -524,14 +527,17 @@ fn whole_of(key: &[u8], value: &[u8]) -> Bytes {
     Bytes::from(whole)
 }
 
-/// The size of a buffer for so many bytes.
+/// Rounds a buffer size up to the allocation step.
 const fn room_for(bytes: usize) -> usize {
     bytes.next_multiple_of(STEP)
 }
 
-/// A place as a slot keeps it.
+/// Converts an offset to its 15-bit slot form.
 fn place_of(at: usize) -> u16 {
-    u16::try_from(at).ok().filter(|place| place & ALONE == 0).expect("a leaf is far smaller than 32 KiB")
+    u16::try_from(at)
+        .ok()
+        .filter(|place| place & OUT_OF_LINE == 0)
+        .expect("a leaf is far smaller than 32 KiB")
 }
 
 /// Writes a record over the start of `place`.

@@ -22,7 +22,7 @@ pub struct Lookup<'a> {
     loading: Loading<'a>,
 }
 
-/// The memory that the previous step asked for.
+/// The memory that the previous step prefetched.
 #[derive(Clone, Copy, Debug)]
 enum Loading<'a> {
     Node(&'a Node),
@@ -57,7 +57,7 @@ impl Lookup<'_> {
         }
     }
 
-    /// Uses the memory that was asked for, and asks for the next. Returns false after asking for the record.
+    /// Reads the prefetched memory and prefetches the next level. Returns false once the record is prefetched.
     fn step(&mut self) -> bool {
         self.loading = match self.loading {
             Loading::Node(Node::Inner(inner)) => {

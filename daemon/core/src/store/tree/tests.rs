@@ -1,4 +1,4 @@
-//! The tree holds what an ordered map of the standard library holds, whatever happens to it.
+//! Tests the tree against `BTreeMap`, and checks its memory use.
 
 use std::collections::BTreeMap;
 
@@ -118,7 +118,7 @@ proptest! {
     })]
 
     #[test]
-    fn it_holds_what_an_ordered_map_holds(
+    fn tree_matches_btree_map(
         steps in proptest::collection::vec(step(), 0..600),
         probes in proptest::collection::vec(key(), 8),
     ) {
@@ -144,7 +144,7 @@ proptest! {
     }
 }
 
-/// A map built from runs between the dividers of another one, which are filled in turn.
+/// Rebuilds a tree by bulk loading the ranges between its dividers.
 fn rebuilt(tree: &Tree, most: usize, shape: Shape) -> Tree {
     let dividers = tree.dividers(most, 1000);
     assert!(dividers.is_sorted() && dividers.len() < most.max(1));
@@ -177,7 +177,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_map_built_in_order_of_keys_is_one_like_any_other(
+    fn bulk_loaded_tree_matches_btree_map_under_further_changes(
         steps in proptest::collection::vec(step(), 0..600),
         more in proptest::collection::vec(step(), 0..300),
         most in 0usize..90,
@@ -198,7 +198,7 @@ proptest! {
     }
 }
 
-/// Bytes that a tree's nodes hold, without the allocator's own.
+/// Bytes allocated by a tree's nodes, excluding allocator overhead.
 fn footprint(node: &Node) -> usize {
     match node {
         Node::Leaf(leaf) => leaf.footprint(),
@@ -213,7 +213,7 @@ fn number(key: u64) -> [u8; 16] {
 }
 
 #[test]
-fn memory_stays_near_the_data_in_any_order_and_follows_it_down() {
+fn memory_overhead_stays_low_after_inserts_and_removals() {
     let version = Version { group: HOME, index: LogIndex(1) };
     let mut rng = Rng::from_u64(5);
     let orders: [Box<dyn FnMut(u64) -> u64>; 3] =
@@ -265,10 +265,10 @@ fn large_values_are_shared_and_not_copied() {
     assert_eq!(other.get(b"k"), tree.get(b"k"));
 }
 
-/// Nodes with more than eight heads, keys that differ just within a head or just behind it, in runs and at random, and values
-/// that mostly fit where the last one lay.
+/// Covers nodes with more than eight slots, keys that differ at or just past the cached head bytes, sequential and
+/// random access, and in-place overwrites.
 #[test]
-fn wide_nodes_find_keys_whose_heads_are_alike() {
+fn wide_nodes_find_keys_with_long_shared_prefixes() {
     for (seed, shape) in (0..).zip([Shape { leaf: 192, fanout: 40 }, Shape { leaf: 2048, fanout: 20 }]) {
         let (mut tree, mut model, mut rng) = (Tree::new(HOME, shape), Model::new(), Rng::from_u64(seed));
         let mut number = 0;
@@ -296,9 +296,9 @@ fn wide_nodes_find_keys_whose_heads_are_alike() {
     }
 }
 
-/// Between 4 and 8 KiB the daemon's allocator has a size for each KiB, and fewer above.
+/// The daemon's allocator has a size class for each KiB from 4 to 8 KiB, and coarser ones above.
 #[test]
-fn keys_that_come_in_order_leave_leaves_that_fill_the_sizes_of_the_allocator() {
+fn sequential_inserts_produce_leaves_that_fit_allocator_size_classes() {
     fn taken(node: &Node) -> usize {
         match node {
             Node::Leaf(leaf) => leaf.footprint().next_multiple_of(1024),

@@ -1,13 +1,14 @@
-//! A leaf whose records come in the order of keys.
+//! Builds leaves from sorted records.
 
 use haystack_wire::ids::{GroupId, Version};
 
 use super::{
-    ALONE, ALONE_WEIGHT, Big, Bigs, HEAD, Leaf, PLACE, SLOT, packed_len, place_of, room_for, whole_of, write,
+    Big, Bigs, HEAD, Leaf, OUT_OF_LINE, OUT_OF_LINE_WEIGHT, PLACE, SLOT, packed_len, place_of, room_for,
+    whole_of, write,
 };
 use crate::store::tree::{Contents, Fences, Shape};
 
-/// Records of a leaf to be, beside each other as the leaf will hold them. Used again for the next one.
+/// A leaf under construction. Its buffers are reused for the next leaf.
 #[derive(Debug, Default)]
 pub(in crate::store::tree) struct Filling {
     records: Vec<u8>,
@@ -19,7 +20,7 @@ pub(in crate::store::tree) struct Filling {
 
 impl Filling {
     fn weight(&self) -> usize {
-        self.records.len() + self.places.len() / PLACE * SLOT + self.bigs.len() * ALONE_WEIGHT
+        self.records.len() + self.places.len() / PLACE * SLOT + self.bigs.len() * OUT_OF_LINE_WEIGHT
     }
 
     /// The last key, if there is one.
@@ -27,9 +28,9 @@ impl Filling {
         (!self.places.is_empty()).then_some(&*self.last)
     }
 
-    /// Whether the leaf is full enough to be left behind before a record of this size.
+    /// Whether a record of `size` bytes must start a new leaf.
     pub(in crate::store::tree) fn is_full(&self, size: usize, shape: Shape) -> bool {
-        let more = if size > shape.packed() { ALONE_WEIGHT } else { size };
+        let more = if size > shape.packed() { OUT_OF_LINE_WEIGHT } else { size };
         !self.places.is_empty() && self.weight() + more + 2 * SLOT > shape.leaf
     }
 
@@ -55,7 +56,7 @@ impl Filling {
                     Contents::Copy(value) => whole_of(key, value),
                 };
                 self.bigs.push(Big { version, key_len: key.len() as u32, whole });
-                ALONE | place_of(self.bigs.len() - 1)
+                OUT_OF_LINE | place_of(self.bigs.len() - 1)
             }
         };
         self.places.extend_from_slice(&place.to_le_bytes());
@@ -63,7 +64,7 @@ impl Filling {
         self.last.extend_from_slice(key);
     }
 
-    /// The leaf, exactly sized; what follows begins anew.
+    /// Returns the tightly sized leaf and resets the builder.
     pub(in crate::store::tree) fn finish(&mut self, fences: Fences<'_>, home: GroupId) -> Leaf {
         let count = self.places.len() / PLACE;
         let slots = count * HEAD + self.places.len();
