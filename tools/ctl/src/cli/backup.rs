@@ -8,8 +8,9 @@ use super::Options;
 
 const HELP: &str = "CONSISTENCY:
     A backup holds all keys as they were at one instant, with whole transactions. That needs feature level 4 and a key
-    with the rights `r` and `a`, and delays writes for about one round trip. If it is not possible, `backup` warns and
-    reads the keys page by page, without a common instant
+    with the rights `r` and `a`, and delays writes for about one round trip. Attempts that splits, moves or failures
+    interrupt are retried for 90 s. If a consistent backup is not possible, `backup` warns and reads the keys page by
+    page, without a common instant
 
 EXPIRY:
     A backup stores the remaining time to live. After `restore`, a key or a held lock returns with that time";

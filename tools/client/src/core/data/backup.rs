@@ -18,9 +18,12 @@ use super::task::{RETRY_PAUSE, Tag, contains, is_transient};
 use super::{Answer, Request};
 use crate::error::{Error, Usage};
 
-const ATTEMPTS_MAX: u32 = 8;
+/// Attempts that are made however long they take. [`Backup::retry_for`] allows more.
+const QUICK_ATTEMPTS: u32 = 8;
 /// The pause between attempts doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pause before each further attempt. It is long because every attempt delays writes.
+const LONG_PAUSE: Duration = Duration::from_secs(4);
 /// A feature level that was just raised reaches all nodes within this time.
 const LEVEL_DELAY: Duration = Duration::from_millis(400);
 /// Most pages and decisions that are in flight or wait for the caller.
@@ -66,7 +69,7 @@ pub enum BackupError {
     TooSlow,
     /// Sources kept failing.
     #[error(
-        "{ATTEMPTS_MAX} attempts were interrupted by failures, splits or moves of partitions. Try again when \
+        "every attempt was interrupted by failures, splits or moves of partitions. Try again when \
          `haystackctl status` shows none"
     )]
     Unstable,
@@ -122,6 +125,8 @@ pub struct Backup {
     phase: Phase,
     /// Why earlier attempts failed.
     failures: Vec<BackupError>,
+    first_failure_at: Option<Instant>,
+    retry_period: Duration,
     parts: Vec<Part>,
     /// Requests to send at once.
     urgent: VecDeque<Job>,
@@ -144,6 +149,8 @@ impl Backup {
             page_bytes,
             phase: Phase::Waiting(Instant::ZERO),
             failures: Vec::new(),
+            first_failure_at: None,
+            retry_period: Duration::ZERO,
             parts: Vec::new(),
             urgent: VecDeque::new(),
             reads: VecDeque::new(),
@@ -153,6 +160,18 @@ impl Backup {
             retry_at: None,
             outputs: VecDeque::new(),
         }
+    }
+
+    /// Keeps retrying interrupted or slow attempts for `period` after the first failure, beyond the default of eight.
+    #[must_use]
+    pub const fn retry_for(mut self, period: Duration) -> Self {
+        self.retry_period = period;
+        self
+    }
+
+    /// The failure that caused the latest retry, if there was one.
+    pub fn retry_cause(&self) -> Option<&BackupError> {
+        self.failures.last()
     }
 
     /// Takes the next request to submit.
@@ -316,11 +335,13 @@ impl Backup {
 
     fn fail(&mut self, error: BackupError, now: Instant) {
         let attempts = self.failures.len() as u32 + 1;
+        let is_overdue = now - *self.first_failure_at.get_or_insert(now) >= self.retry_period;
         let pause = match error {
-            _ if attempts == ATTEMPTS_MAX => None,
+            _ if attempts >= QUICK_ATTEMPTS && is_overdue => None,
             BackupError::Forbidden | BackupError::Request(..) => None,
             BackupError::FeatureLevel | BackupError::WriteRate if self.failures.contains(&error) => None,
             BackupError::FeatureLevel => Some(LEVEL_DELAY),
+            _ if attempts >= QUICK_ATTEMPTS => Some(LONG_PAUSE),
             _ => Some(PAUSE_MAX.min(RETRY_PAUSE * (1 << attempts))),
         };
         self.end_attempt(pause.map_or(Phase::Over, |pause| Phase::Waiting(now + pause)));

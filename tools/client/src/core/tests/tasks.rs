@@ -1,4 +1,4 @@
-//! Listers, watchers and leases.
+//! Backups, listers, watchers and leases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, GroupId, LogIndex, NodeId, SessionId, Version};
+use haystack_wire::message::backup::{BackupReply, Step};
 use haystack_wire::message::client::{Outcome, Refusal, Versioned};
 use haystack_wire::message::data::{
     Action, Event, EventKind, Item, OpResult, Pattern, Query, Response, Verdict,
@@ -15,7 +16,10 @@ use haystack_wire::slot::slot_of;
 
 use super::cluster::Cluster;
 use super::fake::{ClientSim, ms};
-use crate::core::data::{Answer, Lease, LeaseState, Lister, Request, ResumeToken, Tag, TaskError, Watcher};
+use crate::core::data::{
+    Answer, Backup, BackupError, BackupOutput, Lease, LeaseState, Lister, Request, ResumeToken, Tag,
+    TaskError, Watcher,
+};
 use crate::error::{Error, Ticket, Wait};
 
 const START: Instant = Instant::ZERO;
@@ -35,6 +39,26 @@ fn version(index: u64) -> Version {
 fn store(cluster: &mut Cluster, key: String, value: &Bytes) {
     let group = cluster.map().group_of(slot_of(key.as_bytes())).unwrap();
     cluster.group(group.0).data.insert(key.into(), Versioned { value: value.clone(), version: version(1) });
+}
+
+#[test]
+fn an_interrupted_backup_retries_with_back_off_until_its_period_ends() {
+    let (map, period) = (map(1), Duration::from_secs(90));
+    let (mut backup, mut now, mut holds) = (Backup::new(1, 1000).retry_for(period), START, 0);
+    while let Some(at) = backup.poll_timeout().filter(|_| holds < 100) {
+        now = at;
+        while let Some((tag, Request::Backup(request))) = backup.poll_request(&map, now) {
+            holds += u32::from(request.step == Step::Hold);
+            let outcome = match request.step {
+                Step::Hold => Err(Error::Refused(Refusal::NotLeader)),
+                _ => Ok(Answer::Backup(Box::new(BackupReply::Done))),
+            };
+            backup.handle_outcome(tag, outcome, now);
+        }
+        assert_eq!(backup.retry_cause(), Some(&BackupError::Unstable));
+    }
+    assert_eq!(backup.poll_output(), Some(BackupOutput::Failed(BackupError::Unstable)));
+    assert_eq!((holds, now - START), (30, period + ms(2500)));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use super::signals::Signals;
 use super::{check_history, describe, header, unreadable};
 use crate::archive::{Summary, Writer};
 use crate::clock::{Limit, now, pause};
-use crate::context::Context;
+use crate::context::{Context, say};
 use crate::failure::Failure;
 
 /// The four pages in flight take a few milliseconds of a daemon's time.
@@ -24,6 +24,8 @@ const PAGE_BYTES: u32 = 128 * 1024;
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 /// How long the partitions get to confirm the end of the backup. One that misses it frees its state after a timeout.
 const END_WAIT: Duration = Duration::from_millis(500);
+/// How long interrupted attempts are retried: long enough to outlast a series of splits or moves.
+const RETRY_PERIOD: Duration = Duration::from_secs(90);
 
 /// Why no point-in-time backup was written.
 pub(super) enum Stop {
@@ -60,8 +62,8 @@ pub(super) fn write(
 ) -> Result<Summary, Stop> {
     let id = getrandom::u64().map_err(|error| Failure::usage(format!("cannot get random bytes: {error}")))?;
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
-    let mut driver =
-        Driver { connection, map, task: Backup::new(id, PAGE_BYTES), tags: HashMap::new(), start: now() };
+    let task = Backup::new(id, PAGE_BYTES).retry_for(RETRY_PERIOD);
+    let mut driver = Driver { connection, map, task, tags: HashMap::new(), start: now() };
     let result = driver.run(file, signals, context);
     driver.task.cancel();
     let limit = Limit::of(END_WAIT);
@@ -81,8 +83,19 @@ impl Driver<'_> {
     fn run(&mut self, file: &File, signals: &Signals, context: &Context) -> Result<Summary, Stop> {
         let first_map = self.map.clone();
         let (mut writer, mut meter) = (Writer::new(file, header(&first_map))?, Meter::new());
+        let mut announced = None;
         loop {
             signals.check()?;
+            let cause = match self.task.retry_cause() {
+                Some(BackupError::Unstable) => Some("a partition split, moved or failed during the backup"),
+                Some(BackupError::TooSlow) => {
+                    Some("the partitions did not all answer in time for a common instant")
+                }
+                _ => None,
+            };
+            if let Some(cause) = cause.filter(|cause| announced.replace(*cause) != Some(*cause)) {
+                say(&format!("{cause}; retrying for up to {} s", RETRY_PERIOD.as_secs()));
+            }
             match self.task.poll_output() {
                 None => self.step().map_err(|error| context.failure(&error, false))?,
                 Some(BackupOutput::Begin) => {
