@@ -214,6 +214,11 @@ impl<R: Read> Reader<R> {
         Ok(Self { blocks, header, totals: Totals::default(), is_consistent: false })
     }
 
+    /// Whether the first block marks a point-in-time backup. The rest of the file is not verified.
+    pub(crate) fn starts_consistent(mut self) -> bool {
+        self.next().is_ok() && self.is_consistent
+    }
+
     /// Reads the next block. Must not be called after the end or an error.
     pub(crate) fn next(&mut self) -> Result<Item, Defect> {
         let start = self.blocks.offset;

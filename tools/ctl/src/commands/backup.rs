@@ -103,8 +103,10 @@ fn fill(
     if asked.consistent {
         return Err(Failure::new(Exit::Refused, reason));
     }
+    let is_downgrade = destination.temporary().is_some() && holds_consistent_backup(&asked.file);
+    let loss = if is_downgrade { ", which REPLACES an earlier consistent backup" } else { "" };
     say(&format!(
-        "warning: {reason}. Continuing without a common instant; pass --consistent to fail instead"
+        "warning: {reason}. Continuing without a common instant{loss}; pass --consistent to fail instead"
     ));
     if let Some(temporary) = destination.temporary() {
         consistent::clear(temporary.as_file()).map_err(cannot_write)?;
@@ -135,6 +137,10 @@ fn spool(
     io::copy(&mut file, out)?;
     out.flush()?;
     Ok(summary)
+}
+
+fn holds_consistent_backup(file: &Path) -> bool {
+    File::open(file).is_ok_and(|file| Reader::new(file).is_ok_and(Reader::starts_consistent))
 }
 
 /// Typing `backup` for `restore` must not replace the only copy of the data with an empty cluster's.

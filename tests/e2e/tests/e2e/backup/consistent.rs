@@ -166,9 +166,10 @@ fn a_full_store_gets_a_consistent_backup_unless_the_key_may_only_read() {
     assert_fails(
         &back_up(false, &[&file]),
         0,
-        &["warning: cannot take a consistent", "`r` and `a`", "NOT consistent"],
+        &["warning: cannot take a consistent", "`r` and `a`", "REPLACES", "NOT consistent"],
     );
     assert_kind(false);
+    assert!(!text(&back_up(false, &[&file]).stderr).contains("REPLACES"));
     assert_fails(
         &cluster.ctl(&["backup", "--verify", "--consistent", &file]),
         3,
