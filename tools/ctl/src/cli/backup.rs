@@ -12,6 +12,10 @@ const HELP: &str = "CONSISTENCY:
     interrupt are retried for 90 s. If a consistent backup is not possible, `backup` warns and reads the keys page by
     page, without a common instant
 
+STREAMS:
+    A backup to standard output, a pipe or a device is first collected in an unnamed file in $TMPDIR (default /tmp),
+    which needs room for all of it
+
 EXPIRY:
     A backup stores the remaining time to live. After `restore`, a key or a held lock returns with that time";
 
