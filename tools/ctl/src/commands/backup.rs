@@ -11,7 +11,7 @@ use std::io::{self, Seek as _, Write};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use haystack_client::{ClusterId, Connection, Error, PartitionMap, SlotRange};
+use haystack_client::{ClusterId, Connection, Error, PartitionMap, Refusal, SlotRange};
 use haystack_status::events::time;
 use serde_json::{Value, json};
 
@@ -100,6 +100,10 @@ fn fill(
         Err(Stop::Unwritable(error)) => return Err(cannot_write(error)),
         Err(Stop::Prevented(reason)) => format!("cannot take a consistent backup: {reason}"),
     };
+    // A refusal does not name the missing right, and without `r` the fallback would fail too. Any read shows that.
+    if let Err(error @ Error::Refused(Refusal::Forbidden)) = connection.get("backup") {
+        return Err(context.failure(&error, false).prefixed("a backup needs a key with the `r` right"));
+    }
     if asked.consistent {
         return Err(Failure::new(Exit::Refused, reason));
     }

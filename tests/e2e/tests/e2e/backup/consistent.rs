@@ -175,6 +175,12 @@ fn a_full_store_gets_a_consistent_backup_unless_the_key_may_only_read() {
         3,
         &["intact", "NOT consistent"],
     );
+
+    fs::write(&key, cluster.client_key(Rights { read: false, write: true, admin: true })).unwrap();
+    let refused =
+        ctl_command(&cluster.address("n1"), &["backup", &file, "--key-file", &key]).output().unwrap();
+    assert_fails(&refused, 3, &["was not written", "the `r` right"]);
+    assert!(!text(&refused.stderr).contains("warning"));
 }
 
 #[test]
