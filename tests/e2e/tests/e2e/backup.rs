@@ -215,7 +215,11 @@ fn restore_refuses_unsuitable_files_and_targets_without_blocking_clients() {
     fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
     fs::write(&dump, "key\tvalue\n").unwrap();
 
-    assert_fails(&cluster.ctl(&["restore", &file]), 3, &[&file, "has 10 keys", "new, empty cluster"]);
+    assert_fails(
+        &cluster.ctl(&["restore", &file]),
+        3,
+        &[&file, "has 10 keys", "new, empty cluster", "--prefix"],
+    );
     // As if the data had arrived just before a restore began, which then crashed.
     drop(begin_restore(&cluster, &file));
     assert_fails(&cluster.ctl(&["restore", &file]), 3, &[&file, "is not empty"]);

@@ -1,4 +1,4 @@
-//! Whether a backup fits into a cluster.
+//! Whether a cluster can take a backup.
 
 use haystack_client::Status;
 use haystack_wire::message::memory::MemoryUsage;
@@ -6,11 +6,18 @@ use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::super::status::{View, counter};
 use crate::archive::Totals;
+use crate::failure::Failure;
 use crate::lines::Record;
 use crate::{output, units};
 
 /// What each record counts towards the memory limit besides its key and value: see `docs/reference/limits.md`.
 const RECORD_OVERHEAD: u64 = 34;
+
+/// Adds the remedy for a cluster that has no partition map yet.
+pub(super) fn with_wait_advice(failure: Failure) -> Failure {
+    let advice = "If the cluster is still bootstrapping, run `haystackctl wait --ready` first";
+    Failure { message: format!("{}\n{advice}", failure.message), ..failure }
+}
 
 /// The sizes of a backup's records.
 pub(super) struct Sizes {

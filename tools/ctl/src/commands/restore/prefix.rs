@@ -6,6 +6,7 @@ use haystack_client::{AdminTarget, ClientError, Connection, Error, Refusal};
 
 use super::super::backup::shape;
 use super::super::backup::source::Source;
+use super::checks::with_wait_advice;
 use super::clocks::{Clocks, unix_ms};
 use super::merge::{Merge, Tally};
 use super::selection::{Chunks, Selection};
@@ -90,7 +91,8 @@ pub(super) fn restore(
 fn connect(summary: &Summary, selection: &Selection<'_>, context: &Context) -> Result<Connection, Failure> {
     let failed = |error| context.failure(&error, false);
     let mut connection = context.open()?;
-    let (origin, cluster) = (summary.header.cluster, connection.map().map_err(failed)?.cluster);
+    let (origin, cluster) =
+        (summary.header.cluster, connection.map().map_err(failed).map_err(with_wait_advice)?.cluster);
     if origin != cluster {
         say(&format!("the backup is of cluster {}, and this is cluster {}", origin.short(), cluster.short()));
     }

@@ -19,7 +19,7 @@ use super::super::backup::source::Source;
 use super::super::meter::Meter;
 use super::super::status::{Levels, View, counter, look, names, who};
 use super::super::upgrade::too_old;
-use super::checks::Sizes;
+use super::checks::{Sizes, with_wait_advice};
 use super::clocks::{Clocks, unix_ms};
 use super::feed;
 use super::selection::{Expiries, Selection};
@@ -63,7 +63,7 @@ impl<'a> Target<'a> {
         let view = self.look()?;
         match Levels::current(&view.base) {
             None => return Err(too_old(&view, &mut self.connection, self.context)),
-            Some(_) => view.founded()?,
+            Some(_) => view.founded().map_err(|why| with_wait_advice(why.into()))?,
         }
         let mut resumed = false;
         self.wait(self.context.timeout, |target, view| {
@@ -359,7 +359,9 @@ fn unaware(status: &Status) -> String {
 }
 
 fn not_empty(evidence: &str) -> Failure {
-    refused(&format!("{evidence}. A restore needs a new, empty cluster; no key was changed"))
+    refused(&format!(
+        "{evidence}. A restore needs a new, empty cluster, or --prefix to add keys to this one; no key was changed"
+    ))
 }
 
 fn refused(reason: &str) -> Failure {
