@@ -105,9 +105,13 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     let in_memory = move |row: &&NodeStatus| is_durable && row.node.is_some_and(|node| !node.is_durable());
     let has_quarantine =
         |row: &&NodeStatus| view.condition(row.node).is_some_and(|condition| condition.quarantined > 0);
-    let quarantines = view.nodes.iter().filter(has_quarantine).map(|row| format!(
-"{} has moved damaged or outdated files to `quarantine-*` in its `state_dir`: see its log for the \
-             cause. Salvage or delete what remains after the repair", who(row)));
+    let quarantines = view.nodes.iter().filter(has_quarantine).map(|row| {
+        format!(
+            "{} keeps files from before a fork, a recovery or damage as `quarantine-*` in its `state_dir`: see its \
+             log for the cause. Salvage what you need, and delete them only once `haystackctl status` is ok",
+            who(row)
+        )
+    });
     let memory = view.members().filter(may_vote).filter(in_memory).map(|row| {
         format!(
             "{} runs in memory mode, so the cluster stops being durable if it gets a replica: restart it with \

@@ -37,6 +37,7 @@ fn the_cluster_is_durable_only_when_all_voters_are() {
 
     let damaged = text_of(&with(2, &[Condition { quarantined: 1, ..Condition::healthy(2) }]));
     assert!(damaged.contains("warning: n1") && damaged.contains("quarantine-*"), "{damaged}");
+    assert!(damaged.contains("fork") && damaged.contains("only once"), "{damaged}");
 
     let mut spare = durable(status_of(1), &[1, 2, 3]);
     spare.nodes.push(NodeStatus { node: Some(node(4)), name: "n4".to_owned(), ..spare.nodes[0].clone() });
