@@ -1,20 +1,18 @@
 //! The blocking driver against a fake daemon on a real loopback socket.
 
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_fake::Script;
 use haystack_wire::Instant;
-use haystack_wire::ids::{Boot, LinkEnd, NetworkId, NodeId};
-use haystack_wire::keys::{KeyRing, Role, new_cluster_key};
-use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent};
-use haystack_wire::message::admin::AdminReply;
+use haystack_wire::ids::{NetworkId, NodeId};
+use haystack_wire::keys::{KeyRing, new_cluster_key};
+use haystack_wire::link::EndpointConfig;
+use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Expect, Reply, RequestBody};
 use haystack_wire::message::{ClientMessage, ServerMessage};
-use haystack_wire::rng::Rng;
 
 use super::driver::Driver;
 use super::{CasOutcome, Connection, Options, Resolved};
@@ -22,115 +20,60 @@ use crate::core::tests::cluster::Cluster;
 use crate::core::{AdminTarget, Answer, Operation};
 use crate::error::{Error, Ticket, Wait};
 use crate::event_loop::{Clock, EventLoop};
-use haystack_wire::message::admin::AdminRequest;
 
-/// A daemon in a thread of its own, which ends with it.
-struct Daemon {
-    addr: SocketAddr,
-    stop: Arc<AtomicBool>,
-    /// While set, requests are done but not answered.
-    silent: Arc<AtomicBool>,
-    /// Sessions that are open.
-    sessions: Arc<AtomicUsize>,
-    thread: Option<JoinHandle<()>>,
+type Daemon = haystack_fake::Daemon<Store>;
+
+/// A one-node cluster with four partitions.
+struct Store {
+    cluster: Cluster,
+    /// While set, requests are applied but not answered, except those that open a session.
+    is_silent: bool,
 }
 
-impl Daemon {
-    fn start(bind: &str, keys: KeyRing) -> Self {
-        let socket = UdpSocket::bind(bind).unwrap();
-        // Long enough to spare the processor, short enough for the links' timers.
-        socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
-        let addr = socket.local_addr().unwrap();
-        let (stop, silent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-        let sessions = Arc::new(AtomicUsize::new(0));
-        let (stopped, silenced, counted) = (Arc::clone(&stop), Arc::clone(&silent), Arc::clone(&sessions));
-        let thread = std::thread::spawn(move || serve(&socket, addr, keys, &stopped, &silenced, &counted));
-        Self { addr, stop, silent, sessions, thread: Some(thread) }
-    }
-
-    fn options(&self) -> Options {
-        Options::new([self.addr.to_string()]).timeout(Duration::from_secs(20))
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.take().map(JoinHandle::join);
-    }
-}
-
-fn serve(
-    socket: &UdpSocket,
-    addr: SocketAddr,
-    keys: KeyRing,
-    stop: &AtomicBool,
-    silent: &AtomicBool,
-    sessions: &AtomicUsize,
-) {
-    let clock = Clock::start();
-    let node = NodeId([addr.port() as u8; 16]);
-    let mut cluster = Cluster::new(1, 4, &[(node, addr)]);
-    let config = EndpointConfig {
-        local: LinkEnd { node, boot: Boot(0) },
-        role: Role::Peer,
-        network: NetworkId::of_cluster("test"),
-        keys,
-        accepts: true,
-        limits: Default::default(),
-    };
-    let mut endpoint = Endpoint::new(config, clock.now(), Rng::from_u64(7));
-    let (mut inbound, mut out) = (vec![0; 65_536], Vec::new());
-    while !stop.load(Ordering::Relaxed) {
-        if let Ok((len, from)) = socket.recv_from(&mut inbound) {
-            endpoint.handle_datagram(clock.now(), from, &mut inbound[..len]);
-        }
-        endpoint.handle_timeout(clock.now());
-        while let Some(event) = endpoint.poll_event() {
-            let LinkEvent::Deliver { link, message, .. } = event else { continue };
-            for message in haystack_wire::batch::messages(&message) {
-                let answer = match message.unwrap() {
-                    ClientMessage::Request(request) => {
-                        let outcome = cluster.perform(&request);
-                        sessions.store(cluster.sessions(), Ordering::Relaxed);
-                        let is_open =
-                            matches!(&request.body, RequestBody::Command(bytes) if bytes.len() == 1);
-                        if silent.load(Ordering::Relaxed) && !is_open {
-                            continue;
-                        }
-                        ServerMessage::Reply(Reply { id: request.id, hint: None, outcome })
-                    }
-                    ClientMessage::MapRequest { id, .. } => {
-                        ServerMessage::Map { id, map: cluster.map.clone() }
-                    }
-                    ClientMessage::Maintain { .. } | ClientMessage::ReadQuarantine { .. } => continue,
-                    ClientMessage::Admin { id, request } => {
-                        ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) }
-                    }
-                };
-                endpoint.send_batched(link, &answer).unwrap();
+impl Script for Store {
+    fn answer(&mut self, _: NodeId, message: ClientMessage) -> Option<ServerMessage> {
+        match message {
+            ClientMessage::Request(request) => {
+                let reply = Reply { id: request.id, hint: None, outcome: self.cluster.perform(&request) };
+                let is_open = matches!(&request.body, RequestBody::Command(bytes) if bytes.len() == 1);
+                (is_open || !self.is_silent).then_some(ServerMessage::Reply(reply))
+            }
+            ClientMessage::MapRequest { id, .. } => {
+                Some(ServerMessage::Map { id, map: self.cluster.map.clone() })
+            }
+            ClientMessage::Maintain { .. } | ClientMessage::ReadQuarantine { .. } => None,
+            ClientMessage::Admin { id, request } => {
+                Some(ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) })
             }
         }
-        while let Some(transmit) = endpoint.poll_transmit(clock.now(), &mut out) {
-            socket.send_to(&out, transmit.to).unwrap();
-        }
     }
+}
+
+fn start_daemon(bind: &str, keys: KeyRing) -> Daemon {
+    let socket =
+        UdpSocket::bind(bind).expect("these tests need both 127.0.0.1 and ::1 on the loopback interface");
+    let addr = socket.local_addr().unwrap();
+    let node = NodeId([addr.port() as u8; 16]);
+    let store = Store { cluster: Cluster::new(1, 4, &[(node, addr)]), is_silent: false };
+    let config =
+        EndpointConfig { keys, network: NetworkId::of_cluster("test"), ..haystack_fake::config(node) };
+    Daemon::start(socket, config, Arc::new(Mutex::new(store)))
 }
 
 fn options(daemon: &Daemon) -> Options {
-    daemon.options().cluster("test")
+    Options::new([daemon.addr.to_string()]).cluster("test").timeout(Duration::from_secs(20))
 }
 
 /// A daemon without a key, and a connection to it.
 fn connected() -> (Daemon, Connection) {
-    let daemon = Daemon::start("127.0.0.1:0", KeyRing::empty());
+    let daemon = start_daemon("127.0.0.1:0", KeyRing::empty());
     let connection = Connection::connect(options(&daemon)).unwrap();
     (daemon, connection)
 }
 
 #[test]
 fn threads_share_a_handle_whose_last_drop_closes_its_sessions() {
-    let daemon = Daemon::start("127.0.0.1:0", KeyRing::empty());
+    let daemon = start_daemon("127.0.0.1:0", KeyRing::empty());
     let client = crate::BlockingClient::connect(options(&daemon)).unwrap();
     let write_and_read = |client: crate::BlockingClient, key: String| {
         let version = client.put(&key, vec![7; 100_000]).unwrap();
@@ -142,16 +85,16 @@ fn threads_share_a_handle_whose_last_drop_closes_its_sessions() {
             scope.spawn(move || write_and_read(client, format!("key{number}")));
         }
     });
-    assert!(daemon.sessions.load(Ordering::Relaxed) > 0);
+    assert!(daemon.script(|store| store.cluster.sessions()) > 0);
     drop(client);
-    assert_eq!(daemon.sessions.load(Ordering::Relaxed), 0);
+    assert_eq!(daemon.script(|store| store.cluster.sessions()), 0);
 }
 
 #[test]
 fn daemons_that_have_all_moved_are_found_by_their_name() {
     static PLACE: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
     let start = || {
-        let daemon = Daemon::start("127.0.0.1:0", KeyRing::empty());
+        let daemon = start_daemon("127.0.0.1:0", KeyRing::empty());
         *PLACE.lock().unwrap() = vec![daemon.addr];
         daemon
     };
@@ -175,7 +118,7 @@ fn daemons_that_have_all_moved_are_found_by_their_name() {
 /// A write that was done and not answered. The daemon is silent from then on.
 fn unanswered(daemon: &Daemon, connection: &mut Connection) -> Ticket {
     connection.put("a", "0").unwrap();
-    daemon.silent.store(true, Ordering::Relaxed);
+    daemon.script(|store| store.is_silent = true);
     connection.set_timeout(Duration::from_millis(100));
     match connection.put("a", "1") {
         Err(Error::Unknown(ticket)) => ticket,
@@ -214,16 +157,16 @@ fn a_connection_moves_between_threads() {
 fn the_end_of_a_connection_is_the_end_of_its_sessions() {
     let (daemon, mut connection) = connected();
     connection.pipeline((0..100).map(|n| Operation::put(format!("{n}"), "v"))).unwrap();
-    assert_eq!(daemon.sessions.load(Ordering::Relaxed), 4);
+    assert_eq!(daemon.script(|store| store.cluster.sessions()), 4);
     drop(connection);
-    assert_eq!(daemon.sessions.load(Ordering::Relaxed), 0);
+    assert_eq!(daemon.script(|store| store.cluster.sessions()), 0);
 }
 
 #[test]
 fn the_end_of_a_connection_waits_for_nobody_who_does_not_answer() {
     let (daemon, mut connection) = connected();
     connection.put("a", "1").unwrap();
-    daemon.silent.store(true, Ordering::Relaxed);
+    daemon.script(|store| store.is_silent = true);
     let clock = Clock::start();
     drop(connection);
     let took = clock.now() - Instant::ZERO;
@@ -234,7 +177,7 @@ fn the_end_of_a_connection_waits_for_nobody_who_does_not_answer() {
 fn a_connection_that_holds_a_ticket_leaves_its_session_open() {
     let (daemon, mut connection) = connected();
     let ticket = unanswered(&daemon, &mut connection);
-    daemon.silent.store(false, Ordering::Relaxed);
+    daemon.script(|store| store.is_silent = false);
     drop(connection);
     let mut other = Connection::connect(options(&daemon)).unwrap();
     assert!(matches!(other.resolve(&ticket).unwrap(), Resolved::Applied { .. }));
@@ -294,7 +237,7 @@ fn a_write_without_an_answer_is_unknown_in_time_and_can_be_settled() {
     let (daemon, mut connection) = connected();
     let ticket = unanswered(&daemon, &mut connection);
     assert!(matches!(connection.get("a"), Err(Error::Timeout(_))));
-    daemon.silent.store(false, Ordering::Relaxed);
+    daemon.script(|store| store.is_silent = false);
     connection.set_timeout(Duration::from_secs(20));
     assert!(matches!(connection.resolve(&ticket).unwrap(), Resolved::Applied { .. }));
     let never = Ticket { seq: ticket.seq + 1, ..ticket };
@@ -306,7 +249,7 @@ fn a_client_key_opens_a_sealed_cluster_and_no_key_does_not() {
     let cluster = KeyRing::from_file_text(&new_cluster_key([5; 32])).unwrap();
     let rights = haystack_wire::keys::Rights::from_letters("rw").unwrap();
     let client = KeyRing::from_file_text(&cluster.client_key(rights).unwrap()).unwrap();
-    let daemon = Daemon::start("127.0.0.1:0", cluster);
+    let daemon = start_daemon("127.0.0.1:0", cluster);
     let mut connection = Connection::connect(options(&daemon).keys(client)).unwrap();
     connection.put("a", "1").unwrap();
     let refused = Connection::connect(options(&daemon).timeout(Duration::from_millis(200)));
@@ -314,11 +257,8 @@ fn a_client_key_opens_a_sealed_cluster_and_no_key_does_not() {
 }
 
 #[test]
-fn ipv6_is_spoken_where_there_is_one() {
-    if UdpSocket::bind("[::1]:0").is_err() {
-        return;
-    }
-    let daemon = Daemon::start("[::1]:0", KeyRing::empty());
+fn a_connection_works_over_ipv6() {
+    let daemon = start_daemon("[::1]:0", KeyRing::empty());
     let mut connection = Connection::connect(options(&daemon)).unwrap();
     connection.put("a", "1").unwrap();
 }

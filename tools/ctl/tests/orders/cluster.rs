@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use haystack_fake::Script;
 use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
 use haystack_wire::message::admin::{
     AdminReply, AdminRequest, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
@@ -9,8 +10,7 @@ use haystack_wire::message::admin::{
 use haystack_wire::message::directory::{NodeState, Partition, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plan, PlanId, PlanStatus, Plans, Purpose, Settings};
-
-use crate::daemon::Script;
+use haystack_wire::message::{ClientMessage, ServerMessage};
 
 /// Bytes of every partition.
 const BYTES: u64 = 400 << 20;
@@ -230,9 +230,23 @@ impl Cluster {
 }
 
 impl Script for Cluster {
-    fn answer(&mut self, request: &AdminRequest) -> Option<AdminReply> {
+    fn answer(&mut self, node: NodeId, message: ClientMessage) -> Option<ServerMessage> {
+        match message {
+            ClientMessage::MapRequest { id, .. } => Some(ServerMessage::Map { id, map: None }),
+            ClientMessage::Admin { id, request } => {
+                Some(ServerMessage::Admin { id, reply: self.reply(node, &request)? })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Cluster {
+    fn reply(&mut self, node: NodeId, request: &AdminRequest) -> Option<AdminReply> {
         match request {
-            AdminRequest::Status => return Some(AdminReply::Status(Box::new(self.status.clone()))),
+            AdminRequest::Status => {
+                return Some(AdminReply::Status(Box::new(Status { node, ..self.status.clone() })));
+            }
             _ if self.is_headless => return None,
             _ => {}
         }

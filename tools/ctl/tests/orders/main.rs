@@ -2,23 +2,31 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod cluster;
-mod daemon;
 mod recover;
 
 use std::io::{BufRead as _, BufReader, Read as _};
+use std::net::UdpSocket;
 use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 
 use cluster::{Cluster, node};
-use daemon::Daemon;
-use haystack_wire::ids::GroupId;
+use haystack_fake::Daemon;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::link::Features;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{Order, PlanId, Settings};
 use serde_json::{Value, json};
 
+/// Starts a daemon that offers no link features, as the oldest release does.
+fn start(node: NodeId, script: Arc<Mutex<Cluster>>) -> Daemon<Cluster> {
+    let mut config = haystack_fake::config(node);
+    config.limits.features = Features::NONE;
+    Daemon::start(UdpSocket::bind("127.0.0.1:0").unwrap(), config, script)
+}
+
 fn cluster() -> Daemon<Cluster> {
-    Daemon::start(node(1), Arc::new(Mutex::new(Cluster::new())))
+    start(node(1), Arc::new(Mutex::new(Cluster::new())))
 }
 
 fn command(daemon: &Daemon<Cluster>, line: &str) -> Command {
@@ -240,8 +248,8 @@ fn a_wait_that_is_over_or_interrupted_is_taken_up_by_another() {
 #[test]
 fn a_wait_survives_daemons_that_go_away() {
     let script = Arc::new(Mutex::new(Cluster::new()));
-    let first = Daemon::start(node(1), Arc::clone(&script));
-    let second = Daemon::start(node(2), script);
+    let first = start(node(1), Arc::clone(&script));
+    let second = start(node(2), script);
     second.script(|cluster| {
         cluster.status.groups.remove(0);
         cluster.plans.held_up = "wait".to_owned();
@@ -263,8 +271,8 @@ fn a_wait_survives_daemons_that_go_away() {
 
 #[test]
 fn a_daemon_without_a_part_in_the_cluster_does_not_hide_the_coordinator() {
-    let member = Daemon::start(node(2), Arc::new(Mutex::new(Cluster::new())));
-    let standby = Daemon::start(node(1), Arc::new(Mutex::new(Cluster::new())));
+    let member = start(node(2), Arc::new(Mutex::new(Cluster::new())));
+    let standby = start(node(1), Arc::new(Mutex::new(Cluster::new())));
     standby.script(|cluster| {
         cluster.status.standing = Standing::Standby;
         cluster.status.groups.clear();

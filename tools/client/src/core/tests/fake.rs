@@ -7,13 +7,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_fake::Server;
 use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::Instant;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::frame::Class;
-use haystack_wire::ids::{Boot, Epoch, GroupId, LinkEnd, NetworkId, NodeId};
-use haystack_wire::keys::{KeyRing, Role};
-use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent, LinkId};
+use haystack_wire::ids::{Epoch, GroupId, NodeId};
+use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Command, Outcome, Refusal, Reply, Request, RequestBody, RouteHint};
 use haystack_wire::message::directory::PartitionMap;
@@ -59,7 +59,7 @@ pub(super) struct Daemon {
     /// Requests that arrived.
     pub(super) seen: Vec<Request>,
     kept: Vec<(LinkId, Request)>,
-    endpoint: Endpoint,
+    server: Server,
 }
 
 impl Daemon {
@@ -100,18 +100,6 @@ fn addr(index: usize) -> SocketAddr {
 
 fn client_addr() -> SocketAddr {
     SocketAddr::from(([192, 0, 2, 200], 50_000))
-}
-
-fn endpoint(node: NodeId, now: Instant, rng: &mut Rng) -> Endpoint {
-    let config = EndpointConfig {
-        local: LinkEnd { node, boot: Boot(0) },
-        role: Role::Peer,
-        network: NetworkId::of_cluster("haystack"),
-        keys: KeyRing::empty(),
-        accepts: true,
-        limits: Default::default(),
-    };
-    Endpoint::new(config, now, rng.fork())
 }
 
 impl ClientSim {
@@ -202,7 +190,7 @@ impl ClientSim {
             .daemons
             .iter()
             .filter(|daemon| daemon.alive)
-            .filter_map(|daemon| daemon.endpoint.poll_timeout());
+            .filter_map(|daemon| daemon.server.endpoint.poll_timeout());
         let Some(next) = timers.chain(self.client.poll_timeout()).chain(arrival).min() else { return false };
         if next > limit {
             return false;
@@ -212,12 +200,12 @@ impl ClientSim {
             if to == client_addr() {
                 self.client.handle_datagram(self.now, from, &mut message);
             } else if let Some(daemon) = self.daemons.iter_mut().find(|one| one.addr == to && one.alive) {
-                daemon.endpoint.handle_datagram(self.now, from, &mut message);
+                daemon.server.endpoint.handle_datagram(self.now, from, &mut message);
             }
         }
         self.client.handle_timeout(self.now);
         for daemon in self.daemons.iter_mut().filter(|daemon| daemon.alive) {
-            daemon.endpoint.handle_timeout(self.now);
+            daemon.server.endpoint.handle_timeout(self.now);
         }
         self.drain();
         true
@@ -228,7 +216,9 @@ impl ClientSim {
         for index in 0..self.daemons.len() {
             if self.daemons[index].alive {
                 self.serve(index);
-                while let Some(transmit) = self.daemons[index].endpoint.poll_transmit(self.now, &mut buf) {
+                while let Some(transmit) =
+                    self.daemons[index].server.endpoint.poll_transmit(self.now, &mut buf)
+                {
                     self.network.send_datagram(now, self.daemons[index].addr, transmit.to, &buf);
                 }
             }
@@ -245,29 +235,25 @@ impl ClientSim {
     }
 
     fn serve(&mut self, index: usize) {
-        while let Some(event) = self.daemons[index].endpoint.poll_event() {
-            let LinkEvent::Deliver { link, message, .. } = event else { continue };
-            for message in haystack_wire::batch::messages(&message) {
-                match message.unwrap() {
-                    ClientMessage::Request(request) => {
-                        self.daemons[index].seen.push(request.clone());
-                        let daemon = &mut self.daemons[index];
-                        let ruled = daemon.rule.as_ref().and_then(|rule| rule(&request));
-                        let act = ruled
-                            .or_else(|| daemon.script.pop_front())
-                            .unwrap_or_else(|| daemon.habit.clone());
-                        self.act(index, link, request, act);
-                    }
-                    ClientMessage::MapRequest { id, held } => {
-                        let cluster = self.daemons[index].cluster.borrow();
-                        let map = cluster.map.clone().filter(|map| map.epoch > held);
-                        drop(cluster);
-                        self.answer(index, link, &ServerMessage::Map { id, map });
-                    }
-                    ClientMessage::ReadQuarantine { .. } => {}
-                    ClientMessage::Maintain { id, request } => self.echo(index, link, id, &request),
-                    ClientMessage::Admin { id, request } => self.echo(index, link, id, &request),
+        for (link, message) in self.daemons[index].server.receive() {
+            match message {
+                ClientMessage::Request(request) => {
+                    self.daemons[index].seen.push(request.clone());
+                    let daemon = &mut self.daemons[index];
+                    let ruled = daemon.rule.as_ref().and_then(|rule| rule(&request));
+                    let act =
+                        ruled.or_else(|| daemon.script.pop_front()).unwrap_or_else(|| daemon.habit.clone());
+                    self.act(index, link, request, act);
                 }
+                ClientMessage::MapRequest { id, held } => {
+                    let cluster = self.daemons[index].cluster.borrow();
+                    let map = cluster.map.clone().filter(|map| map.epoch > held);
+                    drop(cluster);
+                    self.answer(index, link, &ServerMessage::Map { id, map });
+                }
+                ClientMessage::ReadQuarantine { .. } => {}
+                ClientMessage::Maintain { id, request } => self.echo(index, link, id, &request),
+                ClientMessage::Admin { id, request } => self.echo(index, link, id, &request),
             }
         }
     }
@@ -320,7 +306,8 @@ impl ClientSim {
     }
 
     fn answer(&mut self, index: usize, link: LinkId, message: &ServerMessage) {
-        let sent = self.daemons[index].endpoint.send(self.now, link, Class::Client, encode_whole(message));
+        let sent =
+            self.daemons[index].server.endpoint.send(self.now, link, Class::Client, encode_whole(message));
         assert!(sent.is_ok(), "{sent:?}");
     }
 
@@ -354,7 +341,7 @@ fn daemon(
         habit: Act::Serve,
         seen: Vec::new(),
         kept: Vec::new(),
-        endpoint: endpoint(node, now, rng),
+        server: Server::new(haystack_fake::config(node), now, rng.fork()),
     }
 }
 

@@ -1,0 +1,122 @@
+//! A fake daemon for tests of clients: real links, scripted answers.
+//!
+//! [`Server`] is sans-IO, for tests in virtual time. [`Daemon`] runs one on a loopback socket.
+#![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a failure here must fail the test")]
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{Boot, DEFAULT_CLUSTER_NAME, LinkEnd, NetworkId, NodeId};
+use haystack_wire::keys::{KeyRing, Role};
+use haystack_wire::link::{Endpoint, EndpointConfig, Features, Limits, LinkEvent, LinkId};
+use haystack_wire::message::{ClientMessage, ServerMessage};
+use haystack_wire::rng::Rng;
+use haystack_wire::{Instant, batch};
+
+/// The link configuration of a current daemon with the default cluster name and no key.
+pub fn config(node: NodeId) -> EndpointConfig {
+    EndpointConfig {
+        local: LinkEnd { node, boot: Boot(0) },
+        role: Role::Peer,
+        network: NetworkId::of_cluster(DEFAULT_CLUSTER_NAME),
+        keys: KeyRing::empty(),
+        accepts: true,
+        limits: Limits::default(),
+    }
+}
+
+/// The daemon's end of its links to clients.
+#[derive(Debug)]
+pub struct Server {
+    /// The caller feeds it datagrams and time, and sends answers through it.
+    pub endpoint: Endpoint,
+    accepts_batches: bool,
+}
+
+impl Server {
+    /// A server without links. If `config` offers no features, a batch from a client fails the test.
+    pub fn new(config: EndpointConfig, now: Instant, rng: Rng) -> Self {
+        let accepts_batches = config.limits.features != Features::NONE;
+        Self { endpoint: Endpoint::new(config, now, rng), accepts_batches }
+    }
+
+    /// Takes the messages that have arrived.
+    pub fn receive(&mut self) -> Vec<(LinkId, ClientMessage)> {
+        let mut received = Vec::new();
+        while let Some(event) = self.endpoint.poll_event() {
+            let LinkEvent::Deliver { link, message, .. } = event else { continue };
+            if self.accepts_batches {
+                received.extend(batch::messages(&message).map(|message| (link, message.unwrap())));
+            } else {
+                received.push((link, decode_whole(&message, "ClientMessage").unwrap()));
+            }
+        }
+        received
+    }
+}
+
+/// Decides a [`Daemon`]'s answers. Several daemons may share a script.
+pub trait Script: Send + 'static {
+    /// The answer of daemon `node`, or `None` to stay silent.
+    fn answer(&mut self, node: NodeId, message: ClientMessage) -> Option<ServerMessage>;
+}
+
+/// A server on a real socket. Its thread stops when this is dropped.
+#[derive(Debug)]
+pub struct Daemon<S> {
+    /// The address that the socket is bound to.
+    pub addr: SocketAddr,
+    script: Arc<Mutex<S>>,
+    stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl<S: Script> Daemon<S> {
+    /// Starts serving on `socket`.
+    pub fn start(socket: UdpSocket, config: EndpointConfig, script: Arc<Mutex<S>>) -> Self {
+        // Long enough to avoid spinning, short enough for the links' timers.
+        socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        let (addr, stop) = (socket.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
+        let (stopped, answers) = (Arc::clone(&stop), Arc::clone(&script));
+        let thread = std::thread::spawn(move || serve(&socket, config, &answers, &stopped));
+        Self { addr, script, stop, thread: Some(thread) }
+    }
+
+    /// Reads or changes the script.
+    pub fn script<T>(&self, access: impl FnOnce(&mut S) -> T) -> T {
+        access(&mut self.script.lock().unwrap())
+    }
+}
+
+impl<S> Drop for Daemon<S> {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        self.thread.take().map(JoinHandle::join);
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this drives the links, which take the time as an argument")]
+fn serve(socket: &UdpSocket, config: EndpointConfig, script: &Mutex<impl Script>, stop: &AtomicBool) {
+    let (start, node) = (std::time::Instant::now(), config.local.node);
+    let now = || Instant::ZERO + start.elapsed();
+    let mut server = Server::new(config, now(), Rng::from_u64(node.0[0].into()));
+    let (mut inbound, mut out) = (vec![0; 65_536], Vec::new());
+    while !stop.load(Ordering::Relaxed) {
+        if let Ok((len, from)) = socket.recv_from(&mut inbound) {
+            server.endpoint.handle_datagram(now(), from, &mut inbound[..len]);
+        }
+        server.endpoint.handle_timeout(now());
+        for (link, message) in server.receive() {
+            if let Some(answer) = script.lock().unwrap().answer(node, message) {
+                server.endpoint.send_batched(link, &answer).unwrap();
+            }
+        }
+        while let Some(transmit) = server.endpoint.poll_transmit(now(), &mut out) {
+            socket.send_to(&out, transmit.to).unwrap();
+        }
+    }
+}
