@@ -72,7 +72,7 @@ pub struct Connection {
     keeper: Option<JoinHandle<()>>,
 }
 
-/// What a connection and its keeper share.
+/// State shared by a connection and its background thread, the keeper.
 struct Shared {
     driver: Mutex<Driver>,
     is_over: AtomicBool,
@@ -374,7 +374,7 @@ impl Connection {
         self.look().io.client.link_stats().clone()
     }
 
-    /// The driver, for a call.
+    /// Locks the driver for a call, and wakes the keeper if it is in a long sleep.
     fn driver(&mut self) -> MutexGuard<'_, Driver> {
         let mut driver = self.shared.driver.lock().unwrap_or_else(PoisonError::into_inner);
         if driver.note_call()
@@ -385,7 +385,7 @@ impl Connection {
         driver
     }
 
-    /// The driver, for a look.
+    /// Locks the driver without counting that as a call.
     fn look(&self) -> MutexGuard<'_, Driver> {
         self.shared.driver.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -396,13 +396,13 @@ impl Drop for Connection {
         self.shared.is_over.store(true, Ordering::Release);
         if let Some(keeper) = self.keeper.take() {
             keeper.thread().unpark();
-            // It cannot fail but by a panic, which has been reported.
+            // Joining fails only after a panic, which has already been reported.
             drop(keeper.join());
         }
     }
 }
 
-/// The keeper: visits the driver now and then, unless a call holds it.
+/// The keeper thread: services the links periodically, unless a call holds the driver.
 fn keep(shared: &Shared) {
     let mut pause = KEEPER_PAUSE;
     loop {

@@ -1,4 +1,4 @@
-//! The client without I/O: datagrams and time in, datagrams and times out.
+//! The sans-IO client: it consumes datagrams and the time, and produces datagrams and timer deadlines.
 //!
 //! The blocking driver and the simulator call the same methods of [`Client`], whose documentation is their
 //! contract.
@@ -55,7 +55,7 @@ pub use stats::{AnswerTime, Stats};
 
 use operation::{Control, Work, expected};
 
-/// Room in a message for what stands around its keys and values: 256 B.
+/// Bytes of a message that are reserved for everything but keys and values.
 const MESSAGE_ROOM: usize = 256;
 
 /// A client of the store, without I/O.
@@ -84,11 +84,11 @@ const MESSAGE_ROOM: usize = 256;
 /// it is sent and wherever it is redirected to, so that it is applied at most once. [`Error`] says what is known
 /// of an operation that has no answer.
 ///
-/// Operations under way together have no order among each other, whatever the order of submission.
+/// Concurrent operations may be applied in any order, regardless of the order of submission.
 pub struct Client {
     config: Config,
     endpoint: Endpoint,
-    /// Longest message that links and logs take.
+    /// The maximum message size that links and logs accept.
     message_bytes: usize,
     rng: Rng,
     ops: Ops,
@@ -103,7 +103,7 @@ pub struct Client {
     parked: VecDeque<Key>,
     completions: VecDeque<Completion>,
     data_completions: VecDeque<data::Completion>,
-    /// Operations of the caller that are not handed back yet.
+    /// The number of submitted operations whose completion has not been collected.
     held: usize,
     /// Sessions being closed.
     closing: usize,
@@ -111,20 +111,20 @@ pub struct Client {
     finishing: usize,
     /// Whether a watch was ever submitted. Without one, a change of leader needs no search for long polls.
     has_watched: bool,
-    /// Bytes of the caller's operations under way.
+    /// Bytes of keys and values in the caller's pending operations.
     held_bytes: usize,
-    /// Candidates of a choice; kept for its memory.
+    /// A reusable buffer of candidate links for routing.
     scratch: Vec<LinkId>,
     answer_time: AnswerTime,
-    /// Whether an operation of the caller is being begun.
+    /// Whether the client is inside a call that submits an operation.
     is_submitting: bool,
-    /// Counts whatever may change where operations go, or how long they wait: see [`Way`](dispatch::Way).
+    /// Incremented whenever routes or retry timeouts may change, which invalidates each cached [`Way`](dispatch::Way).
     generation: u64,
     stats: Stats,
 }
 
 impl Client {
-    /// A client that dials its addresses from now on. `rng` must be seeded from the system, or by a simulator.
+    /// Creates a client that starts connecting to its addresses. `rng` must be seeded by the system or a simulator.
     ///
     /// # Errors
     /// If there is no address.
@@ -132,7 +132,7 @@ impl Client {
         Self::with_id(NodeId, config, now, rng)
     }
 
-    /// The same, with `id` making the client's id from random bytes.
+    /// Like [`Self::new`], with `id` making the client's ID from random bytes.
     pub(crate) fn with_id(
         id: fn([u8; 16]) -> NodeId,
         mut config: Config,
@@ -189,8 +189,8 @@ impl Client {
     /// Begins an operation.
     ///
     /// # Errors
-    /// [`Error::Usage`] if it can never succeed, [`Error::Busy`] if as much is under way as the limits allow: then hand
-    /// back completions first.
+    /// [`Error::Usage`] if the operation is invalid. [`Error::Busy`] if the limits are reached: collect completions
+    /// first.
     pub fn submit(&mut self, now: Instant, operation: Operation, deadline: Instant) -> Result<OpId, Error> {
         self.submit_via(now, operation, 0, deadline)
     }
@@ -213,8 +213,8 @@ impl Client {
         self.admit(now, op)
     }
 
-    /// Begins an administrator's request. One that may be repeated goes to another daemon if `target` allows it and the
-    /// first does not answer.
+    /// Begins an admin request. If the daemon does not answer, a read-only request is retried on another one that
+    /// `target` allows.
     ///
     /// # Errors
     /// [`Error::Busy`] as in [`submit`](Self::submit).
@@ -259,7 +259,7 @@ impl Client {
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 
-    /// Takes the end of an operation.
+    /// Returns the next completed operation.
     pub fn poll_completion(&mut self) -> Option<Completion> {
         let completion = self.completions.pop_oldest()?;
         self.held -= 1;
@@ -272,7 +272,7 @@ impl Client {
         self.handle_events(now);
     }
 
-    /// Does what is due.
+    /// Handles all timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.endpoint.handle_timeout(now);
         self.handle_events(now);
@@ -287,12 +287,12 @@ impl Client {
         }
     }
 
-    /// Takes the next datagram to send, whole in `buf`.
+    /// Writes the next outgoing datagram into `buf`, replacing its contents.
     pub fn poll_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         self.endpoint.poll_transmit(now, buf)
     }
 
-    /// The same behind whatever is in `buf`.
+    /// Like [`poll_transmit`](Self::poll_transmit), but appends to `buf`.
     pub fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         self.endpoint.append_transmit(now, buf)
     }
@@ -302,24 +302,23 @@ impl Client {
         self.endpoint.poll_timeout().into_iter().chain(self.own_timeout()).min()
     }
 
-    /// Until when a driver may sleep from `now` on, if nothing arrives. What the links have to do can mostly wait for a few
-    /// milliseconds, and sleep is dear where it is short: see [`nap`].
+    /// The time until which a driver may sleep if no datagram arrives. Link timers may be deferred by a few
+    /// milliseconds, because short sleeps are expensive: see [`nap`].
     pub fn poll_wakeup(&self, now: Instant) -> Option<Instant> {
         let links = self.endpoint.poll_timeout();
         let links = if self.endpoint.is_pacing(now) { links } else { links.map(|due| nap(now, due)) };
         links.into_iter().chain(self.own_timeout()).min()
     }
 
-    /// When something of the operations is due.
+    /// The client's earliest timer, not counting those of the links.
     fn own_timeout(&self) -> Option<Instant> {
         let asking = self.servers.values().filter_map(Server::asks_at);
         asking.chain(self.wheel.next()).chain(self.selection_deadline()).min()
     }
 
-    /// Ends the sessions that are not needed any more, and tries to tell their groups until `deadline`: else these
-    /// would remember their last replies, with the values in them, until they find the sessions idle. Later writes
-    /// open new ones. A session stays if an operation of it is under way, or has an unknown outcome, which the group
-    /// must be able to settle.
+    /// Closes unused sessions, trying until `deadline`, so that their groups can free the cached replies before the
+    /// sessions expire. Later writes open new ones. A session stays open if it has a write in flight, or one whose
+    /// unknown outcome may still be resolved.
     pub fn close_sessions(&mut self, now: Instant, deadline: Instant) {
         let is_over = |group: &Group| group.queue.is_empty() && group.is_answered();
         let over: Vec<GroupId> =
@@ -333,7 +332,7 @@ impl Client {
         self.closing + self.finishing
     }
 
-    /// Ends all links politely; the driver sends what that leaves to send. What is under way gets no answer any more.
+    /// Closes all links gracefully; the driver must still send the final datagrams. Pending operations get no answer.
     pub fn close(&mut self, now: Instant) {
         self.generation += 1;
         for link in self.servers.keys() {
@@ -357,7 +356,7 @@ impl Client {
         Ok(())
     }
 
-    /// The partition map, once a daemon has told it.
+    /// The partition map, once a daemon has sent it.
     pub const fn map(&self) -> Option<&PartitionMap> {
         self.map.as_ref()
     }
@@ -367,27 +366,27 @@ impl Client {
         self.has_room_for(operation.bytes())
     }
 
-    /// Operations submitted and not handed back.
+    /// The number of submitted operations whose completion has not been collected.
     pub const fn outstanding(&self) -> usize {
         self.held
     }
 
-    /// Whether an operation is under way that has not ended.
+    /// Whether any operation is still in flight.
     pub fn is_awaiting(&self) -> bool {
         self.held > self.completions.len() + self.data_completions.len()
     }
 
-    /// The processes that answered a handshake, and where.
+    /// The IDs and addresses of the daemons that completed a handshake.
     pub fn connected(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
         self.servers.values().filter(|server| !server.detached).map(|server| (server.node, server.addr))
     }
 
-    /// Where daemons are looked for, beside the nodes that the map names.
+    /// The addresses that the client connects to, besides the nodes in the map.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.config.addresses
     }
 
-    /// Counters of what happened.
+    /// The client's counters.
     pub const fn stats(&self) -> &Stats {
         &self.stats
     }
@@ -397,7 +396,7 @@ impl Client {
         self.endpoint.stats()
     }
 
-    /// How long answers take.
+    /// The estimate of response time.
     pub const fn answer_time(&self) -> &AnswerTime {
         &self.answer_time
     }
@@ -412,7 +411,7 @@ impl Client {
         if key_bytes > limits.key {
             return Err(Usage::KeyTooLong { bytes: key_bytes, limit: limits.key });
         }
-        // All of an operation travels in one message.
+        // An operation must fit into one message.
         let room = self.message_bytes.saturating_sub(MESSAGE_ROOM + key_bytes);
         let value = |bytes: usize, limit: usize| match bytes {
             bytes if bytes > limit => Err(Usage::ValueTooLong { bytes, limit }),
@@ -436,7 +435,7 @@ impl Client {
         self.held < limits.operations && (is_alone || self.held_bytes.saturating_add(bytes) <= limits.bytes)
     }
 
-    /// Counts an operation of the caller against the limits, and gives it a place.
+    /// Counts a submitted operation against the limits, and adds it to the table.
     #[inline]
     fn register(&mut self, op: Op) -> Result<Key, Error> {
         if !self.has_room_for(op.bytes) {
@@ -475,7 +474,7 @@ impl Client {
         }
     }
 
-    /// An operation's time has come: its deadline, its next attempt, or the end of the wheel's reach.
+    /// Handles an operation's timer: its deadline, its next attempt, or an early firing at the timer wheel's horizon.
     fn wake(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get(key) else { return };
         if now >= op.deadline {

@@ -111,7 +111,7 @@ impl Error {
     pub const fn is_definite(&self) -> bool {
         match self {
             _ if self.is_cluster_conflict() => true,
-            // What an administrator asked for may have been done.
+            // An admin request that timed out may have been applied.
             Self::Unknown(_) | Self::Timeout(_) | Self::Protocol(_) | Self::Io { .. } => false,
             Self::SessionExpired { maybe_applied, .. } | Self::HistoryForked { maybe_applied, .. } => {
                 !*maybe_applied
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_have_been_applied_is_indefinite() {
+    fn an_error_is_indefinite_only_if_the_write_may_have_been_applied() {
         assert!(!Error::Unknown(ticket()).is_definite());
         assert!(!Error::SessionExpired { ticket: ticket(), maybe_applied: true }.is_definite());
         assert!(Error::SessionExpired { ticket: ticket(), maybe_applied: false }.is_definite());
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_name_the_cure_and_what_was_waited_for() {
+    fn error_messages_name_the_remedy_and_the_cause_of_a_timeout() {
         assert_eq!(
             Error::Unknown(ticket()).to_string(),
             "the outcome is unknown: the write may have been applied, or may still be applied (session 2.9, number 4)"

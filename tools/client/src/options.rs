@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::event_loop::names::{self, Lookup, Names};
 use crate::send_errors::SendErrors;
 
-/// Time limit of a call if it is not told otherwise: 5 s, several times what a change of leaders takes.
+/// The default timeout of a call, several times as long as a leader change.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connection options.
@@ -98,7 +98,7 @@ impl Options {
         &self.addresses
     }
 
-    /// Looks the names up. One that has no address is an error only if none has.
+    /// Resolves the addresses. Fails only if none of them resolves.
     pub(crate) fn resolve(self) -> Result<(Duration, Config, Names), Error> {
         self.resolve_by(names::on_this_host)
     }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn no_address_is_a_usage_error_and_an_unknown_name_says_what_was_done() {
+    fn no_address_is_a_usage_error_and_a_failed_lookup_is_explained() {
         assert_eq!(resolved(&[]), Err(Error::Usage(Usage::NoAddress)));
         for text in ["256.0.0.1:x:y", "127.0.0.1:99999", "h:0", "http://h"] {
             let error = resolved(&[text]).unwrap_err();

@@ -128,7 +128,7 @@ pub(crate) fn resolved(answer: Answer) -> Result<Resolved, Error> {
     }
 }
 
-/// A daemon that answers something else than it was asked breaks the protocol: nothing it says can be relied on.
+/// The protocol error for an answer whose type does not match the request.
 pub(crate) fn unexpected(said: String) -> Error {
     Error::Protocol(said)
 }

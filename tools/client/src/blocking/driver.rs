@@ -12,34 +12,33 @@ use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, data};
 use crate::error::{Error, Wait};
 use crate::event_loop::EventLoop;
 
-/// Operations that are submitted before the socket is served, so that requests leave while more are made (judgement).
+/// The socket is serviced after this many submissions, so that sending overlaps with submitting.
 const SUBMISSIONS_PER_TURN: u32 = 64;
-/// Time between two visits of the keeper while there is something to do: about when links send an acknowledgement that
-/// nothing else has taken along.
+/// How often the keeper thread services an active connection. This is about the links' acknowledgement delay.
 pub(super) const KEEPER_PAUSE: Duration = Duration::from_millis(10);
-/// Most time between two visits.
+/// The keeper thread's longest sleep.
 const KEEPER_REST: Duration = Duration::from_secs(1);
 
-/// How an operation ended.
+/// The result of an operation.
 pub(super) type End = Result<Answer, Error>;
 
-/// A client that is moved by blocking calls.
+/// Runs the client's event loop inside blocking calls.
 pub(super) struct Driver {
     pub(super) io: EventLoop,
     pub(super) timeout: Duration,
-    /// Most ends that are kept.
+    /// The maximum number of uncollected results.
     most: usize,
-    /// Ends of operations begun by `submit`, not handed back yet.
+    /// Uncollected results of operations started by `submit`.
     ready: VecDeque<Completion>,
-    /// The same for `submit_data`.
+    /// Uncollected results of requests started by `submit_data`.
     data_ready: VecDeque<data::Completion>,
     /// Requests begun by `submit_data` that have not ended.
     data_in_flight: usize,
     /// Submissions since the socket was served.
     unserved: u32,
-    /// Whether a call was made since the keeper's last visit.
+    /// Whether a call was made since the keeper thread last ran.
     was_called: bool,
-    /// Whether the keeper will not come for a while.
+    /// Whether the keeper thread is in a long sleep.
     is_keeper_away: bool,
 }
 
@@ -58,18 +57,18 @@ impl Driver {
         }
     }
 
-    /// Notes a call. Returns whether the keeper has to be told.
+    /// Records a call. Returns whether the keeper thread must be woken.
     pub(super) const fn note_call(&mut self) -> bool {
         self.was_called = true;
         core::mem::replace(&mut self.is_keeper_away, false)
     }
 
-    /// Serves the links if no call does, and returns when to come again.
+    /// Services the links if no recent call has, and returns how long the keeper thread may sleep.
     pub(super) fn keep(&mut self) -> Duration {
         if core::mem::take(&mut self.was_called) {
             return KEEPER_PAUSE;
         }
-        // What fails here fails again in the next call, which can tell.
+        // The next call hits the same error, and can report it.
         if self.tend().is_err() {
             return KEEPER_REST;
         }
@@ -93,7 +92,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits until a daemon has told its map.
+    /// Waits until a daemon has sent its partition map.
     pub(super) fn map(&mut self) -> Result<&PartitionMap, Error> {
         let deadline = self.deadline();
         while !self.io.has_map() && self.io.now() < deadline {
@@ -216,13 +215,12 @@ impl Driver {
         self.io.now() + self.timeout
     }
 
-    /// Waits for the end of one operation; others are kept for `completion`.
+    /// Waits for the result of `op`. Other results are kept for `completion`.
     fn finish(&mut self, op: OpId) -> End {
         loop {
             while let Some(completion) = self.io.client.poll_completion() {
                 if completion.op == op {
-                    // What the links owe goes with the next request, which mostly is the next thing; else the keeper
-                    // sees to it.
+                    // Pending acknowledgements ride on the next request, or else the keeper thread sends them.
                     return completion.outcome;
                 }
                 self.ready.push_back(completion);
@@ -231,7 +229,7 @@ impl Driver {
         }
     }
 
-    /// Waits until the limits allow an operation, or its deadline.
+    /// Waits until the limits admit an operation of `bytes`, or until `deadline`.
     fn make_room(&mut self, bytes: usize, deadline: Instant) -> Result<(), Error> {
         self.check_uncollected()?;
         while !self.io.client.has_room_for(bytes) && self.io.now() < deadline {
@@ -261,13 +259,13 @@ impl Driver {
     }
 }
 
-/// A pipeline's operations and their ends, in order.
+/// Collects a pipeline's results in submission order.
 #[derive(Default)]
 struct Pipe {
     ends: Vec<End>,
-    /// Where the end of an operation goes.
+    /// The index of each operation's result.
     places: HashMap<OpId, usize>,
-    /// Ends of operations that are not the pipeline's.
+    /// Results of operations that were submitted outside the pipeline.
     others: VecDeque<Completion>,
 }
 

@@ -91,7 +91,7 @@ fn threads_share_a_handle_whose_last_drop_closes_its_sessions() {
 }
 
 #[test]
-fn daemons_that_have_all_moved_are_found_by_their_name() {
+fn a_host_name_is_resolved_again_after_all_daemons_move() {
     static PLACE: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
     let start = || {
         let daemon = start_daemon("127.0.0.1:0", KeyRing::empty());
@@ -110,12 +110,12 @@ fn daemons_that_have_all_moved_are_found_by_their_name() {
     assert_eq!(connection.get("a"), Ok(None));
     drop(first);
     let _second = start();
-    // Long after the first look.
+    // Make the next name lookup due at once.
     connection.driver().io.names.next = Instant::ZERO;
     assert_eq!(connection.get("a"), Ok(None));
 }
 
-/// A write that was done and not answered. The daemon is silent from then on.
+/// Makes a write that is applied but not answered. The daemon stays silent afterwards.
 fn unanswered(daemon: &Daemon, connection: &mut Connection) -> Ticket {
     connection.put("a", "0").unwrap();
     daemon.script(|store| store.is_silent = true);
@@ -127,7 +127,7 @@ fn unanswered(daemon: &Daemon, connection: &mut Connection) -> Ticket {
 }
 
 #[test]
-fn calls_return_what_was_asked() {
+fn each_blocking_call_returns_its_result() {
     let (daemon, mut connection) = connected();
     assert_eq!(connection.get("a").unwrap(), None);
     let version = connection.put("a", "1").unwrap();
@@ -154,7 +154,7 @@ fn a_connection_moves_between_threads() {
 }
 
 #[test]
-fn the_end_of_a_connection_is_the_end_of_its_sessions() {
+fn dropping_a_connection_closes_its_sessions() {
     let (daemon, mut connection) = connected();
     connection.pipeline((0..100).map(|n| Operation::put(format!("{n}"), "v"))).unwrap();
     assert_eq!(daemon.script(|store| store.cluster.sessions()), 4);
@@ -163,7 +163,7 @@ fn the_end_of_a_connection_is_the_end_of_its_sessions() {
 }
 
 #[test]
-fn the_end_of_a_connection_waits_for_nobody_who_does_not_answer() {
+fn dropping_a_connection_does_not_hang_on_a_silent_daemon() {
     let (daemon, mut connection) = connected();
     connection.put("a", "1").unwrap();
     daemon.script(|store| store.is_silent = true);
@@ -204,7 +204,7 @@ fn a_pipeline_returns_every_outcome_in_order() {
 }
 
 #[test]
-fn pages_name_every_key_once() {
+fn scanning_all_pages_returns_every_key() {
     let (_daemon, mut connection) = connected();
     connection.pipeline((0..500).map(|n| Operation::put(format!("{n}"), "v"))).unwrap();
     let mut keys = Vec::new();
@@ -225,7 +225,7 @@ fn pages_name_every_key_once() {
 }
 
 #[test]
-fn large_values_pass() {
+fn a_1_mb_value_round_trips() {
     let (_daemon, mut connection) = connected();
     let value: Vec<u8> = (0..1_000_000_u32).map(|n| n as u8).collect();
     connection.put("large", &value).unwrap();
@@ -233,7 +233,7 @@ fn large_values_pass() {
 }
 
 #[test]
-fn a_write_without_an_answer_is_unknown_in_time_and_can_be_settled() {
+fn an_unanswered_write_times_out_as_unknown_and_can_be_resolved() {
     let (daemon, mut connection) = connected();
     let ticket = unanswered(&daemon, &mut connection);
     assert!(matches!(connection.get("a"), Err(Error::Timeout(_))));
@@ -245,7 +245,7 @@ fn a_write_without_an_answer_is_unknown_in_time_and_can_be_settled() {
 }
 
 #[test]
-fn a_client_key_opens_a_sealed_cluster_and_no_key_does_not() {
+fn an_encrypted_cluster_accepts_a_client_only_with_a_key() {
     let cluster = KeyRing::from_file_text(&new_cluster_key([5; 32])).unwrap();
     let rights = haystack_wire::keys::Rights::from_letters("rw").unwrap();
     let client = KeyRing::from_file_text(&cluster.client_key(rights).unwrap()).unwrap();
@@ -264,11 +264,11 @@ fn a_connection_works_over_ipv6() {
 }
 
 #[test]
-fn what_was_submitted_goes_on_between_calls() {
+fn a_submitted_operation_progresses_between_calls() {
     let (daemon, mut connection) = connected();
     let mut other = Connection::connect(options(&daemon)).unwrap();
     let op = connection.submit(Operation::put("a", "1")).unwrap();
-    // Not a word to the first connection until the other one sees what it wrote.
+    // Leave the first connection idle until the second one sees its write.
     while other.get("a").unwrap().is_none() {}
     let completion = connection.completion(Duration::from_secs(20)).unwrap().unwrap();
     assert!(completion.op == op && completion.outcome.is_ok());

@@ -1,4 +1,4 @@
-//! The way back: what daemons answer, and what that says about an operation.
+//! Handles the daemons' replies: completes, redirects or retries the operation.
 
 use haystack_wire::Instant;
 use haystack_wire::arena;
@@ -15,11 +15,11 @@ use super::servers::Suited;
 use super::{Answer, Client};
 use crate::error::Error;
 
-/// Attempts that may follow a refusal at once, without a rest: enough to find a leader by hints, too few to keep two
-/// daemons busy that point at each other.
+/// Immediate retries after refusals, before backing off. Enough to follow hints to the leader, but too few to spin
+/// between two daemons that point at each other.
 const JUMPS: u32 = 3;
 
-/// Callers keep values for as long as they like, and are not to keep what arrived beside them.
+/// Copies a value out of the receive buffer, which a caller that keeps the value would otherwise pin.
 fn detached(found: &Versioned) -> Versioned {
     Versioned { value: arena::detached(&found.value), version: found.version }
 }
@@ -46,7 +46,7 @@ impl Client {
             return;
         };
         if let Outcome::Refused(refusal) = &reply.outcome {
-            // The first answer to an attempt is the only one that says what became of it.
+            // Only the first reply to an attempt shows whether that attempt was appended.
             if op.end_attempt(attempt) {
                 self.on_refused(now, link, key, attempt, refusal.clone());
             } else {
@@ -58,7 +58,7 @@ impl Client {
             self.answer_time.sample(now - sent);
         }
         if reply.hint.is_none() && !matches!(reply.outcome, Outcome::Stale { .. }) {
-            // Who answers without a hint leads.
+            // A reply without a routing hint comes from the leader.
             op.turns = 0;
             let group = op.group;
             self.note_leader(now, group, node, key);
@@ -108,7 +108,7 @@ impl Client {
             (Work::User(Operation::Scan { .. }), Outcome::Page { at, pairs, more }) => {
                 Ok(Answer::Page { at: *at, pairs: core::mem::take(pairs), more: *more })
             }
-            // No answer to what was asked. The attempt stays open, the next one may do better.
+            // The reply does not match the request. Treat the attempt as unanswered, so that it is retried.
             _ => {
                 self.stats.malformed += 1;
                 return;
@@ -127,7 +127,7 @@ impl Client {
         }
     }
 
-    /// The session is gone. The attempt that was told so was not applied; others may have been.
+    /// Handles an expired session. The attempt that got this reply was not applied, but earlier ones may have been.
     fn on_session_expired(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get(key) else { return };
         let maybe_applied = op.may_be_appended();
@@ -147,7 +147,7 @@ impl Client {
         op.refusal = Some(refusal.clone());
         // Repeating the write would only be refused again, and one lost attempt would leave it unknown at its deadline.
         op.is_fencing |= refusal == Refusal::Full;
-        // What an earlier attempt met says nothing about the one under way.
+        // The refusal of an earlier attempt says nothing about the attempt in flight.
         let is_current = op.is_last(attempt) && matches!(op.state, State::Sent(_));
         if !is_current {
             return;
@@ -168,7 +168,7 @@ impl Client {
             Refusal::TooFewReplicas { .. } => self.rest(now, key),
             Refusal::HistoryForked { history } => self.on_forked(now, link, key, history),
             Refusal::OutOfWindow => {
-                // Cannot be, as windows are kept here; if it is, a new session is the cure.
+                // This should not happen, as the client enforces the session window. Recover with a new session.
                 if let Some((session, _)) = op.session {
                     self.drop_session(session);
                 }
@@ -195,7 +195,7 @@ impl Client {
             op.turns = 0;
             self.jump_or_pause(now, key);
         } else if is_named {
-            // It cannot be reached from here, or not yet: another daemon may pass it on.
+            // There is no usable link to the leader, so try another daemon, which may forward the request.
             op.turns = op.turns.wrapping_add(1);
             self.jump_or_pause(now, key);
         } else {
@@ -206,7 +206,7 @@ impl Client {
 
     fn on_wrong_group(&mut self, now: Instant, key: Key) {
         let (Some(op), Some(map)) = (self.ops.get(key), &self.map) else { return };
-        // The newer map is on its way; if it was here before the refusal, the operation can go at once.
+        // A newer map has been requested. If it arrived before this refusal, retry at once.
         if partition_for(map, op).is_none_or(|partition| partition.group != op.group) {
             self.jump_or_pause(now, key);
         } else {
@@ -222,13 +222,13 @@ impl Client {
             self.end_session_of(group);
             self.fail_forked(now, key, history);
         } else {
-            // Perhaps it is the daemon that has not heard of the present history, and will not while it is cut off.
+            // This daemon may be isolated and unaware of the current history, so try another one.
             op.turns = op.turns.wrapping_add(1);
             self.pause(now, key);
         }
     }
 
-    /// Goes on at once, a few times; then with a pause.
+    /// Retries at once up to [`JUMPS`] times, and then with back-off.
     fn jump_or_pause(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get_mut(key) else { return };
         if op.jumps < JUMPS {
@@ -239,7 +239,7 @@ impl Client {
         }
     }
 
-    /// A refusal that trying again does not cure: it is final if nothing can have been appended by any attempt.
+    /// Handles a refusal that a retry cannot fix. It is a definite failure only if no attempt can have been appended.
     fn end_refused(&mut self, now: Instant, key: Key, refusal: Refusal) {
         let Some(op) = self.ops.get(key) else { return };
         match op.work {
@@ -273,7 +273,7 @@ impl Client {
         if let Some(leader) = hint.leader.filter(|_| is_known) {
             self.note_leader(now, hint.group, leader, key);
             if self.map.as_ref().is_some_and(|map| map.record(leader).is_none()) {
-                // Where it is, a newer map says.
+                // Request a newer map, which has the leader's address.
                 self.ask(now, link);
             }
             self.dial(now, leader);

@@ -1,4 +1,4 @@
-//! Calls and queries of feature level 3 as operations: their routes, their bytes, and their ends.
+//! Routes, encodes and completes the calls and queries of feature level 3.
 
 use std::io;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use super::participants::Part;
 use super::{Client, Limits, OpId};
 use crate::error::{Error, Ticket, Usage};
 
-/// What the client keeps of such an operation.
+/// The state of a pending call or query.
 #[derive(Debug)]
 pub(super) enum Data {
     Transaction(Coordinator),
@@ -72,7 +72,7 @@ impl Data {
         slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) })
     }
 
-    /// How long the leader may hold it, if it is a long poll.
+    /// How long the leader may hold the request, if it is a long poll.
     pub(super) fn wait(&self) -> Option<Duration> {
         match *self {
             Self::Query(Query::Watch { wait_ms: ms @ 1.., .. }) => {
@@ -82,7 +82,7 @@ impl Data {
         }
     }
 
-    /// Whether a final refusal ends it even while earlier attempts are unanswered.
+    /// Whether a final refusal ends the operation even while earlier attempts are unanswered.
     pub(super) const fn is_idempotent(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
@@ -226,7 +226,7 @@ impl Client {
             Request::Query(query) => {
                 self.has_watched |= matches!(query, Query::Watch { .. });
                 let mut op = operation(Data::Query(query));
-                // Its position would mean something else in another cluster.
+                // A log position is only meaningful in the cluster that it came from.
                 op.bound = self.map.as_ref().map(|map| Bound::any_history(map.cluster));
                 op
             }
@@ -234,7 +234,7 @@ impl Client {
         self.admit(now, op)
     }
 
-    /// Takes the end of an operation that [`submit_data`](Self::submit_data) began.
+    /// Returns the next completed operation of those that [`submit_data`](Self::submit_data) began.
     pub fn poll_data_completion(&mut self) -> Option<Completion> {
         let completion = self.data_completions.pop_oldest()?;
         self.held -= 1;
@@ -307,7 +307,7 @@ impl Client {
         self.complete(now, key, Ok(super::Answer::Applied { at, effect }));
     }
 
-    /// Ends an operation. The caller's is handed back; a part reports to its transaction.
+    /// Completes an operation. The result goes to the caller or, for a `Prepare` or `Finish`, to its transaction.
     pub(super) fn complete_data(&mut self, now: Instant, key: Key, outcome: Result<Answer, Error>) {
         let Some(op) = self.take(key) else { return };
         match op.work.data() {
@@ -326,8 +326,8 @@ impl Client {
         self.data_completions.push_back(completion);
     }
 
-    /// Sends a group's long polls again soon, because its former leader may never answer them. The operation that brought
-    /// the news goes its own way.
+    /// Resends a group's long polls soon, because its former leader may never answer them. Skips the operation whose
+    /// reply revealed the new leader.
     pub(super) fn redirect_long_polls(&mut self, now: Instant, group: GroupId, except: Key) {
         let leader = self.groups.get(&group).and_then(|group| self.endpoint.link_to(group.leader?));
         for (key, op) in self.ops.iter_mut() {
@@ -337,7 +337,7 @@ impl Client {
                 && op.link != leader
                 && key != except
             {
-                // Not at once: two nodes may be pointing at each other.
+                // Back off first: two nodes may each name the other as leader.
                 (op.state, op.turns) = (State::Resting, 0);
                 op.wake = now.max(since + self.config.timeouts.backoff);
                 self.wheel.arm(key.place, op.wake.min(op.deadline));

@@ -1,4 +1,4 @@
-//! What a client is told at its start.
+//! Configuration of the sans-IO client.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
 
-/// What a client is told at its start.
+/// Configuration of a [`Client`](super::Client).
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Daemons to dial; one that answers is enough, and silent ones delay the first operation by about 150 ms. All must
@@ -17,9 +17,9 @@ pub struct Config {
     pub keys: KeyRing,
     /// Hash of the cluster's name: [`NetworkId::of_cluster`].
     pub network: NetworkId,
-    /// Bounds of what the client holds.
+    /// Resource limits.
     pub limits: Limits,
-    /// How long it waits for what.
+    /// Retry and session timeouts.
     pub timeouts: Timeouts,
 }
 
@@ -36,14 +36,14 @@ impl Config {
     }
 }
 
-/// Most operations that a client may be configured to hold: what a request's mark has bits for, with room for the
-/// client's own.
+/// The upper bound of [`Limits::operations`]. It is half of what a request ID can address; the rest is for internal
+/// operations.
 pub const OPERATIONS_LIMIT: usize = 1 << 19;
 
-/// Bounds of what a client holds. Sessions bound themselves: 64 writes under way per group, the rest waits.
+/// A client's resource limits. In addition, each group has at most 64 writes in flight; further ones queue.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Operations submitted and not yet handed back, at most [`OPERATIONS_LIMIT`].
+    /// Submitted operations whose results have not been collected, at most [`OPERATIONS_LIMIT`].
     pub operations: usize,
     /// Bytes of keys and values of those operations. One operation alone may exceed it.
     pub bytes: usize,
@@ -59,19 +59,19 @@ impl Default for Limits {
     }
 }
 
-/// How long a client waits for what.
+/// A client's retry and session timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// Least time without an answer before an operation is sent to another daemon; more where answers are known to
-    /// take longer, and after a few times twice as much with every time.
+    /// The minimum wait for a reply before an operation is retried on another daemon. It grows with the measured
+    /// response time, and doubles after repeated timeouts.
     pub retry: Duration,
-    /// Most time between two such attempts.
+    /// The maximum wait for a reply before a retry.
     pub retry_most: Duration,
-    /// Time before the next attempt after a refusal that may pass; twice as much with every refusal.
+    /// The pause after a transient refusal. It doubles with each further refusal.
     pub backoff: Duration,
-    /// Most time between two such attempts.
+    /// The maximum pause after a transient refusal.
     pub backoff_most: Duration,
-    /// Operations are not numbered in a session that was not used for so long: daemons let idle sessions expire.
+    /// A session that has been idle for this long is replaced, because daemons expire idle sessions.
     pub session_idle: Duration,
 }
 

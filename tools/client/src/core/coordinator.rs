@@ -33,31 +33,31 @@ use crate::error::{Error, Wait};
 #[derive(Debug)]
 pub(super) struct Coordinator {
     transaction: Transaction,
-    /// Its encoded length.
+    /// The transaction's encoded length.
     pub(super) bytes: usize,
     /// The slots of all keys.
     slots: SlotRange,
     /// The slots of the keys that no participant has locked, which the home must own.
     pub(super) local: SlotRange,
     pub(super) phase: Phase,
-    /// Only a try across partitions has them.
+    /// Set only if the try spans several partitions.
     pub(super) participants: Option<Box<Participants>>,
-    /// The caller's name for it, once a later try has another key.
+    /// The ID that the caller was given, set once a later try runs under another table key.
     id: Option<OpId>,
-    /// Earlier tries that were fenced. Each doubles the patience of the locks.
+    /// The number of earlier tries that were fenced. Each doubles the timeout (patience) of the locks.
     fenced: u32,
 }
 
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// It waits for a map or a sequence number.
+    /// Waiting for a map or a sequence number.
     New,
-    /// It writes nothing and lies in one partition, so it is a query for these keys.
+    /// The transaction is read-only and within one partition, so it runs as a query for these keys.
     Reading(Vec<Wanted>),
-    /// It waits for this `Prepare`, which also keeps its deadline.
+    /// Waiting for this `Prepare`, whose timer also enforces the transaction's deadline.
     Preparing(Key),
     Executing,
-    /// It is decided, and waits for the participants to finish.
+    /// Decided, and waiting for the participants to finish.
     Finishing(Box<Answer>),
 }
 
@@ -89,7 +89,7 @@ impl Coordinator {
         matches!(self.phase, Phase::Reading(_))
     }
 
-    /// The key of its ticket.
+    /// The key by which the transaction's ticket is routed to its home partition.
     pub(super) fn home_key(&self) -> Bytes {
         self.transaction.home().map(|(key, _)| key.clone()).unwrap_or_default()
     }
@@ -108,7 +108,7 @@ impl Coordinator {
             return fence(session, seq, &self.home_key());
         }
         let remote = self.participants.as_ref().map_or_else(Vec::new, |all| all.remote.clone());
-        // Moved in and out again, as a copy would slow down counters.
+        // Move the transaction into the command and back, because cloning it would slow down increments.
         let transaction = core::mem::take(&mut self.transaction);
         let call = Call::Execute { session, seq, ack_below, transaction, remote };
         let bytes = encode_whole(&call);
@@ -144,7 +144,7 @@ impl Op {
 }
 
 impl Client {
-    /// Adapts a try to whether its home owns all local keys. Returns whether it is to go on.
+    /// Updates a try after routing; `fits` says whether its home owns all local keys. Returns whether to send it.
     pub(super) fn fit_transaction(&mut self, now: Instant, key: Key, fits: bool) -> bool {
         let Some(op) = self.ops.get_mut(key) else { return false };
         let may_be_appended = op.may_be_appended();
@@ -283,7 +283,7 @@ impl Client {
         }
     }
 
-    /// Hands back a transaction, whose operation has been taken out.
+    /// Delivers a transaction's result to the caller. Its operation has already left the table.
     pub(super) fn end_transaction(
         &mut self,
         now: Instant,
@@ -296,7 +296,7 @@ impl Client {
         let Some(coordinator) = op.coordinator() else { return };
         if let Some(mut participants) = coordinator.participants.take() {
             let may_be_needed = match core::mem::replace(&mut coordinator.phase, Phase::New) {
-                // The result stands, whatever has cut the wait short.
+                // The transaction is decided, so report its result even if the wait for the participants failed.
                 Phase::Finishing(answer) => {
                     outcome = Ok(*answer);
                     participants.unapplied > 0

@@ -92,13 +92,13 @@ pub enum Answer {
     Backup(Box<BackupReply>),
 }
 
-/// The end of a [`Request`].
+/// A completed [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Completion {
     /// The request.
     pub op: OpId,
-    /// How it ended.
+    /// The request's result.
     pub outcome: Result<Answer, Error>,
     /// The group that answered or was asked last; the home of a transaction.
     pub group: GroupId,

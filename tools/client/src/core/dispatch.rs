@@ -1,4 +1,4 @@
-//! The way of an operation out: which group, which daemon, which bytes, and when again.
+//! Sends operations: chooses the group and the daemon, encodes the request, and schedules retries.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::servers::Suited;
 use super::{Answer, Client, Completion};
 use crate::error::{Error, Usage, Wait};
 
-/// Sends an operation's next attempt; nothing if it lacks its number, which it got before.
+/// Sends an operation's next attempt. A write must already have its sequence number, or nothing is sent.
 fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut Op) -> Result<(), SendError> {
     let (id, group, history) = (key.mark(op.attempts), op.group, op.history);
     let body = match &mut op.work {
@@ -63,31 +63,30 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
     endpoint.send_batched(link, &ClientMessage::Request(Request { id, group, history, body }))
 }
 
-/// What leaves a queue early mostly stands at its front: deadlines are mostly in the order of submission.
+/// Removes `key` from a queue. It is usually at the front, because deadlines mostly follow submission order.
 fn unlist_from(queue: &mut VecDeque<Key>, key: Key) {
     if let Some(at) = queue.iter().position(|other| *other == key) {
         queue.remove(at);
     }
 }
 
-/// Least rest: 1 ms, as timers are no finer.
+/// The minimum back-off, which is the timers' resolution.
 const PAUSE_LEAST: Duration = Duration::from_millis(1);
-/// The longest rest of a transaction that holds no locks, as a multiple of the configured first one.
+/// The maximum back-off of a transaction that holds no locks, as a multiple of the initial back-off.
 const CALL_BACKOFF_FACTOR: u32 = 5;
-/// So many times an operation is sent elsewhere without waiting longer each time: daemons that pass requests on to a
-/// dead leader say nothing either, and with 100 ms each this covers an election (docs/internals/consensus.md#election:
-/// four timeouts of 200 ms).
+/// Retries before the timeout starts to double. Daemons that forward to a dead leader are silent too, and at 100 ms
+/// each these retries cover an election (docs/internals/consensus.md#election: four timeouts of 200 ms).
 const EAGER_RETRIES: u32 = 10;
 
-/// Where an attempt goes. Writes that are submitted to a group one after another all take the same one, so that it is looked for once.
+/// The route of an attempt. It is cached, so that consecutive writes to a group need only one lookup.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Way {
     link: LinkId,
     /// How long a first attempt waits for its answer.
     retry: Duration,
-    /// Whether others wait for room on the link.
+    /// Whether other operations are waiting for space on the link.
     is_blocked: bool,
-    /// [`Client::generation`] when it was found.
+    /// [`Client::generation`] when the route was chosen.
     pub(super) generation: u64,
 }
 
@@ -102,7 +101,7 @@ pub(super) fn partition_for<'m>(map: &'m PartitionMap, op: &Op) -> Option<&'m Pa
     }
 }
 
-/// The history in force, if the one that an operation is bound to has ended: in another cluster every one has.
+/// Returns the current history if the operation is bound to a superseded one, or to another cluster.
 pub(super) fn ended(map: &PartitionMap, op: &Op) -> Option<HistoryId> {
     let cluster = match op.work.resolves() {
         Some(ticket) => Some(ticket.cluster),
@@ -115,7 +114,8 @@ pub(super) fn ended(map: &PartitionMap, op: &Op) -> Option<HistoryId> {
     partition_for(map, op).map(|partition| partition.history).filter(|history| bound < *history)
 }
 
-/// Binds an operation that has a number, which another history does not know: also one that waits to be sent.
+/// Binds an operation with a sequence number to the current history, even before it is sent: the number is invalid in
+/// any other.
 const fn bind(map: &PartitionMap, op: &mut Op) {
     if op.bound.is_none() && (op.session.is_some() || op.is_resolve()) {
         op.bound = Some(Bound { cluster: map.cluster, history: op.history });
@@ -123,7 +123,7 @@ const fn bind(map: &PartitionMap, op: &mut Op) {
 }
 
 impl Client {
-    /// Looks for an operation's way: its group, its session, its daemon.
+    /// Routes an operation: finds its group, its session and a daemon.
     pub(super) fn route(&mut self, now: Instant, key: Key) {
         if self.hold_for_selection(now, key) {
             return;
@@ -137,7 +137,7 @@ impl Client {
         match partition {
             Some(partition) => (op.group, op.history) = (partition.group, partition.history),
             None if matches!(op.work, Work::User(_) | Work::Data(_)) => {
-                // A valid map covers all slots, so that only a scan may name a partition that it has not.
+                // A valid map covers all slots, so only a scan can name a partition that does not exist.
                 let gone = |SlotRange { first, last }| Usage::NoPartition { first, last }.into();
                 let error = op.scanned().map_or(Error::Unreachable(Wait::Map), gone);
                 return self.complete(now, key, Err(error));
@@ -163,7 +163,7 @@ impl Client {
         }
     }
 
-    /// Looks for a way again, from whatever state.
+    /// Routes an operation again, whatever its state.
     pub(super) fn route_again(&mut self, now: Instant, key: Key) {
         if !self.is_open_wanted(key) {
             return;
@@ -175,7 +175,7 @@ impl Client {
         self.route(now, key);
     }
 
-    /// Looks for a way again for operations that were taken out of a queue.
+    /// Routes operations again that were removed from a queue.
     pub(super) fn route_taken(&mut self, now: Instant, keys: impl IntoIterator<Item = Key>) {
         for key in keys {
             if let Some(op) = self.ops.get_mut(key) {
@@ -215,7 +215,7 @@ impl Client {
         Some(Way { link, retry: self.usual_retry(link), is_blocked, generation: self.generation })
     }
 
-    /// Sends an operation this way, or lets it wait for one.
+    /// Sends an operation on the given route, or parks it if there is none.
     pub(super) fn attempt_by(&mut self, now: Instant, key: Key, way: Option<Way>) {
         let Some(op) = self.ops.get_mut(key) else { return };
         if let Some(map) = &self.map {
@@ -226,7 +226,7 @@ impl Client {
         }
         let Some(Way { link, retry: usual, is_blocked, .. }) = way else { return self.park(now, key) };
         let Some(op) = self.ops.get_mut(key) else { return };
-        // Silence may have made it longer.
+        // Keep a timeout that earlier unanswered attempts have increased.
         op.retry = if op.attempts > 0 { op.retry.max(usual) } else { usual };
         op.wake = now + op.work.wait().map_or(op.retry, |wait| wait + op.retry);
         self.wheel.arm(key.place, op.wake.min(op.deadline));
@@ -251,7 +251,7 @@ impl Client {
                     server.blocked.push_back(key);
                 }
             }
-            // The link ends and its event is on the way, which routes everything on it again.
+            // The link is closing. Its pending event will reroute all its operations.
             Err(SendError::Gone) => self.rest(now, key),
             Err(SendError::TooLong) => {
                 let limit = self.message_bytes as u64;
@@ -260,8 +260,8 @@ impl Client {
         }
     }
 
-    /// Lets a write that is sent again acknowledge what was answered in the meantime: it may have been refused for what
-    /// its session's replies hold.
+    /// Updates `ack_below` before a write is resent. The write may have been refused because its session's cached
+    /// replies were too large.
     fn acknowledge_more(&mut self, key: Key) {
         let Some(session) = self.ops.get(key).and_then(|op| op.session) else { return };
         let Some(ack_below) = self.window(session.0).map(|window| window.ack_below()) else { return };
@@ -270,7 +270,7 @@ impl Client {
         }
     }
 
-    /// How long a first attempt waits for its answer: what answers take, at least the configured time.
+    /// The timeout of a first attempt: the estimated response time, but at least the configured minimum.
     fn usual_retry(&self, link: LinkId) -> Duration {
         let timeouts = &self.config.timeouts;
         let round_trip = self.endpoint.remote(link).map_or(Duration::ZERO, |remote| remote.srtt * 4);
@@ -327,7 +327,7 @@ impl Client {
         self.scratch = list;
     }
 
-    /// The candidate number `turn`, counted around, of those that are suited like this.
+    /// Picks candidate number `turn`, wrapping around, among those of the given suitability.
     fn pick(&self, suited: Suited, turn: usize) -> Option<LinkId> {
         let fitting = || self.scratch.iter().copied().filter(|link| self.suited(*link) == suited);
         let count = fitting().count();
@@ -385,13 +385,13 @@ impl Client {
         self.parked.push_back(key);
     }
 
-    /// Lets an operation rest after a refusal that may pass with time, as when too much is under way.
+    /// Backs off after a transient refusal, such as overload.
     pub(super) fn rest(&mut self, now: Instant, key: Key) {
         self.rest_at_least(now, key, self.config.timeouts.backoff);
     }
 
-    /// Lets an operation rest after `Overloaded`. A call that met a lock has already waited at the leader, and a long rest
-    /// would let newcomers starve it.
+    /// Backs off after `Overloaded`. A call that met a lock has already waited at the leader, and a long back-off would
+    /// let newer calls starve it.
     pub(super) fn rest_overloaded(&mut self, now: Instant, key: Key) {
         let backoff = self.config.timeouts.backoff;
         let most = match self.ops.get(key).and_then(|op| op.work.data()) {
@@ -402,15 +402,15 @@ impl Client {
         self.rest_between(now, key, PAUSE_LEAST, most);
     }
 
-    /// Lets an operation rest while its group changes its leader, its replicas or its slots: that mostly takes a few
-    /// round trips, so it begins with one.
+    /// Backs off while the group changes its leader, replicas or slots. That usually takes a few round trips, so the
+    /// first pause is one round trip.
     pub(super) fn pause(&mut self, now: Instant, key: Key) {
         let link = self.ops.get(key).and_then(|op| op.link);
         let trip = link.and_then(|link| self.endpoint.remote(link)).map_or(Duration::ZERO, |link| link.srtt);
         self.rest_at_least(now, key, trip.max(PAUSE_LEAST).min(self.config.timeouts.backoff));
     }
 
-    /// Lets an operation rest: about twice as long each time, and not all at once.
+    /// Backs off exponentially, with jitter.
     fn rest_at_least(&mut self, now: Instant, key: Key, least: Duration) {
         self.rest_between(now, key, least, self.config.timeouts.backoff_most);
     }
@@ -427,7 +427,7 @@ impl Client {
         self.wheel.arm(key.place, op.wake.min(op.deadline));
     }
 
-    /// An attempt has no answer in time.
+    /// Handles an attempt that has timed out.
     pub(super) fn on_silence(&mut self, now: Instant, key: Key, since: Instant) {
         let most = self.config.timeouts.retry_most.max(self.answer_time.bound());
         // An idle link is no sign of failure while it carries a long poll.
@@ -454,7 +454,7 @@ impl Client {
         self.route_again(now, key);
     }
 
-    /// A link takes no more bytes for too long.
+    /// Handles an operation that has waited too long for space on its link.
     pub(super) fn on_blocked_too_long(&mut self, now: Instant, key: Key) {
         if let Some(op) = self.ops.get_mut(key) {
             op.turns = op.turns.wrapping_add(1);
@@ -462,7 +462,7 @@ impl Client {
         self.route_again(now, key);
     }
 
-    /// An operation's deadline has come.
+    /// Fails an operation whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get(key) else { return };
         let (wait, mut refusal) = match op.state {
@@ -486,9 +486,9 @@ impl Client {
         self.complete(now, key, Err(error));
     }
 
-    /// Ends an operation and hands it back.
+    /// Ends an operation and queues its completion for the caller.
     pub(super) fn complete(&mut self, now: Instant, key: Key, outcome: Result<Answer, Error>) {
-        // Read where it lies: it is long, and little of it is needed.
+        // Borrow the operation instead of moving it: it is large, and few fields are needed.
         let Some(op) = self.ops.get(key) else { return };
         if let (Work::Data(_), Err(error)) = (&op.work, &outcome) {
             return self.complete_data(now, key, Err(error.clone()));
@@ -502,7 +502,7 @@ impl Client {
         self.discard(key);
         self.unlist(key, state, group);
         if is_close {
-            // Nobody waits for it, and if it came to nothing, the session expires.
+            // No caller waits for a `Close`. If it failed, the session expires by itself.
             self.closing -= 1;
             return;
         }
@@ -528,7 +528,7 @@ impl Client {
         Some(op)
     }
 
-    /// Ends an operation without a word: the client's own, or one that is handed back next. Gives its group.
+    /// Removes an operation without queuing a completion, and returns its group.
     pub(super) fn discard(&mut self, key: Key) -> Option<GroupId> {
         self.wheel.disarm(key.place);
         self.ops.remove(key)

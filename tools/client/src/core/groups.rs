@@ -1,4 +1,4 @@
-//! Groups as the client knows them: who leads, the session, and what waits for it.
+//! The client's state per group: the leader, the session, and the writes that wait for the session.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,38 +15,36 @@ use super::window::Window;
 use crate::error::{Error, Wait};
 use haystack_wire::message::client::Refusal;
 
-/// How long the end of an idle session is tried: it is not worth more, as the session expires by itself.
+/// How long the client tries to close an idle session. If that fails, the session expires by itself.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A group as the client knows it.
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    /// Who answered last as its leader, or is said to lead.
+    /// The presumed leader, from the latest reply or hint.
     pub(super) leader: Option<NodeId>,
     pub(super) probing: Probing,
-    /// Of the write that was submitted last.
+    /// The cached route of the latest write.
     way: Option<Way>,
     pub(super) session: Session,
     /// Writes that wait for a session or a place in its window, in the order of submission.
     pub(super) queue: VecDeque<Key>,
-    /// Whether [`Client::pump`] is running for it.
+    /// Whether [`Client::pump`] is running for this group.
     is_pumping: bool,
 }
 
-/// The session that writes are numbered in.
+/// The state of the session that gives a group's writes their sequence numbers.
 #[derive(Debug, Default)]
 pub(super) enum Session {
-    /// There is none.
     #[default]
     None,
-    /// This operation opens one.
+    /// The given operation is opening a session.
     Opening(Key),
-    /// It is open.
     Open(Window),
 }
 
 impl Client {
-    /// Numbers a write and sends it, or lets it wait for its turn.
+    /// Gives a write a sequence number and sends it, or queues it until the session has room.
     pub(super) fn enqueue(&mut self, now: Instant, key: Key, id: GroupId) {
         let idle = self.config.timeouts.session_idle;
         let group = self.groups.get_or_default(id);
@@ -59,7 +57,8 @@ impl Client {
             op.ack_below = seq.ack_below;
             let known = group.way.filter(|way| way.generation == self.generation);
             let way = known.or_else(|| self.find_way(now, key));
-            // Not in the midst of an input, which goes on changing things; and not for a caller that does one thing at a time.
+            // Cache the route only in a burst of submissions. While an input is being handled the route may still
+            // change, and a single operation gains nothing.
             if known.is_none() && self.is_submitting && self.held > 1 {
                 self.groups.get_or_default(id).way = way;
             }
@@ -73,8 +72,8 @@ impl Client {
         self.pump(now, id);
     }
 
-    /// Numbers and sends as many of a group's waiting writes as its session takes; opens one if there is none, or one that
-    /// has been idle for so long that it may expire.
+    /// Sends as many of a group's queued writes as its session window allows. Opens a new session if there is none, or
+    /// if the current one has been idle long enough to expire.
     pub(super) fn pump(&mut self, now: Instant, id: GroupId) {
         // An operation that ends as it is numbered calls this again. Recursing would take a stack frame per waiting write.
         let Some(group) = self.groups.get_mut(&id).filter(|group| !group.is_pumping) else { return };
@@ -112,12 +111,12 @@ impl Client {
         }
     }
 
-    /// A write of a session has ended: its place in the window may go to one that waits.
+    /// Records that a write has ended, which may free room in the session window for a queued write.
     pub(super) fn settle(&mut self, now: Instant, session: SessionId, seq: u64, is_unknown: bool) {
         let idle = self.config.timeouts.session_idle;
         let Some(group) = self.groups.get_mut(&session.group) else { return };
         if let Some(window) = group.window(session) {
-            // Whoever holds the ticket may still ask for the reply.
+            // After an unknown outcome the ticket may still be resolved, so the group must keep the reply.
             if is_unknown { window.hold(seq) } else { window.finish(seq) }
         }
         if !group.queue.is_empty() || group.is_idle(now, idle) {
@@ -125,7 +124,7 @@ impl Client {
         }
     }
 
-    /// Gives up a group's open session. The group is told if nobody can ask for a reply of it any more.
+    /// Stops using a group's session. Sends `Close` only if none of its cached replies can still be needed.
     pub(super) fn end_session(&mut self, now: Instant, id: GroupId, deadline: Instant) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let is_answered = group.is_answered();
@@ -141,7 +140,7 @@ impl Client {
         self.route(now, key);
     }
 
-    /// Opens a session of a group, at its leisure: it ends when nothing waits for it any more.
+    /// Starts opening a session. The operation has no deadline of its own, and ends when no write waits for it.
     fn open(&mut self, now: Instant, id: GroupId) {
         let key = self.ops.insert(Op::new(Work::Open, Instant::from_nanos(u64::MAX), id));
         if let Some(group) = self.groups.get_mut(&id) {
@@ -150,7 +149,7 @@ impl Client {
         self.route(now, key);
     }
 
-    /// A session was opened by the client's own operation.
+    /// Handles the reply that opens a session.
     pub(super) fn on_opened(&mut self, now: Instant, key: Key, session: SessionId) {
         let Some(id) = self.discard(key) else { return };
         let Some(group) = self.groups.get_mut(&id) else { return };
@@ -161,7 +160,7 @@ impl Client {
         }
     }
 
-    /// A group will not open a session: nothing that waits for one was ever sent.
+    /// Fails the queued writes after their group refused to open a session. None of them was sent.
     pub(super) fn on_open_refused(&mut self, now: Instant, key: Key, refusal: &Refusal) {
         let Some(id) = self.discard(key) else { return };
         let Some(group) = self.groups.get_mut(&id) else { return };
@@ -171,7 +170,7 @@ impl Client {
         }
     }
 
-    /// Whether an operation that opens a session is still of use; if not, it ends.
+    /// Whether any write still waits for this `Open` operation. If not, the operation is dropped.
     pub(super) fn is_open_wanted(&mut self, key: Key) -> bool {
         let Some(op) = self.ops.get(key).filter(|op| matches!(op.work, Work::Open)) else { return true };
         match self.groups.get_mut(&op.group) {
@@ -188,7 +187,7 @@ impl Client {
         }
     }
 
-    /// A session is gone: later writes use another.
+    /// Forgets a session, so that later writes open a new one.
     pub(super) fn drop_session(&mut self, session: SessionId) {
         if let Some(group) = self.groups.get_mut(&session.group)
             && matches!(&group.session, Session::Open(window) if window.id == session)
@@ -197,8 +196,8 @@ impl Client {
         }
     }
 
-    /// Takes a write out of a session that its group does not know, as another one opened it after the slots were
-    /// given away. Nothing of it was ever appended, so it may have another number.
+    /// Moves a write to another session after a split: the old group opened its session too late for the new group to
+    /// inherit it. The write was never appended, so a new sequence number is safe.
     pub(super) fn number_anew(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get_mut(key) else { return };
         let Some((session, seq)) = op.session.take() else { return };
@@ -210,7 +209,7 @@ impl Client {
         self.pump(now, session.group);
     }
 
-    /// A group's history has ended, and the sessions that it opened with it.
+    /// Forgets a group's session after the group started a new history.
     pub(super) fn end_session_of(&mut self, id: GroupId) {
         if let Some(group) = self.groups.get_mut(&id)
             && matches!(group.session, Session::Open(_))
@@ -219,7 +218,7 @@ impl Client {
         }
     }
 
-    /// The window of a session, if writes are still numbered in it.
+    /// The window of `session`, if that is still its group's current session.
     pub(super) fn window(&mut self, session: SessionId) -> Option<&mut Window> {
         self.groups.get_mut(&session.group)?.window(session)
     }
@@ -241,7 +240,7 @@ impl Client {
     }
 }
 
-/// A place in a session.
+/// A write's position in a session window.
 struct Place {
     seq: u64,
     ack_below: u64,
@@ -253,12 +252,12 @@ impl Group {
         matches!(&self.session, Session::Open(window) if window.is_answered())
     }
 
-    /// Whether its session was not used for so long that it may expire: nothing more is numbered in it.
+    /// Whether the session has been idle long enough to expire, and so must not be used again.
     fn is_idle(&self, now: Instant, limit: Duration) -> bool {
         matches!(&self.session, Session::Open(window) if now - window.used > limit)
     }
 
-    /// The window of a session, if writes are still numbered in it.
+    /// The window of `session`, if that is still the current session.
     fn window(&mut self, session: SessionId) -> Option<&mut Window> {
         match &mut self.session {
             Session::Open(window) if window.id == session => Some(window),
@@ -266,7 +265,7 @@ impl Group {
         }
     }
 
-    /// Gives out the next number of the open session.
+    /// Allocates the next sequence number of the open session.
     fn number(&mut self, now: Instant) -> Option<(SessionId, Place)> {
         let Session::Open(window) = &mut self.session else { return None };
         let seq = window.number(now)?;

@@ -1,4 +1,4 @@
-//! What a client can ask, and what it is told.
+//! Operations and their results.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use haystack_wire::slot::slot_of;
 use super::calls::Data;
 use crate::error::{Error, Ticket};
 
-/// Names an operation of one client from its submission to its completion; never used again.
+/// Identifies an operation within its client. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub(crate) u64);
 
@@ -27,16 +27,16 @@ pub enum Operation {
         /// Whether any replica may answer from what it has, marked as stale.
         stale: bool,
     },
-    /// Writes a key, once.
+    /// Writes a key at most once, however often the request is retried.
     Write(Write),
-    /// Reads a page of a partition's keys in order. When the partition has become two in the meantime there is no page,
-    /// but [`Usage::NoPartition`](crate::Usage::NoPartition): each half is then read from the same key on.
+    /// Reads a page of a partition's keys in order. If the partition has split, this fails with
+    /// [`Usage::NoPartition`](crate::Usage::NoPartition): continue both halves from the same key.
     Scan {
         /// The partition's slots, from the map.
         slots: SlotRange,
         /// Keys after this one; from the start if absent.
         after: Option<Bytes>,
-        /// About how many bytes of keys and values to return; at least one pair is.
+        /// The approximate page size in bytes of keys and values. A page has at least one pair if any remain.
         limit: u32,
     },
     /// Settles a write whose outcome is unknown: afterwards it was applied, and the answer is the one that was
@@ -61,7 +61,7 @@ impl Operation {
         Self::Write(Write::Delete { key: key.into() })
     }
 
-    /// Sets `key` to `value` if what is there is as expected.
+    /// Sets `key` to `value` if its current state matches `expect`.
     pub fn cas(key: impl Into<Bytes>, expect: Expect, value: impl Into<Bytes>) -> Self {
         Self::Write(Write::Cas { key: key.into(), expect, value: value.into() })
     }
@@ -76,7 +76,7 @@ impl Operation {
         }
     }
 
-    /// Bytes of keys and values that it holds.
+    /// The total size of the operation's keys and values.
     pub(crate) fn bytes(&self) -> usize {
         let more = match self {
             Self::Write(Write::Put { value, .. }) => value.len(),
@@ -93,11 +93,11 @@ impl Operation {
 /// To which daemon an admin request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminTarget {
-    /// Any that answers.
+    /// Any reachable daemon.
     Any,
-    /// The one at this address, one of those that the client was given.
+    /// The daemon at this address.
     Address(SocketAddr),
-    /// This process.
+    /// The daemon with this node ID.
     Node(NodeId),
 }
 
@@ -106,16 +106,16 @@ pub enum AdminTarget {
 pub enum Answer {
     /// The write was applied at `at`, now or when it was first tried.
     Applied {
-        /// The version that the write made, or, where it changed nothing, where that was decided.
+        /// The write's log position, which is the new version if it changed the key.
         at: Version,
-        /// What it did.
+        /// The effect of the write.
         effect: Effect,
     },
     /// The read saw the state in which everything below `at` was applied.
     Read {
         /// The position of the read.
         at: LogIndex,
-        /// What is stored.
+        /// The value, or `None` if the key does not exist.
         found: Option<Versioned>,
     },
     /// The page was read from the state in which everything below `at` was applied.
@@ -129,13 +129,13 @@ pub enum Answer {
     },
     /// A stale read.
     Stale {
-        /// The answerer's view.
+        /// The view of the replica that answered.
         view: ViewId,
         /// The position of the read.
         at: LogIndex,
-        /// Milliseconds since the answerer last heard from a leader.
+        /// Milliseconds since that replica last heard from a leader.
         age_ms: u64,
-        /// What was stored.
+        /// The value, or `None` if the key did not exist.
         found: Option<Versioned>,
     },
     /// A `Resolve` settled that the write was never applied and never will be.
@@ -147,17 +147,16 @@ pub enum Answer {
     Admin(Box<AdminReply>),
 }
 
-/// The end of an operation.
+/// A completed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// Which.
+    /// The ID that its submission returned.
     pub op: OpId,
-    /// How it ended.
+    /// The operation's result.
     pub outcome: Result<Answer, Error>,
-    /// How often it was sent.
+    /// How many times the request was sent.
     pub attempts: u32,
-    /// The group that answered, or was asked last; the directory's for admin requests and for what never got so
-    /// far.
+    /// The group that answered or was tried last. It is the directory for admin requests and for unrouted operations.
     pub group: GroupId,
     /// The session and number of a write, if it was given one: for checkers of exactly-once.
     pub session: Option<(SessionId, u64)>,
@@ -171,7 +170,7 @@ pub(super) enum Control {
     ReadQuarantine,
 }
 
-/// What the client keeps of an operation under way.
+/// The request of a pending operation.
 #[derive(Debug)]
 pub(super) enum Work {
     User(Operation),
@@ -211,7 +210,7 @@ impl Work {
         }
     }
 
-    /// The ticket that it settles.
+    /// The ticket, if this is a `Resolve`.
     pub(super) const fn resolves(&self) -> Option<&Ticket> {
         match (self, self.data()) {
             (Self::User(Operation::Resolve(ticket)), _) | (_, Some(Data::Resolve(ticket))) => Some(ticket),
@@ -219,18 +218,19 @@ impl Work {
         }
     }
 
-    /// How long the leader may hold it, if it is a long poll.
+    /// How long the leader may hold the request, if it is a long poll.
     pub(super) fn wait(&self) -> Option<Duration> {
         self.data()?.wait()
     }
 
-    /// Whether it must be numbered in a session before it is sent.
+    /// Whether the request needs a session and a sequence number before it is sent.
     pub(super) const fn needs_session(&self) -> bool {
         matches!(self, Self::User(Operation::Write(_)))
             || matches!(self.data(), Some(Data::Transaction(coordinator)) if coordinator.is_new())
     }
 
-    /// Whether it may be sent a second time: everything but a change to the cluster, whose late copy could undo a later one.
+    /// Whether the request may be resent. A change to the cluster may not, because a delayed duplicate could undo a
+    /// later change.
     pub(super) const fn may_repeat(&self) -> bool {
         !matches!(
             self,
@@ -242,7 +242,7 @@ impl Work {
         )
     }
 
-    /// Bytes of keys and values that it holds.
+    /// The total size of the request's keys and values.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::User(operation) => operation.bytes(),
@@ -252,7 +252,7 @@ impl Work {
     }
 }
 
-/// The value that a CAS expects, if it is one.
+/// The value that a CAS expects, if it compares by value.
 pub(super) const fn expected(expect: &Expect) -> Option<&Bytes> {
     match expect {
         Expect::Value(value) => Some(value),

@@ -1,4 +1,4 @@
-//! The operations under way, in places that are used again.
+//! The table of pending operations, a slab whose entries (places) are reused.
 
 use std::time::Duration;
 
@@ -13,16 +13,16 @@ use super::calls::Data;
 use super::operation::{OpId, Operation, Work};
 use crate::error::{Ticket, Wait};
 
-/// Bits of a place's number in a mark.
+/// Bits of a request ID that hold the table index.
 const PLACE_BITS: u32 = 20;
-/// Bits of an attempt's number in a mark.
+/// Bits of a request ID that hold the attempt number.
 const ATTEMPT_BITS: u32 = 6;
-/// Attempts that are told apart; of more than so many open ones the oldest count as lost.
+/// Attempts that request IDs can distinguish. If more are unanswered, the oldest count as lost.
 const ATTEMPTS: u32 = 1 << ATTEMPT_BITS;
-/// Bits of a place's generation: with the others they fill a varint.
+/// The generation gets the remaining bits of a request ID, which is a 62-bit varint.
 const GENERATION_MASK: u64 = (1 << (62 - PLACE_BITS - ATTEMPT_BITS)) - 1;
 
-/// An operation: its place, and the generation that tells it from others in the same place.
+/// Identifies an operation by its table index, and by a generation that changes when the index is reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) place: u32,
@@ -30,18 +30,18 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// The name by which the caller knows it.
+    /// The operation's public ID.
     pub(super) const fn id(self) -> OpId {
         OpId(self.generation << PLACE_BITS | self.place as u64)
     }
 
-    /// The mark of one attempt, below 2^62.
+    /// The request ID of one attempt, below 2^62.
     pub(super) const fn mark(self, attempt: u32) -> u64 {
         let attempt = (attempt % ATTEMPTS) as u64;
         (self.generation << ATTEMPT_BITS | attempt) << PLACE_BITS | self.place as u64
     }
 
-    /// The operation and the attempt that a mark names.
+    /// Splits a request ID into the operation and the attempt number.
     pub(super) const fn of_mark(mark: u64) -> (Self, u32) {
         let place = (mark & ((1 << PLACE_BITS) - 1)) as u32;
         let attempt = (mark >> PLACE_BITS) as u32 % ATTEMPTS;
@@ -49,26 +49,26 @@ impl Key {
     }
 }
 
-/// Where an operation stands.
+/// The state of a pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// In no queue: about to be routed.
     Idle,
-    /// In the queue of those that wait for a daemon or a map.
+    /// Waiting for a daemon or a map.
     Parked(Wait),
     /// In its group's queue for a session or a place in its window.
     Queued,
-    /// In the queue of a link that takes no more.
+    /// Waiting for space in this link's send window.
     Blocked(LinkId),
     /// Sent, at this time; waits for the answer until the retry time.
     Sent(Instant),
-    /// Refused for now; waits for the next attempt.
+    /// Backing off before the next attempt.
     Resting,
     /// A transaction that waits for its participants.
     Waiting,
 }
 
-/// A history of a partition, in its cluster.
+/// The cluster and partition history in which an operation is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bound {
     pub(super) cluster: ClusterId,
@@ -76,56 +76,52 @@ pub(super) struct Bound {
 }
 
 impl Bound {
-    /// Binds an operation to a cluster only: no history follows this one.
+    /// Binds an operation to a cluster only, so that it survives a change of history.
     pub(super) const fn any_history(cluster: ClusterId) -> Self {
         Self { cluster, history: HistoryId(u64::MAX) }
     }
 }
 
-/// An operation under way.
+/// A pending operation.
 #[derive(Debug)]
 pub(super) struct Op {
     pub(super) work: Work,
     pub(super) state: State,
-    /// When it ends at the latest.
     pub(super) deadline: Instant,
-    /// When it is looked at again, if that is before the deadline.
+    /// The time of the next retry, if that is before the deadline.
     pub(super) wake: Instant,
-    /// The group it goes to.
+    /// The group that the operation is routed to.
     pub(super) group: GroupId,
     /// That group's history, by the map.
     pub(super) history: HistoryId,
-    /// Where its session and number mean something, once it has them: it ends with that.
+    /// The history in which the session and sequence number are valid. The operation fails if that history ends.
     pub(super) bound: Option<Bound>,
-    /// Its session and number, for ever; of a `Close` the session and the number after the last.
+    /// The session and sequence number, which all retries reuse. A `Close` has the first unused number.
     pub(super) session: Option<(SessionId, u64)>,
-    /// What the client acknowledged when it was sent last.
+    /// The `ack_below` of the latest attempt.
     pub(super) ack_below: u64,
-    /// How often it was sent.
     pub(super) attempts: u32,
-    /// When that was first.
     pub(super) first_sent: Option<Instant>,
-    /// How often it moved on to another daemon since it last knew where to go.
+    /// How many times the operation has switched daemons since its leader was last known.
     pub(super) turns: u32,
     /// Attempts that had no answer in time.
     pub(super) silences: u32,
     /// Whether its latest attempt has timed out, and another operation probes its group.
     pub(super) awaits_probe: bool,
-    /// How often it went on after a refusal without a rest.
+    /// Refusals that were retried at once, without back-off.
     pub(super) jumps: u32,
     /// Attempts without an answer: bit `attempt % 64`.
     open: u64,
-    /// An open attempt is not told apart any more: whatever is refused, that one may have been appended.
+    /// An unanswered attempt has dropped out of `open`, so the write may have been appended whatever is refused later.
     lost: bool,
     /// An attempt was refused as `Full`. Further attempts are fences, which settle the unanswered ones.
     pub(super) is_fencing: bool,
-    /// The link it was last sent on.
+    /// The link of the latest attempt.
     pub(super) link: Option<LinkId>,
     /// How long the next attempt waits for its answer.
     pub(super) retry: Duration,
-    /// How long it rests after the next refusal; zero before the first.
+    /// The back-off after the next refusal; zero before the first.
     pub(super) backoff: Duration,
-    /// The last refusal.
     pub(super) refusal: Option<Refusal>,
     /// Bytes that count towards the limit.
     pub(super) bytes: usize,
@@ -161,7 +157,7 @@ impl Op {
         }
     }
 
-    /// Names its write, if it is one that was numbered, or the one that it resolves.
+    /// The ticket of this write, once it has a sequence number. For a `Resolve`, the ticket being resolved.
     pub(super) fn ticket(&self) -> Option<Ticket> {
         let key = match (&self.work, self.work.data()) {
             (Work::User(Operation::Write(write)), _) => write.key().clone(),
@@ -176,7 +172,7 @@ impl Op {
         self.work.resolves().is_some()
     }
 
-    /// Whether its last refusal passes with a newer map or another leader, of which the client may hear any moment.
+    /// Whether a newer map or a new leader could fix the latest refusal.
     pub(super) const fn awaits_news(&self) -> bool {
         matches!(self.state, State::Resting)
             && matches!(
@@ -190,7 +186,7 @@ impl Op {
             )
     }
 
-    /// The slots whose keys it reads.
+    /// The slots that a scan reads.
     pub(super) const fn scanned(&self) -> Option<SlotRange> {
         match (&self.work, self.work.data()) {
             (Work::User(Operation::Scan { slots, .. }), _)
@@ -227,8 +223,8 @@ impl Op {
         self.attempts.wrapping_sub(1) % ATTEMPTS == attempt
     }
 
-    /// When an attempt was sent, if it is the last or the first: a cluster that takes longer than the time between two
-    /// attempts always answers an early one.
+    /// When an attempt was sent. Known for the latest one, and for the first, which is the one that a slow cluster
+    /// answers.
     pub(super) const fn sent(&self, attempt: u32) -> Option<Instant> {
         match self.state {
             State::Sent(since) if self.is_last(attempt) => Some(since),
@@ -244,7 +240,7 @@ struct Place {
     op: Option<Op>,
 }
 
-/// The operations under way.
+/// The table of pending operations.
 #[derive(Debug, Default)]
 pub(super) struct Ops {
     places: Vec<Place>,
@@ -252,10 +248,10 @@ pub(super) struct Ops {
 }
 
 impl Ops {
-    /// Adds an operation.
+    /// Adds an operation, reusing a free entry if there is one.
     ///
     /// # Panics
-    /// If there are more than a mark has bits for: the limits keep far below.
+    /// If a request ID cannot address the entry. The client's limits prevent that.
     pub(super) fn insert(&mut self, op: Op) -> Key {
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push(Place { generation: 0, op: None });
@@ -279,13 +275,13 @@ impl Ops {
         entry.op.as_mut().filter(|_| entry.generation == key.generation)
     }
 
-    /// The operation in a place.
+    /// The key of the operation at this table index.
     pub(super) fn key_at(&self, place: u32) -> Option<Key> {
         let entry = self.places.get(place as usize)?;
         entry.op.as_ref().map(|_| Key { place, generation: entry.generation })
     }
 
-    /// Ends an operation; its marks mean nothing from now on. Gives its group.
+    /// Removes an operation, which invalidates its request IDs. Returns its group.
     pub(super) fn remove(&mut self, key: Key) -> Option<GroupId> {
         let group = self.get(key)?.group;
         let entry = &mut self.places[key.place as usize];
@@ -295,7 +291,7 @@ impl Ops {
         Some(group)
     }
 
-    /// Ends an operation like [`remove`](Self::remove), and gives all of it.
+    /// Like [`remove`](Self::remove), but returns the whole operation.
     pub(super) fn take(&mut self, key: Key) -> Option<Op> {
         self.get(key)?;
         let entry = &mut self.places[key.place as usize];
@@ -304,14 +300,12 @@ impl Ops {
         entry.op.take()
     }
 
-    /// All operations, by place.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut Op)> {
         self.places.iter_mut().enumerate().filter_map(|(place, entry)| {
             entry.op.as_mut().map(|op| (Key { place: place as u32, generation: entry.generation }, op))
         })
     }
 
-    /// All operations, by place.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Key, &Op)> {
         self.places.iter().enumerate().filter_map(|(place, entry)| {
             entry.op.as_ref().map(|op| (Key { place: place as u32, generation: entry.generation }, op))
@@ -330,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_name_operation_and_attempt_and_fit_a_varint() {
+    fn a_request_id_encodes_operation_and_attempt_and_fits_a_varint() {
         for (place, generation, attempt) in
             [(0, 0, 0), (5, 9, 63), ((1 << PLACE_BITS) - 1, GENERATION_MASK, 7)]
         {
@@ -342,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_used_again_answers_to_no_old_mark() {
+    fn a_reused_entry_does_not_match_an_old_request_id() {
         let mut ops = Ops::default();
         let old = ops.insert(op());
         assert!(ops.remove(old).is_some());
@@ -354,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn only_refusals_of_every_attempt_make_sure_that_nothing_was_appended() {
+    fn a_write_may_be_appended_until_every_attempt_is_refused() {
         let mut op = op();
         assert!(!op.may_be_appended());
         op.begin_attempt();
@@ -367,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn more_open_attempts_than_can_be_told_apart_are_never_forgotten() {
+    fn a_write_stays_possibly_appended_after_its_attempt_numbers_wrap() {
         let mut op = op();
         (0..65).for_each(|_| op.begin_attempt());
         (0..64).for_each(|attempt| {

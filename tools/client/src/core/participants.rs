@@ -24,7 +24,8 @@ use super::operation::Work;
 use super::ops::{Bound, Key, Op, State};
 use crate::error::{Error, Usage, Wait};
 
-/// The patience of a first try, to which [`PATIENCE_ROUND_TRIPS`] are added per partition.
+/// How long a first try may hold its locks before the servers can abort it. [`PATIENCE_ROUND_TRIPS`] are added per
+/// partition.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_ROUND_TRIPS: u32 = 3;
 /// How long a `Finish` is tried at least, even past its transaction's deadline. The servers do the rest.
@@ -311,7 +312,7 @@ impl Client {
         let Some(participants) = op.coordinator().and_then(|all| all.participants.as_mut()) else { return };
         let updated: BTreeSet<&Bytes> = updates.iter().map(|update| &update.key).collect();
         let unchanged = participants.touched_keys().filter(|key| !updated.contains(key)).cloned().collect();
-        // One more than are sent, so that the try cannot end before the last one is.
+        // Count one extra `Finish`, so that the try cannot complete before all of them have been sent.
         (participants.finishing, participants.unapplied) = (1, updates.len());
         let (parts, cluster) =
             (finishes(map, Some(key), participants.id, updates, unchanged), participants.cluster);

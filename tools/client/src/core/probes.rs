@@ -13,7 +13,7 @@ use super::Client;
 use super::operation::{Operation, Work};
 use super::ops::{Key, Op, State};
 
-/// A group's probing.
+/// The state of a group's probes.
 #[derive(Debug, Default)]
 pub(super) struct Probing {
     next_probe: Instant,
@@ -42,7 +42,7 @@ impl Client {
     pub(super) fn awaits_probe(&mut self, now: Instant, key: Key, retry: Duration) -> bool {
         let Some(op) = self.ops.get_mut(key).filter(|op| needs_leader(op)) else { return false };
         let probing = &mut self.groups.get_or_default(op.group).probing;
-        // A probe goes on, so that it tries every daemon.
+        // An operation that is already a probe keeps retrying, so that it tries every daemon.
         if op.silences > 0 || probing.next_probe <= now {
             probing.next_probe = now + retry;
             return false;

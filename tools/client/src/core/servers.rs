@@ -1,4 +1,4 @@
-//! The daemons at the other ends of the links: which of them can be asked, and the partition map that they tell.
+//! Tracks the connected daemons, which of them are usable, and the partition map that they send.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -22,8 +22,7 @@ use super::ops::{Key, State};
 use super::selection::Foreign;
 use crate::error::{Error, Wait};
 
-/// Most addresses that are dialled because a map names them; the daemons forward to the others. A map of few nodes is
-/// dialled whole.
+/// The maximum number of connections to nodes learned from the map. Other nodes are reached by forwarding.
 const DIAL_LIMIT: usize = 16;
 /// Time until a daemon without a map is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -38,10 +37,10 @@ const DETACHED_LIMIT: usize = 16;
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) node: NodeId,
-    /// Where it first answered.
+    /// The address at which the daemon first answered.
     pub(super) addr: SocketAddr,
-    /// Whether it told the map of the cluster that the client works with. Sessions are named by log positions, which
-    /// recur in another cluster: nothing is sent to a daemon before it is known to belong to the same.
+    /// Whether the daemon has sent the selected cluster's map. No request goes to it before then, because session IDs
+    /// are log positions, which recur in other clusters.
     pub(super) member: bool,
     /// Set if it sent the map of another cluster.
     pub(super) foreign: Option<Foreign>,
@@ -49,29 +48,29 @@ pub(super) struct Server {
     pub(super) answered: bool,
     /// Another process answers at its address.
     pub(super) detached: bool,
-    /// Whether it was in the map and is not any more.
+    /// Whether the daemon has been removed from the map.
     left: bool,
-    /// Since when an attempt on it has no answer, nor any other sign of life.
+    /// When an unanswered attempt was sent, if the daemon has been silent since.
     suspect: Option<Instant>,
     asking: Asking,
-    /// Operations that wait for the link to take more.
+    /// Operations that wait for space in the link's send window.
     pub(super) blocked: VecDeque<Key>,
 }
 
-/// Whether a daemon is asked for its map.
+/// The state of the map request to a daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asking {
-    /// It is not.
+    /// No request is pending or planned.
     No,
-    /// It was. It will answer, as links lose nothing, unless it dies: then it does not matter that it is asked again at
-    /// this time, but that something is sent, from which the link learns who is at the address now.
+    /// A request is pending, and is repeated at this time. Links are reliable, so the repeat only serves to detect a
+    /// new process at the daemon's address.
     Asked(Instant),
-    /// It will be at this time.
+    /// A request is planned for this time.
     At(Instant),
 }
 
 impl Server {
-    /// When it is to be asked for its map.
+    /// When the next map request is due.
     pub(super) const fn asks_at(&self) -> Option<Instant> {
         match self.asking {
             Asking::At(at) | Asking::Asked(at) if !self.detached => Some(at),
@@ -80,24 +79,23 @@ impl Server {
     }
 }
 
-/// How well a daemon is suited to be asked.
+/// How suitable a daemon is for requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suited {
-    /// Not at all.
+    /// Unusable.
     No,
-    /// If nobody else is: it does not answer, or has left the cluster.
+    /// A last resort: the daemon is silent, or has left the cluster.
     Poorly,
-    /// Well.
     Well,
 }
 
-/// Whether a map counts a process among the cluster's.
+/// Whether `map` lists `node` as a member.
 fn names(map: &PartitionMap, node: NodeId) -> bool {
     map.record(node).is_some_and(|record| record.state != NodeState::Gone)
 }
 
 impl Client {
-    /// How well the daemon at the end of a link is suited to be asked.
+    /// How suitable the daemon on `link` is for requests.
     pub(super) fn suited(&self, link: LinkId) -> Suited {
         let Some(server) = self.servers.get(&link) else { return Suited::No };
         match server {
@@ -118,7 +116,7 @@ impl Client {
         !self.servers.iter().any(|(link, server)| !server.detached && !self.is_silent(*link, server))
     }
 
-    /// Daemons that were to be found at the addresses `before` are to be found at `after` from now on.
+    /// Replaces the addresses `before` with `after`, as when a host name resolves differently.
     pub fn move_addresses(&mut self, now: Instant, before: &[SocketAddr], after: &[SocketAddr]) {
         for addr in before.iter().filter(|addr| !after.contains(addr)) {
             self.config.addresses.retain(|known| known != addr);
@@ -215,14 +213,14 @@ impl Client {
         }
     }
 
-    /// Asks a daemon for its map: for any that it has while it is a stranger, later for a newer one.
+    /// Requests a daemon's map: any map while its cluster is unconfirmed, and afterwards only a newer one.
     pub(super) fn ask(&mut self, now: Instant, link: LinkId) {
         let is_member = self.servers.get(&link).is_some_and(|server| server.member);
         let held = self.map.as_ref().filter(|_| is_member).map_or(Epoch(0), |map| map.epoch);
         self.ask_above(now, link, held);
     }
 
-    /// Asks a daemon for a map above an epoch. Those of another history may count from lower ones.
+    /// Requests a map with an epoch above `held`. Epochs may be lower in a new history.
     pub(super) fn ask_above(&mut self, now: Instant, link: LinkId, held: Epoch) {
         let Some(server) = self.servers.get_mut(&link) else { return };
         if matches!(server.asking, Asking::Asked(again) if again > now) {
@@ -304,8 +302,8 @@ impl Client {
         }
     }
 
-    /// Whoever rests because its group was changing goes on at once: a newer map, or another daemon to ask, may be what
-    /// it lacked.
+    /// Retries at once the operations that are backing off from a reconfiguration, as a new map or link may unblock
+    /// them.
     fn try_with_news(&mut self, now: Instant) {
         let resting: Vec<Key> =
             self.ops.iter().filter(|(_, op)| op.awaits_news()).map(|(key, _)| key).collect();
@@ -317,14 +315,14 @@ impl Client {
         }
     }
 
-    /// Whether a daemon of the cluster that the client works with can still be asked.
+    /// Whether any daemon of the selected cluster is still usable.
     fn has_members(&self) -> bool {
         self.servers
             .iter()
             .any(|(link, server)| server.member && !server.detached && !self.is_silent(*link, server))
     }
 
-    /// After a change of the cluster every other daemon is a stranger again.
+    /// After a switch of clusters, asks every other daemon again which cluster it belongs to.
     fn question_others(&mut self, now: Instant, link: LinkId) {
         for (other, server) in &mut self.servers {
             if *other != link {
@@ -345,8 +343,8 @@ impl Client {
             let was_named = old.as_ref().is_some_and(|old| names(old, server.node));
             server.left = !names(map, server.node) && (was_named || server.left);
         }
-        // Slots may have moved: what was not numbered yet looks for its group again, but not before every session that
-        // has ended is gone. Else it would be numbered in one of them, whose name may be another client's by now.
+        // Slots may have moved, so queued writes are routed again, but only after all ended sessions are dropped.
+        // Otherwise a write could use an old session ID that now belongs to another client.
         let mut waiting = VecDeque::new();
         let mut opening = Vec::new();
         self.groups.retain(|id, group| {
@@ -376,7 +374,7 @@ impl Client {
         self.try_with_news(now);
     }
 
-    /// Tells all operations that are bound to a history that has ended.
+    /// Fails all operations that are bound to a history that has ended.
     fn fail_bound(&mut self, now: Instant) {
         let Some(map) = &self.map else { return };
         let bound: Vec<(Key, HistoryId)> =
@@ -386,13 +384,13 @@ impl Client {
         }
     }
 
-    /// Keeps in touch with the nodes of a map, so that the cluster is found when those that were given are gone: with all
-    /// if they are few, else with the directory, which knows the way to the others.
+    /// Connects to nodes of the map, so that the cluster stays reachable when the configured addresses are gone: to all
+    /// nodes of a small cluster, and otherwise to the directory's replicas.
     fn dial_nodes(&mut self, now: Instant, map: &PartitionMap) {
         let are_few = map.nodes.len() <= DIAL_LIMIT;
         let is_there = |record: &NodeRecord| match record.state {
             NodeState::Gone => false,
-            // In a large map it takes the place of another.
+            // In a large cluster, a down node would waste one of the limited connections.
             NodeState::Down => are_few,
             NodeState::Joining | NodeState::Up | NodeState::Suspect | NodeState::Draining => true,
         };
@@ -420,10 +418,10 @@ impl Client {
         }
     }
 
-    /// Dials a node that the map names, if few enough are dialled.
+    /// Connects to a node of the map, unless [`DIAL_LIMIT`] is reached.
     pub(super) fn dial(&mut self, now: Instant, node: NodeId) {
         let Some(map) = &self.map else { return };
-        // Of one that is gone there may be no address at all.
+        // A removed node may have no valid address.
         let there = map.record(node).filter(|record| record.state != NodeState::Gone);
         let Some(NodeRecord { info, .. }) = there else { return };
         if info.is_located() && self.dialled.len() < DIAL_LIMIT && self.dialled.insert(info.addr) {
@@ -431,7 +429,7 @@ impl Client {
         }
     }
 
-    /// Attempts on a link that is gone or detached will hardly be answered: they go elsewhere at once.
+    /// Reroutes the attempts on a closed or detached link at once, as they are unlikely to be answered.
     fn leave(&mut self, now: Instant, link: LinkId) {
         self.on_writable(now, link);
         let left: Vec<Key> = self
@@ -458,18 +456,18 @@ impl Client {
         }
     }
 
-    /// Looks for a way again for everything that had none.
+    /// Routes all parked operations again.
     pub(super) fn unpark(&mut self, now: Instant) {
         let waiting = core::mem::take(&mut self.parked);
         self.route_taken(now, waiting);
     }
 
-    /// What an operation waits for that finds no daemon to ask.
+    /// Whether an unroutable operation lacks a connection or a map.
     pub(super) fn missing(&self) -> Wait {
         if self.servers.values().any(|server| !server.detached) { Wait::Map } else { Wait::Connection }
     }
 
-    /// Ends an operation that is bound to a history that is not in force any more.
+    /// Fails an operation whose history has been superseded.
     pub(super) fn fail_forked(&mut self, now: Instant, key: Key, history: HistoryId) {
         let Some(op) = self.ops.get(key) else { return };
         let maybe_applied = op.is_resolve() || op.may_be_appended();

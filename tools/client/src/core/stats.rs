@@ -1,13 +1,13 @@
-//! Counters, and how long answers take.
+//! The client's counters and its estimate of response time.
 
 use std::time::Duration;
 
-/// What happened, since the client was made.
+/// Counters since the client was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Operations and admin requests begun.
     pub submitted: u64,
-    /// Of those, refused because too many were under way.
+    /// Submissions rejected because too many operations were in flight.
     pub busy: u64,
     /// Requests sent, sessions and repetitions included.
     pub attempts: u64,
@@ -15,7 +15,7 @@ pub struct Stats {
     pub retries: u64,
     /// Refusals that were followed by another attempt.
     pub refusals: u64,
-    /// Answers to attempts of operations that had ended.
+    /// Replies that arrived after their operation had ended.
     pub late: u64,
     /// Writes that ended with an unknown outcome.
     pub unknown: u64,
@@ -27,9 +27,9 @@ pub struct Stats {
     pub sessions_closed: u64,
     /// Sessions that expired.
     pub sessions_expired: u64,
-    /// Times that a link took no more bytes.
+    /// Times that a link's send window was full.
     pub blocked: u64,
-    /// Messages that mean nothing here; dropped.
+    /// Undecodable or unexpected messages, which were dropped.
     pub malformed: u64,
     /// Maps of another cluster than the one that the client works with; dropped.
     pub foreign_maps: u64,
@@ -61,9 +61,8 @@ impl Stats {
     }
 }
 
-/// Smoothed time from a request to its answer, by the formulas of RFC 6298 (section 2) and from operations that were
-/// sent once (Karn), so that a loaded cluster is not loaded further by repetitions. Kept in nanoseconds, since every operation
-/// asks for it.
+/// The smoothed response time, by RFC 6298 (section 2) with Karn's rule. Retry timeouts follow it, so that retries do
+/// not add load to a slow cluster. Stored in nanoseconds, because every operation reads it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AnswerTime {
     smoothed: u64,
@@ -76,7 +75,7 @@ impl AnswerTime {
         Duration::from_nanos(self.smoothed)
     }
 
-    /// How long an answer may well take.
+    /// An upper estimate of the response time, used as the retry timeout.
     pub fn bound(&self) -> Duration {
         Duration::from_nanos(self.smoothed + self.variation * 4)
     }
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bound_follows_what_answers_take() {
+    fn the_retry_bound_tracks_the_measured_response_time() {
         let mut time = AnswerTime::default();
         assert_eq!(time.bound(), Duration::ZERO);
         time.sample(Duration::from_millis(100));

@@ -18,7 +18,7 @@ const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Copy)]
 struct Timer {
-    /// The tick it rests in, if armed.
+    /// The tick at which the timer fires, if it is armed.
     tick: Option<u64>,
     before: u32,
     after: u32,
@@ -30,7 +30,7 @@ const IDLE: Timer = Timer { tick: None, before: NONE, after: NONE };
 pub(super) struct Wheel {
     heads: Vec<u32>,
     words: [u64; WORDS],
-    /// A bit for each word that is not 0.
+    /// One bit for each non-zero word of the bitmap of occupied ticks.
     busy: u32,
     timers: Vec<Timer>,
     /// Nothing is armed at this tick or before it.
@@ -43,8 +43,8 @@ impl Wheel {
         Self { heads: vec![NONE; TICKS as usize], words: [0; WORDS], busy: 0, timers: Vec::new(), past }
     }
 
-    /// Arms a timer, in place of what it was armed for before. It fires up to a tick late, never early, except
-    /// that one further away than the wheel reaches fires early: its owner arms it again.
+    /// Arms or re-arms a timer. It fires up to a tick late. Only a deadline beyond the wheel's horizon fires early, and
+    /// the caller must then arm it again.
     pub(super) fn arm(&mut self, timer: u32, at: Instant) {
         self.disarm(timer);
         if self.timers.len() <= timer as usize {
@@ -62,7 +62,7 @@ impl Wheel {
         self.timers[timer as usize] = Timer { tick: Some(tick), before: NONE, after: head };
     }
 
-    /// Forgets a timer; one that is not armed stays so.
+    /// Cancels a timer, if it is armed.
     pub(super) fn disarm(&mut self, timer: u32) {
         let Some(found) = self.timers.get_mut(timer as usize) else { return };
         let Timer { tick: Some(tick), before, after } = core::mem::replace(found, IDLE) else { return };
@@ -109,7 +109,7 @@ impl Wheel {
         let start = (first % TICKS) as usize;
         let (word, bit) = (start / 64, start % 64);
         let ahead = self.words[word] & (u64::MAX << bit);
-        // Else the next word that is not empty, the first one's lower part being the last.
+        // If the rest of this word is empty, take the next non-empty word, wrapping around to this word's lower bits.
         let (at, found) = if ahead == 0 {
             let turned = self.busy.rotate_right(word as u32 + 1);
             let at = (word + 1 + turned.trailing_zeros() as usize) % WORDS;
@@ -169,7 +169,7 @@ mod tests {
                     0 | 1 => {
                         let at = now + rng.below((TICKS - 2) * TICK_NANOS);
                         wheel.arm(timer, Instant::from_nanos(at));
-                        // What is due by now waits for the next tick.
+                        // A deadline in the past fires at the next tick.
                         model.insert(timer, at.div_ceil(TICK_NANOS).max(now / TICK_NANOS + 1));
                     }
                     2 => {

@@ -11,13 +11,12 @@ use haystack_wire::message::client::SESSION_WINDOW;
 /// it may still be asked for by a `Resolve`, so `ack_below` must not pass it.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// The session.
     pub(super) id: SessionId,
-    /// When an operation was last numbered.
+    /// When the latest sequence number was allocated.
     pub(super) used: Instant,
-    /// Everything below is finished.
+    /// All lower sequence numbers are finished.
     ack_below: u64,
-    /// The next number to give out.
+    /// The next sequence number to allocate.
     next: u64,
     /// Bit `i` is set if `ack_below + i` is finished.
     finished: u64,
@@ -35,7 +34,7 @@ impl Window {
         self.ack_below
     }
 
-    /// Gives out a number, if the group still remembers as many replies.
+    /// Allocates a sequence number, unless the group's reply cache for this session would overflow.
     pub(super) fn number(&mut self, now: Instant) -> Option<u64> {
         if self.next >= self.ack_below + SESSION_WINDOW {
             return None;
@@ -45,7 +44,7 @@ impl Window {
         Some(self.next - 1)
     }
 
-    /// A number's reply will not be asked for any more.
+    /// Records that the reply to `seq` is no longer needed.
     pub(super) fn finish(&mut self, seq: u64) {
         let Some(bit) = self.bit(seq) else { return };
         self.finished |= bit;
@@ -56,7 +55,7 @@ impl Window {
         self.held = self.held.checked_shr(passed).unwrap_or(0);
     }
 
-    /// A number's operation ended unknown.
+    /// Records that write `seq` has an unknown outcome, so that its reply stays cached.
     pub(super) fn hold(&mut self, seq: u64) {
         if let Some(bit) = self.bit(seq) {
             self.held |= bit;
@@ -68,7 +67,7 @@ impl Window {
         self.ack_below == self.next
     }
 
-    /// Whether only a `Resolve` could free a place: later operations are better off in a new session.
+    /// Whether the window is full until a write is resolved. Later writes should then use a new session.
     pub(super) const fn is_stuck(&self) -> bool {
         self.next >= self.ack_below + SESSION_WINDOW && self.held & 1 != 0
     }
@@ -88,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn at_most_a_window_is_given_out_and_ack_below_passes_only_a_finished_prefix() {
+    fn allocation_stops_at_the_window_size_and_ack_below_covers_only_a_finished_prefix() {
         let mut window = window();
         let given: Vec<u64> = std::iter::from_fn(|| window.number(Instant::ZERO)).collect();
         assert_eq!(given, (1..=SESSION_WINDOW).collect::<Vec<_>>());
@@ -131,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_agrees_with_a_set() {
+    fn the_window_matches_a_reference_model() {
         use haystack_wire::rng::Rng;
         use std::collections::BTreeSet;
         let mut rng = Rng::from_u64(4);

@@ -1,5 +1,5 @@
-//! The addresses that a connection was given. Those that are names are looked up again while no daemon answers: all of them
-//! may have moved, as a container does with every start, and the partition map that the client has names where they were.
+//! Resolves a connection's configured addresses. Host names are resolved again while no daemon answers, because all
+//! daemons may have moved, as containers do, and the cached map has only their old addresses.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -12,31 +12,31 @@ use haystack_wire::address::{Address, DEFAULT_PORT};
 
 use crate::error::{Error, Usage};
 
-/// How long until names are looked up again, as the daemons do it.
+/// The minimum time between two lookups, the same as in the daemon.
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Looks up the addresses of a name with its port.
 pub(crate) type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
-/// An address as it was given, and what it stood for when that was last known.
+/// A configured address, and the result of its latest successful lookup.
 #[derive(Clone, Debug)]
 struct Name {
     text: String,
     known: Vec<SocketAddr>,
 }
 
-/// All of them.
+/// All configured addresses.
 #[derive(Debug)]
 pub(crate) struct Names {
     all: Vec<Name>,
     lookup: Lookup,
-    /// Not looked up again before.
+    /// The earliest time of the next lookup.
     pub(crate) next: Instant,
     under_way: Option<Receiver<Vec<Name>>>,
 }
 
 impl Names {
-    /// Looks all up. One that has no address is an error only if none has.
+    /// Resolves all names. Fails only if none of them resolves.
     pub(crate) fn look_up(texts: Vec<String>, lookup: Lookup) -> Result<Self, Error> {
         let mut failure = Error::from(Usage::NoAddress);
         let mut all = Vec::new();
@@ -52,12 +52,12 @@ impl Names {
         if names.addresses().is_empty() { Err(failure) } else { Ok(names) }
     }
 
-    /// What they stand for, as far as is known.
+    /// The latest known socket addresses.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.all.iter().flat_map(|name| name.known.iter().copied()).collect()
     }
 
-    /// Begins to look again if the last time is long enough ago: in a thread, as a name server may take its time.
+    /// Starts another lookup if one is due. It runs in a thread, because DNS may block.
     pub(crate) fn look_again(&mut self, now: Instant) {
         let may_change = |name: &Name| !matches!(name.text.parse(), Ok(Address::Ip(_)));
         if self.under_way.is_some() || now < self.next || !self.all.iter().any(may_change) {
@@ -68,21 +68,21 @@ impl Names {
         let (mut all, lookup) = (self.all.clone(), self.lookup);
         let look = move || {
             for name in &mut all {
-                // A name server that is silent says nothing about the name.
+                // If the lookup fails, keep the previous addresses.
                 if let Some(found) = lookup(&name.text).ok().filter(|found| !found.is_empty()) {
                     name.known = found;
                 }
             }
-            // Nobody listens any more if the connection is gone.
+            // Sending fails only if the connection has been dropped.
             let _ = tell.send(all);
         };
-        // Without a thread there is no answer, and it is tried again.
+        // If the thread cannot start, the lookup is retried later.
         if thread::Builder::new().name("haystack-names".into()).spawn(look).is_ok() {
             self.under_way = Some(told);
         }
     }
 
-    /// What they stood for and what they stand for now, once after each look.
+    /// Returns the old and the new addresses, once after each completed lookup.
     pub(crate) fn news(&mut self) -> Option<(Vec<SocketAddr>, Vec<SocketAddr>)> {
         match self.under_way.as_ref()?.try_recv() {
             Ok(all) => {
@@ -99,7 +99,7 @@ impl Names {
     }
 }
 
-/// Looks up an address as people write it, on this host.
+/// Resolves `HOST` or `HOST:PORT` with the system's resolver.
 pub(crate) fn on_this_host(name: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = name.trim_matches(['[', ']']).parse() {
         return Ok(vec![SocketAddr::new(ip, DEFAULT_PORT)]);

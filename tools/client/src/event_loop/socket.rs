@@ -14,7 +14,7 @@ use crate::send_errors::SendErrors;
 
 /// Longest datagram of UDP, in bytes.
 const DATAGRAM_MOST: usize = 65_536;
-/// Datagrams read before what they lead to is sent: 256, a few windows of small answers (judgement).
+/// The maximum number of datagrams read before the client sends again: a few windows of small replies.
 const READ_BUDGET: usize = 256;
 /// IPv4 and IPv6: opened when the first address of the family is sent to.
 const FAMILIES: usize = 2;
@@ -96,7 +96,7 @@ impl Sockets {
         Ok(())
     }
 
-    /// Hands what arrived to the client, up to a budget. Events come once per change, so readiness is remembered.
+    /// Passes up to [`READ_BUDGET`] datagrams to the client. Events are edge-triggered, so readiness is remembered.
     pub(super) fn receive(&mut self, client: &mut Client, now: Instant) -> Result<(), Error> {
         let mut budget = READ_BUDGET;
         for endpoint in self.families.iter_mut().flatten() {
@@ -107,7 +107,7 @@ impl Sockets {
                         budget -= 1;
                     }
                     Err(error) if error.kind() == ErrorKind::WouldBlock => endpoint.is_readable = false,
-                    // What earlier datagrams met on their way is told here.
+                    // The kernel reports ICMP errors of earlier sends here.
                     Err(error) if is_passing(error.kind()) => {}
                     Err(error) => return Err(Error::io("receiving", &error)),
                 }

@@ -257,7 +257,7 @@ impl Thread {
         }
     }
 
-    /// Returns whether that made room.
+    /// Answers the calls that wait for a connection or a map. Returns whether that made room for further calls.
     fn answer_waiting(&mut self, now: Instant) -> bool {
         let (io, before) = (&self.io, self.waiting.len());
         self.waiting.retain(|call| {

@@ -22,7 +22,7 @@ const MARGIN: Duration = Duration::from_millis(2);
 /// After this many answers that left no time for a renewal, a lease stops blocking others with a lock that it cannot use.
 const SLOW_ANSWERS_MAX: u32 = 8;
 
-/// Where a [`Lease`] stands.
+/// The state of a [`Lease`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseState {
@@ -122,7 +122,7 @@ impl Lease {
         })
     }
 
-    /// Where it stands at `now`.
+    /// The lease's state at `now`.
     pub fn state(&self, now: Instant) -> LeaseState {
         if self.has_lapsed(now) { LeaseState::Lost } else { self.state.clone() }
     }

@@ -32,7 +32,7 @@ pub(super) struct Position {
     pub(super) history: HistoryId,
     /// The events of all earlier entries were handed out.
     pub(super) index: LogIndex,
-    /// Of the entry at `index`, so were the events of lower slots, and this many of this slot.
+    /// Progress within the entry at `index`: all events of lower slots were handed out, and this many of this slot.
     pub(super) within: Option<(Slot, u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! Partitions that split, move, and go on in another history, while operations are under way.
+//! Splits, moves and recoveries of partitions while operations are in flight.
 
 use bytes::Bytes;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId, SessionId, Version};
@@ -24,7 +24,7 @@ fn put(sim: &mut ClientSim, key: &Bytes, value: &'static str) -> (Version, Sessi
     written(sim.complete(op))
 }
 
-/// A key that goes to the new group when the only one splits.
+/// A key that moves to the new group when the only partition splits.
 fn moving_key(sim: &ClientSim) -> Bytes {
     let half = haystack_wire::slot::SLOTS / 2;
     let keys = (0..100).map(|number| key_of(sim.cluster().map(), 1, number));
@@ -56,7 +56,7 @@ fn a_retry_after_a_split_gets_the_original_reply_of_the_old_group() {
 }
 
 #[test]
-fn a_write_that_the_old_group_refuses_is_applied_by_the_new_one_under_its_first_number() {
+fn a_write_redirected_by_a_split_keeps_its_sequence_number() {
     let mut sim = ClientSim::new(2, 3, 1);
     let key = moving_key(&sim);
     let (_, session, _) = put(&mut sim, &key, "1");
@@ -74,7 +74,7 @@ fn a_write_that_the_old_group_refuses_is_applied_by_the_new_one_under_its_first_
 }
 
 #[test]
-fn a_split_that_the_map_does_not_tell_yet_costs_little_more_than_the_map_takes() {
+fn a_write_during_a_split_completes_soon_after_the_map_is_updated() {
     let mut sim = ClientSim::new(3, 3, 1);
     let key = moving_key(&sim);
     put(&mut sim, &key, "1");
@@ -90,10 +90,10 @@ fn a_split_that_the_map_does_not_tell_yet_costs_little_more_than_the_map_takes()
 }
 
 #[test]
-fn a_write_of_a_session_that_the_new_group_does_not_know_gets_another_number() {
+fn a_write_is_renumbered_if_the_new_group_does_not_know_its_session() {
     let mut sim = ClientSim::new(4, 3, 1);
     let key = moving_key(&sim);
-    // The map is here, but no session.
+    // A read fetches the map without opening a session.
     sim.call(Operation::get("a"), 5000).unwrap();
     sim.cluster().split(1, 2);
     let op = sim.submit(Operation::put(key, "1"), 5000);
@@ -109,7 +109,7 @@ fn a_write_of_a_session_that_the_new_group_does_not_know_gets_another_number() {
 }
 
 #[test]
-fn an_unknown_write_is_settled_by_the_group_that_has_the_key_now() {
+fn an_unknown_write_is_resolved_by_the_new_owner_of_its_key() {
     let mut sim = ClientSim::new(5, 3, 1);
     let key = moving_key(&sim);
     put(&mut sim, &key, "1");
@@ -125,7 +125,7 @@ fn an_unknown_write_is_settled_by_the_group_that_has_the_key_now() {
     assert_eq!((at.group, writes(&sim)), (GroupId(1), 2));
 }
 
-/// Moves the only group to a node that was not there before, and makes the daemons here point there.
+/// Moves the only group to a new node, and makes the old daemons redirect to it.
 fn move_away(sim: &mut ClientSim, new: usize) {
     let node = sim.daemons[new].node;
     let addr = sim.daemons[new].addr;
@@ -171,7 +171,7 @@ fn a_leader_that_the_map_does_not_name_yet_is_found_within_a_few_round_trips() {
 }
 
 #[test]
-fn a_node_that_left_the_map_is_not_asked_though_its_link_stands() {
+fn a_node_removed_from_the_map_gets_no_requests_although_still_connected() {
     let mut sim = ClientSim::new(7, 3, 1);
     let key = Bytes::from("a");
     put(&mut sim, &key, "1");
@@ -185,7 +185,7 @@ fn a_node_that_left_the_map_is_not_asked_though_its_link_stands() {
         map.partitions[0].replicas.retain(|node| *node != gone);
         map.directory.replicas.retain(|node| *node != gone);
     }
-    // It has no part in anything any more, and says so.
+    // The removed node redirects every request.
     sim.daemons[0].habit = Act::PointTo(1);
     put(&mut sim, &key, "2");
     sim.run(100);
@@ -199,7 +199,7 @@ fn a_node_that_left_the_map_is_not_asked_though_its_link_stands() {
 }
 
 #[test]
-fn a_change_of_view_costs_a_few_round_trips_and_no_storm() {
+fn a_view_change_costs_a_few_round_trips_and_few_retries() {
     let mut sim = ClientSim::new(8, 3, 1);
     let key = Bytes::from("a");
     put(&mut sim, &key, "1");
@@ -225,7 +225,7 @@ fn a_change_of_view_costs_a_few_round_trips_and_no_storm() {
 }
 
 #[test]
-fn too_few_replicas_are_waited_for_and_are_a_definite_failure_in_the_end() {
+fn too_few_replicas_is_retried_and_fails_definitely_at_the_deadline() {
     let mut sim = ClientSim::new(9, 3, 1);
     let key = Bytes::from("a");
     put(&mut sim, &key, "1");
@@ -240,7 +240,7 @@ fn too_few_replicas_are_waited_for_and_are_a_definite_failure_in_the_end() {
 }
 
 #[test]
-fn another_history_of_one_partition_ends_the_sessions_of_that_one_only() {
+fn recovering_one_partition_ends_only_its_own_sessions() {
     let mut sim = ClientSim::new(10, 1, 2);
     let keys = [1, 2].map(|group| key_of(sim.cluster().map(), group, 0));
     let sessions = keys.clone().map(|key| put(&mut sim, &key, "1").1);
@@ -286,7 +286,7 @@ fn a_new_history_of_the_directory_alone_ends_no_session() {
 }
 
 #[test]
-fn a_daemon_that_sleeps_in_an_old_history_is_not_the_only_one_that_is_asked() {
+fn the_client_tries_other_daemons_if_one_is_stuck_in_an_old_history() {
     let mut sim = ClientSim::new(12, 3, 1);
     let last = sim.daemons[2].node;
     {
@@ -295,7 +295,7 @@ fn a_daemon_that_sleeps_in_an_old_history_is_not_the_only_one_that_is_asked() {
         cluster.map().partitions[0].replicas = vec![last];
         cluster.group(1).leader = Some(2);
     }
-    // Only the others reach who serves now, and one of them has not heard of it.
+    // The client reaches the new leader only through the other daemons, one of which is out of date.
     sim.network.isolated.insert(sim.daemons[2].addr);
     sim.daemons[0].habit = Act::Refuse(Refusal::HistoryForked { history: HistoryId(0) });
     put(&mut sim, &Bytes::from("a"), "1");

@@ -1,4 +1,4 @@
-//! Random faults over many seeds: whatever is told must agree with what was applied.
+//! Random faults over many seeds: every reported outcome must match what the cluster applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::fake::{Act, ClientSim, lossy, ms};
 use crate::core::{Answer, OpId, Operation};
 use crate::error::Error;
 
-/// Which writes were applied, by their (unique) value, in how many copies.
+/// How many times each write was applied, keyed by its unique value.
 fn applied(sim: &ClientSim) -> BTreeMap<Bytes, usize> {
     let mut counts = BTreeMap::new();
     for group in sim.cluster().groups.values() {
@@ -128,7 +128,7 @@ fn one_run(seed: u64) -> [u64; 3] {
             other => panic!("seed {seed}: a healed cluster resolves: {other:?}"),
         }
     }
-    // Late copies of anything may still arrive.
+    // Let delayed duplicates arrive.
     sim.run(10_000);
     let applied = applied(&sim);
     assert!(applied.values().all(|count| *count == 1), "seed {seed}: applied twice: {applied:?}");
@@ -151,7 +151,7 @@ fn one_run(seed: u64) -> [u64; 3] {
 }
 
 #[test]
-fn what_is_told_agrees_with_what_was_applied() {
+fn reported_outcomes_match_applied_writes_under_random_faults() {
     let mut total = [0; 3];
     for seed in 0..100 {
         for (sum, count) in total.iter_mut().zip(one_run(seed)) {

@@ -34,11 +34,11 @@ pub(crate) struct GroupState {
 #[derive(Clone, Default)]
 pub(crate) struct SessionState {
     pub(super) ack_below: u64,
-    /// With the slots of the keys that they are about.
+    /// Cached replies by sequence number, each with the slot of its key.
     pub(super) replies: BTreeMap<u64, (Slot, Outcome)>,
 }
 
-/// The truth that the fake daemons share.
+/// The cluster state that all fake daemons share.
 pub(crate) struct Cluster {
     pub(crate) map: Option<PartitionMap>,
     pub(super) groups: BTreeMap<GroupId, GroupState>,
@@ -117,7 +117,7 @@ impl Cluster {
         at
     }
 
-    /// The map says which slots the groups have.
+    /// Updates the map with the groups' current slots.
     pub(super) fn record(&mut self) {
         let Some(map) = &mut self.map else { return };
         map.epoch.0 += 1;
@@ -136,7 +136,7 @@ impl Cluster {
         self.groups.values().map(|group| group.sessions.len()).sum()
     }
 
-    /// Does what the request's group would do with it.
+    /// Applies a request to the model of its group.
     pub(crate) fn perform(&mut self, request: &Request) -> Outcome {
         let map = self.map.as_ref().unwrap();
         let history = map.partition(request.group).map(|partition| partition.history);
@@ -202,7 +202,7 @@ impl GroupState {
         Outcome::Opened { session }
     }
 
-    /// The reply that is remembered for an operation.
+    /// The cached reply of a write.
     pub(super) fn told(&self, session: SessionId, seq: u64) -> Option<Outcome> {
         self.sessions.get(&session)?.replies.get(&seq).map(|(_, reply)| reply.clone())
     }

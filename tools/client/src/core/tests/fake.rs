@@ -1,4 +1,4 @@
-//! Fake daemons that share one truth instead of agreeing on it, and the network between them and a client.
+//! A client on a simulated network with fake daemons, which share one state instead of running consensus.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,20 +25,18 @@ use super::cluster::Cluster;
 use crate::core::{Answer, Client, Completion, Config, OpId, Operation, data};
 use crate::error::Error;
 
-/// What a daemon does with a request instead of serving it.
+/// How a daemon handles a request.
 #[derive(Clone, Debug)]
 pub(super) enum Act {
-    /// Serves it as usual.
     Serve,
-    /// Does what is asked, and its answer is lost with whoever should have sent it.
+    /// Applies the request, but sends no reply.
     ServeSilently,
     /// Loses the request.
     Ignore,
     /// Keeps the request until [`ClientSim::release`].
     Keep,
-    /// Refuses it.
     Refuse(Refusal),
-    /// Refuses it as not being the leader, naming this daemon.
+    /// Replies `NotLeader`, with a hint to the daemon at this index.
     PointTo(usize),
 }
 
@@ -52,9 +50,9 @@ pub(super) struct Daemon {
     pub(super) cluster: Rc<RefCell<Cluster>>,
     pub(super) alive: bool,
     pub(super) rule: Option<Rule>,
-    /// What it does with the next requests, one act per request.
+    /// How the daemon handles its next requests, one entry each.
     pub(super) script: VecDeque<Act>,
-    /// What it does with requests after the script.
+    /// How the daemon handles requests once the script is used up.
     pub(super) habit: Act,
     /// Requests that arrived.
     pub(super) seen: Vec<Request>,
@@ -134,14 +132,14 @@ impl ClientSim {
         self.daemons[0].cluster.borrow_mut()
     }
 
-    /// Replaces a daemon by a new process at its address, of this cluster.
+    /// Replaces a daemon with a new process at the same address, as a member of `cluster`.
     pub(super) fn restart(&mut self, index: usize, cluster: &Rc<RefCell<Cluster>>) {
         let node = NodeId(self.rng.bytes());
         let addr = self.daemons[index].addr;
         self.daemons[index] = daemon(node, addr, cluster, self.now, &mut self.rng);
     }
 
-    /// Another cluster of new processes at the same addresses.
+    /// Replaces all daemons with a new cluster at the same addresses.
     pub(super) fn refound(&mut self, partitions: u32) {
         let nodes: Vec<(NodeId, SocketAddr)> =
             self.daemons.iter().map(|daemon| (NodeId(self.rng.bytes()), daemon.addr)).collect();
@@ -156,7 +154,7 @@ impl ClientSim {
         self.client.submit(self.now, operation, self.now + ms(timeout_ms)).unwrap()
     }
 
-    /// Submits, and runs until it is done.
+    /// Submits an operation and runs until it completes.
     pub(super) fn call(&mut self, operation: Operation, timeout_ms: u64) -> Result<Answer, Error> {
         let op = self.submit(operation, timeout_ms);
         self.finish(op)
@@ -175,14 +173,13 @@ impl ClientSim {
         self.done.remove(&op).unwrap()
     }
 
-    /// Runs for a while.
     pub(super) fn run(&mut self, millis: u64) {
         let limit = self.now + ms(millis);
         while self.step(limit) {}
         self.now = limit;
     }
 
-    /// What happens next, if it happens before `limit`.
+    /// Runs the next event. Returns false if there is none by `limit`.
     pub(super) fn step(&mut self, limit: Instant) -> bool {
         self.drain();
         let arrival = self.network.next_arrival().map(Instant::from_nanos);
@@ -311,12 +308,12 @@ impl ClientSim {
         assert!(sent.is_ok(), "{sent:?}");
     }
 
-    /// Serves what a daemon kept.
+    /// Serves the requests that [`Act::Keep`] held back.
     pub(super) fn release(&mut self, index: usize) {
         self.release_as(index, &Act::Serve);
     }
 
-    /// Does something with what a daemon kept.
+    /// Applies `act` to the requests that [`Act::Keep`] held back.
     pub(super) fn release_as(&mut self, index: usize, act: &Act) {
         for (link, request) in core::mem::take(&mut self.daemons[index].kept) {
             self.act(index, link, request, act.clone());
@@ -345,7 +342,7 @@ fn daemon(
     }
 }
 
-/// A key of a group, by trial.
+/// Searches for a key that belongs to `group`.
 pub(super) fn key_of(map: &PartitionMap, group: u32, number: u32) -> Bytes {
     let keys = (0..).map(|trial| format!("key-{number}-{trial}"));
     let mut fitting = keys.filter(|key| map.group_of(slot_of(key.as_bytes())) == Some(GroupId(group)));

@@ -8,7 +8,7 @@ use super::fake::{ClientSim, ms};
 use crate::core::{Answer, Operation};
 use crate::error::Error;
 
-/// More nodes than are dialled because a map names them.
+/// More nodes than the client's limit on connections learned from the map.
 const MANY: usize = 20;
 
 fn written(answer: Result<Answer, Error>) {
@@ -19,7 +19,7 @@ fn put(sim: &mut ClientSim) {
     written(sim.call(Operation::put("a", "1"), 5000));
 }
 
-/// A cluster whose one partition has replicas on these daemons only, and a client that was given this one.
+/// A cluster with one partition on `replicas`, and a client that is configured with a single daemon.
 fn sim(seed: u64, daemons: usize, replicas: &[usize], given: usize) -> ClientSim {
     let sim = ClientSim::with(seed, daemons, 1, |config| {
         let addr = config.addresses[given];
@@ -33,7 +33,7 @@ fn sim(seed: u64, daemons: usize, replicas: &[usize], given: usize) -> ClientSim
     sim
 }
 
-/// Writes, and runs until every daemon that the map names has told its own.
+/// Writes a key, and runs until every daemon in the map has answered a map request.
 fn settle(sim: &mut ClientSim) {
     put(sim);
     sim.run(100);
@@ -61,14 +61,14 @@ fn a_hint_of_a_newer_epoch_fetches_the_map() {
 }
 
 #[test]
-fn a_daemon_whose_map_is_older_than_its_hint_is_asked_again_by_the_next_hint() {
+fn a_stale_map_reply_is_requested_again_after_the_next_hint() {
     let mut sim = sim(2, 3, &[0, 1, 2], 0);
     settle(&mut sim);
     let map = sim.cluster().map().clone();
     sim.cluster().map().epoch = Epoch(2);
     sim.cluster().group(1).leader = Some(1);
     put(&mut sim);
-    // The answer to the question is an old map.
+    // The daemon answers the map request with an old map.
     sim.cluster().map = Some(map);
     sim.run(100);
     assert_eq!(epoch(&sim), Some(Epoch(1)));
@@ -79,7 +79,7 @@ fn a_daemon_whose_map_is_older_than_its_hint_is_asked_again_by_the_next_hint() {
 }
 
 #[test]
-fn a_forwarder_without_a_replica_leads_straight_to_the_leader() {
+fn a_hint_from_a_node_without_a_replica_routes_directly_to_the_leader() {
     for daemons in [4, MANY] {
         let mut sim = sim(3, daemons, &[daemons - 1, daemons - 2], 0);
         put(&mut sim);
@@ -93,10 +93,10 @@ fn a_forwarder_without_a_replica_leads_straight_to_the_leader() {
 }
 
 #[test]
-fn the_nodes_of_the_map_are_asked_when_those_that_were_given_are_gone() {
+fn the_client_uses_nodes_from_the_map_when_its_configured_ones_are_gone() {
     for daemons in [4, MANY] {
         let mut sim = sim(4, daemons, &[daemons - 2, 0], 3);
-        // Only the map was asked for, so that no answer has led anywhere.
+        // Fetch only the map, so that no reply has hinted at another node.
         sim.run(100);
         assert!(sim.client.map().is_some());
         sim.daemons[3].alive = false;
@@ -107,7 +107,7 @@ fn the_nodes_of_the_map_are_asked_when_those_that_were_given_are_gone() {
 }
 
 #[test]
-fn of_many_nodes_few_are_called_and_the_dead_give_way_to_the_living() {
+fn connections_to_a_large_cluster_are_limited_and_prefer_live_nodes() {
     let mut sim = sim(5, MANY, &[10, 11, 12], 3);
     sim.run(100);
     let called = |sim: &ClientSim| sim.client.connected().map(|(node, _)| node.0[0] - 1).collect::<Vec<_>>();
@@ -125,7 +125,7 @@ fn of_many_nodes_few_are_called_and_the_dead_give_way_to_the_living() {
     let now = called(&sim);
     assert!(now.contains(&6), "{now:?}");
     assert!(!now.contains(&4) && !now.contains(&5), "{now:?}");
-    // Nor if somebody still names it: where it was may be nowhere.
+    // A removed node is not dialled even if a hint names it, as its address may be invalid.
     let gone = sim.client.map().unwrap().nodes[5].info.clone();
     sim.client.dial(sim.now, gone.node);
     assert!(!sim.client.dialled.contains(&gone.addr));

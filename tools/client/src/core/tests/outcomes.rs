@@ -1,4 +1,4 @@
-//! What an operation is told, whatever happened to its attempts (docs/internals/consensus.md#client-sessions).
+//! The outcome that the client reports when attempts are lost or refused (docs/internals/consensus.md#client-sessions).
 
 use bytes::Bytes;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId};
@@ -40,7 +40,7 @@ fn operations_are_answered_in_one_session_per_group() {
 }
 
 #[test]
-fn a_lost_reply_is_asked_for_again_under_the_same_number_and_the_write_applies_once() {
+fn a_write_whose_reply_is_lost_is_retried_with_the_same_number_and_applied_once() {
     let mut sim = ClientSim::new(2, 3, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].script.push_back(Act::ServeSilently);
@@ -75,7 +75,7 @@ fn a_write_without_any_answer_is_unknown_and_a_resolve_finds_the_lost_reply() {
 }
 
 #[test]
-fn a_resolve_fences_a_write_that_is_still_under_way_somewhere() {
+fn a_resolve_fences_a_write_that_is_still_in_flight() {
     let mut sim = ClientSim::new(4, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].habit = Act::Keep;
@@ -89,7 +89,7 @@ fn a_resolve_fences_a_write_that_is_still_under_way_somewhere() {
 }
 
 #[test]
-fn a_refusal_is_told_only_if_every_attempt_was_refused() {
+fn a_refusal_is_reported_only_if_every_attempt_was_refused() {
     let mut sim = ClientSim::new(5, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].habit = Act::Refuse(Refusal::Full);
@@ -120,7 +120,7 @@ fn a_write_refused_as_full_fences_its_unanswered_attempt() {
 }
 
 #[test]
-fn a_refusal_that_may_pass_is_retried_until_the_deadline() {
+fn a_transient_refusal_is_retried_until_the_deadline() {
     let mut sim = ClientSim::new(6, 1, 1);
     sim.daemons[0].script.extend(vec![Act::Refuse(Refusal::Overloaded); 6]);
     let op = sim.submit(put("a", "1"), 5000);
@@ -154,7 +154,7 @@ fn a_session_is_closed_once_every_operation_of_it_is_answered() {
 }
 
 #[test]
-fn a_session_with_an_unknown_outcome_is_closed_only_after_that_is_settled() {
+fn a_session_with_an_unknown_write_is_closed_only_after_a_resolve() {
     let mut sim = ClientSim::new(12, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].habit = Act::ServeSilently;
@@ -169,7 +169,7 @@ fn a_session_with_an_unknown_outcome_is_closed_only_after_that_is_settled() {
 }
 
 #[test]
-fn the_end_of_a_session_that_nobody_answers_is_given_up_in_time_and_without_a_word() {
+fn an_unanswered_session_close_times_out_without_a_completion() {
     let mut sim = ClientSim::new(13, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].habit = Act::Ignore;
@@ -179,7 +179,7 @@ fn the_end_of_a_session_that_nobody_answers_is_given_up_in_time_and_without_a_wo
 }
 
 #[test]
-fn a_session_that_was_idle_for_long_is_closed_for_a_new_one() {
+fn a_long_idle_session_is_closed_and_replaced() {
     let mut sim = ClientSim::new(14, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.run(61_000);
@@ -189,7 +189,7 @@ fn a_session_that_was_idle_for_long_is_closed_for_a_new_one() {
 }
 
 #[test]
-fn a_refused_write_acknowledges_more_when_it_is_sent_again() {
+fn a_resent_write_acknowledges_the_replies_received_meanwhile() {
     let mut sim = ClientSim::new(15, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].script.extend([Act::Keep, Act::Refuse(Refusal::Overloaded)]);
@@ -211,7 +211,7 @@ fn a_refused_write_acknowledges_more_when_it_is_sent_again() {
 }
 
 #[test]
-fn an_expired_session_is_told_and_later_writes_use_a_new_one() {
+fn session_expiry_is_reported_and_later_writes_use_a_new_session() {
     let mut sim = ClientSim::new(7, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.cluster().group(1).sessions.clear();
@@ -228,7 +228,7 @@ fn an_expired_session_is_told_and_later_writes_use_a_new_one() {
 }
 
 #[test]
-fn writes_that_were_never_sent_under_an_expired_session_just_use_the_next() {
+fn unsent_writes_move_to_a_new_session_when_theirs_expires() {
     let mut sim = ClientSim::new(8, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.cluster().group(1).sessions.clear();
@@ -240,7 +240,7 @@ fn writes_that_were_never_sent_under_an_expired_session_just_use_the_next() {
 }
 
 #[test]
-fn an_idle_session_is_not_trusted() {
+fn a_write_after_a_long_idle_time_uses_a_new_session() {
     let mut sim = ClientSim::with(9, 1, 1, |config| config.timeouts.session_idle = ms(500));
     sim.call(put("a", "0"), 5000).unwrap();
     sim.run(1000);
@@ -249,7 +249,7 @@ fn an_idle_session_is_not_trusted() {
 }
 
 #[test]
-fn a_window_of_writes_is_under_way_and_the_rest_waits() {
+fn writes_beyond_the_session_window_are_queued() {
     let mut sim = ClientSim::new(10, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].habit = Act::Keep;
@@ -281,7 +281,7 @@ fn unknown_writes_do_not_block_a_session_for_ever_and_stay_resolvable() {
 }
 
 #[test]
-fn an_answer_after_the_end_is_ignored() {
+fn a_reply_after_the_operation_has_ended_is_ignored() {
     let mut sim = ClientSim::new(12, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].habit = Act::Keep;
@@ -295,7 +295,7 @@ fn an_answer_after_the_end_is_ignored() {
 }
 
 #[test]
-fn nothing_sent_is_told_apart_from_nothing_answered() {
+fn unsent_and_unanswered_operations_get_different_errors() {
     let mut sim = ClientSim::new(13, 1, 1);
     sim.daemons[0].alive = false;
     assert_eq!(sim.call(put("a", "1"), 1000), Err(Error::Unreachable(Wait::Connection)));
@@ -310,7 +310,7 @@ fn nothing_sent_is_told_apart_from_nothing_answered() {
 }
 
 #[test]
-fn what_is_late_at_the_start_is_not_sent() {
+fn an_operation_submitted_after_its_deadline_is_not_sent() {
     let mut sim = ClientSim::new(17, 1, 1);
     sim.call(put("a", "1"), 5000).unwrap();
     assert_eq!(sim.call(put("a", "2"), 0), Err(Error::Unreachable(Wait::Nothing)));
@@ -319,7 +319,7 @@ fn what_is_late_at_the_start_is_not_sent() {
 }
 
 #[test]
-fn a_forked_history_is_told_even_if_its_epochs_count_anew() {
+fn a_forked_history_is_reported_even_if_its_epochs_restart() {
     let mut sim = ClientSim::new(18, 1, 1);
     sim.cluster().map().epoch = Epoch(7);
     sim.call(put("a", "0"), 5000).unwrap();
@@ -346,7 +346,7 @@ fn a_forked_history_is_told_even_if_its_epochs_count_anew() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_at_once_by_name() {
+fn an_oversized_key_or_value_is_rejected_at_submission() {
     let mut sim = ClientSim::with(14, 1, 1, |config| (config.limits.key, config.limits.value) = (4, 8));
     let deadline = sim.now;
     let mut submit = |operation| sim.client.submit(deadline, operation, deadline).unwrap_err();
@@ -360,7 +360,7 @@ fn what_is_too_large_is_refused_at_once_by_name() {
 }
 
 #[test]
-fn more_operations_than_the_limit_are_refused_as_busy_until_some_are_handed_back() {
+fn submissions_over_the_limit_are_busy_until_completions_are_collected() {
     let mut sim = ClientSim::with(15, 1, 1, |config| config.limits.operations = 10);
     let deadline = sim.now + ms(5000);
     for n in 0..10 {
@@ -373,7 +373,7 @@ fn more_operations_than_the_limit_are_refused_as_busy_until_some_are_handed_back
 }
 
 #[test]
-fn bytes_under_way_are_bounded_but_one_large_operation_passes() {
+fn bytes_in_flight_are_limited_but_a_single_large_operation_is_admitted() {
     let mut sim = ClientSim::with(16, 1, 1, |config| config.limits.bytes = 100);
     let deadline = sim.now + ms(5000);
     let large = put("a", &"x".repeat(1000));
@@ -384,7 +384,7 @@ fn bytes_under_way_are_bounded_but_one_large_operation_passes() {
 }
 
 #[test]
-fn a_short_value_keeps_nothing_that_arrived_beside_it() {
+fn a_short_value_does_not_pin_the_receive_buffer() {
     let mut sim = ClientSim::new(1, 3, 1);
     sim.call(Operation::put("a", "1"), 5000).unwrap();
     assert!(value(sim.call(Operation::get("a"), 5000)).unwrap().is_unique());

@@ -1,4 +1,4 @@
-//! Which daemon is asked, and how that changes.
+//! How the client chooses a daemon, and fails over to another.
 
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, Slot};
@@ -41,7 +41,7 @@ fn a_daemon_that_does_not_forward_costs_one_more_hop_and_no_pause() {
 }
 
 #[test]
-fn a_burst_does_not_go_the_way_of_the_one_before_once_another_leads() {
+fn a_leader_change_invalidates_the_cached_route() {
     let mut sim = ClientSim::new(2, 3, 1);
     sim.cluster().forwards = false;
     written(sim.call(Operation::put("a", "1"), 5000));
@@ -65,7 +65,7 @@ fn daemons_that_point_at_each_other_are_not_asked_in_a_tight_loop() {
 }
 
 #[test]
-fn a_leader_that_dies_is_left_within_a_second_and_the_write_applies_once() {
+fn a_write_fails_over_from_a_dead_leader_within_a_second_and_applies_once() {
     let mut sim = ClientSim::new(4, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons[0].script.push_back(Act::ServeSilently);
@@ -85,7 +85,7 @@ fn a_leader_that_dies_is_left_within_a_second_and_the_write_applies_once() {
 }
 
 #[test]
-fn a_pause_of_the_leader_repeats_only_the_probes_of_a_burst() {
+fn only_probes_are_retried_while_the_leader_is_paused() {
     let mut sim = ClientSim::new(4, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Keep);
@@ -99,7 +99,7 @@ fn a_pause_of_the_leader_repeats_only_the_probes_of_a_burst() {
 }
 
 #[test]
-fn a_burst_follows_its_probe_to_the_next_leader_at_once() {
+fn waiting_operations_are_resent_once_a_probe_finds_the_new_leader() {
     let mut sim = ClientSim::new(4, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons[0].alive = false;
@@ -112,7 +112,7 @@ fn a_burst_follows_its_probe_to_the_next_leader_at_once() {
 }
 
 #[test]
-fn a_burst_follows_its_probe_around_a_leader_that_ignores_this_client() {
+fn waiting_operations_use_the_probes_route_if_the_leader_ignores_the_client() {
     let mut sim = ClientSim::new(4, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons[0].habit = Act::Ignore;
@@ -134,7 +134,7 @@ fn a_stale_read_does_not_wait_for_the_probe_of_a_write() {
 }
 
 #[test]
-fn a_dead_daemon_costs_the_other_groups_that_it_led_nothing_more() {
+fn a_daemon_found_dead_in_one_group_is_avoided_in_the_others() {
     let mut sim = ClientSim::new(16, 3, 2);
     let map = sim.cluster().map().clone();
     sim.cluster().group(2).leader = Some(0);
@@ -151,8 +151,8 @@ fn a_dead_daemon_costs_the_other_groups_that_it_led_nothing_more() {
 }
 
 #[test]
-fn what_a_vanished_process_was_asked_is_asked_of_another_at_once() {
-    // Far less than the time after which silence alone would lead elsewhere.
+fn requests_to_a_vanished_process_are_rerouted_at_once() {
+    // Make the retry timeout so long that it cannot be the cause of the rerouting.
     let mut sim = ClientSim::with(17, 3, 1, |config| {
         (config.timeouts.retry, config.timeouts.retry_most) = (ms(60_000), ms(60_000));
     });
@@ -170,7 +170,7 @@ fn what_a_vanished_process_was_asked_is_asked_of_another_at_once() {
 }
 
 #[test]
-fn a_refusal_of_an_attempt_that_was_given_up_changes_nothing_for_the_next() {
+fn a_late_refusal_of_an_earlier_attempt_does_not_affect_the_current_one() {
     let mut sim = ClientSim::new(18, 2, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Keep);
@@ -185,7 +185,7 @@ fn a_refusal_of_an_attempt_that_was_given_up_changes_nothing_for_the_next() {
 }
 
 #[test]
-fn a_client_that_was_forgotten_by_the_daemons_makes_itself_known_again() {
+fn the_client_reconnects_after_the_daemons_drop_its_links() {
     let mut sim = ClientSim::new(19, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.run(20 * 60 * 1000);
@@ -195,7 +195,7 @@ fn a_client_that_was_forgotten_by_the_daemons_makes_itself_known_again() {
 }
 
 #[test]
-fn a_new_process_at_an_old_address_is_taken_for_what_it_is() {
+fn a_new_process_at_an_old_address_is_recognized_as_a_new_node() {
     let mut sim = ClientSim::new(5, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons[0].script.push_back(Act::Ignore);
@@ -227,7 +227,7 @@ fn each_group_has_a_session_of_its_own() {
 }
 
 #[test]
-fn another_cluster_in_the_place_of_the_old_one_is_told_and_never_sees_an_old_session() {
+fn a_replaced_cluster_is_reported_and_never_receives_an_old_session() {
     let mut sim = ClientSim::new(8, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Ignore);
@@ -244,11 +244,11 @@ fn another_cluster_in_the_place_of_the_old_one_is_told_and_never_sees_an_old_ses
 }
 
 #[test]
-fn a_write_that_was_numbered_and_not_sent_never_takes_its_number_into_another_cluster() {
+fn an_unsent_write_never_uses_its_sequence_number_in_another_cluster() {
     let mut sim = ClientSim::new(8, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.refound(1);
-    // Some of them are numbered in the old session while nobody is there to be asked.
+    // Some writes get sequence numbers in the old session while no daemon is reachable.
     let ops: Vec<_> = (0..300)
         .map(|n| {
             sim.run(1);
@@ -263,13 +263,13 @@ fn a_write_that_was_numbered_and_not_sent_never_takes_its_number_into_another_cl
 }
 
 #[test]
-fn a_question_for_a_write_to_another_cluster_is_not_asked() {
+fn a_resolve_for_another_clusters_ticket_is_not_sent() {
     let mut sim = ClientSim::new(8, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Ignore);
     let Err(Error::Unknown(ticket)) = sim.call(Operation::put("a", "2"), 500) else { panic!("an answer") };
     sim.refound(1);
-    // It notices when it next sends something.
+    // The client notices the new cluster with its next request.
     assert!(sim.call(Operation::put("a", "3"), 5000).is_err());
     (0..3).for_each(|n| written(sim.call(Operation::put("a", n.to_string()), 5000)));
     let told = sim.call(Operation::Resolve(ticket), 5000);
@@ -277,7 +277,7 @@ fn a_question_for_a_write_to_another_cluster_is_not_asked() {
 }
 
 #[test]
-fn writes_that_wait_for_a_place_in_a_window_never_take_it_into_another_cluster() {
+fn queued_writes_never_use_an_old_session_in_another_cluster() {
     let mut sim = ClientSim::new(8, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Ignore);
@@ -301,7 +301,7 @@ fn writes_that_wait_for_a_place_in_a_window_never_take_it_into_another_cluster()
 }
 
 #[test]
-fn a_stranger_among_the_daemons_is_not_asked() {
+fn a_daemon_of_another_cluster_gets_no_requests() {
     let mut sim = ClientSim::new(9, 3, 1);
     sim.cluster().group(1).leader = Some(2);
     written(sim.call(Operation::put("a", "1"), 5000));
@@ -318,7 +318,7 @@ fn a_stranger_among_the_daemons_is_not_asked() {
 }
 
 #[test]
-fn a_page_follows_a_page_until_the_group_is_read() {
+fn consecutive_scan_pages_cover_the_whole_partition() {
     let mut sim = ClientSim::new(11, 3, 2);
     let map = sim.cluster().map().clone();
     for n in 0..20 {
@@ -342,7 +342,7 @@ fn a_page_follows_a_page_until_the_group_is_read() {
 }
 
 #[test]
-fn there_is_no_page_of_a_partition_that_has_become_two_and_one_of_each_half() {
+fn scanning_a_split_partition_fails_and_scanning_its_halves_succeeds() {
     let mut sim = ClientSim::new(12, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     let before = sim.cluster().map().partitions[0].slots();
@@ -350,7 +350,7 @@ fn there_is_no_page_of_a_partition_that_has_become_two_and_one_of_each_half() {
     sim.cluster().record();
     let scan = |slots| Operation::Scan { slots, after: None, limit: 50 };
     let gone = Usage::NoPartition { first: before.first, last: before.last };
-    // The client learns of it by the refusal.
+    // The client learns of the split from the refusal.
     assert_eq!(sim.call(scan(before), 5000), Err(Error::Usage(gone)));
     let halves: Vec<SlotRange> = sim.client.map().unwrap().partitions.iter().map(Partition::slots).collect();
     assert_eq!(halves.len(), 2);
@@ -360,7 +360,7 @@ fn there_is_no_page_of_a_partition_that_has_become_two_and_one_of_each_half() {
 }
 
 #[test]
-fn an_admin_request_goes_where_it_is_sent_and_an_order_goes_once() {
+fn an_admin_request_reaches_its_target_and_a_change_is_never_resent() {
     let mut sim = ClientSim::new(12, 3, 1);
     let deadline = sim.now + ms(4000);
     let target = AdminTarget::Address(sim.daemons[1].addr);
@@ -390,7 +390,7 @@ fn a_maintenance_request_is_answered_like_an_admin_request_and_sent_once() {
 }
 
 #[test]
-fn after_an_order_times_out_the_next_goes_to_another_daemon() {
+fn after_an_admin_request_times_out_the_next_goes_to_another_daemon() {
     let timeouts = (0..3).map(|dead| {
         let mut sim = ClientSim::new(12, 3, 1);
         sim.run(1000);
@@ -408,7 +408,7 @@ fn after_an_order_times_out_the_next_goes_to_another_daemon() {
 }
 
 #[test]
-fn a_status_is_asked_of_whoever_answers() {
+fn a_status_request_fails_over_to_a_daemon_that_answers() {
     let mut sim = ClientSim::new(13, 3, 1);
     sim.cluster().map = None;
     sim.daemons[0].alive = false;
@@ -432,7 +432,7 @@ fn a_stale_read_spreads_over_the_replicas() {
 }
 
 #[test]
-fn a_one_second_cut_from_every_daemon_is_outlived() {
+fn the_client_survives_one_second_of_isolation_from_all_daemons() {
     let mut sim = ClientSim::new(15, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.network.isolated = sim.daemons.iter().map(|daemon| daemon.addr).collect();

@@ -148,7 +148,7 @@ fn drain(watcher: &mut Watcher) -> impl Iterator<Item = Event> {
 }
 
 #[test]
-fn a_token_resumes_after_any_event_of_an_entry_whatever_the_partitions_are_by_then() {
+fn a_token_resumes_in_the_middle_of_an_entry_even_after_a_split() {
     let pattern = Pattern::Prefix(Bytes::new());
     let keys = ["a", "b", "c", "{a}1", "{a}2", "foo"];
     let kinds = [(5, EventKind::Expired), (5, EventKind::Put("v".into())), (6, EventKind::Deleted)];
@@ -263,7 +263,7 @@ impl Locking {
 }
 
 #[test]
-fn a_holder_counts_from_when_it_sent_its_last_renewal_and_a_late_answer_does_not_revive_it() {
+fn a_lease_counts_from_sending_its_renewal_and_stays_lost_after_a_late_reply() {
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", applied(7));
     assert_eq!((lock.poll(999), lock.0.poll_timeout()), (None, Some(at(1000))));
@@ -286,12 +286,12 @@ fn a_holder_counts_from_when_it_sent_its_last_renewal_and_a_late_answer_does_not
 }
 
 #[test]
-fn a_waiter_tries_again_once_subscribed_on_a_release_and_when_the_holder_is_overdue() {
+fn a_lock_waiter_retries_after_subscribing_on_release_and_on_expiry() {
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", found("other", Some(2000)));
     lock.expect(10, "watch", changes(9, Vec::new()));
     let ((first, _), (watch, _)) = (lock.poll(20).unwrap(), lock.poll(20).unwrap());
-    // The release overtakes the answer to the try.
+    // The release event arrives before the reply to the acquisition.
     let released = Event { key: "lock".into(), version: version(60), kind: EventKind::Deleted };
     lock.0.handle_outcome(watch, changes(61, vec![released]), at(25));
     lock.0.handle_outcome(first, found("other", Some(2000)), at(30));
@@ -324,7 +324,7 @@ fn an_unknown_acquisition_is_settled_before_the_lock_is_held_or_released() {
 }
 
 #[test]
-fn a_lease_does_not_wait_for_a_key_that_never_expires_nor_when_told_not_to() {
+fn a_lease_does_not_wait_for_a_persistent_key_or_with_no_wait() {
     for (waits, ttl_ms, state) in [
         (true, None, LeaseState::Failed(TaskError::NotALock)),
         (false, Some(5), LeaseState::Taken { owner: "other".into() }),

@@ -14,7 +14,7 @@ use crate::core::data::{Answer, Request};
 use crate::core::{self, OpId, Operation};
 use crate::error::Error;
 
-/// A key in the `eighth` of the slots, counted from 0.
+/// A key whose slot is in the given eighth (0 to 7) of the slot range.
 fn key(eighth: u16) -> Bytes {
     (0..).map(|n| Bytes::from(format!("k{n}"))).find(|key| slot_of(key).0 / 2048 == eighth).unwrap()
 }
@@ -79,7 +79,7 @@ impl ClientSim {
         self.end(op)
     }
 
-    /// Has the daemon treat all calls of one kind like this.
+    /// Makes the daemon apply `act` to all calls of kind `name`.
     fn on(&mut self, name: &'static str, act: Act) {
         self.daemons[0].rule =
             Some(Box::new(move |request| (kind(request) == Some(name)).then(|| act.clone())));
@@ -118,7 +118,7 @@ impl ClientSim {
 }
 
 #[test]
-fn one_partition_takes_one_execute_or_a_query_and_no_key_takes_nothing() {
+fn a_single_partition_transaction_needs_one_request_and_an_empty_one_none() {
     let mut sim = ClientSim::ready(2);
     assert_eq!(verdict(sim.request(increment(&[]), 1000)), numbers(0, 0));
     let absent = Verdict::Then(vec![OpResult::Got(None); 3]);
@@ -195,7 +195,7 @@ fn a_final_refusal_ends_a_transaction_promptly_and_releases_its_locks() {
 }
 
 #[test]
-fn a_fenced_try_is_repeated_under_a_new_number_with_more_patience() {
+fn a_fenced_transaction_is_retried_with_a_new_number_and_a_longer_lock_timeout() {
     let mut sim = ClientSim::ready(2);
     sim.on("execute", Act::Keep);
     let op = sim.begin(increment(&[0, 7]), 5000);
@@ -213,7 +213,7 @@ fn a_fenced_try_is_repeated_under_a_new_number_with_more_patience() {
 }
 
 #[test]
-fn a_home_that_splits_under_an_unanswered_execute_applies_it_once() {
+fn an_unanswered_execute_applies_once_if_its_home_partition_splits() {
     for (act, prepares) in [(Act::ServeSilently, 0), (Act::Keep, 1)] {
         let mut sim = ClientSim::ready(1);
         sim.on("execute", act);
