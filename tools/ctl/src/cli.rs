@@ -288,12 +288,12 @@ impl Completions {
     }
 }
 
-/// What the command line asks for.
+/// The parsed command line.
 #[derive(Debug)]
 pub(crate) enum Asked {
     /// A command, with the options from before and after its name.
     Command(Box<Command>, Options),
-    /// Help or the version: this text.
+    /// The text to print for `--help` or `--version`.
     Text(String),
 }
 
@@ -313,7 +313,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, F
         }
         Err(error) => match error.kind {
             ErrorKind::HelpDisplayed => Ok(Asked::Text(error.message)),
-            // clap's message is the whole help then.
+            // In this case clap's message is the entire help text.
             ErrorKind::MissingArgumentOrSubcommand => {
                 Err(Failure::usage(format!("missing command\n\n{}", error.message)))
             }
@@ -342,7 +342,7 @@ fn misplaced(args: &[OsString], error: &Error) -> Option<String> {
     ttl_ms(duration).err().filter(|_| is_negative && duration.starts_with(word))
 }
 
-/// clap's message, with what was probably meant where a word is unknown.
+/// clap's message, plus a suggestion for a mistyped command or flag.
 fn near_miss(error: &Error) -> String {
     let said = error.message.trim_start_matches("error: ");
     let word = match (error.kind, &error.info) {
@@ -367,7 +367,7 @@ fn near_miss(error: &Error) -> String {
     }
 }
 
-/// The commands that could have stood where clap's message found another word.
+/// The subcommands that are valid at the position of clap's error.
 fn subcommands(message: &str) -> &'static [&'static str] {
     let usage = message.lines().find_map(|line| line.trim().strip_prefix("haystackctl "));
     match usage.and_then(|usage| usage.split(' ').next()) {
@@ -379,7 +379,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
     }
 }
 
-/// What may be meant by what starts with a dash.
+/// The flags that can be suggested for a mistyped one.
 const FLAGS: [&str; 40] = [
     "--connect",
     "--key-file",
@@ -470,7 +470,7 @@ const COMMANDS: [&str; 42] = [
 ];
 
 impl Command {
-    /// Whether it is done here, and no daemon is asked.
+    /// Whether the command runs without contacting a daemon.
     pub(crate) const fn is_local(&self) -> bool {
         matches!(
             self,
@@ -528,7 +528,7 @@ impl Command {
 }
 
 impl Options {
-    /// What the environment says.
+    /// Reads the options from environment variables.
     ///
     /// # Errors
     /// A usage failure if `HAYSTACK_CONNECT` holds no address.
@@ -539,7 +539,7 @@ impl Options {
         Ok(Self { connect: connect.map_err(wrong)?, key_file, ..Self::default() })
     }
 
-    /// These, and where they say nothing, the others.
+    /// Fills the unset options from `outer`.
     pub(crate) fn over(self, outer: Self) -> Self {
         Self {
             connect: self.connect.or(outer.connect),

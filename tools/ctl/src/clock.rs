@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-/// A point in time.
+/// The current monotonic time.
 #[expect(clippy::disallowed_methods, reason = "the tool measures what people wait for")]
 pub(crate) fn now() -> Instant {
     Instant::now()
@@ -19,30 +19,30 @@ pub(crate) fn uptime() -> Duration {
     Duration::try_from(rustix::time::clock_gettime(crate::platform::CLOCK)).unwrap_or_default()
 }
 
-/// A time limit, from its start.
+/// A deadline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit {
     end: Instant,
 }
 
 impl Limit {
-    /// A limit that ends so long from now.
+    /// A deadline `time` from now.
     pub(crate) fn of(time: Duration) -> Self {
         Self { end: now() + time }
     }
 
-    /// The same, or one that ends so long from now if that is earlier.
+    /// The earlier of this deadline and `time` from now.
     pub(crate) fn at_most(self, time: Duration) -> Self {
         Self { end: self.end.min(now() + time) }
     }
 
-    /// What is left of it.
+    /// The remaining time.
     pub(crate) fn left(&self) -> Duration {
         self.end.saturating_duration_since(now())
     }
 }
 
-/// Waits before the cluster is asked again: it tells nothing by itself.
+/// Sleeps between two polls of the cluster.
 #[expect(clippy::disallowed_methods, reason = "there is no event to wait for, only a state to ask for")]
 pub(crate) fn pause(time: Duration) {
     std::thread::sleep(time);

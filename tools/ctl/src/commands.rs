@@ -42,10 +42,10 @@ use crate::failure::{Exit, Failure};
 use crate::output;
 pub(crate) use lock::run_if_helper;
 
-/// Does a command.
+/// Runs a command.
 ///
 /// # Errors
-/// What kept it from being done.
+/// The command's failure, with its exit status.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure> {
     match command {
         Command::Get(asked) => get::get(asked, context),

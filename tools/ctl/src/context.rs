@@ -1,4 +1,4 @@
-//! What all commands start from: whom to ask, as whom, and for how long.
+//! The settings that all commands share: addresses, key, timeout and output format.
 
 use std::fs;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
@@ -15,22 +15,21 @@ use crate::failure::{Circumstance, Exit, Failure};
 
 /// The daemons of `haystackd dev`.
 const DEV_CLUSTER: [&str; 3] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"];
-/// Time limit if none is told: ten times what a change of leaders takes.
+/// The default of `--timeout`, ten times as long as a leader change.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a daemon may take for a status before another is asked (judgement: twice the 400 ms that it waits for others).
+/// The wait for a status before another daemon is tried: twice the 400 ms that a daemon waits for its peers.
 const STATUS_RETRY: Duration = Duration::from_millis(800);
 
-/// What all commands start from.
+/// The global options, with defaults applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
     /// Daemons to ask.
     pub(crate) addresses: Vec<String>,
-    /// The cluster's name.
     pub(crate) cluster: String,
-    /// The time limit.
+    /// `--timeout`, or its default.
     pub(crate) timeout: Duration,
-    /// The time limit that was told, if any: for what may take long.
+    /// `--timeout` only if it was given, for long-running commands that have no default limit.
     pub(crate) limit: Option<Duration>,
     /// Whether standard output is to be JSON.
     pub(crate) json: bool,
@@ -39,10 +38,10 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Reads the key file, if there is one, and fills in what was not told.
+    /// Reads the key file, if any, and applies the defaults.
     ///
     /// # Errors
-    /// A usage failure if the key file is of no use.
+    /// A usage failure if the key file is unreadable or invalid.
     pub(crate) fn new(options: Options) -> Result<Self, Failure> {
         let keys = options.key_file.as_deref().map_or(Ok(KeyRing::empty()), read_keys)?;
         let Addresses(addresses) =
@@ -70,13 +69,13 @@ impl Context {
     /// Begins to connect; the first operation waits for an answer.
     ///
     /// # Errors
-    /// If no name has an address, or the system gives no socket.
+    /// If no name resolves, or a socket cannot be opened.
     pub(crate) fn open(&self) -> Result<Connection, Failure> {
         Connection::open(self.options(&self.addresses)).map_err(|error| self.failure(&error, false))
     }
 
-    /// The same, to ask how things stand: a daemon that asks the others first may take its time before another one is
-    /// asked instead.
+    /// Like [`open`](Self::open), with a longer retry timeout, because a daemon polls its peers before it returns a
+    /// status.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -86,7 +85,7 @@ impl Context {
         Connection::open(options).map_err(|error| self.failure(&error, false))
     }
 
-    /// The same, to restore a backup.
+    /// Like [`open`](Self::open), for the client that restores a backup.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -104,7 +103,7 @@ impl Context {
             .map_err(|error| self.client_failure(&error, false))
     }
 
-    /// Like [`failure`](Self::failure), for that client.
+    /// Like [`failure`](Self::failure), for an error of a [`BlockingClient`].
     pub(crate) fn client_failure(&self, error: &ClientError, is_write: bool) -> Failure {
         match error {
             ClientError::Request(error) => self.failure(error, is_write),
@@ -113,7 +112,7 @@ impl Context {
         }
     }
 
-    /// A client's error in words, and as an exit status.
+    /// Converts a client error to a message and an exit status.
     pub(crate) fn failure(&self, error: &Error, is_write: bool) -> Failure {
         let circumstance = Circumstance {
             is_write,
@@ -133,12 +132,12 @@ impl Context {
 /// Reads a file with a key.
 ///
 /// # Errors
-/// A usage failure that names the file and the cure.
+/// A usage failure that names the file and the remedy.
 pub(crate) fn read_keys(file: &Path) -> Result<KeyRing, Failure> {
     read_key_file(file).map(|(keys, _)| keys)
 }
 
-/// The same, with the file's text.
+/// Like [`read_keys`], but also returns the file's text.
 ///
 /// # Errors
 /// As [`read_keys`].
@@ -147,7 +146,7 @@ pub(crate) fn read_key_file(file: &Path) -> Result<(KeyRing, String), Failure> {
     let text = haystack_input::text::read_file(file).map_err(|error| broken(error.to_string()))?;
     let keys = KeyRing::from_file_text(&text).map_err(|error| broken(error.to_string()))?;
     let mode = fs::metadata(file).map_or(0, |metadata| metadata.permissions().mode());
-    // A group may have it, as that of the daemon on its host has the cluster key.
+    // Group access is fine: the daemon reads the cluster key through its group.
     if mode & 0o007 != 0 {
         say(&format!(
             "warning: {0} is accessible to all users on this host: run chmod o= {0}",
@@ -177,7 +176,7 @@ pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     }
 }
 
-/// Says something to people, on standard error. Not `eprintln!`, which would turn a closed one into a crash.
+/// Prints a message to standard error. Unlike `eprintln!`, it does not panic if that is closed.
 pub(crate) fn say(text: &str) {
     let _ = writeln!(io::stderr(), "haystackctl: {text}");
 }

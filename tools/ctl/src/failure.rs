@@ -1,4 +1,4 @@
-//! Exit statuses, and what is said with them.
+//! Exit statuses and error messages.
 
 use std::io::ErrorKind;
 use std::process::ExitCode;
@@ -19,23 +19,22 @@ pub(crate) const EXIT_STATUS: &str = "EXIT STATUS:
 
 Put `--` before keys and values that may start with `-`: haystackctl put -- -5 minus";
 
-/// Where to look when nobody serves.
+/// The advice when the cluster does not serve a request.
 const STATUS_TELLS: &str = "see `haystackctl status`";
 
-/// How a command ends.
+/// A command's exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
-    /// It is done.
     Done = 0,
-    /// There is no such key, the CAS found something else, the cluster is degraded.
+    /// A negative result: a missing key, a failed comparison, or a degraded cluster.
     No = 1,
-    /// The command line, or a file that it names, is of no use.
+    /// The command line, or a file that it names, is invalid.
     Usage = 2,
-    /// A daemon refused it.
+    /// A daemon refused the request.
     Refused = 3,
     /// A write has no answer and may have been applied.
     Unknown = 4,
-    /// Nobody who could do it answered.
+    /// No node or leader answered in time.
     Unreachable = 5,
 }
 
@@ -46,7 +45,7 @@ impl From<Exit> for ExitCode {
 }
 
 impl Exit {
-    /// Its name in JSON.
+    /// The `kind` of an error in JSON.
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -59,29 +58,25 @@ impl Exit {
     }
 }
 
-/// Why a command did not do what it was to do.
+/// A command's error, with its exit status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// How the command ends.
     pub(crate) exit: Exit,
-    /// A sentence for people, with the cure.
+    /// The message for the user, including the remedy.
     pub(crate) message: String,
-    /// The write to be settled, where its outcome is unknown.
+    /// Identifies the write, if its outcome is unknown.
     pub(crate) ticket: Option<Ticket>,
 }
 
-/// How an operation was asked, for the words about its failure.
+/// The details of a request that its error message needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Circumstance {
-    /// Whether it may change something.
     pub(crate) is_write: bool,
-    /// Who was asked.
+    /// The addresses that were contacted.
     pub(crate) addresses: Vec<String>,
     /// Whether a key was used.
     pub(crate) has_key: bool,
-    /// The cluster's name.
     pub(crate) cluster: String,
-    /// The time limit.
     pub(crate) timeout: Duration,
 }
 
@@ -92,12 +87,11 @@ impl From<NotBootstrapped> for Failure {
 }
 
 impl Failure {
-    /// A failure that ends the command like this.
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, message: message.into(), ticket: None }
     }
 
-    /// The command line is of no use.
+    /// A failure for an invalid command line or input.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }
@@ -107,7 +101,7 @@ impl Failure {
         Self { message: format!("{context}: {}", self.message), ..self }
     }
 
-    /// A client's error.
+    /// Converts a client error.
     pub(crate) fn of(error: &Error, how: &Circumstance) -> Self {
         let exit = exit_of(error, how.is_write);
         let asked = || format!("(contacted {}, timeout {:?})", how.addresses.join(", "), how.timeout);
@@ -143,7 +137,7 @@ impl Failure {
     }
 }
 
-/// Nobody answered: who was asked, and why that may be.
+/// The message when no daemon answered: the addresses tried, and the likely causes.
 fn nobody(how: &Circumstance) -> String {
     let key = if how.has_key {
         "that --key-file holds a key of this cluster"
@@ -162,7 +156,7 @@ fn nobody(how: &Circumstance) -> String {
 const fn exit_of(error: &Error, is_write: bool) -> Exit {
     match error {
         _ if error.is_cluster_conflict() => Exit::Refused,
-        // Nobody led in time: for whoever waits for the cluster, the same as no answer.
+        // No leader emerged in time. To a script that waits for the cluster, that is the same as no answer.
         Error::Refused(Refusal::NotLeader | Refusal::NotReady) => Exit::Unreachable,
         Error::Refused(_) | Error::Busy | Error::NeverApplied => Exit::Refused,
         Error::Unknown(_) => Exit::Unknown,

@@ -5,9 +5,9 @@
 //! - `key`: the value is empty;
 //! - a JSON object with `key` or `key_b64`, `value` or `value_b64`, and perhaps `ttl_ms`. `version` is ignored.
 //!
-//! A line is taken for JSON if it starts with `{` and then, after blanks, a quotation mark, `}` or its end. Keys with a
-//! hash tag, `{user7}.name`, are therefore plain lines. Nothing is guessed: what looks like JSON and is none is a bad
-//! line, and so is a plain line that ends with a carriage return, whose value would else silently end with one.
+//! A line counts as JSON if it starts with `{`, followed by optional blanks and then `"`, `}` or the end of the line.
+//! Keys with a hash tag, such as `{user7}.name`, are therefore plain lines. Invalid JSON is an error. So is a plain
+//! line that ends with a carriage return, which would otherwise silently become part of the value.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -25,10 +25,10 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
 
-/// Longest line, in bytes: the longest key and value with every byte as a JSON escape, and the words around them.
+/// The maximum line length in bytes: the longest key and value with every byte escaped, plus the JSON syntax.
 pub(crate) const LINE_LIMIT: usize = 6 * (KEY_LIMIT + VALUE_LIMIT) + 1024;
 
-/// Some editors begin a file with it; it is no part of the first key.
+/// Some editors start a file with this mark, which is not part of the first key.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Base64 with or without padding.
@@ -40,9 +40,7 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 /// A key and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// The key.
     pub(crate) key: Bytes,
-    /// The value.
     pub(crate) value: Bytes,
     /// The remaining time to live, if the key expires.
     pub(crate) ttl_ms: Option<u64>,
@@ -69,15 +67,15 @@ impl Record {
 /// Why a line cannot be loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BadLine {
-    /// It is over [`LINE_LIMIT`].
+    /// The line exceeds [`LINE_LIMIT`].
     TooLong(u64),
-    /// It ends with a carriage return.
+    /// The line ends with a carriage return.
     CarriageReturn,
-    /// It looks like JSON and is none, or not of the right shape.
+    /// The line looks like JSON, but is invalid or has the wrong fields.
     Json(String),
-    /// A base64 field is none.
+    /// This field is not valid base64.
     Base64(&'static str),
-    /// A field is neither or both of these.
+    /// Exactly one of these two fields is required.
     Fields(&'static str, &'static str),
     /// The key is longer than any configuration allows.
     Key(usize),
@@ -155,7 +153,7 @@ struct Written<'a> {
 /// Reads a line without its line feed. `None` if it is blank.
 ///
 /// # Errors
-/// Why it cannot be loaded.
+/// Why the line cannot be loaded.
 pub(crate) fn parse(line: &[u8]) -> Result<Option<Record>, BadLine> {
     if line.is_empty() || line == b"\r" {
         return Ok(None);
@@ -179,7 +177,7 @@ fn parse_plain(line: &[u8]) -> Result<Record, BadLine> {
 
 pub(crate) fn parse_json(line: &[u8]) -> Result<Record, BadLine> {
     let read: Fields<'_> = serde_json::from_slice(line).map_err(|error| {
-        // The line is the only one that the parser knows.
+        // The parser sees one line at a time, so its line number is always 1.
         BadLine::Json(error.to_string().replace(" at line 1 column ", " at column "))
     })?;
     Record::new(
@@ -304,13 +302,13 @@ fn write_fields(
         version: version.map(|version| version.to_string()),
         ttl_ms: *ttl_ms,
     };
-    // A vector takes everything, and none of these fields can fail.
+    // Serializing these fields into a vector cannot fail.
     if serde_json::to_writer(&mut *out, &written).is_ok() {
         out.push(b'\n');
     }
 }
 
-/// Whether a field may stand in a plain line: not what ends one, and nothing that a terminal would obey.
+/// Whether a field can appear in a plain line: it has no separators and no terminal control characters.
 fn fits_plain(field: &[u8]) -> bool {
     str::from_utf8(field).is_ok_and(|text| !text.contains(char::is_control))
 }
@@ -320,9 +318,9 @@ fn fits_plain(field: &[u8]) -> bool {
 pub(crate) enum Found {
     /// A line, in the buffer.
     Line,
-    /// A line of so many bytes, over [`LINE_LIMIT`], which was skipped.
+    /// A line of this length was skipped, because it exceeds [`LINE_LIMIT`].
     TooLong(u64),
-    /// The end.
+    /// The end of the input.
     End,
 }
 
@@ -336,7 +334,7 @@ pub(crate) struct Lines<R> {
 }
 
 impl<R: Read> Lines<R> {
-    /// Lines of this, read in pieces of so many bytes.
+    /// Reads from `reader` with a buffer of `piece` bytes.
     pub(crate) fn new(reader: R, piece: usize) -> Self {
         Self { reader: BufReader::with_capacity(piece, reader), read: 0, limit: LINE_LIMIT }
     }
@@ -344,7 +342,7 @@ impl<R: Read> Lines<R> {
     /// Reads the next line into `line`, without its line feed.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// If the input cannot be read.
     pub(crate) fn next(&mut self, line: &mut Vec<u8>) -> io::Result<Found> {
         line.clear();
         let start = self.read;

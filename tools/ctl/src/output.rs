@@ -25,7 +25,7 @@ pub(crate) fn write(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// What is said when standard output takes no more.
+/// The failure for a write error on standard output.
 pub(crate) fn cannot_write(error: &io::Error) -> Failure {
     Failure::new(Exit::Usage, format!("cannot write to standard output: {error}"))
 }
@@ -55,12 +55,12 @@ pub(crate) fn value(bytes: &[u8]) -> Result<(), Failure> {
     if io::stdout().is_terminal() { write(b"\n") } else { Ok(()) }
 }
 
-/// Waits so long, or until nobody reads standard output any more, or a signal comes. Returns whether somebody reads:
-/// who writes seldom would else never learn that its reader is gone.
+/// Waits for `time`, a signal, or the closing of standard output. Returns whether that still has a reader, which a
+/// command that rarely writes would not otherwise notice.
 pub(crate) fn is_read_for(time: Duration) -> bool {
     let out = io::stdout();
     let mut watched = [PollFd::new(&out, PollFlags::empty())];
-    // Without anything to wait for, only that the other end is gone is told.
+    // With no events requested, poll(2) reports only errors and hang-ups.
     let time = Timespec::try_from(time).ok();
     matches!(poll(&mut watched, time.as_ref()), Ok(0) | Err(Errno::INTR))
 }
@@ -73,14 +73,14 @@ pub(crate) fn insert(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) 
     };
 }
 
-/// An object that begins with a key.
+/// A JSON object with the field `key` or `key_b64`.
 pub(crate) fn about(key: &[u8]) -> Map<String, Value> {
     let mut object = Map::new();
     insert(&mut object, "key", key);
     object
 }
 
-/// What is stored under a key, or null.
+/// A stored value and its version as JSON, or null.
 pub(crate) fn stored(found: Option<&Versioned>) -> Value {
     found.map_or(Value::Null, |found| {
         let mut object = Map::new();
@@ -95,7 +95,7 @@ pub(crate) fn millis(ttl: Option<Duration>) -> Option<u64> {
     ttl.map(|ttl| ttl.as_millis() as u64)
 }
 
-/// Bytes for people, in a sentence: quoted, and cut if they are many.
+/// Quotes bytes for a message, and truncates long ones.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     const MOST: usize = 60;
     let text: String =
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_for_people_stay_on_their_line_and_short() {
+    fn quoted_bytes_are_escaped_and_truncated() {
         assert_eq!(quoted("grün".as_bytes()), "`grün`");
         assert_eq!(quoted(b"a\nb\x1b[2J"), "`a\\nb\\x1b[2J`");
         assert_eq!(quoted(b"\xff"), "`\\xff`");

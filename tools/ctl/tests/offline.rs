@@ -1,4 +1,4 @@
-//! The tool as it is run, where no cluster is needed: what it prints, where, and how it exits.
+//! Runs `haystackctl` without a cluster, and checks its output and exit status.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::fs;
@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// A port of loopback where nobody listens: that of the discard service.
+/// A loopback address without a listener: the port of the discard service.
 const NOBODY: &str = "127.0.0.1:9";
 
 fn ctl(args: &[&str]) -> Output {
@@ -42,7 +42,7 @@ fn a_wrong_command_line_exits_with_2_and_says_so_on_standard_error() {
 }
 
 #[test]
-fn where_nobody_listens_every_command_exits_with_5_in_time_and_names_whom_it_asked() {
+fn without_a_daemon_every_command_exits_with_5_in_time_and_names_the_address() {
     let dir = tempfile::tempdir().unwrap();
     let file = write(&dir.path().join("lines"), "a\tb\n");
     let commands: &[&[&str]] = &[
@@ -89,14 +89,14 @@ fn where_nobody_listens_every_command_exits_with_5_in_time_and_names_whom_it_ask
 }
 
 #[test]
-fn a_name_without_an_address_is_unreachable() {
+fn an_unresolvable_host_name_is_reported_as_unreachable() {
     let output = ctl(&["--connect", "no..host", "get", "k"]);
     assert_eq!(output.status.code(), Some(5));
     assert!(said(&output).contains("looking up"), "{}", said(&output));
 }
 
 #[test]
-fn keys_are_made_and_derived() {
+fn a_cluster_key_is_generated_and_a_client_key_is_derived_from_it() {
     let dir = tempfile::tempdir().unwrap();
     let output = ctl(&["key", "new"]);
     let text = String::from_utf8(output.stdout).unwrap();
@@ -106,7 +106,7 @@ fn keys_are_made_and_derived() {
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let client = json["key"].as_str().unwrap();
     assert!(client.starts_with("haystack-client-key-1 rw "), "{client}");
-    // From a client key nothing is derived.
+    // No key can be derived from a client key.
     let client = write(&dir.path().join("client.key"), client);
     let output = ctl(&["key", "client", "--from", &client, "--rights", "r"]);
     assert_eq!(output.status.code(), Some(2));
@@ -114,7 +114,7 @@ fn keys_are_made_and_derived() {
 }
 
 #[test]
-fn files_that_are_of_no_use_are_named() {
+fn errors_name_the_unusable_file() {
     let dir = tempfile::tempdir().unwrap();
     let bad = write(&dir.path().join("bad.key"), "no key\n");
     for args in [
@@ -136,7 +136,7 @@ fn files_that_are_of_no_use_are_named() {
 }
 
 #[test]
-fn giving_up_data_must_be_confirmed() {
+fn abandoning_data_requires_confirmation() {
     // The confirmation comes after the daemons are found, so that it can name them: here there are none to find.
     let output = ctl(&["--connect", NOBODY, "--timeout", "0.2", "found", "--abandon-old-data"]);
     assert_eq!(output.status.code(), Some(5));
@@ -145,7 +145,7 @@ fn giving_up_data_must_be_confirmed() {
 }
 
 #[test]
-fn a_reader_that_has_enough_ends_the_tool_quietly() {
+fn a_closed_output_pipe_ends_the_command_quietly() {
     let mut child = Command::new(env!("CARGO_BIN_EXE_haystackctl"))
         .arg("--help")
         .stdout(Stdio::piped())
@@ -158,7 +158,7 @@ fn a_reader_that_has_enough_ends_the_tool_quietly() {
 }
 
 #[test]
-fn init_writes_what_hosts_need_and_nothing_over_what_is_there() {
+fn init_writes_config_and_keys_and_never_overwrites_them() {
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path().to_str().unwrap();
     let mode = |name: &str| fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777;
@@ -195,7 +195,7 @@ fn init_writes_what_hosts_need_and_nothing_over_what_is_there() {
 }
 
 #[test]
-fn the_environment_names_daemons_and_key_where_the_command_line_does_not() {
+fn environment_variables_supply_the_default_addresses_and_key_file() {
     let run = |args: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_haystackctl"));
         command.args(args).env("HAYSTACK_CONNECT", NOBODY).env("HAYSTACK_KEY_FILE", "/nowhere/key");
@@ -209,7 +209,7 @@ fn the_environment_names_daemons_and_key_where_the_command_line_does_not() {
 }
 
 #[test]
-fn a_key_file_goes_to_another_key_in_three_steps_and_in_no_other_order() {
+fn key_rotation_accepts_its_three_steps_only_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let made = |name: &str, args: &[&str]| {
         let line = String::from_utf8(ctl(args).stdout).unwrap();

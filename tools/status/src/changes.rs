@@ -1,4 +1,4 @@
-//! What is being changed: nodes that come and go, and open plans.
+//! Ongoing changes in `status`: joining and draining nodes, and open plans.
 
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use crate::plans::{in_short, sum};
 use crate::text::count;
 use crate::view::View;
 
-/// A line each for the nodes that are drained or join, for all plans together, and for what keeps them from being more.
+/// One line each for draining nodes, joining nodes, the open plans, and the reason why further plans are blocked.
 pub(crate) fn lines(view: &View) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for row in &view.nodes {
@@ -33,7 +33,7 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
     lines
 }
 
-/// The plans in numbers; null if they are not known.
+/// The totals of the open plans, or null if they are unknown.
 pub(crate) fn json(view: &View) -> Value {
     let Some(plans) = &view.plans else { return Value::Null };
     let (copied, bytes) = sum(view, plans);

@@ -1,4 +1,4 @@
-//! Events, for people and for programs.
+//! Cluster events as text and as JSON.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -13,7 +13,7 @@ use crate::health::group_name;
 use crate::plans::purpose as purpose_word;
 use crate::show::state_word;
 
-/// When something happened that is so old: in UTC, to the millisecond, `2026-01-31T12:34:56.789Z`.
+/// Formats the time `age_ms` before `wall` in UTC, such as `2026-01-31T12:34:56.789Z`.
 pub fn time(wall: SystemTime, age_ms: u64) -> String {
     let since = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let since = since.saturating_sub(Duration::from_millis(age_ms));
@@ -30,7 +30,7 @@ pub fn text(record: &EventRecord, time: &str, names: &BTreeMap<NodeId, String>) 
     format!("{time} {:>6} {:<11} {}", record.number, record.event.name(), subject(&record.event, names))
 }
 
-/// What an event is about.
+/// Describes the node or group that an event concerns.
 pub(crate) fn subject(event: &ClusterEvent, names: &BTreeMap<NodeId, String>) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
     let leader = |ballot: &Ballot| format!("{} (ballot {})", name(&ballot.node), ballot.n);
@@ -59,7 +59,7 @@ pub(crate) fn subject(event: &ClusterEvent, names: &BTreeMap<NodeId, String>) ->
     }
 }
 
-/// An event in the documented shape.
+/// An event as JSON (docs/reference/json.md).
 pub fn json(record: &EventRecord, time: &str, seen_by: &str, names: &BTreeMap<NodeId, String>) -> Value {
     let mut object = Map::new();
     object.insert("number".into(), record.number.into());

@@ -1,29 +1,29 @@
-//! What the reports of a group's replicas come to.
+//! Summarizes the reports of replicas, per group and for the cluster.
 
 use haystack_client::{GroupId, GroupStatus, LogIndex};
 use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
 
-/// What the reports of a group's replicas come to.
+/// A summary of the reports of one group's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// Replicas in its view.
+    /// The number of replicas in the group's view.
     pub replicas: usize,
     /// Replicas that report.
     pub reporting: usize,
-    /// Replicas that should: the degree of replication; the directory has a size of its own.
+    /// The target number of replicas: the replication factor, or the directory's own size.
     pub wanted: usize,
     /// Replicas that answer the leader, itself included; without a leader, those that report.
     pub live: usize,
-    /// So many are a majority.
+    /// The size of a majority.
     pub majority: usize,
-    /// The most that a replica is behind, see [`lag`].
+    /// The largest [`lag`] of any replica.
     pub lag: u64,
-    /// What the replica says that is nearest to the truth: the leader, else the one with the longest log.
+    /// The most authoritative report: the leader's, or else that of the replica with the longest log.
     pub best: Option<ReplicaReport>,
 }
 
 impl Facts {
-    /// Of a group of a cluster with this degree of replication.
+    /// Summarizes `group`, given the cluster's replication factor.
     pub fn of(group: &GroupStatus, degree: u32) -> Self {
         let reports = || group.replicas.iter().filter_map(|replica| replica.report);
         let leads = |replica: &&ReplicaStatus| group.leader.is_some_and(|leader| leader.node == replica.node);
@@ -46,7 +46,7 @@ impl Facts {
         self.wanted.saturating_sub(self.reporting)
     }
 
-    /// Whether enough replicas are there to decide anything.
+    /// Whether a majority of the replicas is available.
     pub const fn has_majority(&self) -> bool {
         self.live >= self.majority
     }
@@ -56,7 +56,7 @@ impl Facts {
         self.missing() > 0 || self.there() < self.replicas
     }
 
-    /// Whether the loss of one more replica ends the group.
+    /// Whether losing one more replica would cost the group its majority.
     pub fn is_last_majority(&self) -> bool {
         self.there() <= self.majority
     }
@@ -67,22 +67,22 @@ impl Facts {
     }
 }
 
-/// How many entries a replica has yet to apply of those that are known to be decided. Reports are not taken at the same
-/// moment, so that under load all but the last to report have some.
+/// The number of decided entries that a replica has yet to apply. Reports are not simultaneous, so under load most
+/// replicas show some lag.
 pub fn lag(group: &GroupStatus, replica: &ReplicaStatus) -> Option<u64> {
     let decided = group.replicas.iter().filter_map(|other| other.report).map(|report| report.decided).max();
     let report = replica.report?;
     Some(decided.unwrap_or(LogIndex::ZERO).saturating_since(report.applied))
 }
 
-/// What the cluster lacks.
+/// The replicas, leaders and majorities that the cluster is missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Deficit {
-    /// Replicas of partitions.
+    /// Missing replicas of partitions.
     pub(crate) replicas: usize,
-    /// The partitions that lack them.
+    /// Partitions with missing replicas.
     pub(crate) partitions: usize,
-    /// Replicas of the directory.
+    /// Missing replicas of the directory.
     pub(crate) directory: usize,
     /// Groups without a leader.
     pub(crate) leaderless: Vec<GroupId>,
@@ -91,7 +91,7 @@ pub(crate) struct Deficit {
 }
 
 impl Deficit {
-    /// Of these groups.
+    /// Sums the deficits of `groups`.
     pub(crate) fn of(groups: &[GroupStatus], degree: u32) -> Self {
         let mut deficit = Self::default();
         for group in groups {

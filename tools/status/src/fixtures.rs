@@ -49,7 +49,7 @@ pub(crate) fn group(number: u32, leader: u8, slots: Option<(u16, u16)>) -> Group
     }
 }
 
-/// What a node of a healthy cluster of three answers.
+/// The status from one node of a healthy three-node cluster.
 pub(crate) fn status_of(number: u8) -> Status {
     let nodes = (1..=3).map(|other| NodeStatus {
         node: Some(node(other)),
@@ -83,7 +83,7 @@ pub(crate) fn status_of(number: u8) -> Status {
     }
 }
 
-/// What is answered once a node has died and its groups have found out: it led none, or others lead now.
+/// The status after node `dead` has failed and its groups have other leaders.
 pub(crate) fn without(mut status: Status, dead: u8) -> Status {
     for row in status.nodes.iter_mut().filter(|row| row.node == Some(node(dead))) {
         (row.up, row.reported, row.member) = (false, false, Some(MemberState::Dead));
@@ -109,7 +109,7 @@ pub(crate) fn silence(group: &mut GroupStatus, dead: u8) {
     }
 }
 
-/// Nobody leads the group.
+/// Removes the group's leader.
 pub(crate) fn leave_headless(group: &mut GroupStatus) {
     group.leader = None;
     group.replicas.iter_mut().filter_map(|replica| replica.report.as_mut()).for_each(|report| {
@@ -117,7 +117,7 @@ pub(crate) fn leave_headless(group: &mut GroupStatus) {
     });
 }
 
-/// What a node answers that waits in a cluster where it has no part.
+/// The status from a standby node, which waits to be admitted.
 pub(crate) fn standby(number: u8) -> Status {
     let mut status = status_of(number);
     status.standing = Standing::Standby;
@@ -125,13 +125,13 @@ pub(crate) fn standby(number: u8) -> Status {
     status.groups.clear();
     status.epoch = Epoch(0);
     for other in &mut status.nodes {
-        // Those without a part do not talk with each other all the time.
+        // A standby node has no regular contact with the other nodes.
         other.up = other.node == Some(node(number));
     }
     status
 }
 
-/// What a node answers that waits for the third founder.
+/// The status from a node that waits for the third initial member.
 pub(crate) fn founding() -> Status {
     let mut status = status_of(1);
     status.standing = Standing::Founding;
@@ -179,7 +179,7 @@ pub(crate) fn plans(plans: impl IntoIterator<Item = PlanStatus>) -> Plans {
     Plans { plans: plans.into_iter().collect(), held_up: String::new() }
 }
 
-/// One that divides partition 2.
+/// A plan that splits partition 2.
 pub(crate) fn split() -> PlanStatus {
     let mut split = plan(3, 2, &[1, 2, 3], Purpose::Split);
     split.plan.split = Some(Partition {

@@ -1,4 +1,4 @@
-//! What a view of the cluster comes to.
+//! Derives the cluster's health and problems from a [`View`].
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,19 +19,19 @@ use crate::view::{View, counter};
 /// Most runs of partition numbers that a message lists in full.
 const RUNS_MAX: usize = 6;
 
-/// How well the cluster is.
+/// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
     /// All nodes serve, and every group is complete.
     Ok,
-    /// All data is served, and less may fail than should.
+    /// All data is served, but with reduced fault tolerance.
     Degraded,
     /// Some or all data is not served.
     Unavailable,
 }
 
 impl Health {
-    /// The word for it.
+    /// The name used in text and JSON.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -50,7 +50,7 @@ pub struct Report {
     pub problems: Vec<String>,
 }
 
-/// Judges a view.
+/// Determines the cluster's health and lists its problems.
 pub fn judge(view: &View) -> Report {
     let unfounded = no_cluster(view).map(|why| (Health::Unavailable, why.to_owned()));
     let mut problems: Vec<(Health, String)> = unfounded.into_iter().collect();
@@ -71,8 +71,8 @@ pub fn judge(view: &View) -> Report {
     Report { health, problems: problems.into_iter().map(|(_, problem)| problem).collect() }
 }
 
-/// What is missing until the cluster is ready: every group has a leader and its replicas, and every founder is a reachable
-/// member.
+/// The reasons why the cluster is not ready. It is ready when every group has a leader and its replicas, and every
+/// initial member is up.
 pub fn missing(view: &View) -> Vec<String> {
     if let Some(why) = founding(view) {
         return vec![why];
@@ -104,8 +104,8 @@ fn awaits_replica(view: &View, group: &GroupStatus) -> bool {
         || facts.there() < facts.replicas && facts.is_last_majority()
 }
 
-/// What is missing until the next daemon may be restarted: every group is led and complete, and stays alive without one of
-/// its replicas; every node is there; nothing is being moved.
+/// The reasons why restarting a daemon is not yet safe. Every group must have a leader, all its replicas and one to
+/// spare; all nodes must be up; and no replica may be moving.
 pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     if let Some(why) = founding(view) {
         return vec![why];
@@ -147,7 +147,7 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     missing
 }
 
-/// Why there is no cluster with partitions, if there is none, and what is waited for.
+/// Explains what the bootstrap is waiting for, or returns `None` if the cluster is bootstrapped.
 pub(crate) fn founding(view: &View) -> Option<String> {
     let why = no_cluster(view)?;
     let waits_for = &view.base.waits_for;
@@ -166,8 +166,8 @@ fn no_cluster(view: &View) -> Option<&'static str> {
     }
 }
 
-/// The founders that are not members, or do not answer. A founder that is told by an address is the node there; of those
-/// that are told by names so many must be there as there are, whichever they are.
+/// The initial members that have not joined or do not answer. Those configured by IP address are matched by address;
+/// those configured by host name are only counted.
 fn founders(view: &View) -> Vec<String> {
     let is_part = |node: &&NodeStatus| node.up && node.standing == Some(Standing::Member);
     let part = || view.nodes.iter().filter(is_part);
@@ -192,13 +192,14 @@ fn founders(view: &View) -> Vec<String> {
     missing
 }
 
-/// The address that a founder is configured by, if it is one and no name.
+/// Parses an initial member's configured address. Returns `None` for a host name.
 fn address(founder: &str) -> Option<SocketAddr> {
     let bare = || founder.trim_matches(['[', ']']).parse().ok().map(|ip| SocketAddr::new(ip, DEFAULT_PORT));
     founder.parse().ok().or_else(bare)
 }
 
-/// Whether the answer holds no reports at all, not even of the answerer: more have asked at once than it can serve.
+/// Whether the status has no reports, not even the sender's own. That happens when a daemon gets too many status
+/// requests at once.
 fn is_hasty(view: &View) -> bool {
     let reports = view.groups.iter().flat_map(|group| &group.replicas);
     !view.groups.is_empty()
@@ -244,7 +245,7 @@ fn of_groups(view: &View) -> Vec<(Health, String)> {
     problems
 }
 
-/// What keeps nodes from serving.
+/// The problems of individual nodes.
 fn of_nodes(view: &View) -> impl Iterator<Item = String> {
     rows(view).into_iter().filter_map(|row| cause(view, &row))
 }
@@ -272,7 +273,7 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
                 format!("{who} is permanently gone: a daemon started there joins as a spare")
             }
             _ if node.node.is_none() => format!("no daemon was seen at {who}"),
-            // What never was in the node table, or is not any more, is missed by nobody.
+            // A process that is not in the node table does not count as missing.
             None if view.base.standing == Standing::Member && is_forgotten(node) => return None,
             _ if view.answered(node.node) => {
                 format!("{who} is unreachable from {}, but reachable from this client", view.base.name)
@@ -315,7 +316,7 @@ const fn is_forgotten(node: &NodeStatus) -> bool {
     matches!(node.member, Some(MemberState::Dead | MemberState::Left))
 }
 
-/// Daemons that answered and belong to another cluster than most that is seen.
+/// Reports the daemons that answered for a different cluster.
 fn strangers(view: &View) -> impl Iterator<Item = String> {
     let ours = view.base.cluster;
     let others =
@@ -326,24 +327,24 @@ fn strangers(view: &View) -> impl Iterator<Item = String> {
     })
 }
 
-/// What a member says although it waits for nobody: its administrator has something to settle.
+/// Problems that members report about themselves, and that need an operator.
 fn to_settle(view: &View) -> impl Iterator<Item = String> {
     let members = view.answers.iter().map(|(_, status)| status);
     let said = members.filter(|status| status.standing == Standing::Member && !status.waits_for.is_empty());
     said.map(|status| format!("{} reports: {}", status.name, status.waits_for))
 }
 
-/// A node by name and address.
+/// Formats a node's name and address.
 pub fn who(node: &NodeStatus) -> String {
     if node.name.is_empty() { node.addr.to_string() } else { format!("{} ({})", node.name, node.addr) }
 }
 
-/// A group by name.
+/// Formats a group's name.
 pub fn group_name(group: GroupId) -> String {
     if group == GroupId::DIRECTORY { "the directory".to_owned() } else { format!("partition {group}") }
 }
 
-/// The groups by name, none if there are none: `the directory, partitions 1, 2, 5`.
+/// Formats groups as `the directory, partitions 1, 2, 5`. Returns `None` if there are none.
 pub fn names<'a>(groups: impl Iterator<Item = &'a GroupStatus>) -> Option<String> {
     names_of(groups.map(|group| group.group))
 }

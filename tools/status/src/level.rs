@@ -30,7 +30,7 @@ impl Levels {
         })
     }
 
-    /// The level that one daemon knows to be in force. `None` as above.
+    /// The feature level according to one daemon, or `None` if its release has no levels.
     pub fn current(status: &Status) -> Option<u32> {
         u32::try_from(counter(status, "cluster.feature_level")?).ok()
     }

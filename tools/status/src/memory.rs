@@ -62,7 +62,7 @@ pub(crate) fn is_reported(view: &View) -> bool {
     view.nodes.iter().any(|node| usage(view, node.node).is_some())
 }
 
-/// A node's cell in that column.
+/// A node's cell in the memory column.
 pub(crate) fn cell(view: &View, node: &NodeStatus) -> String {
     usage(view, node.node).map_or_else(|| "-".to_owned(), describe)
 }

@@ -152,7 +152,7 @@ impl Overview {
     }
 }
 
-/// Nodes are given by their places in `nodes`.
+/// A group as JSON. Nodes are given as indexes into `nodes`.
 fn group_json(
     view: &View,
     group: &GroupStatus,

@@ -10,7 +10,7 @@ use crate::text::{self, Column};
 use crate::units;
 use crate::view::View;
 
-/// The plans for people: those that are open, or, if it is `dry`, those that there would be.
+/// Formats the open plans or, if `dry`, the plans of a dry run.
 pub fn text(view: &View, plans: &Plans, dry: bool) -> String {
     let held_up =
         if plans.held_up.is_empty() { String::new() } else { format!("\nblocked: {}", plans.held_up) };
@@ -46,14 +46,14 @@ pub fn in_short(view: &View, plans: &Plans) -> String {
     }
 }
 
-/// Bytes that are copied, and that are to be as far as is known.
+/// The bytes copied so far, and the known total.
 pub fn sum(view: &View, plans: &Plans) -> (u64, u64) {
     let each = plans.plans.iter().filter_map(|status| Some((status.copied, bytes(view, status)?)));
     each.fold((0, 0), |sum, (copied, all)| (sum.0 + copied.min(all), sum.1 + all))
 }
 
-/// Bytes that the newcomers of a plan are to have. Until the group's leader has told, as many as there are of keys and
-/// values.
+/// The bytes that a plan must copy to its learners. Estimated from the size of keys and values until the leader reports
+/// it.
 pub(crate) fn bytes(view: &View, status: &PlanStatus) -> Option<u64> {
     if status.total > 0 {
         return Some(status.total);
@@ -64,17 +64,17 @@ pub(crate) fn bytes(view: &View, status: &PlanStatus) -> Option<u64> {
     (newcomers > 0 && stored > 0).then(|| (stored * newcomers).max(status.copied))
 }
 
-/// Who gets a replica.
+/// The nodes that gain a replica.
 pub fn newcomers(status: &PlanStatus) -> impl Iterator<Item = NodeId> {
     status.plan.replicas.iter().copied().filter(|node| !status.before.contains(node))
 }
 
-/// Who gives one up.
+/// The nodes that lose a replica.
 fn leavers(status: &PlanStatus) -> impl Iterator<Item = NodeId> {
     status.before.iter().copied().filter(|node| !status.plan.replicas.contains(node))
 }
 
-/// What changes, from what to what.
+/// The `from` and `to` texts of a plan.
 pub fn change(view: &View, status: &PlanStatus) -> (String, String) {
     let names = |nodes: Vec<NodeId>| {
         let names: Vec<String> = nodes.into_iter().map(|node| view.name_of(node)).collect();
@@ -96,7 +96,7 @@ fn partition(group: GroupId) -> String {
     if group == GroupId::DIRECTORY { "directory".to_owned() } else { group.to_string() }
 }
 
-/// The word for why replicas move.
+/// The name of a plan's purpose in text and JSON.
 pub const fn purpose(purpose: Purpose) -> &'static str {
     match purpose {
         Purpose::Repair => "repair",
@@ -108,7 +108,7 @@ pub const fn purpose(purpose: Purpose) -> &'static str {
     }
 }
 
-/// The documented shape.
+/// The plans as JSON (docs/reference/json.md).
 pub fn shape(view: &View, plans: &Plans, dry: bool) -> Value {
     let nodes = |nodes: Vec<NodeId>| -> Vec<Value> {
         nodes

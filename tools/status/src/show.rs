@@ -1,4 +1,4 @@
-//! A view of the cluster, for people and for programs.
+//! Renders the cluster status as text and as JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,8 @@ const UNGROUPED_MAX: usize = 4;
 /// Most node names in a cell.
 const NAMES_MAX: usize = 4;
 
-/// The nodes, the partitions that are not well or all, what is missing and waited for, and the health in the last line.
+/// The text of `status`: nodes, unhealthy partitions (or all, with `all_groups`), deficits, and the health as the last
+/// line.
 pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     let mut text = format!("{}\n\n{}\n\n", headline(view), nodes(view));
     let shown: Vec<&GroupStatus> =
@@ -78,11 +79,11 @@ fn headline(view: &View) -> String {
     )
 }
 
-/// What the daemons wait for, with the names of those that say the same.
+/// Each reason for which daemons are waiting, with the names of those daemons.
 fn waits(view: &View) -> Vec<(Vec<&str>, &str)> {
     let mut said: Vec<(Vec<&str>, &str)> = Vec::new();
     let waits = |status: &haystack_client::Status| {
-        // What a member says is among the problems.
+        // A member's reason is listed under the problems instead.
         status.standing != Standing::Member && !status.waits_for.is_empty()
     };
     for (_, status) in view.answers.iter().filter(|(_, status)| waits(status)) {
@@ -110,7 +111,7 @@ pub(crate) fn summary(view: &View, report: &Report) -> String {
     )
 }
 
-/// What is missing, in numbers; none if nothing is.
+/// Describes the cluster's deficit, if it has one.
 fn deficit(view: &View) -> Option<String> {
     let deficit = Deficit::of(&view.groups, view.base.degree);
     let directory = view.groups.iter().find(|group| group.group == GroupId::DIRECTORY);
@@ -131,7 +132,7 @@ fn deficit(view: &View) -> Option<String> {
     (!parts.is_empty()).then(|| format!("missing: {}", parts.join("; ")))
 }
 
-/// Replicas of partitions that a node has by the map, those of them that it reports, and the partitions that it leads.
+/// A node's counts of assigned replicas, reported replicas, and partitions that it leads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
     replicas: usize,
@@ -202,7 +203,7 @@ fn or(text: &str, instead: &str) -> String {
     if text.is_empty() { instead } else { text }.to_owned()
 }
 
-/// What is decided about a node, or where it stands as long as nothing is.
+/// A node's state in the directory, or its phase if it has not been admitted.
 fn state_of(node: &NodeStatus) -> Option<&'static str> {
     node.state.map(state_word).or_else(|| node.standing.filter(|_| node.up).map(standing_word))
 }
@@ -212,7 +213,7 @@ pub(crate) fn is_well(view: &View, group: &GroupStatus) -> bool {
     group.leader.is_some() && facts.has_majority() && !facts.is_worn()
 }
 
-/// All groups in a line.
+/// A one-line summary of all groups.
 fn groups_in_short(view: &View) -> String {
     let well = view.groups.iter().filter(|group| is_well(view, group)).count();
     let views = || view.groups.iter().map(|group| group.view.0);
@@ -295,7 +296,7 @@ fn groups(view: &View, shown: &[&GroupStatus]) -> String {
     text::table(&columns, rows)
 }
 
-/// The word for where a process stands.
+/// The display name of a node's phase.
 pub const fn standing_word(standing: Standing) -> &'static str {
     match standing {
         Standing::Founding => "founding",
@@ -304,7 +305,7 @@ pub const fn standing_word(standing: Standing) -> &'static str {
     }
 }
 
-/// The word for what the directory has decided about a node.
+/// The display name of a node's state in the directory.
 pub const fn state_word(state: NodeState) -> &'static str {
     match state {
         NodeState::Joining => "joining",
@@ -316,7 +317,7 @@ pub const fn state_word(state: NodeState) -> &'static str {
     }
 }
 
-/// The word for what the members take a node for.
+/// The display name of a node's gossip state.
 pub const fn member_word(state: MemberState) -> &'static str {
     match state {
         MemberState::Alive => "alive",
@@ -326,7 +327,7 @@ pub const fn member_word(state: MemberState) -> &'static str {
     }
 }
 
-/// The documented shape.
+/// The status as JSON (docs/reference/json.md).
 pub fn json(view: &View, report: &Report) -> Value {
     let base = &view.base;
     let loads = loads(view);
@@ -419,7 +420,7 @@ pub(crate) fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
     })
 }
 
-/// A group in the documented shape.
+/// A group as JSON (docs/reference/json.md).
 pub fn group_json(view: &View, group: &GroupStatus) -> Value {
     let facts = view.facts(group);
     let told = |what: fn(&ReplicaReport) -> u64| facts.best.as_ref().map_or(0, what);

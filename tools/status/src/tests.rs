@@ -23,7 +23,7 @@ pub(super) fn text_of(view: &View) -> String {
 }
 
 #[test]
-fn a_whole_cluster_is_ok_and_ready_by_one_answer() {
+fn one_status_shows_a_healthy_cluster_as_ok_and_ready() {
     let view = view_of([status_of(2)]);
     assert_eq!(judge(&view), Report { health: Health::Ok, problems: Vec::new() });
     assert_eq!(missing(&view), [""; 0]);
@@ -53,7 +53,7 @@ fn partitions_are_named_by_ascending_numbers_wherever_their_slots_are() {
 }
 
 #[test]
-fn what_is_being_repaired_is_told_apart() {
+fn groups_under_repair_are_reported_separately() {
     let mut view = view_of([without(status_of(1), 3)]);
     view.plans =
         Some(plans([plan(1, 2, &[1, 2, 4], Purpose::Repair), plan(2, 1, &[2, 1, 3], Purpose::Balance)]));
@@ -65,7 +65,7 @@ fn what_is_being_repaired_is_told_apart() {
 }
 
 #[test]
-fn nodes_that_come_and_go_are_told_with_the_plans() {
+fn joining_and_draining_nodes_are_listed_with_the_plans() {
     let mut status = status_of(1);
     status.nodes[1].state = Some(NodeState::Joining);
     status.nodes[2].state = Some(NodeState::Draining);
@@ -84,7 +84,7 @@ fn nodes_that_come_and_go_are_told_with_the_plans() {
 }
 
 #[test]
-fn a_replica_that_does_not_answer_its_leader_is_lost_though_it_reports() {
+fn a_replica_cut_off_from_its_leader_counts_as_lost_although_it_reports() {
     let mut status = status_of(1);
     change(&mut status.groups[1], |report| report.live = 2);
     let view = view_of([status]);
@@ -95,7 +95,7 @@ fn a_replica_that_does_not_answer_its_leader_is_lost_though_it_reports() {
 }
 
 #[test]
-fn a_lost_replica_of_five_leaves_a_spare_one() {
+fn a_group_of_five_tolerates_another_failure_after_losing_one_replica() {
     let mut status = status_of(1);
     status.degree = 5;
     for group in &mut status.groups {
@@ -111,14 +111,14 @@ fn a_lost_replica_of_five_leaves_a_spare_one() {
 }
 
 #[test]
-fn a_restarted_founder_is_not_ready_before_its_replicas_are_back() {
+fn a_restarted_initial_member_is_not_ready_before_its_replicas_are_back() {
     let mut status = without(status_of(1), 3);
     status.nodes.push(NodeStatus { node: Some(node(4)), ..status_of(1).nodes[2].clone() });
     assert_eq!(missing(&view_of([status])), ["the directory, partitions 1, 2: under-replicated"]);
 }
 
 #[test]
-fn a_standby_names_the_stopped_clone_that_has_its_name() {
+fn a_standby_blocked_by_a_stopped_node_of_the_same_name_is_explained() {
     let mut status = status_of(1);
     let (node, addr) = (Some(haystack_client::NodeId::new([9; 16], true)), "127.0.0.9:7400".parse().unwrap());
     let state = Some(NodeState::Suspect);
@@ -182,7 +182,7 @@ fn a_directory_without_a_leader_is_unavailable_and_has_no_coordinator_that_answe
 }
 
 #[test]
-fn the_coordinator_is_the_newest_that_is_heard_of() {
+fn the_coordinator_with_the_highest_known_ballot_is_shown() {
     let mut status = status_of(1);
     status.coordinator = Some(ballot(3, 2));
     let coordinator = view_of([status]).coordinator().unwrap();
@@ -195,7 +195,7 @@ fn the_coordinator_is_the_newest_that_is_heard_of() {
 }
 
 #[test]
-fn a_cluster_that_is_not_founded_is_unavailable_and_says_who_is_missing() {
+fn a_bootstrapping_cluster_is_unavailable_and_names_the_missing_nodes() {
     let view = view_of([founding()]);
     let report = judge(&view);
     assert_eq!(report.health, Health::Unavailable);
@@ -231,7 +231,7 @@ fn a_cluster_that_is_not_founded_is_unavailable_and_says_who_is_missing() {
 }
 
 #[test]
-fn founders_are_found_by_address_or_counted_if_they_are_told_by_name() {
+fn initial_members_are_matched_by_address_or_counted_if_given_by_host_name() {
     let joined = |founders: &[&str]| {
         let mut status = status_of(1);
         status.nodes[2].up = false;
@@ -247,7 +247,7 @@ fn founders_are_found_by_address_or_counted_if_they_are_told_by_name() {
 }
 
 #[test]
-fn a_node_that_was_cut_off_does_not_speak_for_the_cluster() {
+fn an_isolated_nodes_status_is_not_the_basis_of_the_view() {
     let mut cut = status_of(3);
     cut.nodes[0].up = false;
     cut.nodes[1].up = false;
@@ -279,7 +279,7 @@ fn a_node_that_was_cut_off_does_not_speak_for_the_cluster() {
 }
 
 #[test]
-fn a_standby_does_not_speak_for_the_cluster_and_all_standbys_are_none() {
+fn a_members_status_is_preferred_and_only_standbys_means_no_cluster() {
     assert_eq!(judged([standby(3), status_of(1)]).health, Health::Degraded);
     let view = view_of([standby(1), standby(2), standby(3)]);
     let report = judge(&view);
@@ -290,7 +290,7 @@ fn a_standby_does_not_speak_for_the_cluster_and_all_standbys_are_none() {
 }
 
 #[test]
-fn a_daemon_of_another_cluster_is_told() {
+fn a_daemon_of_another_cluster_is_reported() {
     let mut other = status_of(3);
     other.cluster = Some(ClusterId([8; 16]));
     change(&mut other.groups[1], |report| report.decided = LogIndex(99));
@@ -301,7 +301,7 @@ fn a_daemon_of_another_cluster_is_told() {
 }
 
 #[test]
-fn groups_are_told_by_the_answer_that_knows_most() {
+fn groups_are_taken_from_the_most_complete_status() {
     let mut behind = status_of(1);
     change(&mut behind.groups[2], |report| {
         (report.keys, report.decided, report.applied) = (1, LogIndex(3), LogIndex(3));
@@ -321,7 +321,7 @@ fn without_an_answer_there_is_no_view() {
 }
 
 #[test]
-fn the_deficit_is_exact() {
+fn the_deficit_counts_missing_replicas_exactly() {
     let groups = |status: Status| Deficit::of(&status.groups, status.degree);
     assert_eq!(groups(status_of(1)), Deficit::default());
     let one = groups(without(status_of(1), 3));
@@ -338,7 +338,7 @@ fn the_deficit_is_exact() {
 }
 
 #[test]
-fn the_state_of_a_node_counts_beside_whether_it_answers() {
+fn health_depends_on_a_nodes_directory_state_and_its_reachability() {
     let told = |change: fn(&mut NodeStatus)| {
         let mut status = status_of(1);
         change(&mut status.nodes[2]);
@@ -366,7 +366,7 @@ fn the_state_of_a_node_counts_beside_whether_it_answers() {
 }
 
 #[test]
-fn a_daemon_that_joins_is_not_said_to_wait_for_a_founding() {
+fn a_joining_daemon_is_not_reported_as_waiting_for_bootstrap() {
     let mut status = founding();
     status.founders.clear();
     let report = judged([status]);
@@ -374,7 +374,7 @@ fn a_daemon_that_joins_is_not_said_to_wait_for_a_founding() {
 }
 
 #[test]
-fn what_an_administrator_must_settle_is_degraded() {
+fn a_problem_that_needs_an_operator_makes_the_cluster_degraded() {
     let mut status = status_of(1);
     status.waits_for = "two daemons are called `n1`".to_owned();
     let report = judged([status]);
@@ -383,7 +383,7 @@ fn what_an_administrator_must_settle_is_degraded() {
 }
 
 #[test]
-fn an_answer_without_any_report_says_nothing_of_the_groups() {
+fn a_status_without_reports_yields_no_group_problems() {
     let mut status = status_of(1);
     status.nodes.iter_mut().for_each(|row| row.reported = false);
     for group in &mut status.groups {

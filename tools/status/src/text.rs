@@ -3,7 +3,7 @@
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, Table};
 
-/// A number of things, in words.
+/// Formats a number with a noun in the singular or plural.
 pub fn count(number: u64, what: &str) -> String {
     match what.strip_suffix('y') {
         _ if number == 1 => format!("1 {what}"),
@@ -20,18 +20,18 @@ pub struct Column {
 }
 
 impl Column {
-    /// A column of words.
+    /// A left-aligned column, for text.
     pub const fn left(name: &'static str) -> Self {
         Self { name, alignment: CellAlignment::Left }
     }
 
-    /// A column of numbers.
+    /// A right-aligned column, for numbers.
     pub const fn right(name: &'static str) -> Self {
         Self { name, alignment: CellAlignment::Right }
     }
 }
 
-/// A table for people, without a line feed at its end.
+/// Renders a table, without a trailing newline.
 pub fn table(columns: &[Column], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(columns.iter().map(|column| column.name));
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_agree_with_their_nouns() {
+    fn counts_use_the_singular_or_plural_noun() {
         assert_eq!((count(1, "key"), count(0, "key")), ("1 key".to_owned(), "0 keys".to_owned()));
         assert_eq!((count(1, "entry"), count(2, "entry")), ("1 entry".to_owned(), "2 entries".to_owned()));
     }

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use haystack_input::units::SIZE_UNITS;
 
-/// Bytes for people, about: `1.5 MiB`.
+/// Formats a rounded size, such as `1.5 MiB`.
 pub fn about(bytes: u64) -> String {
     let (unit, shift) = unit_of(bytes);
     format!("{} {unit}", in_unit(bytes, shift))
 }
 
-/// A part of so many bytes for people, about: `120 of 800 MiB`.
+/// Formats a rounded part of a total, such as `120 of 800 MiB`.
 pub fn part(bytes: u64, all: u64) -> String {
     let (unit, shift) = unit_of(all);
     format!("{} of {} {unit}", in_unit(bytes, shift), in_unit(all, shift))
 }
 
-/// The largest unit of which there is one at least.
+/// The largest unit that does not exceed `bytes`.
 fn unit_of(bytes: u64) -> (&'static str, u32) {
     SIZE_UNITS.into_iter().find(|(_, shift)| bytes >> shift > 0).unwrap_or(("B", 0))
 }
@@ -26,7 +26,7 @@ fn in_unit(bytes: u64, shift: u32) -> String {
     if shift == 0 || bytes == 0 || number >= 99.95 { format!("{number:.0}") } else { format!("{number:.1}") }
 }
 
-/// A time for people, about: `8 s`, `12 min`, `3.5 h`.
+/// Formats a rounded duration, such as `8 s`, `12 min` or `3.5 h`.
 pub fn about_time(time: Duration) -> String {
     match time.as_secs_f64() {
         seconds if seconds < 99.5 => format!("{seconds:.0} s"),
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_are_told_about_how_much() {
+    fn sizes_and_durations_are_rounded_for_display() {
         assert_eq!((about(0), about(999)), ("0 B".to_owned(), "999 B".to_owned()));
         assert_eq!(about(1536), "1.5 KiB");
         assert_eq!(part(120 << 20, 800 << 20), "120 of 800 MiB");

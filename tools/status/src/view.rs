@@ -1,4 +1,4 @@
-//! One view of the cluster, from one answer or from several.
+//! Merges the statuses of one or more daemons into one view of the cluster.
 
 use std::cmp::Reverse;
 
@@ -12,34 +12,34 @@ use crate::facts::Facts;
 use crate::health::founding;
 use crate::storage::is_restoring;
 
-/// What the daemons said.
+/// The results of asking daemons for their status.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    /// The answers, with the address that was asked. The first daemon that answers is mostly the only one.
+    /// Each status, with the address that it came from. Usually there is only one.
     pub answers: Vec<(String, Status)>,
-    /// Those that were asked and gave none, and why.
+    /// The addresses that did not answer, with their errors.
     pub silent: Vec<(String, Error)>,
 }
 
-/// There is no cluster with partitions yet: why, and what it waits for.
+/// The cluster is not bootstrapped yet. The text says what it is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotBootstrapped(pub String);
 
 /// The cluster as the answers together show it.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The answer that the nodes are taken from: of those that see most, the first.
+    /// The most complete status, on which the view is based. The first one wins a tie.
     pub base: Status,
-    /// The nodes as the base sees them. What a node says of its own standing counts more; and where the base has no part
-    /// in the cluster it does not talk with the others all the time, so that one which answers here is up.
+    /// The nodes according to `base`, but with the phase that each node reports itself. If `base` is from a non-member,
+    /// which has no regular contact with the others, every node that answered counts as up.
     pub nodes: Vec<NodeStatus>,
-    /// The groups of the base, with what all answers say of their replicas.
+    /// The groups according to `base`, with the replica reports of all statuses.
     pub groups: Vec<GroupStatus>,
     /// All answers, with the address that was asked.
     pub answers: Vec<(String, Status)>,
     /// Addresses that were asked and did not answer in time.
     pub silent: Vec<String>,
-    /// What is being changed, if that was asked and told.
+    /// The open plans, if they were requested and the coordinator answered.
     pub plans: Option<Plans>,
 }
 
@@ -48,15 +48,15 @@ pub struct View {
 pub struct Coordinator {
     /// The ballot in which it leads the directory.
     pub ballot: Ballot,
-    /// Whether it told, when this was asked, that it leads the directory.
+    /// Whether the node itself confirmed in this survey that it leads the directory.
     pub answers: bool,
 }
 
 impl View {
-    /// Puts the answers together.
+    /// Merges the statuses of a survey.
     ///
     /// # Errors
-    /// If there are none: the first reason.
+    /// The first error, if no daemon answered.
     pub fn of(survey: Survey) -> Result<Self, Error> {
         let Survey { answers, silent } = survey;
         let Some((_, base)) = answers.iter().max_by_key(|(_, status)| (sight(status), Reverse(status.node)))
@@ -84,8 +84,8 @@ impl View {
         Ok(Self { base, nodes, groups, answers, silent, plans: None })
     }
 
-    /// Whom to give what is meant for the coordinator: who sees most also knows the way. One that is no member, though it
-    /// may be the first that answers, would not.
+    /// The daemon through which to reach the coordinator: the one with the most complete status. The first to answer
+    /// may be a non-member, which cannot forward.
     pub const fn adviser(&self) -> AdminTarget {
         AdminTarget::Node(self.base.node)
     }
@@ -126,7 +126,7 @@ impl View {
         self.answers.iter().find_map(|(_, status)| Condition::from_status(status, node?))
     }
 
-    /// The nodes that the directory has admitted and not given up.
+    /// The nodes that the directory has admitted and not removed.
     pub fn members(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes.iter().filter(|row| row.state.is_some_and(|state| state != NodeState::Gone))
     }
@@ -151,30 +151,30 @@ impl View {
         self.plans.as_ref()?.plans.iter().find(|status| status.plan.group == group)
     }
 
-    /// What the reports of a group's replicas come to.
+    /// Summarizes the reports of a group's replicas.
     pub fn facts(&self, group: &GroupStatus) -> Facts {
         Facts::of(group, self.base.degree)
     }
 
-    /// The coordinator: who says that it leads the directory, else the one that the word of mouth names.
+    /// The coordinator: the node that reports leading the directory, or else the one known from gossip.
     pub fn coordinator(&self) -> Option<Coordinator> {
         let directory = self.groups.iter().find(|group| group.group == GroupId::DIRECTORY);
         let leads = directory.and_then(|group| group.leader);
-        // A ballot above that of the leader in sight is of somebody whom the asked daemon does not reach.
+        // A ballot above the visible leader's belongs to a newer leader that the answering daemon cannot reach.
         let named = self.base.coordinator.filter(|named| leads.is_none_or(|leads| leads < *named));
         let ballot = named.or(leads)?;
         Some(Coordinator { ballot, answers: Some(ballot) == leads })
     }
 
-    /// Whether there is a cluster with partitions at all.
+    /// Checks that the cluster is bootstrapped.
     ///
     /// # Errors
-    /// If not: why, and what is waited for.
+    /// What the bootstrap is waiting for.
     pub fn founded(&self) -> Result<(), NotBootstrapped> {
         founding(self).map_or(Ok(()), |why| Err(NotBootstrapped(why)))
     }
 
-    /// Whether the system is founded, every group has a leader, and no restore is unfinished.
+    /// Whether the cluster is bootstrapped, every group has a leader, and no restore is unfinished.
     pub fn is_ready(&self) -> bool {
         self.base.standing == Standing::Member
             && !self.groups.is_empty()
@@ -188,7 +188,7 @@ pub fn counter(status: &Status, wanted: &str) -> Option<u64> {
     status.counters.iter().find(|(name, _)| name == wanted).map(|(_, count)| *count)
 }
 
-/// What an answer says of a group's replicas, where that is newer than what is there.
+/// Merges the replica reports of `status` into `group`, where they are newer.
 fn add_reports(group: &mut GroupStatus, status: &Status) {
     let Some(told) = status.groups.iter().find(|other| other.group == group.group) else { return };
     for replica in &mut group.replicas {
@@ -204,8 +204,8 @@ fn add_reports(group: &mut GroupStatus, status: &Status) {
     }
 }
 
-/// Who leads says so itself; of two that do, the one of the higher ballot has deposed the other. One that is no replica by
-/// the map leads a view that the map does not know yet.
+/// The highest ballot among the nodes that claim to lead. A leader that the map does not list as a replica leads a view
+/// that the map has yet to record.
 fn leader(group: &GroupStatus) -> Option<Ballot> {
     let told = group.replicas.iter().filter_map(|replica| {
         replica.report.and_then(|report| report.leader).filter(|ballot| ballot.node == replica.node)
@@ -214,8 +214,8 @@ fn leader(group: &GroupStatus) -> Option<Ballot> {
     told.max().or(group.leader.filter(|leader| !is_named(leader.node)))
 }
 
-/// How much an answer sees: members more than others, then by the map, the nodes that report, the groups with leaders and
-/// the nodes that answer. A leader that was cut off still counts itself as one.
+/// Ranks a status by completeness: members first, then by map epoch, reporting nodes, groups with a leader, and
+/// reachable nodes. An isolated leader still counts itself as a leader.
 fn sight(status: &Status) -> (bool, u64, usize, usize, usize) {
     let is_member = status.standing == Standing::Member;
     let count = |is_such: fn(&NodeStatus) -> bool| status.nodes.iter().filter(|node| is_such(node)).count();

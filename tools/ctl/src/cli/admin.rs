@@ -8,7 +8,7 @@ use structopt::clap::AppSettings;
 
 use super::{Options, Plain};
 
-/// Whether something is only to be shown, or to be waited for.
+/// The `--plan` and `--wait` flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StructOpt)]
 pub(crate) struct How {
     /// Show the planned moves without changing anything

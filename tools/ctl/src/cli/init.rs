@@ -27,7 +27,7 @@ pub(crate) struct Init {
     pub(super) options: Options,
 }
 
-/// An address that other hosts can use, as it is written.
+/// Checks that other hosts can use an address, and returns its text.
 fn host(text: &str) -> Result<String, String> {
     match text.parse()? {
         Address::Ip(addr) if addr.ip().is_unspecified() || addr.ip().is_multicast() => {

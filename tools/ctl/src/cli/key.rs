@@ -23,7 +23,7 @@ pub(crate) enum KeyCommand {
 }
 
 impl KeyCommand {
-    /// The options that stand after it.
+    /// The options given after the subcommand.
     pub(super) const fn options(&self) -> &Options {
         match self {
             Self::New(Plain { options }) | Self::Client(KeyClient { options, .. }) => options,

@@ -32,7 +32,7 @@ fn options_go_before_and_after_the_command_and_the_later_wins() {
 }
 
 #[test]
-fn a_wrong_command_line_is_a_usage_failure_and_help_is_none() {
+fn an_invalid_command_line_is_a_usage_failure_but_help_is_not() {
     for line in [
         "haystackctl",
         "haystackctl go",
@@ -81,7 +81,7 @@ fn a_wrong_command_line_is_a_usage_failure_and_help_is_none() {
 }
 
 #[test]
-fn arguments_are_bytes_and_dashes_are_possible() {
+fn arguments_may_be_any_bytes_and_may_start_with_a_dash() {
     use std::os::unix::ffi::OsStrExt as _;
     let bytes = std::ffi::OsStr::from_bytes(b"\xff\xfe").to_owned();
     let args = ["haystackctl".into(), "put".into(), bytes.clone(), "-".into()];
@@ -104,7 +104,7 @@ fn versions_and_rights_read_back_as_they_are_printed() {
 }
 
 #[test]
-fn the_help_of_the_tool_says_what_it_is_for_and_how_it_exits() {
+fn help_states_the_purpose_and_the_exit_statuses() {
     let Ok(Asked::Text(help)) = parse(["haystackctl", "--help"].map(OsString::from)) else {
         panic!("no help")
     };
@@ -115,7 +115,7 @@ fn the_help_of_the_tool_says_what_it_is_for_and_how_it_exits() {
 }
 
 #[test]
-fn the_cluster_can_be_looked_at_from_many_sides() {
+fn inspection_commands_parse_with_their_options() {
     let (Command::Status(status), _) = asked("haystackctl status --groups --json") else {
         panic!("no status")
     };
@@ -137,7 +137,7 @@ fn the_cluster_can_be_looked_at_from_many_sides() {
 }
 
 #[test]
-fn an_unknown_word_gets_a_near_match() {
+fn a_mistyped_command_or_flag_gets_a_suggestion() {
     for (line, meant) in [
         ("haystackctl statsu", "`status`"),
         ("haystackctl member", "`members`"),
@@ -163,7 +163,7 @@ fn an_unknown_word_gets_a_near_match() {
 }
 
 #[test]
-fn options_of_nested_commands_are_those_of_all_levels() {
+fn nested_commands_merge_the_options_of_all_levels() {
     for line in [
         "haystackctl --connect a set --timeout 2 replicas 5 --json",
         "haystackctl config --connect a get --timeout 2 --json",
@@ -176,7 +176,7 @@ fn options_of_nested_commands_are_those_of_all_levels() {
 }
 
 #[test]
-fn every_word_that_may_be_meant_exists() {
+fn every_suggested_command_and_flag_exists() {
     let help = |line: &str| match parse(line.split(' ').map(OsString::from)) {
         Ok(Asked::Text(text)) => text,
         other => panic!("{line}: {other:?}"),
@@ -196,13 +196,13 @@ fn every_word_that_may_be_meant_exists() {
 }
 
 #[test]
-fn the_commands_that_administrators_are_told_exist() {
+fn commands_recommended_to_operators_parse() {
     let pages = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations")).unwrap();
     let text: String = pages.map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap()).collect();
     let lines: Vec<_> = text.lines().filter(|line| line.starts_with("haystackctl ")).collect();
     assert!(lines.len() > 20);
     for line in lines {
-        // What the shell does with the output is not ours.
+        // Ignore shell redirections and pipes.
         asked(line.split(['>', '|']).next().unwrap().trim_end());
     }
 }
@@ -292,7 +292,7 @@ fn a_key_and_a_prefix_exclude_each_other_and_a_locked_command_keeps_its_options(
 }
 
 #[test]
-fn a_wrong_number_is_told_with_what_is_right() {
+fn an_invalid_number_error_states_the_valid_values() {
     let events = refusal("haystackctl events --from x");
     assert!(events.message.contains("invalid event number `x`"), "{}", events.message);
     for line in ["haystackctl get k --timeout -1", "haystackctl --timeout -1 get k"] {
@@ -302,7 +302,7 @@ fn a_wrong_number_is_told_with_what_is_right() {
 }
 
 #[test]
-fn the_help_of_a_command_states_what_would_surprise() {
+fn command_help_states_the_caveats() {
     for (command, phrase) in [
         ("put", "pauses while all replicas are down"),
         ("dump", "a held lock returns"),

@@ -1,4 +1,4 @@
-//! Asks the coordinator, through whatever daemon answers: that one sends it on.
+//! Sends admin requests to the coordinator, through a daemon that forwards them.
 
 use std::time::Duration;
 
@@ -9,33 +9,33 @@ use crate::clock::{self, Limit};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 
-/// How long a coordinator may be missing before that is told (judgement: an election takes a second or two).
+/// How long to wait for a coordinator before failing. An election takes a second or two.
 const ELECTED_WITHIN: Duration = Duration::from_secs(10);
-/// How long to wait before the next question where nothing was done.
+/// The pause before repeating a request that had no effect.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-/// Why the coordinator did not do what it was asked.
+/// Why an admin request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Denial {
-    /// It refused, with these words.
+    /// The coordinator refused, for this reason.
     Refused(String),
-    /// Nobody knows whether it was done; what to look at, in these words.
+    /// The outcome is unknown. The text says how to check it.
     Unknown(String),
-    /// There is no answer.
+    /// The request failed in the client, for example by timing out.
     Error(Error),
 }
 
-/// What came of an order.
+/// The result of an accepted admin request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Taken {
-    /// It is taken; what happens next, in a sentence.
+    /// The request was applied. The text says what happens next.
     Done(String),
-    /// What it would come to.
+    /// The plans that a dry run would create.
     Would(Plans),
 }
 
 impl Denial {
-    /// As the end of a command that changed nothing.
+    /// Converts this to the failure of a read-only command.
     pub(crate) fn failure(&self, context: &Context) -> Failure {
         match self {
             Self::Refused(why) => Failure::new(Exit::Refused, format!("refused: {why}")),
@@ -44,7 +44,7 @@ impl Denial {
         }
     }
 
-    /// As the end of an order, which may have been taken although nobody says so.
+    /// Converts this to the failure of a change, which may have been applied even without a reply.
     pub(crate) fn failure_of_order(&self, context: &Context) -> Failure {
         match self {
             Self::Unknown(why) => Failure::new(Exit::Unknown, why.clone()),
@@ -62,10 +62,10 @@ impl Denial {
     }
 }
 
-/// Gives an order, or, if it is `dry`, asks what it would come to. The target sends it on to the coordinator.
+/// Sends an admin request through `target` to the coordinator. With `dry`, only returns the plans that it would create.
 ///
 /// # Errors
-/// If it was not taken, or that is not known.
+/// If the request was refused, or its outcome is unknown.
 pub(crate) fn order(
     connection: &mut Connection,
     target: AdminTarget,
@@ -79,10 +79,10 @@ pub(crate) fn order(
     }
 }
 
-/// What is being changed.
+/// Fetches the open plans.
 ///
 /// # Errors
-/// If the coordinator does not say.
+/// If the coordinator does not answer.
 pub(crate) fn plans(connection: &mut Connection, target: AdminTarget) -> Result<Plans, Denial> {
     match ask(connection, target, AdminRequest::Plans)? {
         AdminReply::Plans(plans) => Ok(plans),
@@ -90,10 +90,10 @@ pub(crate) fn plans(connection: &mut Connection, target: AdminTarget) -> Result<
     }
 }
 
-/// What all daemons are held to.
+/// Fetches the cluster-wide settings.
 ///
 /// # Errors
-/// If the coordinator does not say.
+/// If the coordinator does not answer.
 pub(crate) fn settings(connection: &mut Connection, target: AdminTarget) -> Result<Settings, Denial> {
     match ask(connection, target, AdminRequest::Settings)? {
         AdminReply::Settings(settings) => Ok(settings),
@@ -137,7 +137,7 @@ fn ask_with(
     reply
 }
 
-/// Asks until there is a coordinator that answers, within `timeout`. `ask` is told how much of that is left.
+/// Repeats `ask` until a coordinator answers or `timeout` passes. `ask` gets the remaining time.
 fn insist(
     timeout: Duration,
     mut ask: impl FnMut(Duration) -> Result<AdminReply, Error>,
@@ -146,7 +146,7 @@ fn insist(
     let elected = limit.at_most(ELECTED_WITHIN);
     loop {
         return match ask(limit.left()) {
-            // The next question is given as much time as the wait for it took.
+            // Retry only if there is time for the pause, and as much again for the request.
             Ok(AdminReply::Again(_)) if elected.left() >= 2 * AGAIN_AFTER => {
                 clock::pause(AGAIN_AFTER);
                 continue;
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_coordinator_that_is_being_elected_is_waited_for() {
+    fn a_request_is_retried_while_a_coordinator_is_being_elected() {
         let mut answers = vec![AdminReply::Done("ok".to_owned()), AdminReply::Again("soon".to_owned())];
         let reply = insist(Duration::from_secs(60), |_| Ok(answers.pop().unwrap()));
         assert_eq!(reply, Ok(AdminReply::Done("ok".to_owned())));

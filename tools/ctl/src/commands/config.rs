@@ -1,4 +1,4 @@
-//! `config get` and `config set`: what all daemons are held to.
+//! `config get` and `config set`: the cluster-wide settings.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// Least rate of copying that is taken, in bytes per second: less was meant in another unit.
+/// The minimum copy rate in bytes per second. A lower value probably lacks its unit.
 const RATE_LEAST: u64 = 1 << 20;
-/// Least time that is taken until a silent node is replaced, as in the daemons' configuration.
+/// The minimum delay before a silent node is replaced, as in the daemon's configuration.
 const REPAIR_AFTER_LEAST: Duration = Duration::from_secs(1);
 /// The names of the settings.
 const KEYS: [&str; 5] =
@@ -42,7 +42,7 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
         }
         ConfigCommand::Set(asked) => {
             let key = known(&asked.key)?;
-            // Before anybody is asked: what is no value is none for any cluster.
+            // Validate the value before contacting the cluster.
             with(Settings::default(), key, &asked.value)?;
             let mut connection = context.open_for_status()?;
             let (before, adviser) = newest(&mut connection, context)?;
@@ -63,7 +63,7 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
     Ok(Exit::Done)
 }
 
-/// The settings by the coordinator, and whom to give an order.
+/// Returns the coordinator's current settings, and the daemon through which to change them.
 fn newest(connection: &mut Connection, context: &Context) -> Result<(Settings, AdminTarget), Failure> {
     let view = look(connection, context.timeout).map_err(|error| context.failure(&error, false))?;
     view.founded()?;
@@ -72,7 +72,7 @@ fn newest(connection: &mut Connection, context: &Context) -> Result<(Settings, A
     settings.map(|settings| (settings, view.adviser())).map_err(|denial| denial.failure(context))
 }
 
-/// The setting of this name.
+/// Validates the name of a setting.
 fn known(key: &str) -> Result<&'static str, Failure> {
     if key == "durable" {
         return Err(Failure::usage(
@@ -145,7 +145,7 @@ fn text(settings: &Settings, key: Option<&str>) -> String {
     }
 }
 
-/// The documented shape.
+/// The settings as JSON (docs/reference/json.md).
 fn shape(settings: &Settings) -> Value {
     json!({
         "min_replicas_for_writes": settings.min_replicas_for_writes,
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_setting_gets_a_near_match_and_the_list() {
+    fn an_unknown_setting_error_suggests_a_name_and_lists_all() {
         for (key, meant) in [("repair_after_ms", "repair_after"), ("snapshotrate", "snapshot_rate")] {
             let said = known(key).unwrap_err().message;
             assert!(
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_means_nothing_is_refused_with_what_is_right() {
+    fn an_invalid_value_error_states_the_valid_values() {
         for (key, value, right) in [
             ("min_replicas_for_writes", "0", "from 1 to 9"),
             ("min_replicas_for_writes", "10", "from 1 to 9"),

@@ -1,4 +1,4 @@
-//! `coordinator`: who looks after the nodes.
+//! `coordinator`: shows the directory's leader.
 
 use serde_json::{Value, json};
 
@@ -7,10 +7,10 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// Shows who is the coordinator.
+/// Prints the current coordinator.
 ///
 /// # Errors
-/// If no daemon answers, or the one that does knows of none.
+/// If no daemon answers, or no coordinator is known.
 pub(crate) fn coordinator(context: &Context) -> Result<Exit, Failure> {
     let view = ask(context)?;
     view.founded()?;
@@ -54,7 +54,7 @@ mod tests {
     use crate::fixtures::{ballot, founding, status_of, view_of, without};
 
     #[test]
-    fn the_coordinator_is_told_with_its_ballot_and_whether_it_answers() {
+    fn the_coordinator_is_shown_with_its_ballot_and_reachability() {
         let id = "01".repeat(16);
         let told = format!("n1 (127.0.0.1:7400), id {id}, coordinator since ballot 1, as seen by n2");
         assert_eq!(text(&view_of([status_of(2)])), told);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn before_founding_there_is_none_and_it_is_said_why() {
+    fn a_missing_coordinator_is_explained_before_bootstrap() {
         let failure = Failure::from(view_of([founding()]).founded().unwrap_err());
         assert_eq!(failure.exit, Exit::Unreachable);
         let said = "the cluster is not bootstrapped yet: founding: waiting for 127.0.0.3:7400";

@@ -104,10 +104,10 @@ fn progress() -> Option<ProgressBar> {
     is_wanted.then(ProgressBar::new_spinner)
 }
 
-/// What was written.
+/// Totals of the output so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Tally {
-    /// Partitions, whole.
+    /// Completed partitions.
     parts: usize,
     keys: u64,
     /// Bytes of keys and values.
@@ -130,7 +130,7 @@ impl Tally {
 enum Ended {
     /// The reader closed the pipe, as `head` does.
     PipeClosed,
-    /// Standard output takes no more.
+    /// Writing to standard output failed.
     Output(io::Error),
     /// A page of the partition with these slots could not be read.
     Cluster(SlotRange, Error),

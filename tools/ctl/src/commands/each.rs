@@ -1,4 +1,4 @@
-//! Asks every daemon by itself, all at the same time.
+//! Sends a request to several daemons concurrently, each over its own connection.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -9,11 +9,10 @@ use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error, 
 use crate::clock::Limit;
 use crate::context::Context;
 
-/// The place of the address that was asked, and what it answered.
+/// The index of an address, and its reply.
 type Reply = (usize, Result<AdminReply, Error>);
 
-/// Asks a request of the daemon at each address. What comes is the place of the address and the answer, in the order of
-/// arrival; every address gives one.
+/// Sends a request to each address. Yields exactly one [`Reply`] per address, in order of arrival.
 pub(crate) fn ask_each(
     context: &Context,
     addresses: &[String],
@@ -24,13 +23,13 @@ pub(crate) fn ask_each(
     for (place, address) in addresses.iter().enumerate() {
         let options = context.options(std::slice::from_ref(address)).timeout(limit);
         let (sender, request) = (sender.clone(), request.clone());
-        // Nobody waits for these threads: each ends by its time limit, or with the process.
+        // The threads are detached: each ends at its timeout, or with the process.
         thread::spawn(move || drop(sender.send((place, ask(options, request, limit)))));
     }
     receiver
 }
 
-/// Asks the very daemon that these options lead to, and no other that it names.
+/// Sends a request to the configured daemon only, never to another node from its map.
 fn ask(
     options: haystack_client::Options,
     request: AdminRequest,

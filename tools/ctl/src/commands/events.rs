@@ -17,12 +17,12 @@ use crate::output;
 use crate::signals::on_interrupt;
 use follow::{Follower, Source, Told};
 
-/// Time between two questions while events are followed (judgement: below what people notice).
+/// The polling interval of `--follow`, short enough to feel immediate.
 const PERIOD: Duration = Duration::from_millis(200);
-/// How long the daemon that is followed, or another in its place, may take for an answer (judgement: many round trips).
+/// The timeout of each request with `--follow`: many round trips.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Shows what happened, and goes on if that is asked for.
+/// Prints the event log and, with `--follow`, keeps printing new events.
 ///
 /// # Errors
 /// If no daemon answers at the start, or standard output cannot be written.
@@ -35,7 +35,7 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
         match follower.poll(&mut source) {
             Ok(told) => told.iter().try_for_each(|told| tell(told, &follower, context.json))?,
             Err(error) if !follower.is_lost() => return Err(context.failure(&error, false)),
-            // It is said already that the daemon is lost: one will come.
+            // The loss of the daemon has already been reported. Keep polling until one answers.
             Err(_) => {}
         }
         if !asked.follow || stop.load(Ordering::Relaxed) || !output::is_read_for(PERIOD) {
@@ -62,7 +62,7 @@ fn tell(told: &Told, follower: &Follower, as_json: bool) -> Result<(), Failure> 
     }
 }
 
-/// What is said to people beside the events.
+/// The notice on standard error for an update other than an event.
 fn notice(told: &Told) -> String {
     match told {
         Told::Event { seen_by, record } => format!("{seen_by}: event {}", record.number),
@@ -76,7 +76,7 @@ fn notice(told: &Told) -> String {
     }
 }
 
-/// The cluster.
+/// The event source for a real cluster.
 struct Live {
     connection: Connection,
     start: Instant,

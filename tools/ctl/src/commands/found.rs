@@ -1,5 +1,5 @@
-//! `found --abandon-old-data`: after all daemons of a cluster in memory mode were lost at once, the new processes find in their life
-//! files that they belonged to a cluster, and wait for it. This tells every one of them to give it up.
+//! `found --abandon-old-data`. After all daemons of a memory-mode cluster are lost at once, the new processes find the
+//! old cluster in their identity files and wait for it. This command makes them abandon it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::context::{self, Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// How long the other daemons are waited for after the first answer (judgement: longer than the 400 ms that a daemon
-/// itself waits for others).
+/// How long to wait for the other daemons after the first answer. It exceeds the 400 ms that a daemon waits for its
+/// peers.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// What a daemon said to it.
+/// A daemon's response to the request to abandon its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Said {
     Done(String),
@@ -27,12 +27,12 @@ enum Said {
     Silent(String),
 }
 
-/// Tells every founder to give up the cluster that it belonged to.
+/// Makes every initial member abandon its previous cluster.
 ///
 /// # Errors
 /// If it is not confirmed, or no daemon answers.
 pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
-    // The daemons know their founders and who else waits with them, so that one address is enough.
+    // One address is enough, because each daemon knows the initial members and the other standby daemons.
     let limit = Limit::of(context.timeout);
     let mut known =
         statuses(context, &context.addresses, limit).map_err(|error| context.failure(&error, false))?;
@@ -55,7 +55,7 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     if addresses.is_empty() {
         addresses = recipients(&context.addresses, &known);
     }
-    // A person's time to think does not count.
+    // The time spent at the confirmation prompt does not count towards the timeout.
     let left = limit.left();
     confirm(asked.yes, &addresses)?;
     let mut said: Vec<Said> =
@@ -99,11 +99,10 @@ fn recipients(given: &[String], known: &[(String, Status)]) -> Vec<String> {
     whom_to_ask(given, founders.chain(joined).collect(), &named.collect::<Vec<_>>())
 }
 
-/// What the daemons at the given addresses say of themselves, those that answer. Once one has, the others have a little
-/// while.
+/// Collects the statuses of the daemons at the given addresses. After the first answer, the others have [`GRACE`].
 ///
 /// # Errors
-/// If none answers: the first reason.
+/// The first error, if no daemon answers.
 fn statuses(
     context: &Context,
     addresses: &[String],
@@ -128,7 +127,7 @@ fn statuses(
     Ok(answers)
 }
 
-/// A daemon without an answer: one that was sent the order may have carried it out.
+/// Describes a missing reply. A daemon that was sent the request may have applied it.
 fn silence(error: &Error) -> String {
     let told = if matches!(error, Error::Unreachable(_)) { "NOT SENT" } else { "SENT, outcome unknown" };
     format!("{told}: {error}")
@@ -140,8 +139,8 @@ fn own_address(status: &Status) -> Option<SocketAddr> {
     own.map(|node| node.addr)
 }
 
-/// The given addresses, and the others that are not among them, under the names that they are asked by or know
-/// themselves by. Twice told does no harm: what is given up is given up.
+/// The given addresses, plus those of `others` that are not known aliases of them. A remaining duplicate is harmless,
+/// as the request is idempotent.
 fn whom_to_ask(given: &[String], others: Vec<String>, named: &[(String, Option<String>)]) -> Vec<String> {
     let mut all = given.to_vec();
     for other in others {
@@ -164,7 +163,7 @@ fn confirm(yes: bool, addresses: &[String]) -> Result<(), Failure> {
     context::confirm(&what)
 }
 
-/// A daemon that was not told leaves more undone than one that refused, which knows of a living cluster.
+/// The overall exit status. An unreachable daemon takes precedence over one that refused because its cluster is alive.
 fn exit(said: &[Said]) -> Exit {
     if said.iter().any(|said| matches!(said, Said::Refused(_))) {
         Exit::Refused
@@ -197,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn founders_are_asked_once_under_whatever_name() {
+    fn each_initial_member_is_contacted_once_despite_aliases() {
         let given = ["localhost:7400".to_owned(), "127.0.0.1:7401".to_owned()];
         let founders = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7402"];
         let named = [("localhost:7400".to_owned(), Some("127.0.0.1:7400".to_owned()))];
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_done_only_when_all_have_done_it() {
+    fn the_command_succeeds_only_if_all_daemons_abandon_their_data() {
         let done = || Said::Done("d".into());
         let (refused, silent) = (Said::Refused("r".into()), Said::Silent("s".into()));
         assert_eq!(exit(&[done(), done()]), Exit::Done);
@@ -215,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_perhaps_told_is_not_said_to_be_untold() {
+    fn an_unanswered_request_is_reported_as_possibly_applied() {
         assert!(silence(&Error::Unreachable(Wait::Connection)).starts_with("NOT SENT"));
         assert!(silence(&Error::Timeout(Wait::Daemon)).starts_with("SENT, outcome unknown"));
     }
@@ -233,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_terminal_it_must_be_confirmed_beforehand() {
+    fn confirmation_without_a_terminal_requires_the_yes_flag() {
         assert_eq!(confirm(true, &[]), Ok(()));
         if !io::stdin().is_terminal() {
             let failure = confirm(false, &["a:1".to_owned()]).unwrap_err();

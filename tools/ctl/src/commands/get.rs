@@ -1,4 +1,4 @@
-//! `get`.
+//! `get`: reads one key.
 
 use std::os::unix::ffi::OsStrExt as _;
 
@@ -13,7 +13,7 @@ use crate::output;
 /// Prints what is stored under a key.
 ///
 /// # Errors
-/// If nobody who knows answers.
+/// If no replica that can serve the read answers.
 pub(crate) fn get(asked: &Get, context: &Context) -> Result<Exit, Failure> {
     let key = asked.key.as_bytes();
     let mut connection = context.open()?;

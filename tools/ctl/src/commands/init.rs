@@ -1,4 +1,4 @@
-//! `init`: the files of a daemon's first start. No daemon is asked.
+//! `init`: writes the config and keys for a daemon's first start, without contacting a daemon.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, Permissions};
@@ -24,13 +24,13 @@ const CONFIG: &str = "haystackd.toml";
 const CLUSTER_KEY: &str = "cluster.key";
 const ADMIN_KEY: &str = "admin.key";
 
-/// All that the configuration says which the Debian package installs: a cluster of one, which nobody has touched.
+/// The only setting in the Debian package's default config, which `init` may replace.
 const UNTOUCHED: &str = "founders = [\"127.0.0.1:7400\"]";
 
-/// Writes the files, all or none, over nothing that says anything.
+/// Writes all files or none, and never overwrites a customized one.
 ///
 /// # Errors
-/// If the hosts make no cluster, or a file is there already, or cannot be written.
+/// If the host list is invalid, or a file already exists or cannot be written.
 pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     check(&asked.hosts, asked.join)?;
     let path = |name: &str| asked.dir.join(name);
@@ -76,7 +76,7 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Whether a daemon of each of these hosts can be one of the cluster.
+/// Checks that the hosts can form one cluster.
 fn check(hosts: &[String], join: bool) -> Result<(), Failure> {
     if hosts.len() > FOUNDERS_LIMIT {
         let text = format!("too many hosts ({}): the maximum is {FOUNDERS_LIMIT}", hosts.len());
@@ -113,14 +113,14 @@ fn config(asked: &Init) -> Result<String, Failure> {
         let own = own_address(&asked.hosts[0])?;
         format!("# Address at which peers reach this node.\nadvertise = \"{own}\"\n\n")
     } else {
-        // A founder finds itself in the list.
+        // An initial member finds its own address in `founders`.
         String::new()
     };
     let listen = match shared_port(&asked.hosts) {
         Some(port) if !asked.join && port != DEFAULT_PORT => format!("[::]:{port}"),
         _ => "[::]".to_owned(),
     };
-    // Without the key, the file also suits the first release.
+    // Omitting `durable` keeps the file valid for the first release.
     let storage = if asked.in_memory {
         "# Data is kept in memory only. Set `durable = true` to keep it on disk.\n"
     } else {
@@ -149,7 +149,7 @@ fn shared_port(hosts: &[String]) -> Option<u16> {
     ports.next().filter(|first| ports.all(|port| port == *first))
 }
 
-/// The address that this host speaks to `host` from. Nothing is sent.
+/// The local source address for traffic to `host`. Nothing is sent.
 fn own_address(host: &str) -> Result<IpAddr, Failure> {
     let (name, port) = match host.parse::<Address>() {
         Ok(Address::Name(name, port)) => (name, port),
@@ -176,7 +176,7 @@ fn is_untouched(path: &Path) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.lines().map(str::trim).filter(says).eq([UNTOUCHED]))
 }
 
-/// Writes a file that nobody sees half written, or with other rights than it is to have.
+/// Writes a file atomically. It never has wider permissions than `mode`.
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let next = path.with_extension("next");
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&next)?;
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_of_the_package_is_known_as_untouched() {
+    fn the_debian_default_config_is_recognized_as_unmodified() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         assert!(is_untouched(&root.join("daemon/haystackd/haystackd.toml")));
     }

@@ -1,4 +1,4 @@
-//! `key`: all is done here, no daemon is asked.
+//! `key`: creates and rotates keys locally, without contacting a daemon.
 
 mod ring;
 
@@ -16,7 +16,7 @@ use ring::Step;
 /// Makes a key, or changes a key file.
 ///
 /// # Errors
-/// If the cluster key is of no use, or the system gives no random bytes.
+/// If the cluster key is invalid, or the system's random source fails.
 pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failure> {
     let text = match command {
         KeyCommand::New(_) => new_cluster_key(random()?),
@@ -39,7 +39,7 @@ pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failu
 /// Random bytes for a key.
 ///
 /// # Errors
-/// If the system gives none.
+/// If the system's random source fails.
 pub(super) fn random() -> Result<[u8; 32], Failure> {
     let mut random = [0; 32];
     getrandom::fill(&mut random)

@@ -86,7 +86,7 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Waits for a daemon and for the map, so that a cluster that is not there is told once and not for every line.
+/// Waits for a daemon and the map, so that an unreachable cluster is reported once instead of for every line.
 fn connect(context: &Context) -> Result<Connection, Failure> {
     let mut connection = context.open()?;
     connection.map().map_err(|error| context.failure(&error, false))?;

@@ -17,7 +17,7 @@ use crate::output;
 /// Shows the slot, the partition and the nodes of a key.
 ///
 /// # Errors
-/// If no daemon answers that knows the partitions.
+/// If no daemon with a partition map answers.
 pub(crate) fn locate(asked: &Where, context: &Context) -> Result<Exit, Failure> {
     let key = asked.key.as_bytes();
     let view = ask(context)?;

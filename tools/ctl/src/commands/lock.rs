@@ -44,7 +44,7 @@ pub(crate) fn lock(asked: &Lock, context: &Context) -> Result<Exit, Failure> {
             Exit::No,
             format!("the lock {name} is still held after {waited:?}; the command did not run"),
         ),
-        // An acquisition that was applied after all expires.
+        // If the acquisition was applied despite the error, the lock expires by itself.
         error => match context.client_failure(&error, false) {
             Failure { exit: Exit::Unknown, message, .. } => Failure::new(Exit::Unreachable, message),
             failure => failure,

@@ -1,4 +1,4 @@
-//! `members`: the nodes as gossip tells of them to one daemon.
+//! `members`: lists the nodes that one daemon knows from gossip.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ fn text(view: &View) -> String {
     format!("{}\n\nas seen by {}{waits}", output::table(&columns, rows), base.name)
 }
 
-/// A daemon tells its own version only.
+/// A node's version, which is known only if that node itself answered.
 fn version<'a>(view: &'a View, row: &NodeStatus) -> Option<&'a str> {
     let own = view.answers.iter().find(|(_, status)| Some(status.node) == row.node);
     own.map(|(_, status)| &*status.version)
@@ -104,7 +104,7 @@ mod tests {
     use crate::fixtures::{founding, status_of, view_of, without, words};
 
     #[test]
-    fn members_are_shown_with_what_gossip_and_directory_say() {
+    fn members_are_shown_with_their_gossip_and_directory_states() {
         let mut status = without(status_of(1), 3);
         (status.nodes[1].zone, status.nodes[1].host) = ("east".to_owned(), "h2".to_owned());
         let text = text(&view_of([status]));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn before_founding_there_are_no_members_yet_and_it_is_said_who_is_missing() {
+    fn before_bootstrap_there_are_no_members_and_missing_nodes_are_named() {
         let text = text(&view_of([founding()]));
         assert_eq!(words(&text)[2][3..5], ["-", "founding"], "{text}");
         assert_eq!(words(&text)[3][..4], ["?", "?", "127.0.0.3:7400", "-"], "{text}");

@@ -1,4 +1,4 @@
-//! A node, as it is named on the command line.
+//! Resolves a node argument to a node ID.
 
 use haystack_client::{DEFAULT_PORT, NodeId, NodeStatus};
 use haystack_input::near::did_you_mean;
@@ -6,8 +6,8 @@ use haystack_input::near::did_you_mean;
 use super::status::{View, who};
 use crate::failure::Failure;
 
-/// The node that `text` names: by its name, its address (without a port the usual one is meant), or the beginning of its
-/// id. Of two processes of one name, or at one address, the one that answers is meant.
+/// Finds a node by name, address (the port is optional) or ID prefix. If two processes match a name or address, prefers
+/// the reachable one.
 ///
 /// # Errors
 /// A usage failure that lists the nodes, if there is none, or more than one.
@@ -15,7 +15,7 @@ pub(crate) fn find_node(view: &View, text: &str) -> Result<NodeId, Failure> {
     find(view, text, true)
 }
 
-/// The same for a node that is to go: of two of one name or address, the one that does not answer is meant.
+/// Like [`find_node`], but prefers the unreachable process, as suits a removal.
 ///
 /// # Errors
 /// As [`find_node`].
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_node_gets_a_near_match_and_the_list() {
+    fn an_unknown_node_error_suggests_a_name_and_lists_all() {
         let mut status = status_of(1);
         status.nodes[1].name = "orders-2".to_owned();
         let said = find_node(&view_of([status]), "order-2").unwrap_err().message;
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_processes_of_one_name_the_one_that_answers_is_meant() {
+    fn a_name_shared_by_two_processes_selects_the_reachable_one() {
         let mut status = status_of(1);
         status.nodes[1].name = "n3".to_owned();
         let said = find_node(&view_of([status.clone()]), "n3").unwrap_err().message;

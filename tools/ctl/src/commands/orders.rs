@@ -1,5 +1,5 @@
-//! What an administrator has the coordinator do: `drain`, `keep`, `remove`, `replace`, `rebalance`, `set replicas`,
-//! `split`, `transfer-leader`, `abort`.
+//! Admin requests to the coordinator: `drain`, `keep`, `remove`, `replace`, `rebalance`, `set replicas`, `split`,
+//! `transfer-leader` and `abort`.
 
 use haystack_client::{Connection, GroupId, GroupStatus, NodeId};
 use haystack_status::plans;
@@ -19,17 +19,17 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// A cluster that orders are given to, and how it stood before.
+/// A connection for admin requests, with the cluster's status before the request.
 struct Desk<'a> {
     context: &'a Context,
     connection: Connection,
     view: View,
 }
 
-/// Moves everything off a node.
+/// Moves all replicas off a node.
 ///
 /// # Errors
-/// If there is no such node, or the order is not known to be taken; likewise below.
+/// If there is no such node, the request is refused, or its outcome is unknown.
 pub(crate) fn drain(asked: &Leave, context: &Context) -> Result<Exit, Failure> {
     let desk = Desk::open(context)?;
     let node = find_node(&desk.view, &asked.node)?;
@@ -37,7 +37,7 @@ pub(crate) fn drain(asked: &Leave, context: &Context) -> Result<Exit, Failure> {
     desk.order(Order::Drain { node }, asked.how, &goal)
 }
 
-/// Keeps a node that is being drained.
+/// Cancels the drain of a node.
 ///
 /// # Errors
 /// As [`drain`].
@@ -47,7 +47,7 @@ pub(crate) fn keep(asked: &Keep, context: &Context) -> Result<Exit, Failure> {
     desk.order_at_once(Order::Keep { node })
 }
 
-/// Gives up a node that does not answer.
+/// Permanently removes an unreachable node.
 ///
 /// # Errors
 /// As [`drain`].
@@ -65,13 +65,13 @@ pub(crate) fn remove(asked: &Remove, context: &Context) -> Result<Exit, Failure>
     desk.order(order, asked.how, &goal)
 }
 
-/// Gives everything that a node has to another.
+/// Moves all replicas of a node to another node.
 ///
 /// # Errors
 /// As [`drain`].
 pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failure> {
     let desk = Desk::open(context)?;
-    // A dead node and the one in its place may bear the same name.
+    // A dead node and its replacement may have the same name.
     let new = find_node(&desk.view, &asked.new)?;
     let old = find_replaced_node(&desk.view, &asked.old, new)?;
     if old == new {
@@ -82,7 +82,7 @@ pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failur
     desk.order(Order::Replace { old, new }, asked.how, &goal)
 }
 
-/// Levels replicas and leaders.
+/// Spreads replicas and leaders evenly.
 ///
 /// # Errors
 /// As [`drain`].
@@ -104,7 +104,7 @@ pub(crate) fn set(asked: &Set, context: &Context) -> Result<Exit, Failure> {
     Desk::open(context)?.order(Order::Degree { degree }, asked.how, &Goal::Degree(degree))
 }
 
-/// Divides a partition.
+/// Splits a partition.
 ///
 /// # Errors
 /// As [`drain`].
@@ -115,7 +115,7 @@ pub(crate) fn split(asked: &Split, context: &Context) -> Result<Exit, Failure> {
     desk.order(Order::Split { group: asked.partition }, asked.how, &goal)
 }
 
-/// Lets a group be led by another replica.
+/// Transfers a group's leadership to another replica.
 ///
 /// # Errors
 /// As [`drain`].
@@ -126,7 +126,7 @@ pub(crate) fn transfer_leader(asked: &TransferLeader, context: &Context) -> Resu
     desk.order_at_once(Order::Lead { group, node })
 }
 
-/// Lets go of a plan.
+/// Cancels a plan.
 ///
 /// # Errors
 /// As [`drain`].
@@ -143,7 +143,7 @@ impl<'a> Desk<'a> {
         Ok(Self { context, connection, view })
     }
 
-    /// The goal that a node has nothing any more.
+    /// The goal that `node` holds no replicas.
     fn without(&self, node: NodeId) -> Goal {
         Goal::Empty(node, self.view.name_of(node))
     }
@@ -156,7 +156,7 @@ impl<'a> Desk<'a> {
         })
     }
 
-    /// Whether the same was ordered before.
+    /// Whether the request is already in effect.
     fn is_so(&self, order: &Order) -> bool {
         let has_state = |node, state| self.view.row(node).is_some_and(|row| row.state == Some(state));
         match order {
@@ -169,19 +169,19 @@ impl<'a> Desk<'a> {
     }
 
     fn order_at_once(self, order: Order) -> Result<Exit, Failure> {
-        // Without `--wait` no goal is looked at.
+        // The goal is unused without `--wait`.
         self.order(order, How::default(), &Goal::Calm)
     }
 
-    /// Gives an order, or shows what it would come to, or also waits until it is carried out.
+    /// Sends an admin request. With `--plan` it is a dry run, and with `--wait` this waits for `goal`.
     fn order(mut self, order: Order, how: How, goal: &Goal) -> Result<Exit, Failure> {
         let context = self.context;
-        // Without a coordinator nobody knows what was ordered since.
+        // Without a reachable coordinator, the status may be out of date.
         let is_so = self.is_so(&order) && self.view.coordinator().is_some_and(|known| known.answers);
         let taken = ask::order(&mut self.connection, self.view.adviser(), order, how.plan);
         let next = match taken {
             Ok(Taken::Done(next)) => next,
-            // Who orders or waits for the same again is not to be sent away.
+            // Repeating a request that is already in effect succeeds, so that a wait can be resumed.
             Err(Denial::Refused(why)) if is_so && !how.plan => why,
             Ok(Taken::Would(plans)) if context.json => {
                 output::json(&plans::shape(&self.view, &plans, true))?;

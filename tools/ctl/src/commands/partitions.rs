@@ -17,7 +17,7 @@ use haystack_status::plans::{change, purpose};
 /// Shows the directory and the partitions, or those that a node has a replica of.
 ///
 /// # Errors
-/// If no daemon answers that knows them, or there is no such node.
+/// If no daemon with a partition map answers, or there is no such node.
 pub(crate) fn partitions(asked: &Partitions, context: &Context) -> Result<Exit, Failure> {
     let view = ask(context)?;
     view.founded()?;
@@ -76,7 +76,7 @@ fn planned(view: &View, plan: &PlanStatus) -> String {
     format!("{from} to {to} ({})", purpose(plan.plan.purpose))
 }
 
-/// The replicas in order of preference for leading, with what they lag behind.
+/// The replicas in order of leader preference, each with its lag.
 pub(crate) fn replicas(view: &View, group: &GroupStatus) -> String {
     let one = |replica: &ReplicaStatus| {
         let name = view.name_of(replica.node);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_a_node_are_those_that_it_has_a_replica_of() {
+    fn the_node_filter_lists_only_partitions_with_a_replica_on_that_node() {
         let mut status = status_of(1);
         status.groups[1].replicas.pop();
         let view = view_of([status]);

@@ -1,4 +1,4 @@
-//! `plans`: what is being moved, and how far that is.
+//! `plans`: shows replica moves and splits with their progress.
 
 use haystack_status::plans::{shape, text};
 

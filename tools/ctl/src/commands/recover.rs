@@ -1,4 +1,4 @@
-//! `recover`: what is left where a majority is lost for good, and going on with that.
+//! `recover`: inspects groups that have permanently lost their majority, and restarts them from a surviving replica.
 
 mod quarantine;
 
@@ -23,9 +23,9 @@ use quarantine::Quarantine;
 #[derive(Debug)]
 struct Lost<'a> {
     group: &'a GroupStatus,
-    /// What the replicas that answer have, the one with most first.
+    /// The reports of the surviving replicas, the most complete first.
     left: Vec<(NodeId, ReplicaReport)>,
-    /// Who would go on.
+    /// The node from which the group would be recovered.
     heir: NodeId,
 }
 
@@ -41,7 +41,7 @@ fn reports(group: &GroupStatus, node: NodeId) -> bool {
     group.replicas.iter().any(|replica| replica.node == node && replica.report.is_some())
 }
 
-/// What came of one.
+/// The result of recovering one group.
 #[derive(Debug)]
 struct Told {
     group: GroupId,
@@ -50,10 +50,10 @@ struct Told {
     message: String,
 }
 
-/// Shows what is left of groups without a majority, or lets them go on with it.
+/// Shows the surviving replicas of groups without a majority or, with `--apply`, recovers those groups.
 ///
 /// # Errors
-/// If no daemon answers that knows them, or nothing is lost.
+/// If no daemon with a partition map answers, or no group needs recovery.
 pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failure> {
     if asked.apply != asked.accept_data_loss || asked.accept_empty && !asked.apply {
         return Err(Failure::usage(
@@ -102,11 +102,11 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
         }
         return Ok(Exit::Done);
     }
-    // To look takes shorter limits, which stay.
+    // Fetching the status left a shorter timeout on the connection.
     connection.set_timeout(context.timeout);
     let mut told: Vec<Told> = in_order(&lost).map(|lost| go_on(&view, &mut connection, lost)).collect();
     if lost.iter().any(|lost| lost.left.is_empty()) {
-        // What is left of an older partition may have had some of it.
+        // Fetch the status again: a replica from before a split may just have recovered some of these slots.
         let view = seen(&mut connection)?;
         connection.set_timeout(context.timeout);
         let still = self::lost(&view, asked.group, &quarantine);
@@ -134,15 +134,15 @@ fn lost<'a>(view: &'a View, asked: Option<GroupId>, quarantine: &Quarantine) -> 
     view.groups.iter().filter(wanted).filter_map(|group| judge(view, group, quarantine)).collect()
 }
 
-/// Whether a group has lost its majority, and what is left of it.
+/// Returns a group's surviving replicas, if it has lost its majority.
 fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Option<Lost<'a>> {
     let mut left: Vec<(NodeId, ReplicaReport)> =
         group.replicas.iter().filter_map(|replica| Some((replica.node, replica.report?))).collect();
-    // Somebody has gone on already, and the map does not say so yet.
+    // A replica in a newer history was already recovered, although the map does not show that yet.
     let is_recovered = left.iter().any(|(_, report)| report.history > group.history);
-    // A majority may be there and yet serve nobody, as those with whom it was to go on are lost.
+    // A group can have a majority and still be stuck, if the replicas of its next view are lost.
     let stuck = left.iter().any(|(_, report)| report.stuck);
-    // Who missed the end of a view makes no majority with those of the next one.
+    // A replica that missed a view change does not count towards the next view's majority.
     let age = |report: &ReplicaReport| (report.history, report.view);
     let newest = left.iter().map(|(_, report)| age(report)).max();
     let together = left.iter().filter(|(_, report)| Some(age(report)) == newest).count();
@@ -151,12 +151,12 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
         return None;
     }
     left.extend(quarantine.replicas_of(group.group).filter(|(node, _)| !reports(group, *node)));
-    // Of one view the log of the highest ballot has all that was decided, of one ballot the longest.
+    // Within a view, the log with the highest ballot has the most decided entries, and within a ballot the longest log.
     left.sort_by_key(|(node, report)| {
         (Reverse((report.history, report.view, report.accepted, report.len)), !reports(group, *node), *node)
     });
-    // Whoever asks, and whomever: two administrators are to choose the same.
-    // Who is not admitted yet could be sent away again.
+    // The choice must be deterministic, so that two operators pick the same node. Skip nodes that are not admitted, as
+    // they may still be rejected.
     let admitted =
         |row: &&NodeStatus| row.reported && row.state.is_some_and(|state| state != NodeState::Gone);
     // Only its former replicas know of a history that a restore began and the map never recorded.
@@ -174,8 +174,8 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
     Some(Lost { group, left, heir })
 }
 
-/// Those of which something is left: the directory first, then the newest. What a partition has given away is known to be
-/// recovered by the time that its own turn comes.
+/// The groups with a surviving replica: the directory, then the newest partition first. Slots that were split off are
+/// thus recovered before the partition that they came from.
 fn in_order<'a, 'b>(lost: &'b [Lost<'a>]) -> impl Iterator<Item = &'b Lost<'a>> {
     let mut lost: Vec<&Lost<'_>> = lost.iter().filter(|lost| !lost.left.is_empty()).collect();
     lost.sort_by_key(|lost| (lost.group.group != GroupId::DIRECTORY, Reverse(lost.group.group)));
@@ -218,7 +218,7 @@ fn outcome(answer: Result<AdminReply, Error>) -> (Exit, String) {
     }
 }
 
-/// Leaves a partition alone of which nobody that answers has anything: one who is only slow may have all of it.
+/// Skips a partition without a reachable replica, because a node that is merely slow may have all its data.
 fn spare(view: &View, lost: &Lost<'_>) -> Told {
     let message = format!(
         "has no replica, nor does any other reachable node; nothing was done. Only {} may still have the data: \
@@ -232,7 +232,7 @@ fn called(group: GroupId) -> String {
     if group == GroupId::DIRECTORY { "the directory".to_owned() } else { format!("partition {group}") }
 }
 
-/// Names of the nodes that are missing. One whose place a new process has taken cannot come back.
+/// The names of the missing nodes. A node that a new process has replaced cannot return.
 fn silent(view: &View, group: &GroupStatus) -> Vec<String> {
     let silent = group.replicas.iter().filter(|replica| replica.report.is_none()).map(|replica| replica.node);
     let called = |node| {
@@ -265,7 +265,7 @@ fn durable_warning(view: &View, lost: &[Lost<'_>]) -> Option<String> {
     })
 }
 
-/// What it means, and what to do.
+/// Explains the consequences of a recovery, and how to proceed.
 fn explain(view: &View, lost: &[Lost<'_>], asked: Option<GroupId>) {
     let missing: BTreeSet<String> = lost.iter().flat_map(|lost| silent(view, lost.group)).collect();
     let missing = missing.into_iter().collect::<Vec<_>>().join(", ");
@@ -379,7 +379,7 @@ mod tests {
     use crate::fixtures::durable;
     use crate::fixtures::{node, status_of, view_of, without};
 
-    /// A view of a partition that nobody leads, with replicas by their numbers and the views that they report.
+    /// A status with a leaderless partition. Each replica is a node number and the view that it reports.
     fn leaderless(replicas: &[(u8, Option<u32>)]) -> View {
         let mut status = status_of(1);
         let group = &mut status.groups[1];
@@ -411,13 +411,13 @@ mod tests {
     }
 
     #[test]
-    fn who_was_not_told_has_surely_done_nothing() {
+    fn an_unsent_recovery_request_is_reported_as_not_applied() {
         assert_eq!(outcome(Err(Error::Unreachable(Wait::Connection))).0, Exit::Unreachable);
         assert_eq!(outcome(Err(Error::Timeout(Wait::Daemon))).0, Exit::Unknown);
     }
 
     #[test]
-    fn who_is_left_of_a_later_view_goes_on() {
+    fn recovery_prefers_a_replica_of_a_later_view() {
         let view = leaderless(&[(1, None), (2, None), (3, Some(0)), (4, Some(1))]);
         assert_eq!(heir(&view), Some(node(4)));
         let view = leaderless(&[(1, Some(0)), (2, Some(0)), (3, None)]);
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn who_missed_the_end_of_a_view_makes_no_majority_with_those_of_the_next_one() {
+    fn a_replica_of_an_old_view_does_not_count_towards_the_new_majority() {
         let left = [(4, Some(0)), (5, Some(0)), (6, Some(1)), (7, Some(1))];
         let view = leaderless(&[&[(1, None), (2, None), (3, None)][..], &left].concat());
         assert_eq!(heir(&view), Some(node(6)));

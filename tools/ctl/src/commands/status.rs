@@ -1,4 +1,4 @@
-//! `status` and `wait`: how things stand, by the first daemon that answers.
+//! `status` and `wait`: report the cluster's health.
 
 mod survey;
 
@@ -23,16 +23,16 @@ pub(crate) use haystack_status::{
     Levels, View, before_restart, can_return, counter, group_name, is_restoring, lag, names, who,
 };
 
-/// Time between two looks at a cluster that is waited for (judgement: below what people notice).
+/// The polling interval of `wait`, short enough to feel immediate.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
-/// After this long without an answer a person is told what is waited for.
+/// After this long without an answer, the command prints what it is waiting for.
 const SOON: Duration = Duration::from_secs(1);
-/// How long the coordinator may take to say what it is changing (judgement: many round trips, and no nuisance).
+/// The timeout for fetching the plans: many round trips, but no noticeable delay.
 const PLANS_PATIENCE: Duration = Duration::from_millis(500);
-/// Most time that one look takes while a cluster is waited for.
+/// The timeout of each poll in `wait`.
 const LOOK_LIMIT: Duration = Duration::from_secs(1);
 
-/// Shows how things stand.
+/// Prints the cluster status.
 ///
 /// # Errors
 /// If no daemon answers.
@@ -51,7 +51,7 @@ pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> 
     Ok(exit(report.health))
 }
 
-/// Asks how things stand, for another command than `status`.
+/// Fetches the cluster status for another command.
 ///
 /// # Errors
 /// If no daemon answers.
@@ -61,7 +61,7 @@ pub(crate) fn ask(context: &Context) -> Result<View, Failure> {
     Ok(with_plans(view, &mut connection, context))
 }
 
-/// Asks one daemon how things stand as it sees them, and no other even if that one knows little.
+/// Fetches the status from a single daemon, even if that daemon's view is incomplete.
 ///
 /// # Errors
 /// If no daemon answers.
@@ -72,7 +72,7 @@ pub(crate) fn ask_one(context: &Context) -> Result<View, Failure> {
     View::of(Survey { answers, silent: Vec::new() }).map_err(|error| context.failure(&error, false))
 }
 
-/// Asks how things stand.
+/// Fetches the cluster status over `connection`.
 ///
 /// # Errors
 /// If no daemon answers.
@@ -85,7 +85,7 @@ pub(crate) fn look(connection: &mut Connection, limit: Duration) -> Result<View,
     View::of(survey(connection, limit - SOON))
 }
 
-/// No daemon answers: for whoever asks for the health, that is one.
+/// Reports the cluster as unavailable because no daemon answered.
 fn unseen(failure: &Failure, context: &Context) -> Result<Exit, Failure> {
     say(&failure.message);
     if context.json {
@@ -110,10 +110,10 @@ fn with_plans(mut view: View, connection: &mut Connection, context: &Context) ->
     view
 }
 
-/// Waits until every group has a leader and its replicas, and every founder is a member.
+/// Waits until every group has a leader and its replicas, and all initial members have joined.
 ///
 /// # Errors
-/// If it is not so within the time limit; says what was missing.
+/// If the timeout passes first. The message says what was missing.
 pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
     let limit = Limit::of(context.timeout);
     let mut connection = context.open_for_status()?;
@@ -138,7 +138,7 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
             Err(error) => context.failure(&error, false),
         };
         if limit.left() <= LOOK_PERIOD * 2 {
-            // Too little for a fair look.
+            // Too little time is left for another poll.
             return Err(failure);
         }
         if missing != told {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unseen_cluster_is_unavailable_in_json_too() {
+    fn an_unreachable_cluster_is_reported_as_unavailable_in_json() {
         assert_eq!(
             unseen_json(&Failure::new(Exit::Unreachable, "nobody")),
             json!({

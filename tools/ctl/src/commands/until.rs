@@ -1,5 +1,5 @@
-//! Waits until what was ordered is true. It is judged by the cluster alone, so that the wait may begin at any time, at any
-//! terminal, and go on with whatever daemon answers.
+//! Waits until an admin request has taken full effect. Progress is derived from the cluster's state alone, so a wait
+//! can start at any time and continue with any daemon.
 
 mod goal;
 mod progress;
@@ -23,17 +23,16 @@ use crate::units;
 pub(crate) use goal::{Goal, Left};
 use progress::Progress;
 
-/// Time between two looks (judgement: soon for people, little for the cluster, whose daemons all report each time).
+/// The polling interval. Every poll makes all daemons report, so it must not be too short.
 const PERIOD: Duration = Duration::from_millis(500);
-/// Most time that one question takes before a person is told that nobody answers.
+/// The timeout of one poll, after which the user sees that no daemon answers.
 const LOOK_LIMIT: Duration = Duration::from_secs(1);
 
 /// How a wait ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Waited {
-    /// It is so.
     Reached,
-    /// It is not so yet, or will not be any more: what is missing.
+    /// The goal was not reached, for these reasons.
     Open(Vec<String>),
 }
 
@@ -46,30 +45,29 @@ impl Waited {
         }
     }
 
-    /// The documented shape.
+    /// The result as JSON (docs/reference/json.md).
     pub(crate) fn to_json(&self) -> Value {
         let missing: &[String] = if let Self::Open(missing) = self { missing } else { &[] };
         json!({ "complete": *self == Self::Reached, "missing": missing })
     }
 }
 
-/// What one look has shown.
+/// The result of one poll.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
-    /// It is so.
     Reached,
-    /// So much is left, and this is under way.
+    /// The remaining work, the open plans, and the copied and total bytes.
     Left(Left, Plans, (u64, u64)),
-    /// Another order has taken its place.
+    /// The request was cancelled or superseded.
     Revoked(String),
-    /// Nothing is known at the moment, and why.
+    /// The state is currently unknown, for this reason.
     Nothing(String),
 }
 
-/// Waits for a goal: as long as that takes, or as long as `--timeout` says.
+/// Waits for a goal, without limit unless `--timeout` was given.
 ///
 /// # Errors
-/// If Ctrl-C cannot be listened for.
+/// If the Ctrl-C handler cannot be installed.
 pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) -> Result<Waited, Failure> {
     let stop = on_interrupt()?;
     let start = now();
@@ -108,29 +106,30 @@ pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) 
     }
 }
 
-/// Looks that must show the same leaders until they count as levelled: they move one after the other, within a second or two.
+/// Consecutive polls with the same leaders before a rebalance counts as complete. Leaders move one by one, within a
+/// second or two.
 const STEADY_LOOKS: usize = 4;
 
-/// Looks that must show that an order is dropped: the map that says what came of its plan may be on its way.
+/// Consecutive polls before a request counts as dropped. The map that records its completed plan may arrive late.
 const DROPPED_LOOKS: usize = 4;
 
-/// What earlier looks have shown.
+/// State carried from one poll to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// Who leads each group, and how many looks in a row have shown that.
+    /// Each group's leader, and for how many consecutive polls the leaders have been unchanged.
     leaders: (Vec<Option<NodeId>>, usize),
-    /// The newest map that was seen: what an older one says is out of date.
+    /// The newest map seen so far. Statuses with an older map are ignored.
     newest: Option<(ClusterId, Epoch)>,
-    /// Whether the order was seen in force.
+    /// Whether any poll has shown the request in effect.
     was_in_force: bool,
-    /// How many looks in a row have shown that it is dropped.
+    /// Consecutive polls that have shown the request as dropped.
     dropped: usize,
-    /// Each group's decided index at the previous look.
+    /// Each group's decided index at the previous poll.
     decided: BTreeMap<GroupId, LogIndex>,
 }
 
 impl Watch {
-    /// Looks at the cluster once.
+    /// Polls the cluster once.
     pub(crate) fn look(&mut self, goal: &Goal, connection: &mut Connection, context: &Context) -> Seen {
         let view = match look(connection, LOOK_LIMIT) {
             Ok(view) => view,
@@ -139,7 +138,7 @@ impl Watch {
         };
         connection.set_timeout(LOOK_LIMIT);
         let plans = ask::plans(connection, view.adviser()).and_then(|plans| match goal {
-            // What would be done is what is left to be done.
+            // A dry run of `rebalance` shows the remaining moves.
             Goal::Level if plans.plans.is_empty() => {
                 match ask::order(connection, view.adviser(), Order::Rebalance, true)? {
                     Taken::Would(plans) => Ok(plans),
@@ -155,7 +154,7 @@ impl Watch {
         }
     }
 
-    /// Judges what was seen.
+    /// Compares the cluster's state with the goal.
     pub(crate) fn judge(&mut self, goal: &Goal, view: &View, plans: Plans) -> Seen {
         let epoch = view.base.cluster.map(|cluster| (cluster, view.base.epoch));
         let is_old = |(cluster, epoch): (ClusterId, Epoch)| {
@@ -206,7 +205,7 @@ impl Watch {
         nodes.into_iter().map(describe).collect()
     }
 
-    /// Looks at the cluster for a single verdict. A lag at the first look may only be the current load, so it looks again.
+    /// Checks the goal without waiting. A lag in the first poll may only be due to load, so it then polls again.
     pub(crate) fn look_twice(goal: &Goal, connection: &mut Connection, context: &Context) -> Seen {
         let mut watch = Self::default();
         match watch.look(goal, connection, context) {

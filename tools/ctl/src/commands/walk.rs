@@ -27,7 +27,7 @@ pub(super) fn record(key: Bytes, value: Bytes, ttl_ms: Option<u64>) -> Record {
     Record { key, value, ttl_ms: ttl_ms.map(|ms| ms.clamp(1, TTL_MAX_MS)) }
 }
 
-/// What is read: a cluster, or a test.
+/// The source of pages: a cluster, or a test double.
 pub(super) trait Pages {
     /// The next page of a partition.
     fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error>;
@@ -126,7 +126,7 @@ impl Walk {
                 result => result.map_err(failed)?,
             };
             if page.more {
-                // Without a pair the same page would be asked for for ever, and to stop here would leave the rest out.
+                // An empty page with `more` is an error: retrying would loop forever, and stopping would skip keys.
                 let (last, _) = page.records.last().ok_or_else(|| failed(empty_page()))?;
                 // A copy, or the key would keep its whole page in memory.
                 let rest = (slots, Some(Bytes::copy_from_slice(&last.key)));
@@ -141,7 +141,7 @@ impl Walk {
     }
 }
 
-/// The partitions that have the slots of an earlier one now; none if one of them has others as well.
+/// The partitions that now cover `part`, or `None` if one of them extends beyond it.
 fn halves(part: SlotRange, now: &[SlotRange]) -> Option<Vec<SlotRange>> {
     let halves: Vec<SlotRange> =
         now.iter().copied().filter(|half| half.first <= part.last && part.first <= half.last).collect();

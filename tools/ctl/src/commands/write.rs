@@ -1,4 +1,4 @@
-//! `put`, `delete` and `cas`: one write, whose outcome is settled before the tool gives up on it.
+//! `put`, `delete` and `cas`. An unknown outcome is resolved within the timeout if possible.
 
 use std::ffi::OsStr;
 use std::io::Read as _;
@@ -24,7 +24,7 @@ use crate::output;
 /// Sets a key.
 ///
 /// # Errors
-/// If it is not known to be set.
+/// If the write fails, or its outcome is unknown.
 pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
     let key = Bytes::copy_from_slice(asked.key.as_bytes());
     let value = argument(&asked.value)?;
@@ -42,7 +42,7 @@ pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
 /// Removes a key.
 ///
 /// # Errors
-/// If it is not known to be removed, or to have been absent.
+/// If the delete fails, or its outcome is unknown.
 pub(crate) fn delete(asked: &Delete, context: &Context) -> Result<Exit, Failure> {
     if let Some(prefix) = &asked.prefix {
         return prefix::delete(prefix.as_bytes(), asked.yes, context);
@@ -58,10 +58,10 @@ pub(crate) fn delete(asked: &Delete, context: &Context) -> Result<Exit, Failure>
     Ok(if previous.is_some() { Exit::Done } else { Exit::No })
 }
 
-/// Sets a key if what is there is as expected.
+/// Sets a key if it matches the expectation.
 ///
 /// # Errors
-/// If it is not known whether it was.
+/// If the write fails, or its outcome is unknown.
 pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
     let key = Bytes::copy_from_slice(asked.key.as_bytes());
     let expect = match (&asked.expect, asked.version) {
@@ -138,7 +138,7 @@ fn argument(value: &OsStr) -> Result<Bytes, Failure> {
         return Ok(Bytes::copy_from_slice(value.as_bytes()));
     }
     let mut bytes = Vec::new();
-    // One byte more than may be, so that a value over the limit is refused and not cut.
+    // Read one byte beyond the limit, so that an oversized value is refused instead of truncated.
     let most = VALUE_LIMIT as u64 + 1;
     std::io::stdin()
         .lock()
@@ -199,14 +199,14 @@ fn failure(unsettled: Unsettled, context: &Context) -> Failure {
     }
 }
 
-/// What writes are settled with: a connection, or a test.
+/// Sends and resolves writes: a connection, or a test double.
 trait Writer {
     type Write;
     /// A final answer.
     type Done;
-    /// Does a write, once.
+    /// Sends a write, which applies at most once.
     fn write(&mut self, write: &Self::Write, limit: Duration) -> Result<Self::Done, Error>;
-    /// Settles one of unknown outcome.
+    /// Resolves a write of unknown outcome.
     fn resolve(&mut self, ticket: &Ticket, limit: Duration) -> Result<Settled<Self::Done>, Error>;
 }
 
@@ -266,24 +266,24 @@ impl Writer for Connection {
     }
 }
 
-/// Why a write did not end well.
+/// Why a write did not succeed.
 #[derive(Debug, PartialEq, Eq)]
 enum Unsettled {
     /// An error of the client.
     Error(Error),
-    /// A resolve has settled that it never applies, and no time is left to try again.
+    /// The write was resolved as never applied, and no time is left for a retry.
     GivenUp(Ticket),
-    /// It was perhaps applied before its session expired.
+    /// The write may have been applied before its session expired.
     Expired(Ticket),
 }
 
-/// Part of the time limit that a write may take; the rest is for settling it, should its outcome be unknown.
+/// The share of the timeout that a write may take. The rest is reserved for resolving an unknown outcome.
 const WRITE_SHARE: f64 = 0.75;
-/// With less time left nothing is begun again (judgement: a few round trips).
+/// The minimum remaining time for a retry: a few round trips.
 const TRY_LEAST: Duration = Duration::from_millis(50);
 
-/// Does a write; where the outcome is unknown, asks what became of it. What surely was not and will not be applied, is
-/// tried again while there is time.
+/// Sends a write, and resolves it if its outcome is unknown. A write that definitely never applies is retried while
+/// time remains.
 fn settle<W: Writer>(writer: &mut W, write: &W::Write, timeout: Duration) -> Result<W::Done, Unsettled> {
     let limit = Limit::of(timeout);
     loop {
@@ -296,7 +296,7 @@ fn settle<W: Writer>(writer: &mut W, write: &W::Write, timeout: Duration) -> Res
                 }
                 Ok(Settled::NeverApplies) => {}
                 Ok(Settled::Expired) => return Err(Unsettled::Expired(ticket)),
-                // What kept it from being settled matters less than that it is unknown.
+                // Report the unknown outcome, which matters more than why the resolve failed.
                 Err(_) => return Err(Unsettled::Error(Error::Unknown(ticket))),
             },
             Err(Error::SessionExpired { ticket, maybe_applied: true }) => {

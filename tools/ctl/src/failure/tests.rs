@@ -27,7 +27,7 @@ fn io() -> Error {
 }
 
 #[test]
-fn every_error_has_the_exit_status_of_what_may_have_happened() {
+fn each_errors_exit_status_shows_whether_it_may_have_been_applied() {
     let expired = |maybe_applied| Error::SessionExpired { ticket: ticket(), maybe_applied };
     let forked = |maybe_applied| Error::HistoryForked { history: HistoryId(1), ticket: None, maybe_applied };
     let cases = [
@@ -52,7 +52,7 @@ fn every_error_has_the_exit_status_of_what_may_have_happened() {
     ];
     for (error, exit) in cases {
         assert_eq!(Failure::of(&error, &how(true)).exit, exit, "{error:?}");
-        // Whether a request without an answer can have changed anything is for the caller to say.
+        // Only the caller knows whether a request that timed out could have changed anything.
         let is_silence = matches!(error, Error::Timeout(_));
         assert_eq!(error.is_definite(), exit != Exit::Unknown && !is_silence, "{error:?}");
     }
@@ -61,7 +61,7 @@ fn every_error_has_the_exit_status_of_what_may_have_happened() {
 }
 
 #[test]
-fn who_was_asked_and_what_was_waited_for_is_said() {
+fn timeout_messages_name_the_addresses_and_the_cause() {
     let said = Failure::of(&Error::Unreachable(Wait::Connection), &how(false)).message;
     for word in ["127.0.0.1:9, store:7400", "3s", "`orders`", "--key-file"] {
         assert!(said.contains(word), "{word}: {said}");

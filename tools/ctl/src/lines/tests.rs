@@ -67,7 +67,7 @@ fn json_lines_have_text_or_base64_in_any_order() {
 }
 
 #[test]
-fn nothing_is_guessed() {
+fn malformed_or_ambiguous_lines_are_rejected() {
     let bad = |line: &str| parse(line.as_bytes()).unwrap_err().to_string();
     for (line, word) in [
         (r#"{"key":"a","value":"b""#, "at column"),
@@ -170,7 +170,7 @@ fn a_listed_key_is_one_unambiguous_line() {
     }
 }
 
-/// Bytes that are mostly the ones that lines are made of.
+/// Random bytes, biased towards those that are special in the line syntax.
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
     let special = prop::sample::select(b"{}\"\t\n\r ab\\:,\xef\xbb\xbf\x00\x7f".to_vec());
     let byte = prop_oneof![3 => special, 1 => any::<u8>()];
@@ -181,7 +181,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(0x6861_7973), ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_dumped_loads_as_it_was(pairs in prop::collection::vec((bytes(), bytes()), 0..20)) {
+    fn a_dumped_record_loads_unchanged(pairs in prop::collection::vec((bytes(), bytes()), 0..20)) {
         let mut plain = Vec::new();
         let mut json = Vec::new();
         let at = Version { group: haystack_client::GroupId(1), index: haystack_client::LogIndex(2) };
@@ -195,7 +195,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_as_something(text in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn parsing_arbitrary_bytes_never_panics(text in prop::collection::vec(any::<u8>(), 0..200)) {
         let count = loaded(&text).len();
         let feeds = text.iter().filter(|byte| **byte == b'\n').count();
         let open = usize::from(text.last().is_some_and(|byte| *byte != b'\n'));
@@ -204,12 +204,12 @@ proptest! {
     }
 
     #[test]
-    fn what_is_loaded_is_dumped_as_it_was(text in prop::collection::vec(bytes(), 0..9)) {
+    fn a_parsed_line_round_trips_through_dump(text in prop::collection::vec(bytes(), 0..9)) {
         target::lines(&text.concat());
     }
 }
 
 #[test]
-fn seeds_of_the_fuzz_target_survive() {
+fn the_fuzz_seeds_pass_the_fuzz_checks() {
     seeds::run("lines", target::lines);
 }

@@ -1,4 +1,4 @@
-//! A cluster as administrators see it: orders make plans, and every look at the plans carries them on.
+//! A scripted cluster. Admin requests create plans, and each request for the plans advances them.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plan, PlanId, PlanStatus, Plans, Purpose, Settings};
 use haystack_wire::message::{ClientMessage, ServerMessage};
 
-/// Bytes of every partition.
+/// The size of each partition.
 const BYTES: u64 = 400 << 20;
 
 pub(crate) fn node(number: u8) -> NodeId {
@@ -24,15 +24,15 @@ pub(crate) struct Cluster {
     pub(crate) status: Status,
     pub(crate) plans: Plans,
     pub(crate) settings: Settings,
-    /// The orders that were taken.
+    /// The accepted admin requests.
     pub(crate) orders: Vec<Order>,
-    /// Groups that this daemon was told to go on with alone, and in which history they were.
+    /// The group and history of each recovery request.
     pub(crate) recovered: Vec<(GroupId, HistoryId)>,
-    /// What is answered to every order, instead of taking it.
+    /// If set, every change is refused with this reason.
     pub(crate) refuses: Option<String>,
-    /// Whether it is not known of any order if it was taken.
+    /// Whether every change is answered with an unknown outcome.
     pub(crate) is_unsure: bool,
-    /// Whether the coordinator is away: orders and questions for it have no answer.
+    /// Whether the coordinator is unreachable, so that only status requests are answered.
     pub(crate) is_headless: bool,
     next: u64,
 }
@@ -121,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// Only the first node is left, which is at this address.
+    /// Fails all nodes but the first, which listens on `addr`.
     pub(crate) fn lose_majority(&mut self, addr: SocketAddr) {
         self.status.nodes[0].addr = addr;
         for row in &mut self.status.nodes[1..] {
@@ -144,7 +144,7 @@ impl Cluster {
         row.state = Some(state);
     }
 
-    /// What an order comes to.
+    /// The plans that an admin request creates.
     fn planned(&self, order: &Order) -> Vec<PlanStatus> {
         let four = [1, 2, 3, 4].map(node).to_vec();
         let swap = |old: NodeId, new: NodeId| {
@@ -157,7 +157,7 @@ impl Cluster {
             Order::Remove { node: old, .. } => self.plans_of(Purpose::Repair, swap(*old, node(4))),
             Order::Replace { old, new } => self.plans_of(Purpose::Replace, swap(*old, *new)),
             Order::Degree { degree } => self.plans_of(Purpose::Degree, |_| four[..*degree as usize].to_vec()),
-            // The first order levels all there is to level.
+            // The first rebalance leaves nothing to move.
             Order::Rebalance if !self.orders.contains(order) => {
                 self.plans_of(Purpose::Balance, |replicas| replicas.iter().rev().copied().collect())
             }

@@ -1,4 +1,4 @@
-//! The tool as an administrator uses it, with a daemon that answers as a script says.
+//! Runs the admin commands of `haystackctl` against a scripted daemon.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod cluster;
@@ -35,7 +35,7 @@ fn command(daemon: &Daemon<Cluster>, line: &str) -> Command {
     command
 }
 
-/// Runs a command line; returns its exit status, its output and what it said to people.
+/// Runs a command line, and returns its exit status, standard output and standard error.
 fn ctl(daemon: &Daemon<Cluster>, line: &str) -> (i32, String, String) {
     let Output { status, stdout, stderr } = command(daemon, line).output().unwrap();
     (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
@@ -51,7 +51,7 @@ fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-/// Every order, as it is written and as it arrives.
+/// Each admin command line, with the request that it must send.
 fn orders() -> Vec<(&'static str, Order)> {
     let (old, group) = (node(3), GroupId(2));
     vec![
@@ -71,7 +71,7 @@ fn orders() -> Vec<(&'static str, Order)> {
 }
 
 #[test]
-fn every_order_arrives_as_it_was_meant_and_its_answer_is_told() {
+fn every_admin_command_sends_its_request_and_prints_the_reply() {
     for (line, order) in orders() {
         let daemon = cluster();
         let (status, out, said) = ctl(&daemon, line);
@@ -83,10 +83,10 @@ fn every_order_arrives_as_it_was_meant_and_its_answer_is_told() {
 }
 
 #[test]
-fn a_refused_order_exits_with_3_and_says_why() {
+fn a_refused_admin_request_exits_with_3_and_prints_the_reason() {
     let daemon = cluster();
     daemon.script(|cluster| cluster.refuses = Some("no other node has room".to_owned()));
-    // To keep who stays is no order that fails.
+    // `keep` succeeds regardless, because the node is not being drained.
     for (line, _) in orders().into_iter().filter(|(line, _)| !line.starts_with("keep")) {
         let (status, out, said) = ctl(&daemon, line);
         let why = "haystackctl: refused: no other node has room\n";
@@ -101,7 +101,7 @@ fn a_refused_order_exits_with_3_and_says_why() {
 }
 
 #[test]
-fn what_is_so_already_is_no_error() {
+fn a_request_that_is_already_in_effect_succeeds() {
     let daemon = cluster();
     assert_eq!(ctl(&daemon, "drain n3").0, 0);
     daemon.script(|cluster| cluster.refuses = Some("that is so already".to_owned()));
@@ -115,7 +115,7 @@ fn what_is_so_already_is_no_error() {
 }
 
 #[test]
-fn without_a_coordinator_nothing_is_known_to_be_so() {
+fn without_a_coordinator_no_request_counts_as_already_in_effect() {
     let daemon = cluster();
     daemon.script(|cluster| {
         cluster.status.coordinator = None;
@@ -132,7 +132,7 @@ fn without_a_coordinator_nothing_is_known_to_be_so() {
 }
 
 #[test]
-fn an_order_that_may_have_been_taken_exits_with_4() {
+fn an_admin_request_of_unknown_outcome_exits_with_4() {
     let daemon = cluster();
     daemon.script(|cluster| cluster.is_unsure = true);
     for (line, _) in orders() {
@@ -142,7 +142,7 @@ fn an_order_that_may_have_been_taken_exits_with_4() {
 }
 
 #[test]
-fn an_order_without_an_answer_is_unknown_and_a_question_is_unreachable() {
+fn an_unanswered_change_exits_as_unknown_and_an_unanswered_query_as_unreachable() {
     let daemon = cluster();
     daemon.script(|cluster| cluster.is_headless = true);
     let (status, shape) = json(&daemon, "drain n3 --timeout 0.3");
@@ -155,7 +155,7 @@ fn an_order_without_an_answer_is_unknown_and_a_question_is_unreachable() {
 }
 
 #[test]
-fn what_names_nothing_is_refused_with_what_there_is() {
+fn an_unknown_argument_is_rejected_with_the_valid_choices() {
     let daemon = cluster();
     for (line, told) in [
         ("drain n5", "The nodes are n1 (127.0.0.1:7400), n2"),
@@ -193,7 +193,7 @@ fn a_plan_shows_what_would_move_and_changes_nothing() {
 }
 
 #[test]
-fn a_wait_ends_when_what_was_ordered_is_true() {
+fn a_wait_ends_when_the_request_has_taken_effect() {
     for (line, reached) in [
         ("drain n3 --wait", "n3 has no replicas left"),
         ("remove n3 --wait", "n3 has no replicas left"),
@@ -215,7 +215,7 @@ fn a_wait_ends_when_what_was_ordered_is_true() {
 }
 
 #[test]
-fn a_wait_that_is_over_or_interrupted_is_taken_up_by_another() {
+fn a_timed_out_or_interrupted_wait_can_be_resumed() {
     let daemon = cluster();
     daemon.script(|cluster| {
         cluster.status.groups.remove(0);
@@ -270,7 +270,7 @@ fn a_wait_survives_daemons_that_go_away() {
 }
 
 #[test]
-fn a_daemon_without_a_part_in_the_cluster_does_not_hide_the_coordinator() {
+fn the_coordinator_is_reached_even_if_a_standby_is_listed_first() {
     let member = start(node(2), Arc::new(Mutex::new(Cluster::new())));
     let standby = start(node(1), Arc::new(Mutex::new(Cluster::new())));
     standby.script(|cluster| {
@@ -290,7 +290,7 @@ fn a_daemon_without_a_part_in_the_cluster_does_not_hide_the_coordinator() {
 }
 
 #[test]
-fn a_drain_that_somebody_takes_back_is_not_waited_for() {
+fn the_wait_for_a_drain_ends_when_the_drain_is_cancelled() {
     let daemon = cluster();
     daemon.script(|cluster| cluster.plans.held_up = "wait".to_owned());
     let mut child = command(&daemon, "drain n3 --wait").stderr(Stdio::piped()).spawn().unwrap();
@@ -308,7 +308,7 @@ fn a_drain_that_somebody_takes_back_is_not_waited_for() {
 }
 
 #[test]
-fn the_next_daemon_may_be_restarted_once_nothing_is_missing() {
+fn rolling_check_succeeds_only_once_the_cluster_is_complete() {
     let daemon = cluster();
     assert_eq!(
         ctl(&daemon, "rolling-check"),
@@ -349,7 +349,7 @@ fn settings_are_shown_and_changed_one_by_one() {
 }
 
 #[test]
-fn status_and_partitions_tell_what_is_being_changed() {
+fn status_and_partitions_show_the_open_plans() {
     let daemon = cluster();
     assert_eq!(
         json(&daemon, "status").1["plans"],

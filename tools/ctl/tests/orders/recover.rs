@@ -1,10 +1,10 @@
-//! `recover`: looking, and going on with what is left.
+//! `recover`, with and without `--apply`.
 
 use haystack_wire::ids::HistoryId;
 
 use super::*;
 
-/// A cluster of which only the daemon that answers is left.
+/// A cluster in which only the fake daemon's node has survived.
 fn lost() -> Daemon<Cluster> {
     let daemon = cluster();
     let addr = daemon.addr;
@@ -17,7 +17,7 @@ fn recovered(daemon: &Daemon<Cluster>) -> Vec<u32> {
 }
 
 #[test]
-fn where_nothing_is_lost_nothing_is_recovered() {
+fn a_healthy_cluster_is_not_recovered() {
     let daemon = cluster();
     for line in ["recover", "recover 1", "recover directory", "recover --apply --accept-data-loss"] {
         let (status, out, said) = ctl(&daemon, line);
@@ -28,7 +28,7 @@ fn where_nothing_is_lost_nothing_is_recovered() {
 }
 
 #[test]
-fn looking_tells_what_is_left_and_what_must_be_true_and_changes_nothing() {
+fn a_dry_run_lists_survivors_and_preconditions_and_changes_nothing() {
     let daemon = lost();
     let (status, out, said) = ctl(&daemon, "recover");
     let rows: Vec<_> = out.lines().map(words).collect();
@@ -52,7 +52,7 @@ fn looking_tells_what_is_left_and_what_must_be_true_and_changes_nothing() {
 }
 
 #[test]
-fn with_consent_the_directory_goes_first_and_the_newest_partition_next() {
+fn apply_recovers_the_directory_first_and_the_newest_partition_next() {
     let daemon = lost();
     let (status, shape) = json(&daemon, "recover --apply --accept-data-loss");
     assert_eq!((status, &shape["results"][0]["result"]), (0, &"done".into()), "{shape}");
@@ -67,7 +67,7 @@ fn with_consent_the_directory_goes_first_and_the_newest_partition_next() {
 }
 
 #[test]
-fn one_refusal_keeps_no_other_partition_waiting() {
+fn a_refusal_for_one_partition_does_not_stop_the_others() {
     let daemon = lost();
     daemon.script(|cluster| cluster.refuses = Some("n2 answers".to_owned()));
     let (status, _, said) = ctl(&daemon, "recover --apply --accept-data-loss");
@@ -80,7 +80,7 @@ fn one_refusal_keeps_no_other_partition_waiting() {
 }
 
 #[test]
-fn a_partition_of_which_nothing_is_left_comes_last_and_is_called_empty() {
+fn a_partition_without_survivors_is_recovered_last_and_reported_as_empty() {
     let daemon = lost();
     daemon.script(|cluster| {
         cluster.status.groups[2].replicas[0].report = None;
@@ -90,7 +90,7 @@ fn a_partition_of_which_nothing_is_left_comes_last_and_is_called_empty() {
     assert!(out.contains("none") && out.contains("n1, EMPTY"), "{out}");
     assert!(said.contains("recreates them EMPTY: 2"), "{said}");
     assert_eq!(ctl(&daemon, "recover --accept-empty").0, 2);
-    // One who is only slow may have all of it.
+    // Without `--accept-empty` the partition is skipped, because a slow node may still have its data.
     let (status, _, said) = ctl(&daemon, "recover --apply --accept-data-loss");
     assert!(
         status == 3 && said.contains("partition 2") && said.contains("--accept-empty"),

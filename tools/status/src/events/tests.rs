@@ -105,7 +105,7 @@ fn events_have_the_documented_shape() {
 }
 
 #[test]
-fn times_are_of_the_day_in_utc() {
+fn event_times_are_formatted_in_utc() {
     let at = SystemTime::UNIX_EPOCH + Duration::from_millis(1_767_225_600_123);
     assert_eq!(time(at, 0), "2026-01-01T00:00:00.123Z");
     assert_eq!(time(at, 124), "2025-12-31T23:59:59.999Z");

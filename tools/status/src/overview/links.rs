@@ -68,7 +68,7 @@ impl Inbound {
 }
 
 struct Entry<'a> {
-    /// In the rows.
+    /// The node's index in the rows.
     place: usize,
     node: NodeId,
     name: &'a str,
@@ -87,7 +87,7 @@ impl Entry<'_> {
         self.is_fresh && sender.is_fresh && self.link_from(sender).is_some_and(Link::is_cut)
     }
 
-    /// Whether it gets nothing from `sender`, which does hear from it.
+    /// Whether this node receives nothing from `sender`, although the opposite direction works.
     fn is_cut_one_way(&self, sender: &Self) -> bool {
         self.is_cut_from(sender) && sender.link_from(self).is_some_and(Link::delivers)
     }

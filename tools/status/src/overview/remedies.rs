@@ -1,4 +1,4 @@
-//! What to do about the problems whose own text does not say.
+//! Remedies for the problems whose messages do not include one.
 
 use haystack_wire::message::directory::{NodeState, Standing};
 

@@ -39,7 +39,7 @@ fn a_cut_is_one_way_only_if_the_other_direction_delivers() {
 }
 
 #[test]
-fn a_dead_node_is_no_cut_and_its_last_report_is_dropped() {
+fn a_dead_node_is_not_shown_as_a_cut_link_and_its_last_report_is_dropped() {
     let mut overview = Overview::default();
     render(&mut overview, 0, &[1, 2, 3].map(status_of), &[]);
     let mut view = view_of([1, 2].map(|number| silent(without(status_of(number), 3), 3, 9000)));
@@ -71,7 +71,7 @@ fn rates_and_quantiles_cover_the_interval_and_survive_a_restart() {
 }
 
 #[test]
-fn a_large_cluster_is_asked_in_rotation_and_its_matrix_keeps_the_cut() {
+fn a_large_cluster_is_polled_in_rotation_and_a_cut_link_stays_visible() {
     let mut own = status_of(1);
     let row = |number: u8| NodeStatus {
         node: Some(node(number)),

@@ -2,7 +2,7 @@ use super::*;
 use crate::fixtures::{plan, plans, split, status_of, view_of, words};
 
 #[test]
-fn a_plan_is_told_by_what_it_changes() {
+fn a_plan_is_described_by_its_source_and_destination() {
     let view = view_of([status_of(1)]);
     let told = |status| change(&view, &status);
     let is = |from: &str, to: &str| (from.to_owned(), to.to_owned());
@@ -14,7 +14,7 @@ fn a_plan_is_told_by_what_it_changes() {
 }
 
 #[test]
-fn open_plans_are_shown_with_how_far_they_are() {
+fn open_plans_are_shown_with_their_progress() {
     let view = view_of([status_of(1)]);
     let mut copied = plan(1, 1, &[4, 2, 3], Purpose::Drain);
     (copied.copied, copied.total) = (120 << 20, 800 << 20);
@@ -33,7 +33,7 @@ fn open_plans_are_shown_with_how_far_they_are() {
 }
 
 #[test]
-fn what_is_to_be_copied_is_estimated_until_it_is_told() {
+fn bytes_to_copy_are_estimated_until_the_leader_reports_them() {
     let view = view_of([status_of(1)]);
     // The partition has 50 bytes of keys and values.
     assert_eq!(bytes(&view, &plan(1, 1, &[1, 2, 4], Purpose::Repair)), Some(50));
@@ -43,7 +43,7 @@ fn what_is_to_be_copied_is_estimated_until_it_is_told() {
 }
 
 #[test]
-fn without_plans_it_is_said_that_there_are_none_and_why() {
+fn an_empty_plan_list_is_shown_with_the_reason() {
     let view = view_of([status_of(1)]);
     assert_eq!(text(&view, &Plans::default(), false), "no open plans");
     let held_up = Plans { plans: Vec::new(), held_up: "no node is free".to_owned() };

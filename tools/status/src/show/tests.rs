@@ -8,7 +8,7 @@ use crate::fixtures::{founding, group, node, status_of, view_of, without, words}
 use crate::tests::text_of;
 
 #[test]
-fn the_deficit_is_told_in_words_above_the_health() {
+fn missing_replicas_are_summarized_above_the_health_line() {
     let text = text_of(&view_of([without(status_of(1), 3)]));
     let line = "missing: 2 replicas of 2 partitions; 1 of 3 replicas of the directory";
     assert!(text.contains(&format!("\n{line}\ndegraded: 2 of 3 nodes up")), "{text}");
@@ -20,7 +20,7 @@ fn the_deficit_is_told_in_words_above_the_health() {
 }
 
 #[test]
-fn the_text_ends_with_the_health_and_shows_nodes_and_groups_that_are_not_well() {
+fn the_text_shows_unhealthy_nodes_and_groups_and_ends_with_the_health() {
     let view = view_of([without(status_of(1), 3)]);
     let text = text_of(&view);
     let lines = words(&text);
@@ -46,7 +46,7 @@ fn the_text_ends_with_the_health_and_shows_nodes_and_groups_that_are_not_well() 
 }
 
 #[test]
-fn a_name_has_one_row_with_the_cause() {
+fn processes_with_one_node_name_share_a_row_that_shows_the_problem() {
     let cases = [
         (without(status_of(1), 3), 7400, "was restarted and is standby", "degraded: 2 of 3 nodes up"),
         (
@@ -73,7 +73,7 @@ fn a_name_has_one_row_with_the_cause() {
 }
 
 #[test]
-fn groups_that_are_well_are_summed_up_unless_all_are_asked_for() {
+fn healthy_groups_are_summarized_unless_all_are_requested() {
     let mut status = status_of(1);
     status.groups[2].view = ViewId(4);
     let replica = &mut status.groups[2].replicas[2];

@@ -46,7 +46,7 @@ fn the_cluster_is_durable_only_when_all_voters_are() {
 }
 
 #[test]
-fn a_stopped_durable_node_is_to_be_started_and_not_recovered() {
+fn the_advice_for_a_stopped_durable_node_is_to_start_it_not_to_recover() {
     let problems = |status| judge(&view_of([status])).problems.join("\n");
     let one = problems(durable(without(status_of(1), 3), &[1, 2, 3]));
     assert!(one.contains("its data is on its disk: start it") && !one.contains("lose data"), "{one}");

@@ -31,7 +31,7 @@ impl<F: FnMut(Asked) -> Result<Told, Error>> Pages for F {
     }
 }
 
-/// A cluster of some partitions, all in one place.
+/// An in-memory model of a partitioned cluster.
 struct Store {
     data: BTreeMap<Bytes, Bytes>,
     parts: Vec<SlotRange>,
@@ -64,7 +64,7 @@ impl Store {
         Ok(Told::Page(Page { records: all.into_iter().take(3).collect(), more }))
     }
 
-    /// Divides the partition that has a slot there.
+    /// Splits the partition that contains slot `at`.
     fn split(&mut self, at: Slot) {
         let old = self.parts.iter_mut().find(|part| part.first < at && at <= part.last).unwrap();
         let new = SlotRange { first: at, last: old.last };
@@ -98,14 +98,14 @@ fn all_pages_of_all_partitions_are_written() {
 }
 
 #[test]
-fn no_key_is_left_out_or_doubled_when_partitions_become_two_in_the_middle() {
+fn no_key_is_skipped_or_repeated_when_partitions_split_during_a_dump() {
     let mut store = store(2);
     let parts = store.parts.clone();
     let (mut out, mut tally, mut asked) = (Vec::new(), Tally::default(), 0);
     let mut ask = |question| {
         asked += 1;
         match asked {
-            // Before the first page, in the middle of a partition, twice of the same one, and of a half that waits.
+            // Split before the first page, in the middle of a partition, the same partition twice, and an unread half.
             1 => store.split(Slot(SLOTS / 4)),
             30 => store.split(Slot(SLOTS / 8)),
             40 => {
@@ -143,7 +143,7 @@ fn an_interleaved_walk_reads_every_key_and_slot_once_across_splits() {
 }
 
 #[test]
-fn a_partition_that_has_others_slots_as_well_is_not_read_twice() {
+fn a_partition_that_overlaps_other_slots_is_not_read_twice() {
     let mut store = store(2);
     let parts = store.parts.clone();
     store.parts = vec![SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }];
@@ -153,7 +153,7 @@ fn a_partition_that_has_others_slots_as_well_is_not_read_twice() {
 }
 
 #[test]
-fn a_dump_that_breaks_off_says_where() {
+fn a_failed_dump_reports_the_unreadable_slots() {
     let store = store(3);
     let (mut out, mut tally) = (Vec::new(), Tally::default());
     let mut ask = |asked| match asked {
@@ -166,7 +166,7 @@ fn a_dump_that_breaks_off_says_where() {
 }
 
 #[test]
-fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
+fn a_closed_pipe_is_not_an_error_but_a_full_disk_is() {
     struct Broken(io::ErrorKind);
     impl Write for Broken {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
@@ -187,7 +187,7 @@ fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
 }
 
 #[test]
-fn a_page_that_leaves_keys_out_does_not_pass_for_the_end() {
+fn an_empty_page_with_more_keys_is_not_mistaken_for_the_end() {
     let mut ask = |_| Ok(Told::Page(Page { records: Vec::new(), more: true }));
     let parts = store(1).parts;
     let ended = write_all(&parts, &mut ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});

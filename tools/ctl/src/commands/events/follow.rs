@@ -6,37 +6,34 @@ use std::time::Duration;
 use haystack_client::{Error, NodeId, Status};
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 
-/// Whom to ask: the cluster, or a test.
+/// The source of events: a real cluster, or a test double.
 pub(super) trait Source {
-    /// How things stand, by whatever daemon answers.
+    /// The status from any reachable daemon.
     fn status(&mut self) -> Result<Status, Error>;
-    /// How things stand, by this one.
+    /// The status from `node`.
     fn status_of(&mut self, node: NodeId) -> Result<Status, Error>;
-    /// What this daemon saw, from the event of this number on.
+    /// The events of `node`, starting at number `from`.
     fn events(&mut self, node: NodeId, from: u64) -> Result<Vec<EventRecord>, Error>;
     /// The time since the start.
     fn elapsed(&self) -> Duration;
 }
 
-/// What there is to tell.
+/// An update to show to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Told {
-    /// Something happened.
     Event {
-        /// The name of the daemon that saw it.
+        /// The name of the daemon that recorded the event.
         seen_by: String,
-        /// What.
         record: EventRecord,
     },
-    /// So many events were forgotten before they were asked for.
+    /// This many events left the daemon's log before they were fetched.
     Forgotten(u64),
     /// The daemon of this name does not answer any more.
     Lost(String),
-    /// From now on it is this daemon's view: the first, or one in the place of a lost one.
+    /// Further events come from this daemon.
     Follows {
-        /// Its name.
         name: String,
-        /// Whether it is in the place of a lost one.
+        /// Whether it replaces a daemon that stopped answering.
         instead: bool,
     },
 }
@@ -56,7 +53,7 @@ pub(super) struct Follower {
     lost: Option<Daemon>,
     /// The number of the next event.
     next: u64,
-    /// When the daemon was last asked in success.
+    /// The time of the latest successful poll.
     heard: Duration,
     names: BTreeMap<NodeId, String>,
     /// Nodes whose name even the daemon does not know.
@@ -64,7 +61,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Begins with the event of this number.
+    /// Starts at event number `from`.
     pub(super) const fn new(from: u64) -> Self {
         Self {
             daemon: None,
@@ -81,12 +78,12 @@ impl Follower {
         self.lost.is_some()
     }
 
-    /// The names of nodes.
+    /// The known node names.
     pub(super) const fn names(&self) -> &BTreeMap<NodeId, String> {
         &self.names
     }
 
-    /// Asks for what is new.
+    /// Fetches the updates since the previous poll.
     ///
     /// # Errors
     /// If there is no daemon to follow.
@@ -94,7 +91,7 @@ impl Follower {
         let mut told = Vec::new();
         let daemon = self.daemon(source, &mut told)?;
         let asked = source.elapsed();
-        // Every process counts for itself.
+        // Each process numbers its events independently.
         let is_other = self.lost.as_ref().is_some_and(|lost| lost.node != daemon.node);
         let next = if is_other { 0 } else { self.next };
         let mut records = match source.events(daemon.node, next) {
@@ -118,11 +115,11 @@ impl Follower {
         }
         self.next = records.last().map_or(next, |record| record.number + 1);
         if is_other {
-            // What the lost one told already is not told again from here. Ages are as of the answer.
+            // Skip the events that the previous daemon already reported. Ages are relative to this reply.
             let since = source.elapsed().saturating_sub(self.heard);
             records.retain(|record| Duration::from_millis(record.age_ms) <= since);
         }
-        // Never zero, which is for who was not heard yet.
+        // Zero is reserved for "never polled".
         self.heard = asked.max(Duration::from_nanos(1));
         self.learn_from(&records, daemon.node, source);
         let seen_by = daemon.name;
@@ -130,7 +127,7 @@ impl Follower {
         Ok(told)
     }
 
-    /// The daemon to follow: the one that there is, else the next that answers.
+    /// The daemon to follow: the current one, or else the next that answers.
     fn daemon(&mut self, source: &mut impl Source, told: &mut Vec<Told>) -> Result<Daemon, Error> {
         if let Some(daemon) = &self.daemon {
             return Ok(daemon.clone());
@@ -151,7 +148,7 @@ impl Follower {
             .extend(rows.chain([(status.node, status.name.clone())]).filter(|(_, name)| !name.is_empty()));
     }
 
-    /// Learns the names of the nodes in these events, from themselves or else from the daemon.
+    /// Learns the names of the nodes in `records`, from the events themselves or else from the daemon's status.
     fn learn_from(&mut self, records: &[EventRecord], daemon: NodeId, source: &mut impl Source) {
         for record in records {
             if let ClusterEvent::Alive { info } = &record.event {

@@ -9,13 +9,13 @@ use crate::fixtures::{node, status_of};
 
 const SILENCE: Error = Error::Timeout(Wait::Daemon);
 
-/// Daemons by number, each with its events; time stands still unless it is moved.
+/// Fake daemons with their event logs, and a manual clock.
 #[derive(Default)]
 struct Cluster {
     feeds: BTreeMap<u8, Vec<EventRecord>>,
     silent: BTreeSet<u8>,
     now: Duration,
-    /// Statuses asked for.
+    /// The number of status requests.
     looks: usize,
 }
 
@@ -61,7 +61,7 @@ fn follows(name: &str, instead: bool) -> Told {
     Told::Follows { name: name.to_owned(), instead }
 }
 
-/// The daemon and the number of every event that is told, and nothing else.
+/// The daemon name and number of each reported event.
 fn numbers(told: &[Told]) -> Vec<(&str, u64)> {
     let numbers = told.iter().filter_map(|told| match told {
         Told::Event { seen_by, record } => Some((&**seen_by, record.number)),
@@ -71,7 +71,7 @@ fn numbers(told: &[Told]) -> Vec<(&str, u64)> {
 }
 
 #[test]
-fn every_event_is_told_once_in_order() {
+fn every_event_is_reported_once_in_order() {
     let mut cluster = Cluster::default();
     (0..3).for_each(|_| cluster.happens(1, 9_000, suspect(2)));
     let mut follower = Follower::new(0);
@@ -86,7 +86,7 @@ fn every_event_is_told_once_in_order() {
 }
 
 #[test]
-fn events_that_were_forgotten_are_counted() {
+fn events_dropped_from_the_log_are_counted() {
     let mut cluster = Cluster::default();
     (0..9).for_each(|_| cluster.happens(1, 9_000, suspect(2)));
     cluster.feeds.get_mut(&1).unwrap().drain(..4);
@@ -98,14 +98,14 @@ fn events_that_were_forgotten_are_counted() {
 }
 
 #[test]
-fn without_a_daemon_at_the_start_there_is_nothing_to_follow() {
+fn following_fails_if_no_daemon_answers_at_the_start() {
     let mut follower = Follower::new(0);
     assert_eq!(follower.poll(&mut Cluster::default()), Err(Error::Unreachable(Wait::Connection)));
     assert!(!follower.is_lost());
 }
 
 #[test]
-fn another_daemon_goes_on_in_the_place_of_a_lost_one_and_repeats_nothing() {
+fn following_fails_over_to_another_daemon_without_repeating_events() {
     let mut cluster = Cluster::default();
     cluster.happens(1, 5_000, suspect(3));
     cluster.happens(2, 5_100, suspect(3));
@@ -130,7 +130,7 @@ fn another_daemon_goes_on_in_the_place_of_a_lost_one_and_repeats_nothing() {
 }
 
 #[test]
-fn a_daemon_that_comes_back_as_the_same_process_goes_on_with_its_numbers() {
+fn following_resumes_at_the_next_number_when_the_same_process_returns() {
     let mut cluster = Cluster::default();
     (0..2).for_each(|_| cluster.happens(1, 9_000, suspect(3)));
     cluster.happens(2, 9_000, suspect(3));
@@ -146,7 +146,7 @@ fn a_daemon_that_comes_back_as_the_same_process_goes_on_with_its_numbers() {
 }
 
 #[test]
-fn names_come_from_the_events_or_are_asked_for_once() {
+fn node_names_come_from_the_events_or_from_one_status_request() {
     let mut cluster = Cluster::default();
     cluster.happens(1, 0, suspect(2));
     let mut follower = Follower::new(0);

@@ -1,4 +1,4 @@
-//! `key add`, `key use` and `key remove`: the steps from one cluster key to another, in a daemon's key file. Each may be repeated.
+//! `key add`, `key use` and `key remove`: the steps of a key rotation in a daemon's key file. Each is idempotent.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -14,7 +14,7 @@ use crate::context::{Context, read_key_file, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// What becomes of a key.
+/// A step of a key rotation.
 #[derive(Clone, Copy)]
 pub(super) enum Step {
     Add,
@@ -22,10 +22,10 @@ pub(super) enum Step {
     Remove,
 }
 
-/// Takes a step, and says how the file stands then.
+/// Applies a rotation step, and prints the resulting state of the key file.
 ///
 /// # Errors
-/// If a file cannot be used, or it is not this step's turn.
+/// If a file is unusable, or the step is out of order.
 pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result<Exit, Failure> {
     let about = |file: &Path, exit, problem: &str| {
         Failure::new(exit, format!("key file {}: {problem}", file.display()))
@@ -87,13 +87,13 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
     Ok(Exit::Done)
 }
 
-/// Which of the lines are cluster keys, and their ids.
+/// The line index and ID of each cluster key.
 fn keys(lines: &[&str]) -> Vec<(usize, KeyId)> {
     let id = |line| KeyRing::from_file_text(line).ok()?.cluster_keys().next();
     lines.iter().enumerate().filter_map(|(at, line)| Some((at, id(line)?))).collect()
 }
 
-/// Gives a file another text, all or nothing. Owner, group and mode stay: the daemon reads it by them.
+/// Replaces a file's contents atomically. Keeps its owner, group and mode, so that the daemon can still read it.
 fn replace(file: &Path, text: &str) -> io::Result<()> {
     let file = fs::canonicalize(file)?;
     let (old, directory) = (fs::metadata(&file)?, file.parent().unwrap_or(&file));

@@ -1,4 +1,4 @@
-//! The load itself: as many lines under way as the limits allow, each followed to its end.
+//! Pipelines the writes of a load within fixed limits, and tracks each line until its outcome is known.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
@@ -14,12 +14,12 @@ use super::input::{Batch, Content, Line};
 use super::report::{Report, Stop, UnknownLine};
 use crate::clock::now;
 
-/// Lines under way at a time: as many as the client library holds. Eight times what the sessions of eight partitions
-/// take, so that few partitions wait for one that changes its leader.
+/// The maximum number of lines in flight, equal to the client's limit. It is eight times the session windows of eight
+/// partitions, so that one leader change rarely stalls the other partitions.
 const FLIGHTS: usize = 4096;
-/// Bytes of keys and values under way: 32 MiB, half of what the client library holds.
+/// The maximum bytes of keys and values in flight: half of the client's limit.
 const FLIGHT_BYTES: usize = 32 * 1024 * 1024;
-/// Answers taken before more lines are begun.
+/// Replies that are handled before more lines are submitted.
 const ANSWERS_PER_TURN: usize = 256;
 /// Longest wait for an answer while more input may come.
 const WAIT_FOR_MORE: Duration = Duration::from_millis(5);
@@ -31,46 +31,46 @@ const WAIT_FOR_INPUT: Duration = Duration::from_millis(500);
 /// How a line's operation ended, and after how many attempts.
 pub(crate) type End<I> = (I, Result<Answer, Error>, u32);
 
-/// What lines are loaded through: a connection, or a test.
+/// The destination of a load: a connection, or a test double.
 pub(crate) trait Pipe {
-    /// Names an operation.
+    /// Identifies an operation.
     type Id: Copy + Eq + Hash;
     /// Begins an operation for a record with this time to live.
     fn submit(&mut self, operation: Operation, ttl_ms: Option<u64>) -> Result<Self::Id, Error>;
-    /// Waits for the end of any.
+    /// Waits up to `wait` for any operation to complete.
     fn completion(&mut self, wait: Duration) -> Result<Option<End<Self::Id>>, Error>;
 }
 
-/// Who is told how the load goes on.
+/// Receives progress reports.
 pub(crate) trait Watcher {
     /// A line that is not loaded, and why.
     fn bad(&mut self, number: u64, problem: &str);
-    /// How far it is; and since when nothing succeeded, if something is under way.
+    /// Reports the totals, and for how long pending writes have had no success.
     fn progress(&mut self, report: &Report, silence: Duration);
 }
 
-/// The load.
+/// The state of a running load.
 pub(crate) struct Engine<'a, P: Pipe, W> {
     pipe: &'a mut P,
     watcher: &'a mut W,
     input: Receiver<Batch>,
-    /// Lines read and not begun.
+    /// Lines that were read but not yet submitted.
     lines: VecDeque<Line>,
     is_read: bool,
     interrupt: Option<&'a AtomicBool>,
     /// The number of the latest line that was begun.
     begun: u64,
     flights: HashMap<P::Id, Flight>,
-    /// Keys under way. Operations under way together have no order, and of two lines with one key the later one wins.
+    /// Keys in flight. A later line with the same key must wait, because concurrent writes are unordered and the last
+    /// line must win.
     keys: HashSet<Bytes>,
     bytes: usize,
-    /// The last success, or when something was begun after nothing was under way.
+    /// The time of the latest success, or of the first submission after an idle period.
     last: Option<Instant>,
     report: Report,
 }
 
 impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
-    /// A load of these lines.
     pub(crate) fn new(pipe: &'a mut P, input: Receiver<Batch>, watcher: &'a mut W) -> Self {
         Self {
             pipe,
@@ -93,7 +93,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         Self { interrupt: Some(interrupt), ..self }
     }
 
-    /// Loads. Every line that was begun is followed to its end, also if the load stops early.
+    /// Runs the load. Even if it stops early, it waits for the outcome of every submitted line.
     pub(crate) fn run(mut self) -> Report {
         let start = now();
         if let Err(error) = self.load() {
@@ -117,7 +117,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         }
     }
 
-    /// Begins lines while the limits allow and there are any.
+    /// Submits lines until the limits are reached or no input is ready.
     fn fill(&mut self) -> Result<(), Error> {
         while self.report.stop.is_none() && self.flights.len() < FLIGHTS && self.bytes < FLIGHT_BYTES {
             // Checked for each line: the signal may have killed the input's writer in the middle of one.
@@ -189,7 +189,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         Ok(())
     }
 
-    /// Asks something for a line. What cannot be asked has an end all the same.
+    /// Submits an operation for a line. A failed submission is handled as the operation's outcome.
     fn submit(&mut self, mut flight: Flight, operation: Operation) -> Result<(), Error> {
         let error = match self.pipe.submit(operation, flight.ttl_ms) {
             Ok(id) => {
@@ -200,7 +200,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
             Err(error) => error,
         };
         if matches!(error, Error::Io { .. }) {
-            // The socket failed; what the line stood at is told with the others.
+            // The socket failed, so report this line as unknown, like the others in flight.
             self.unknown(&flight, None, &error);
             return Err(error);
         }
@@ -208,7 +208,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         self.follow(flight, step)
     }
 
-    /// Waits for answers, and takes a number of them.
+    /// Waits for replies, and handles up to [`ANSWERS_PER_TURN`].
     fn drain(&mut self) -> Result<(), Error> {
         let may_begin = self.report.stop.is_none() && !self.is_read && self.lines.is_empty();
         let mut wait = if may_begin { WAIT_FOR_MORE } else { WAIT };
@@ -255,14 +255,14 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         self.forget(flight);
     }
 
-    /// A line that can never be loaded. The others go on.
+    /// Records a line that can never be loaded. The load continues.
     fn refuse(&mut self, number: u64, span: u64, problem: &str, by_cluster: bool) {
         self.report.input_bytes += span;
         self.report.note_bad(number, problem, by_cluster);
         self.watcher.bad(number, problem);
     }
 
-    /// A line that is surely not loaded, since the cluster does not take it now: nothing more is begun.
+    /// Records a line that the cluster definitely did not write, and stops submitting further lines.
     fn missing(&mut self, flight: &Flight, error: Option<Error>) {
         self.report.missing += 1;
         self.note_first_missing(flight.number);
@@ -294,7 +294,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         self.report.first_missing = Some(first.min(number));
     }
 
-    /// The socket failed: nothing is known any more of the lines under way.
+    /// After a socket failure, reports all lines in flight as unknown.
     fn abort(&mut self, error: Error) {
         let mut flights: Vec<Flight> = self.flights.drain().map(|(_, flight)| flight).collect();
         flights.sort_by_key(|flight| flight.number);

@@ -1,35 +1,30 @@
-//! A line under way: what follows on each answer, so that it is written once and not lost.
+//! The state machine that writes one line exactly once.
 //!
 //! A `put` of unknown outcome is resolved. If it was applied, the line is done; if it never applies, it is put again
 //! under a new number. That is exactly-once.
 //!
-//! One case leaves the answer open: the client's session has expired (it was not heard for minutes, as when the
-//! machine slept) with the write under way. The write will not be applied any more, and nobody can tell whether it
-//! was. Then the line is settled by what it wants: the key is read, linearizably; if it has the line's value, the line
-//! is done; else it is set by a CAS on exactly what was read, so that nothing is overwritten that was not seen. If
-//! nobody else writes the same keys during the load this is exactly-once as well. If somebody does, then a line that
-//! was applied and overwritten in the meantime is applied a second time.
+//! If the session expires with the write in flight, as after a long suspend, the write can no longer apply, but it is
+//! unknown whether it did. The key is then read linearizably. If it has the line's value, the line is done. Otherwise a
+//! CAS on the state just read sets it, so that no unseen write is overwritten. This is exactly-once too, unless another
+//! client overwrote the key after the first write: then the line is applied again.
 
 use bytes::Bytes;
 use haystack_client::{Answer, Effect, Error, Expect, Operation, Refusal, Ticket, Usage, Versioned, Wait};
 
 use crate::lines::Record;
 
-/// Times that a line is begun again before the load gives up: each takes a fault of its own (judgement).
+/// The maximum number of retries of a line. Each retry takes a separate fault.
 const TRIES: u32 = 16;
 
-/// A line under way.
+/// A line that is being written.
 #[derive(Clone, Debug)]
 pub(crate) struct Flight {
-    /// Its number in the input, from 1.
+    /// The line number, from 1.
     pub(crate) number: u64,
-    /// Its key.
     pub(crate) key: Bytes,
-    /// Its value.
     pub(crate) value: Bytes,
-    /// Its time to live.
     pub(crate) ttl_ms: Option<u64>,
-    /// Bytes of the input that it takes.
+    /// The line's length in the input, in bytes.
     pub(crate) span: u64,
     /// Lines that the load had written when this one was last submitted.
     pub(crate) written_before: u64,
@@ -40,32 +35,32 @@ pub(crate) struct Flight {
 /// What a line waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The first write, or another after it was settled that the last one never applies.
+    /// The first write, or a retry after the previous one was resolved as never applied.
     Put,
-    /// What became of a write; and whether that was the CAS.
+    /// The `Resolve` of an unknown write. The flag says whether that write was the CAS.
     Resolve(Ticket, bool),
-    /// What is there, after a write under a session that has expired.
+    /// A read of the key, after the write's session expired.
     Read,
-    /// A write in place of what was read.
+    /// A CAS against the state that was read.
     Swap,
 }
 
-/// What follows.
+/// The next step for a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// The line is written.
     Done,
-    /// This is to be asked next.
+    /// Submit this operation.
     Next(Next, Operation),
     /// The line can never be written.
     Refused(String),
-    /// It is surely not written, and will not be.
+    /// The line was definitely not written.
     Missing(Error),
-    /// It is perhaps written.
+    /// The line may have been written.
     Unknown(Option<Ticket>, Error),
 }
 
-/// Why something is asked after the first write.
+/// The reason for a follow-up operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// The write never applies.
@@ -75,13 +70,13 @@ pub(crate) enum Next {
 }
 
 impl Flight {
-    /// A line, and its first write.
+    /// Returns the state of a new line, and its first write.
     pub(crate) fn new(number: u64, Record { key, value, ttl_ms }: Record, span: u64) -> (Self, Operation) {
         let put = Operation::put(key.clone(), value.clone());
         (Self { number, key, value, ttl_ms, span, written_before: 0, stage: Stage::Put, tries: 0 }, put)
     }
 
-    /// Takes the answer to what was asked last.
+    /// Handles the outcome of the line's latest operation.
     pub(crate) fn step(&mut self, outcome: Result<Answer, Error>) -> Step {
         match self.stage.clone() {
             Stage::Put => self.on_put(outcome),
@@ -182,7 +177,7 @@ impl Flight {
     }
 }
 
-/// The error, or the answer that should not be as one.
+/// The outcome's error, or a protocol error for an unexpected answer.
 fn error_of(outcome: Result<Answer, Error>) -> Error {
     outcome.map_or_else(|error| error, |answer| Error::Protocol(format!("{answer:?}")))
 }

@@ -1,5 +1,4 @@
-//! The input: read and understood in a thread of its own, so that a slow pipe never keeps the connection from being
-//! served.
+//! Reads and parses the input in a separate thread, so that a slow pipe never stalls the connection.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
@@ -23,9 +22,8 @@ const BATCHES: usize = 4;
 pub(crate) enum Content {
     /// A record to be put.
     Record(Record),
-    /// Nothing.
     Blank,
-    /// What cannot be loaded.
+    /// A line that cannot be loaded.
     Bad(BadLine),
 }
 
@@ -38,11 +36,10 @@ impl From<Result<Record, BadLine>> for Content {
 /// A line of the input, or a CSV or JSON record with the number of its line.
 #[derive(Debug)]
 pub(crate) struct Line {
-    /// Its number, from 1.
+    /// The line number, from 1.
     pub(crate) number: u64,
-    /// The bytes that it takes, with its end.
+    /// The length in bytes, including the line ending.
     pub(crate) span: u64,
-    /// What it holds.
     pub(crate) content: Content,
 }
 

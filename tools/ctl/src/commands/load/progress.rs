@@ -1,4 +1,4 @@
-//! How a load goes on, on standard error: a bar on a terminal, else a line now and then.
+//! Shows a load's progress on standard error: a bar on a terminal, and otherwise a periodic line.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -12,12 +12,11 @@ use crate::context::say;
 
 /// Time between two lines where there is no terminal.
 const LINE_PERIOD: Duration = Duration::from_secs(10);
-/// A silence that is worth a word.
+/// A stall of at least this length is shown.
 const SILENCE: Duration = Duration::from_millis(500);
 /// Times a second that the bar is drawn, at most.
 const DRAWINGS: u8 = 10;
 
-/// How a load goes on.
 pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     start: Instant,

@@ -1,4 +1,4 @@
-//! What a load did.
+//! The final report of a load.
 
 use std::time::Duration;
 
@@ -8,39 +8,38 @@ use serde_json::{Value, json};
 use crate::failure::{Exit, Failure};
 use crate::output::{count, will_expire};
 
-/// Bad lines that are told one by one; of the others only the number is.
+/// The maximum number of bad lines that are listed. The rest are only counted.
 pub(crate) const BAD_LINES_TOLD: usize = 100;
 
-/// What a load did.
+/// The counts and failures of a load.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
     /// Lines written.
     pub(crate) lines: u64,
-    /// Those of them that have a time to live.
+    /// Written lines that have a time to live.
     pub(crate) expiring: u64,
-    /// Bytes of their keys and values.
+    /// Bytes of keys and values written.
     pub(crate) bytes: u64,
-    /// Bytes of the input that are dealt with.
+    /// Bytes of input processed.
     pub(crate) input_bytes: u64,
-    /// Blank lines.
     pub(crate) blank: u64,
     /// The first lines that cannot be loaded, with the reasons.
     pub(crate) bad: Vec<(u64, String)>,
-    /// Lines that cannot be understood.
+    /// Lines that could not be parsed.
     pub(crate) malformed: u64,
-    /// Lines that the cluster does not take.
+    /// Lines that the cluster refused.
     pub(crate) refused: u64,
     /// Attempts beyond the first one of each write, and writes begun again.
     pub(crate) retries: u64,
-    /// Questions about what became of a write.
+    /// `Resolve` requests for writes of unknown outcome.
     pub(crate) settled: u64,
-    /// Lines that were begun and are surely not written.
+    /// Lines that were submitted but definitely not written.
     pub(crate) missing: u64,
-    /// Lines of which it is not known whether they are written.
+    /// Lines whose outcome is unknown.
     pub(crate) unknown: Vec<UnknownLine>,
-    /// The first line that is not known to be written; all before it are, but for the bad ones.
+    /// The first line that is not known to be written. All earlier valid lines are written.
     pub(crate) first_missing: Option<u64>,
-    /// Why the load ended before the input.
+    /// Why the load stopped early.
     pub(crate) stop: Option<Stop>,
     /// Whether a signal ended the load.
     pub(crate) is_interrupted: bool,
@@ -48,27 +47,24 @@ pub(crate) struct Report {
     pub(crate) unreadable: Option<String>,
     /// The `--format` for resuming with `tail`, if the input is a plain file of lines.
     pub(crate) resume_format: Option<&'static str>,
-    /// The longest time that something was under way and nothing succeeded.
+    /// The longest time in which writes were pending and none succeeded.
     pub(crate) longest_silence: Duration,
-    /// How long it took.
     pub(crate) elapsed: Duration,
 }
 
-/// A line of which it is not known whether it is written.
+/// A line whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UnknownLine {
-    /// Its number.
     pub(crate) number: u64,
-    /// The write.
+    /// Identifies the write, if it had a sequence number.
     pub(crate) ticket: Option<Ticket>,
 }
 
-/// Why a load ended before its input.
+/// The error that stopped a load early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stop {
-    /// The line that met it.
+    /// The number of the line that failed.
     pub(crate) number: u64,
-    /// What it met.
     pub(crate) error: Error,
 }
 
@@ -82,7 +78,7 @@ impl Report {
         }
     }
 
-    /// The exit status: of the worst thing that happened.
+    /// The exit status of the most severe problem.
     pub(crate) fn exit(&self, stop: Option<&Failure>) -> Exit {
         if !self.unknown.is_empty() {
             return Exit::Unknown;
@@ -96,7 +92,7 @@ impl Report {
         }
     }
 
-    /// The last words: what was done, and what was not, with the cure.
+    /// The final summary: what was loaded, what was not, and how to continue.
     pub(crate) fn text(&self, stop: Option<&Failure>, file: &str) -> String {
         let seconds = self.elapsed.as_secs_f64();
         let rate = self.lines as f64 / seconds.max(0.001);
@@ -156,7 +152,7 @@ impl Report {
         text
     }
 
-    /// The documented shape.
+    /// The report as JSON (docs/reference/json.md).
     pub(crate) fn to_json(&self, stop: Option<&Failure>, exit: Exit) -> Value {
         let stopped = stop.zip(self.stop.as_ref()).map(
             |(stop, at)| json!({ "line": at.number, "kind": stop.exit.word(), "message": stop.message }),

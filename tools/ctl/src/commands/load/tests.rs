@@ -20,7 +20,7 @@ use crate::failure::{Exit, Failure};
 
 const TSV: Parser = Parser::Lines { syntax: Syntax::Tsv, header: None };
 
-/// What goes wrong in a [`Fake`], each in this part of the operations.
+/// The faults that a [`Fake`] injects. Fractions are probabilities per operation.
 #[derive(Clone, Default)]
 struct Faults {
     /// The answer to a write is lost.
@@ -29,9 +29,9 @@ struct Faults {
     expired: f64,
     /// These writes are throttled until their deadline, while others succeed.
     starved: std::ops::Range<u64>,
-    /// From this write on, the cluster answers like this.
+    /// From this write on, the cluster returns this refusal.
     end: Option<(u64, Refusal)>,
-    /// Questions about lost writes have no answer.
+    /// `Resolve` requests get no reply.
     mute: bool,
     /// The socket fails at this operation.
     broken: Option<u64>,
@@ -103,7 +103,7 @@ impl Fake {
             }
             Operation::Resolve(ticket) => match self.lost.remove(&ticket.seq) {
                 Some((_, Some(effect))) => Ok(Answer::Applied { at, effect }),
-                // It arrives just before the fence does.
+                // The delayed write arrives just before the fence.
                 Some((write, None)) if self.rng.chance(0.3) => {
                     let effect = self.apply(&write);
                     Ok(Answer::Applied { at, effect })
@@ -167,7 +167,7 @@ impl Pipe for Fake {
                 reason: "broken".into(),
             });
         }
-        // Sometimes nothing comes.
+        // Sometimes the wait times out.
         if self.pending.is_empty() || self.rng.chance(0.2) {
             return Ok(None);
         }
@@ -191,7 +191,7 @@ impl Watcher for Told {
 fn load(text: impl Into<Vec<u8>>, seed: u64, faults: Faults) -> (Report, Fake, Vec<u64>) {
     let mut fake = Fake::new(seed, faults);
     let mut told = Told::default();
-    // All of it is read before the load begins, so that nothing depends on the speed of the thread that reads.
+    // Read all input first, so that the test does not depend on the reader thread's speed.
     let batches: Vec<Batch> = input::start(io::Cursor::new(text.into()), TSV).iter().collect();
     let (sender, input) = channel();
     batches.into_iter().for_each(|batch| sender.send(batch).unwrap());
@@ -200,7 +200,7 @@ fn load(text: impl Into<Vec<u8>>, seed: u64, faults: Faults) -> (Report, Fake, V
     (report, fake, told.0)
 }
 
-/// Lines with values of their own; every seventh key comes again and again.
+/// Generates lines with unique values. Every seventh line reuses a key.
 fn file(lines: u64) -> (String, BTreeMap<String, String>) {
     let mut text = String::new();
     let mut last = BTreeMap::new();
@@ -218,7 +218,7 @@ fn stored(fake: &Fake) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn every_line_is_written_exactly_once_whatever_happens_to_the_answers() {
+fn every_line_is_written_exactly_once_despite_lost_replies() {
     let (text, expected) = file(2000);
     for seed in 0..30 {
         let faults = Faults { lost: 0.2, expired: 0.1, ..Faults::default() };
@@ -248,7 +248,7 @@ fn throttled_lines_are_repeated_only_while_the_load_makes_progress() {
 }
 
 #[test]
-fn many_lines_are_under_way_and_not_too_many() {
+fn lines_are_pipelined_up_to_the_limit() {
     let text: String = (0..20_000).map(|number| format!("{number}\n")).collect();
     let (report, fake, _) = load(text, 1, Faults::default());
     assert_eq!((report.lines, report.bytes, report.input_bytes), (20_000, 88_890, 108_890));
@@ -256,7 +256,7 @@ fn many_lines_are_under_way_and_not_too_many() {
 }
 
 #[test]
-fn large_values_are_bounded_by_their_bytes() {
+fn large_values_in_flight_are_limited_by_bytes() {
     let value = "v".repeat(1024 * 1024);
     let text: String = (0..100).map(|number| format!("{number}\t{value}\n")).collect();
     let (report, fake, _) = load(text, 1, Faults::default());
@@ -265,7 +265,7 @@ fn large_values_are_bounded_by_their_bytes() {
 }
 
 #[test]
-fn bad_lines_are_told_with_their_number_and_the_others_loaded() {
+fn bad_lines_are_reported_by_number_and_the_others_are_loaded() {
     let text = "a\t1\n{\"key\":\n\nb\t2\r\ntoo large\tx\n{\"key\":\"c\",\"value\":\"3\"}";
     let (report, fake, mut told) = load(text, 1, Faults::default());
     told.sort_unstable();
@@ -283,7 +283,7 @@ fn bad_lines_are_told_with_their_number_and_the_others_loaded() {
 }
 
 #[test]
-fn a_cluster_that_takes_no_more_stops_the_load_and_what_is_before_the_named_line_is_loaded() {
+fn a_refusal_stops_the_load_and_all_lines_before_the_reported_one_are_loaded() {
     let text: String = (1..=10_000).map(|number| format!("{number}\n")).collect();
     for (seed, refusal) in [(1, Refusal::NotLeader), (2, Refusal::Full)] {
         let faults = Faults { end: Some((3000, refusal.clone())), ..Faults::default() };
@@ -303,7 +303,7 @@ fn a_cluster_that_takes_no_more_stops_the_load_and_what_is_before_the_named_line
 }
 
 #[test]
-fn an_outcome_that_stays_unknown_is_told_with_session_and_number() {
+fn an_unresolved_write_is_reported_with_its_session_and_sequence_number() {
     let faults = Faults { lost: 0.01, mute: true, ..Faults::default() };
     let (report, ..) = load(file(5000).0, 3, faults);
     let first = report.unknown.iter().min_by_key(|line| line.number).unwrap();
@@ -319,7 +319,7 @@ fn an_outcome_that_stays_unknown_is_told_with_session_and_number() {
 }
 
 #[test]
-fn a_socket_that_fails_leaves_the_lines_under_way_unknown() {
+fn a_socket_failure_leaves_the_lines_in_flight_unknown() {
     let faults = Faults { broken: Some(200), ..Faults::default() };
     let (report, fake, _) = load(file(1000).0, 4, faults);
     assert_eq!(report.unknown.len(), fake.pending.len());
@@ -338,7 +338,7 @@ fn after_a_recovery_with_data_loss_the_whole_file_is_to_be_loaded_again() {
 }
 
 #[test]
-fn an_input_that_breaks_off_is_told_and_what_was_read_is_loaded() {
+fn a_read_error_is_reported_and_the_earlier_lines_are_loaded() {
     struct Broken(bool);
     impl Read for Broken {
         fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {

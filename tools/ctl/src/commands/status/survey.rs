@@ -1,4 +1,4 @@
-//! Asks one daemon, which asks the others; and further ones only where the first may not know enough.
+//! Fetches the status from one daemon, which polls its peers. Asks further daemons only if the first may be isolated.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,23 +10,22 @@ use haystack_wire::message::directory::Standing;
 
 use crate::clock::Limit;
 
-/// How long other daemons are asked, should the first say that data is not served: it may be the one that is cut off
-/// (judgement: a few of the 400 ms that a daemon itself waits for the others).
+/// The total time for asking further daemons: a few times the 400 ms that a daemon waits for its peers.
 const SECOND_OPINIONS: Duration = Duration::from_secs(2);
-/// How long one of them is waited for (judgement: the same 400 ms, and a round trip or two).
+/// The timeout for each further daemon: its own 400 ms wait, plus a round trip or two.
 const SECOND_OPINION: Duration = Duration::from_millis(700);
-/// How long one is waited for that has not answered a handshake by then (judgement: a few round trips around the world).
+/// The timeout for a daemon that has not completed a handshake: a few long-distance round trips.
 const STRANGER: Duration = Duration::from_millis(400);
 
-/// Who can be asked: a connection, or a test.
+/// The source of statuses: a connection, or a test double.
 pub(crate) trait Daemons {
-    /// How things stand, by the first that answers.
+    /// The status from the first daemon that answers.
     fn any(&mut self, limit: Duration) -> Result<Status, Error>;
-    /// How things stand, by the one at this address.
+    /// The status from the daemon at `address`.
     fn at(&mut self, address: SocketAddr, limit: Duration) -> Result<Status, Error>;
-    /// Where a daemon is known to answer.
+    /// The connected daemons.
     fn connected(&self) -> Vec<(NodeId, SocketAddr)>;
-    /// Where daemons were said to be.
+    /// The configured addresses.
     fn given(&self) -> Vec<SocketAddr>;
 }
 
@@ -50,8 +49,8 @@ impl Daemons for Connection {
     }
 }
 
-/// Asks how things stand. The first answer is enough if by it all data is served, or it has the word of most nodes; else
-/// the other daemons that were given, and those that the answers name, are asked too for a little while.
+/// Collects statuses. The first one suffices if it shows all data as served, or has reports from most nodes. Otherwise
+/// the other configured and discovered daemons are asked briefly too.
 pub(crate) fn survey(daemons: &mut impl Daemons, limit: Duration) -> Survey {
     let limit = Limit::of(limit);
     let mut found = Survey::default();
@@ -96,14 +95,14 @@ fn is_enough(found: &Survey) -> bool {
     View::of(found.clone()).is_ok_and(|view| judge(&view).health < Health::Unavailable || sees_most(&view))
 }
 
-/// The address at which the answerer was asked.
+/// The address of the daemon that sent `status`.
 pub(super) fn address_of(daemons: &impl Daemons, status: &Status) -> String {
     let linked = daemons.connected().into_iter().find(|(node, _)| *node == status.node);
     let own = || status.nodes.iter().find(|row| row.node == Some(status.node)).map(|row| row.addr);
     linked.map(|(_, address)| address).or_else(own).map_or_else(String::new, |address| address.to_string())
 }
 
-/// Whom to ask next: those that are known to answer first, then those that were given, then whom the answers name.
+/// The next daemon to ask: connected ones first, then configured ones, then those listed in the statuses.
 fn next(daemons: &impl Daemons, found: &Survey, asked: &BTreeSet<SocketAddr>) -> Option<SocketAddr> {
     let has_answered = |node| found.answers.iter().any(|(_, status)| status.node == node);
     let connected = daemons.connected();

@@ -1,4 +1,4 @@
-//! What is waited for, and what is left of it.
+//! The goals of `--wait`, and the work that remains for each.
 
 use haystack_client::{GroupId, GroupStatus, NodeId, NodeStatus};
 use haystack_wire::message::admin::SlotRange;
@@ -8,37 +8,37 @@ use haystack_wire::message::plan::{PlanStatus, Plans};
 use super::super::status::{View, before_restart, group_name, who};
 use crate::output::count;
 
-/// What is left when nothing is planned although something is missing; the coordinator says why.
+/// Shown when work remains but no plan is open. The coordinator supplies the reason.
 const HELD_UP: &str = "a repair or reconfiguration is blocked";
 
-/// What is waited for.
+/// The condition that ends a wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
-    /// A node, with its name, has no replica any more.
+    /// The node with this ID and name holds no replicas.
     Empty(NodeId, String),
-    /// Every partition has so many replicas.
+    /// Every partition has this many replicas.
     Degree(u32),
-    /// Nothing is worth levelling any more.
+    /// Replicas and leaders are balanced.
     Level,
-    /// A partition shares the slots that it had with another.
+    /// The partition that had these slots has split.
     Divided(GroupId, Option<SlotRange>),
-    /// Nothing is to be moved any more.
+    /// No plan is open or blocked.
     Calm,
     /// The next daemon may be restarted.
     Restart,
 }
 
-/// What is left to be done.
+/// The work that remains until a goal is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Left {
-    /// How many steps of the same kind, 1 or more.
+    /// The number of remaining steps, at least 1.
     pub(crate) steps: usize,
-    /// What it is, in sentences.
+    /// Descriptions of the remaining work.
     pub(crate) what: Vec<String>,
 }
 
 impl Left {
-    /// What is missing, with why nothing is planned against it.
+    /// Describes the remaining work, including why plans are blocked.
     pub(crate) fn missing(self, plans: &Plans) -> Vec<String> {
         let held_up = (!plans.held_up.is_empty()).then(|| plans.held_up.clone());
         self.what.into_iter().chain(held_up).collect()
@@ -46,7 +46,7 @@ impl Left {
 }
 
 impl Goal {
-    /// What is left to be done; nothing if it is so.
+    /// The remaining work, or `None` if the goal is reached.
     pub(crate) fn left(&self, view: &View, plans: &Plans) -> Option<Left> {
         let (steps, what) = match self {
             Self::Empty(node, name) => empty(view, plans, *node, name, self.is_in_force(view)),
@@ -63,7 +63,7 @@ impl Goal {
         (steps > 0).then_some(Left { steps, what })
     }
 
-    /// Whether the directory holds the order, as far as that shows.
+    /// Whether the status shows the request as recorded in the directory.
     pub(crate) fn is_in_force(&self, view: &View) -> bool {
         match self {
             Self::Empty(node, _) => {
@@ -75,14 +75,14 @@ impl Goal {
         }
     }
 
-    /// Whether nobody is about to carry out the order any more, and it has to be given again.
+    /// Whether the coordinator has dropped the request, so that it must be sent again.
     pub(crate) fn is_dropped(&self, view: &View, plans: &Plans) -> bool {
         let Self::Divided(group, slots) = self else { return false };
         let divides = |status: &PlanStatus| status.plan.group == *group && status.plan.split.is_some();
         parts(view, *slots).len() < 2 && !plans.plans.iter().any(divides)
     }
 
-    /// That it is so.
+    /// The message for a reached goal.
     pub(crate) fn reached(&self) -> String {
         match self {
             Self::Empty(_, name) => format!("{name} has no replicas left"),
@@ -94,7 +94,7 @@ impl Goal {
         }
     }
 
-    /// That another order has taken its place.
+    /// The message for a request that was cancelled or superseded.
     pub(crate) fn revoked(&self) -> String {
         match self {
             Self::Empty(_, name) => format!("the drain of {name} was cancelled"),
@@ -106,7 +106,7 @@ impl Goal {
         }
     }
 
-    /// What becomes of it when nobody waits any more.
+    /// The message that says how the change continues after the wait ends.
     pub(crate) const fn goes_on(&self) -> &'static str {
         match self {
             Self::Restart => "Run `haystackctl rolling-check --wait` to keep waiting",
@@ -151,7 +151,8 @@ fn even(view: &View, degree: u32) -> (usize, Vec<String>) {
     (steps, vec![format!("{partitions} {verb} more or fewer than {}", count(u64::from(degree), "replica"))])
 }
 
-/// While a node with replicas is missing nothing is levelled: that there are no plans does not mean that all is level then.
+/// The remaining work of a rebalance. Rebalancing pauses while a node with replicas is down, so an empty plan list does
+/// not prove balance.
 fn level(view: &View, plans: &Plans) -> (usize, Vec<String>) {
     let open = plans.plans.len();
     if open > 0 {

@@ -1,4 +1,4 @@
-//! How a change goes on, on standard error: a bar on a terminal, else a line now and then.
+//! Shows the progress of `--wait` on standard error: a bar on a terminal, and otherwise a periodic line.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
@@ -13,24 +13,24 @@ use crate::units;
 
 /// Time between two lines where there is no terminal.
 const LINE_PERIOD: Duration = Duration::from_secs(10);
-/// Parts that the bar has.
+/// The resolution of the progress bar.
 const PARTS: u64 = 1000;
-/// Least time, and least part of the whole, from which the time left is told (judgement: less is guesswork).
+/// The minimum elapsed time and completed fraction for a useful estimate of the remaining time.
 const FORECAST: (Duration, f64) = (Duration::from_secs(2), 0.01);
 
-/// What was seen of a change since the wait began.
+/// The progress observed since the wait began.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Tally {
     start: Instant,
     /// The most steps that were left at once.
     most: usize,
-    /// Which part was done at the first look.
+    /// The completed fraction at the first poll.
     first: Option<f64>,
     /// The open plans, with bytes copied and bytes in all.
     open: BTreeMap<PlanId, (u64, u64)>,
     /// Plans that were open and are not any more.
     ended: usize,
-    /// Bytes that were copied while somebody looked.
+    /// Bytes copied during this wait.
     copied: u64,
 }
 
@@ -39,7 +39,7 @@ impl Tally {
         Self { start, most: 0, first: None, open: BTreeMap::new(), ended: 0, copied: 0 }
     }
 
-    /// Takes in what is seen now, and says it in a line; with which part of the whole is done, 0 to 1.
+    /// Records a poll. Returns a progress line and the completed fraction, from 0 to 1.
     pub(super) fn update(
         &mut self,
         now: Instant,
@@ -51,7 +51,7 @@ impl Tally {
             plans.plans.iter().map(|status| (status.plan.id, (status.copied, status.total))).collect();
         let mut done = 0.0;
         for (id, (copied, total)) in &open {
-            // What a plan had copied when it was first seen was copied before.
+            // Bytes that a plan had copied when it was first seen do not count towards the rate.
             let before = self.open.get(id).map_or(*copied, |(copied, _)| *copied);
             self.copied += copied.saturating_sub(before);
             done += if *total > 0 { (*copied as f64 / *total as f64).min(1.0) } else { 0.0 };
@@ -75,7 +75,7 @@ impl Tally {
             line.push_str(&format!(", {}/s", units::about(rate as u64)));
         }
         let (soonest, least) = FORECAST;
-        // Where nothing is under way nothing says when it ends.
+        // Without an open plan there is no basis for an estimate.
         if time >= soonest && part - first >= least && !self.open.is_empty() {
             let left = time.as_secs_f64() * (1.0 - part) / (part - first);
             line.push_str(&format!(", about {} left", units::about_time(Duration::from_secs_f64(left))));
@@ -90,14 +90,14 @@ impl Tally {
 /// A repair is blocked for a moment whenever a node restarts. The advice for a lasting block would be wrong then.
 const BLOCKED_GRACE: Duration = Duration::from_secs(5);
 
-/// How a change goes on.
+/// The progress display of a wait.
 pub(super) struct Progress {
     bar: Option<ProgressBar>,
     tally: Tally,
     told: Option<Instant>,
     noted: String,
     held_up: String,
-    /// When nothing was blocked last.
+    /// The latest time at which no plan was blocked.
     unblocked: Instant,
 }
 
@@ -115,7 +115,7 @@ impl Progress {
         }
     }
 
-    /// Shows how far it is.
+    /// Updates the display.
     pub(super) fn show(&mut self, now: Instant, left: &Left, plans: &Plans, bytes: (u64, u64)) {
         let (part, line) = self.tally.update(now, left, plans, bytes);
         let is_news = !self.noted.is_empty();
@@ -138,7 +138,7 @@ impl Progress {
         }
     }
 
-    /// A bar has no room for what has to be done.
+    /// Prints why plans are blocked on a separate line, as the bar has no room for the remedy.
     fn say_held_up(&self) {
         let text = match &*self.held_up {
             "" => "no longer blocked".to_owned(),
@@ -150,7 +150,7 @@ impl Progress {
         }
     }
 
-    /// Says once why nothing can be shown.
+    /// Prints once why the progress is unknown.
     pub(super) fn note(&mut self, why: &str) {
         if self.noted == why {
             return;

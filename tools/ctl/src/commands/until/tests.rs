@@ -37,7 +37,7 @@ fn a_drained_node_is_empty_when_neither_map_nor_plans_name_it() {
 }
 
 #[test]
-fn the_degree_is_reached_when_every_partition_has_it() {
+fn the_replication_goal_is_reached_when_every_partition_has_that_many_replicas() {
     let mut status = status_of(1);
     let view = view_of([status.clone()]);
     assert_eq!(
@@ -55,7 +55,7 @@ fn rest_of(goal: &Goal, view: &View) -> Option<Left> {
 }
 
 #[test]
-fn a_partition_is_divided_when_both_parts_are_led() {
+fn a_split_is_complete_when_both_halves_have_a_leader() {
     let mut status = status_of(1);
     let slots = status.groups[2].slots;
     let goal = Goal::Divided(GroupId(2), slots);
@@ -76,7 +76,7 @@ fn a_partition_is_divided_when_both_parts_are_led() {
 }
 
 #[test]
-fn a_split_that_nobody_plans_any_more_is_not_waited_for() {
+fn the_wait_for_a_split_ends_when_its_plan_is_dropped() {
     let view = view_of([status_of(1)]);
     let goal = Goal::Divided(GroupId(2), status_of(1).groups[2].slots);
     let mut watch = Watch::default();
@@ -84,7 +84,7 @@ fn a_split_that_nobody_plans_any_more_is_not_waited_for() {
     for _ in 0..10 {
         assert!(matches!(see(plans([split()])), Seen::Left(..)));
     }
-    // The map that says what came of it may be on its way.
+    // The map that records the split may still arrive.
     assert!(matches!(see(Plans::default()), Seen::Left(..)));
     let seen: Vec<Seen> = (0..5).map(|_| see(Plans::default())).collect();
     let Some(Seen::Revoked(why)) = seen.last() else { panic!("{seen:?}") };
@@ -92,7 +92,7 @@ fn a_split_that_nobody_plans_any_more_is_not_waited_for() {
 }
 
 #[test]
-fn nothing_is_level_while_somebody_with_replicas_is_missing() {
+fn a_rebalance_is_incomplete_while_a_node_with_replicas_is_down() {
     let level = |status| left(&Goal::Level, &view_of([status]), &Plans::default());
     assert_eq!(level(status_of(1)).0, 0);
     let mut silent = status_of(1);
@@ -106,7 +106,7 @@ fn nothing_is_level_while_somebody_with_replicas_is_missing() {
 }
 
 #[test]
-fn a_restart_waits_for_nodes_replicas_and_plans_and_for_one_to_spare() {
+fn a_restart_waits_for_nodes_replicas_plans_and_a_spare_replica() {
     let missing = |status| left(&Goal::Restart, &view_of([status]), &Plans::default()).1;
     assert_eq!(missing(status_of(1)), "");
     let told = missing(without(status_of(1), 3));
@@ -136,7 +136,7 @@ fn a_restart_waits_for_nodes_replicas_and_plans_and_for_one_to_spare() {
 }
 
 #[test]
-fn a_restart_waits_until_replicas_have_what_was_decided_at_the_previous_look() {
+fn a_restart_waits_until_replicas_reach_the_previous_polls_decided_index() {
     let mut watch = Watch::default();
     let mut see = |decided, applied| {
         let mut status = status_of(1);
@@ -159,7 +159,7 @@ fn a_restart_waits_until_replicas_have_what_was_decided_at_the_previous_look() {
 }
 
 #[test]
-fn nothing_is_calm_while_something_is_to_move_or_held_up() {
+fn the_wait_for_plans_continues_while_any_is_open_or_blocked() {
     let calm = |status, plans: &Plans| left(&Goal::Calm, &view_of([status]), plans);
     assert_eq!(calm(status_of(1), &Plans::default()).0, 0);
     assert_eq!(calm(draining(2), &Plans::default()), (3, "n3 still has 3 replicas".into()));
@@ -173,7 +173,7 @@ fn nothing_is_calm_while_something_is_to_move_or_held_up() {
 }
 
 #[test]
-fn an_old_map_neither_ends_a_wait_nor_revokes_an_order() {
+fn a_stale_map_neither_completes_nor_cancels_a_wait() {
     let goal = Goal::Empty(node(3), "n3".to_owned());
     let mut watch = Watch::default();
     let mut see = |status| watch.judge(&goal, &view_of([status]), Plans::default());

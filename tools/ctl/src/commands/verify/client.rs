@@ -1,4 +1,4 @@
-//! One client of `verify`, with its own connection and its own idea of who leads.
+//! One client of `verify`, with its own connection and leader cache.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -32,7 +32,7 @@ struct Pending {
 }
 
 pub(super) struct Client<'a> {
-    /// From 1.
+    /// The client's number, from 1.
     number: u32,
     plan: &'a Plan,
     start: Instant,
@@ -41,7 +41,7 @@ pub(super) struct Client<'a> {
     records: SyncSender<Result<Record, Error>>,
     rng: Rng,
     writes: u64,
-    /// By key.
+    /// The latest value seen, by key index.
     last_seen: Vec<Seen>,
     /// The keys without a pending operation, by the start of their next burst.
     idle: BinaryHeap<Reverse<(Duration, usize)>>,

@@ -45,7 +45,7 @@ pub(super) const fn kind(action: Action) -> usize {
 /// The operations of one kind.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// Of those that were answered.
+    /// The latencies of the answered operations.
     pub(super) latencies_us: Vec<u32>,
     pub(super) failed: u64,
     pub(super) unknown: u64,

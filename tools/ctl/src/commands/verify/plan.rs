@@ -59,7 +59,7 @@ impl Plan {
             .map_err(|error| Failure::usage(format!("cannot get a random run ID: {error}")))?;
         let prefix = format!("{}{seed:016x}/", asked.prefix);
         let mut names = BTreeMap::new();
-        // So many names reach every slot.
+        // This many candidate names are enough to hit every slot.
         for number in 0..u32::from(SLOTS) * 64 {
             let name = format!("{prefix}{number}");
             if let Some(partition) = map.group_of(slot_of(name.as_bytes())) {

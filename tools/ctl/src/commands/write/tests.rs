@@ -57,7 +57,7 @@ fn run(
 const LONG: Duration = Duration::from_secs(600);
 
 #[test]
-fn a_lost_answer_is_asked_for_within_the_rest_of_the_time() {
+fn an_unknown_write_is_resolved_within_the_remaining_time() {
     let applied = Resolved::Applied { at: AT, effect: Effect::Written };
     let (end, script) = run(LONG, [Err(Error::Unknown(ticket()))], [Ok(applied)]);
     assert_eq!(end, Ok((AT, Effect::Written)));
@@ -65,7 +65,7 @@ fn a_lost_answer_is_asked_for_within_the_rest_of_the_time() {
 }
 
 #[test]
-fn what_never_applies_is_written_again_only_while_there_is_time() {
+fn a_write_that_never_applies_is_retried_only_while_time_remains() {
     let unknown = || Err(Error::Unknown(ticket()));
     let (end, _) = run(LONG, [unknown(), Ok((AT, Effect::Written))], [Ok(Resolved::NeverApplies)]);
     assert_eq!(end, Ok((AT, Effect::Written)));
@@ -74,7 +74,7 @@ fn what_never_applies_is_written_again_only_while_there_is_time() {
 }
 
 #[test]
-fn what_may_have_been_applied_is_never_written_again() {
+fn a_possibly_applied_write_is_never_repeated() {
     let (end, _) = run(LONG, [Err(Error::Unknown(ticket()))], [Ok(Resolved::Expired)]);
     assert_eq!(end, Err(Unsettled::Expired(ticket())));
     let expired = Error::SessionExpired { ticket: ticket(), maybe_applied: true };
@@ -85,14 +85,14 @@ fn what_may_have_been_applied_is_never_written_again() {
 }
 
 #[test]
-fn an_expired_session_under_which_nothing_was_applied_costs_a_new_one() {
+fn an_unapplied_write_is_retried_after_its_session_expires() {
     let expired = Error::SessionExpired { ticket: ticket(), maybe_applied: false };
     let (end, _) = run(LONG, [Err(expired), Ok((AT, Effect::Written))], []);
     assert_eq!(end, Ok((AT, Effect::Written)));
 }
 
 #[test]
-fn what_was_not_sent_in_its_share_of_the_time_gets_the_rest() {
+fn an_unsent_write_is_retried_with_the_remaining_time() {
     let away = || Err(Error::Unreachable(haystack_client::Wait::Connection));
     let (end, _) =
         run(LONG, [away(), Err(Error::Refused(Refusal::NotLeader)), Ok((AT, Effect::Written))], []);
@@ -102,7 +102,7 @@ fn what_was_not_sent_in_its_share_of_the_time_gets_the_rest() {
 }
 
 #[test]
-fn a_refusal_ends_it() {
+fn a_refused_write_is_not_retried() {
     let (end, _) = run(LONG, [Err(Error::Refused(Refusal::Full))], []);
     assert_eq!(end, Err(Unsettled::Error(Error::Refused(Refusal::Full))));
 }
@@ -127,7 +127,7 @@ fn writes_have_the_documented_shapes() {
 }
 
 #[test]
-fn a_mismatch_says_what_is_there() {
+fn a_cas_mismatch_reports_the_current_value() {
     let found = Versioned { value: "old".into(), version: AT };
     let said = found_instead(b"k", Some(&found));
     assert_eq!(said, "nothing was changed: the value of `k` is `old`, version 2.40");

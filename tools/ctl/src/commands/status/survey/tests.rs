@@ -3,7 +3,7 @@ use haystack_client::Wait;
 use super::*;
 use crate::fixtures::{founding, node, standby, status_of, view_of, without};
 
-/// Daemons by address, of which the first answers first.
+/// Fake daemons by address. The first one answers untargeted requests.
 struct Fake {
     answers: Vec<(SocketAddr, Option<Status>)>,
     connected: Vec<SocketAddr>,
@@ -48,7 +48,7 @@ impl Daemons for Fake {
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
-fn one_answer_by_which_data_is_served_or_that_has_the_word_of_most_is_enough() {
+fn one_status_suffices_if_all_data_is_served_or_most_nodes_report() {
     let headless = without(status_of(2), 1);
     assert_eq!(judge(&view_of([headless.clone()])).health, Health::Unavailable);
     for status in [status_of(1), without(status_of(1), 3), Status { node: node(1), ..headless }] {
@@ -61,7 +61,7 @@ fn one_answer_by_which_data_is_served_or_that_has_the_word_of_most_is_enough() {
 }
 
 #[test]
-fn a_daemon_that_sees_nothing_served_leads_to_others_until_one_knows_better() {
+fn further_daemons_are_asked_until_one_reports_the_data_as_served() {
     let mut fake = Fake::new([(3, Some(standby(3))), (2, None), (1, Some(status_of(1)))]);
     (fake.connected, fake.given) = (vec![address(3)], vec![address(2), address(3)]);
     let found = survey(&mut fake, LIMIT);
@@ -72,7 +72,7 @@ fn a_daemon_that_sees_nothing_served_leads_to_others_until_one_knows_better() {
 }
 
 #[test]
-fn a_daemon_that_is_cut_off_leads_to_others() {
+fn further_daemons_are_asked_if_the_first_is_isolated() {
     let cut = without(without(status_of(1), 2), 3);
     let mut fake = Fake::new([(1, Some(cut)), (2, Some(without(status_of(2), 1)))]);
     (fake.connected, fake.given) = (vec![address(1), address(2)], vec![address(1)]);
@@ -81,7 +81,7 @@ fn a_daemon_that_is_cut_off_leads_to_others() {
 }
 
 #[test]
-fn nobody_is_asked_twice_and_no_answer_is_an_error() {
+fn no_daemon_is_asked_twice_and_the_survey_fails_if_none_answers() {
     let mut fake = Fake::new([(1, Some(founding())), (2, Some(founding()))]);
     (fake.connected, fake.given) = (vec![address(1), address(2)], vec![address(2), address(2), address(3)]);
     let found = survey(&mut fake, LIMIT);
