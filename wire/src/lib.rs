@@ -23,3 +23,10 @@ pub mod storage;
 pub mod time;
 
 pub use time::Instant;
+
+/// A deterministic proptest configuration that writes no regression files.
+#[cfg(test)]
+fn seeded(cases: u32) -> proptest::test_runner::Config {
+    let rng_seed = proptest::test_runner::RngSeed::Fixed(0x6861_7973);
+    proptest::test_runner::Config { cases, rng_seed, failure_persistence: None, ..Default::default() }
+}

@@ -1,8 +1,7 @@
 //! Perfect links over UDP, without I/O: the caller supplies datagrams and time, and polls for datagrams and deadlines.
 //!
-//! Per pair of processes a link holds (Cachin, Guerraoui, Rodrigues, section 2.4): PL1 reliable delivery (if neither
-//! crashes, every message arrives, however long the network misbehaves), PL2 no duplication, PL3 no creation; and
-//! FIFO order within classes 1 and 3.
+//! A link between two processes guarantees (Cachin, Guerraoui, Rodrigues, section 2.4) reliable delivery if neither
+//! crashes (PL1), no duplication (PL2) and no creation (PL3). Classes 1 and 3 are also FIFO.
 //!
 //! # Handshake
 //!

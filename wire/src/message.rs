@@ -81,7 +81,7 @@ pub enum PeerMessage {
         snapshot: SnapshotId,
         /// The ID of the request being answered.
         mark: u64,
-        /// What is left of the part, to be asked for next.
+        /// The remainder of the part, to request next.
         rest: Option<Part>,
         /// The piece.
         bytes: Bytes,

@@ -33,7 +33,7 @@ pub struct Manifest {
     pub extents: Vec<Extent>,
 }
 
-/// What the file system said about the stamp file and the data directory when the stamp was written.
+/// File system metadata of the stamp file and data directory, recorded to detect copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// The stamp's inode number.
@@ -64,7 +64,7 @@ pub struct Extent {
     pub file: u64,
     /// The position of the first batch, in bytes.
     pub offset: u64,
-    /// A random number that tells this extent's sectors from older contents.
+    /// A random number that distinguishes this extent's sectors from older contents.
     pub salt: u64,
     /// The number of the first batch.
     pub first_batch: u64,
@@ -90,7 +90,7 @@ pub enum Origin {
 /// The last view in which a removed replica voted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tombstone {
-    /// Its history.
+    /// The history (lineage) of the group.
     pub history: HistoryId,
     /// The view.
     pub view: ViewId,
@@ -139,7 +139,7 @@ pub enum Record {
         stream: u64,
         /// The base's number.
         base: u64,
-        /// Where its state is.
+        /// The source of the base's state.
         origin: Origin,
         /// The replica's view.
         view: ViewStart,

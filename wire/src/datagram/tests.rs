@@ -3,22 +3,12 @@
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::parameters::{COOKIE_TYPE, CRITICAL, FEATURES_TYPE, GREASE_TYPE, RANDOM_TYPE, VERSIONS_TYPE};
 use super::*;
 use crate::keys::{KeyRing, ResetToken, new_cluster_key};
 
 const NETWORK: NetworkId = NetworkId([0x11; 16]);
-
-fn config(cases: u32) -> ProptestConfig {
-    ProptestConfig {
-        cases,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..Default::default()
-    }
-}
 
 fn cluster() -> KeyRing {
     KeyRing::from_file_text(&new_cluster_key(core::array::from_fn(|index| index as u8))).unwrap()
@@ -251,7 +241,7 @@ fn peek_rejects_invalid_headers_with_the_right_reason() {
 }
 
 proptest! {
-    #![proptest_config(config(4000))]
+    #![proptest_config(crate::seeded(4000))]
 
     #[test]
     fn parameters_round_trip(

@@ -4,20 +4,9 @@ use core::ops::RangeInclusive;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::codec::VARINT_MAX;
-
-/// A deterministic proptest configuration that writes no regression files.
-fn config(cases: u32) -> ProptestConfig {
-    ProptestConfig {
-        cases,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..Default::default()
-    }
-}
 
 fn all(bytes: &[u8]) -> Vec<Result<Frame<'_>, DecodeError>> {
     decode_frames(bytes).collect()
@@ -276,7 +265,7 @@ fn ranges_from(steps: &[(u64, u64)]) -> Vec<RangeInclusive<u64>> {
 }
 
 proptest! {
-    #![proptest_config(config(1500))]
+    #![proptest_config(crate::seeded(1500))]
 
     #[test]
     fn frames_round_trip(
@@ -344,7 +333,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(config(6000))]
+    #![proptest_config(crate::seeded(6000))]
 
     /// Decoding never panics, and every decoded frame survives re-encoding.
     #[test]

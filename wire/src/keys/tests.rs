@@ -1,7 +1,6 @@
 //! Key file parsing and golden values of derived keys.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -162,12 +161,7 @@ fn reset_tokens_differ_by_key_network_and_connection() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 2000,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..Default::default()
-    })]
+    #![proptest_config(crate::seeded(2000))]
 
     #[test]
     fn key_file_parser_never_panics(

@@ -69,7 +69,7 @@ impl Features {
     pub const MAP_DELTAS: Self = Self(4);
     /// Accepts batches from peers.
     pub const PEER_BATCHES: Self = Self(8);
-    /// Everything that this release can do.
+    /// All features that this release supports.
     pub const ALL: Self =
         Self(Self::BATCHES.0 | Self::LAZY_ACKS.0 | Self::MAP_DELTAS.0 | Self::PEER_BATCHES.0);
 

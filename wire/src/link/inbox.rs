@@ -27,7 +27,7 @@ pub(super) enum Violation {
     Scattered,
 }
 
-/// What became of a message frame.
+/// The result of receiving a message frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Taken {
     /// One message or several were delivered.

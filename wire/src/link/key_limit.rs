@@ -10,7 +10,7 @@ use crate::datagram::put_reset;
 use crate::keys::Role;
 use crate::time::Instant;
 
-/// Usage is checked this many times over the life of a key. Each check repeats a request that had no effect.
+/// Usage checks over a key's lifetime. Each repeats the request for new keys if an earlier one failed.
 const CHECKS_PER_KEY: u64 = 64;
 
 impl Path {

@@ -70,7 +70,7 @@ impl Endpoint {
         Some(path)
     }
 
-    /// Ends a link and tells the layer above.
+    /// Removes a link and emits [`LinkEvent::Down`].
     pub(super) fn end(&mut self, now: Instant, id: LinkId, reason: DownReason) {
         self.detach(now, id);
         let Some(link) = self.link_mut(id) else { return };

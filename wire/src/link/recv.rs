@@ -65,8 +65,8 @@ impl Received {
         }
     }
 
-    /// Notes an authentic packet that is not stale. True if it is the highest one so far: only such a packet is a
-    /// sign of life.
+    /// Records an authenticated, fresh packet. Returns whether it has the highest number so far, which alone proves
+    /// liveness.
     pub(super) fn note(&mut self, now: Instant, number: u64) -> bool {
         let newest = number >= self.next;
         if newest {

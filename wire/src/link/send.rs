@@ -101,7 +101,7 @@ pub(super) struct SendClass {
     resend: VecDeque<Run>,
     /// Acknowledged pieces of messages.
     pieces: BTreeMap<u64, RangeSet>,
-    /// A message of this size was refused and the layer above waits for room.
+    /// The size of the largest refused message, for which the application awaits room.
     refused: Option<usize>,
     /// The buffer of an acknowledged message, kept for reuse.
     spare: Vec<u8>,

@@ -212,7 +212,7 @@ impl Link {
         self.tidy_at = Some(now + TIDY_AFTER);
     }
 
-    /// Takes in a short datagram for this link's association.
+    /// Authenticates a short datagram and processes its frames.
     pub(super) fn handle(
         &mut self,
         now: Instant,

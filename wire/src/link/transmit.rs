@@ -42,7 +42,7 @@ struct Demand {
     blocked: u8,
 }
 
-/// What may be sent now.
+/// The kinds of frame that the next datagram may carry.
 struct SendPlan {
     /// Classes whose messages may go, as in [`Demand`].
     messages: u8,
@@ -148,7 +148,7 @@ impl Link {
         demand
     }
 
-    /// What may be sent now; `None` if nothing.
+    /// Decides what the next datagram may carry. `None` if there is nothing to send.
     fn plan(&mut self, now: Instant) -> Option<SendPlan> {
         let Demand { ready, blocked } = self.demand();
         let announces = self.recv[self.classes()].iter().any(RecvClass::wants_announcement);

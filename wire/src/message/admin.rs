@@ -229,7 +229,7 @@ pub struct Status {
     pub waits_for: String,
     /// The cluster.
     pub cluster: Option<ClusterId>,
-    /// Its history.
+    /// The history (lineage) of the group.
     pub history: HistoryId,
     /// The version of its map.
     pub epoch: Epoch,
@@ -283,13 +283,13 @@ pub struct GroupStatus {
     pub group: GroupId,
     /// The slots that it serves; none for the directory.
     pub slots: Option<SlotRange>,
-    /// Its history.
+    /// The history (lineage) of the group.
     pub history: HistoryId,
-    /// Its view.
+    /// The view number.
     pub view: ViewId,
     /// The leader's ballot: the highest that a replica reports and whose leader reports that it leads.
     pub leader: Option<Ballot>,
-    /// Its replicas, in order of leader preference. Without a leader those that report a later view follow them.
+    /// The replicas in order of leader preference. If there is no leader, nodes that report a later view are appended.
     pub replicas: Vec<ReplicaStatus>,
 }
 
@@ -316,9 +316,9 @@ pub struct ReplicaStatus {
 pub struct ReplicaReport {
     /// The replication group.
     pub group: GroupId,
-    /// Its history.
+    /// The history (lineage) of the group.
     pub history: HistoryId,
-    /// Its view.
+    /// The view number.
     pub view: ViewId,
     /// The ballot in which the log was last synchronized with a leader. Within a view, a replica with a higher ballot
     /// has everything that was decided in lower ones.

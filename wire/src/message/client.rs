@@ -129,17 +129,17 @@ pub struct Request {
 /// Encodes a [`Request`] for a [`Command::Write`] from a borrowed write.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteRequest<'a> {
-    /// As in a [`Request`].
+    /// The request ID.
     pub id: u64,
-    /// As in a [`Request`].
+    /// The target group.
     pub group: GroupId,
-    /// As in a [`Request`].
+    /// The group's history, as the client knows it.
     pub history: HistoryId,
-    /// As in a [`Command::Write`].
+    /// The client's session.
     pub session: SessionId,
-    /// As in a [`Command::Write`].
+    /// The write's sequence number in the session.
     pub seq: u64,
-    /// As in a [`Command::Write`].
+    /// Acknowledges the replies below this sequence number.
     pub ack_below: u64,
     /// What to write.
     pub write: &'a Write,

@@ -82,9 +82,9 @@ pub struct ReplicaPosition {
     pub group: GroupId,
     /// The slots that its state covers.
     pub slots: SlotRange,
-    /// Its history.
+    /// The history (lineage) of the group.
     pub history: HistoryId,
-    /// Its view.
+    /// The view number.
     pub view: ViewId,
     /// The ballot that its log belongs to.
     pub accepted: Ballot,

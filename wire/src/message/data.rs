@@ -88,7 +88,7 @@ pub struct Locked {
 pub struct Update {
     /// The key.
     pub key: Bytes,
-    /// As in [`Locked`].
+    /// The log entry that took the lock; see [`Locked::lock`].
     pub lock: Version,
     /// The change.
     pub change: Change,
@@ -247,9 +247,9 @@ pub enum Query {
 /// The state of a key, from which a reader can tell whether it was written since an earlier read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
-    /// It exists.
+    /// The key exists.
     Present(Item),
-    /// It does not exist.
+    /// The key does not exist.
     Absent {
         /// The key was not set at or after this position. The bound is conservative, since several keys share it.
         unset_from: LogIndex,
@@ -285,9 +285,9 @@ pub struct Event {
 /// What happened to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// It was set to this value.
+    /// The key was set to this value.
     Put(Bytes),
-    /// It was deleted.
+    /// The key was deleted.
     Deleted,
     /// Its time to live ended.
     Expired,
@@ -323,7 +323,7 @@ pub enum Response {
     },
     /// A page.
     Page {
-        /// As in [`Self::Items`].
+        /// The applied index at which the page was read.
         at: LogIndex,
         /// The keys, in order. Not empty if there are more.
         entries: Vec<Listed>,
@@ -332,7 +332,7 @@ pub enum Response {
     },
     /// All matching changes from the requested position up to `next`, in log order.
     Changes {
-        /// Where to continue.
+        /// The log position from which to resume the watch.
         next: LogIndex,
         /// The changes.
         events: Vec<Event>,
@@ -345,7 +345,7 @@ pub enum Response {
     Skipped(Bytes),
     /// The state of the keys, in the order of the request.
     Observed {
-        /// As in [`Self::Items`].
+        /// The applied index at which the keys were read.
         at: LogIndex,
         /// The stored data.
         keys: Vec<Observed>,

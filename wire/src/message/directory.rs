@@ -166,7 +166,7 @@ pub enum DirectoryMessage {
         /// The bootstrap proposal.
         list: ListId,
     },
-    /// All have granted: the cluster exists.
+    /// All initial members have granted the proposal, so the cluster exists.
     Founded(FoundingList),
     /// Asks for the status of a bootstrap proposal.
     Query {
@@ -225,9 +225,9 @@ pub struct MapDelta {
 pub struct Partition {
     /// The replication group.
     pub group: GroupId,
-    /// Its history: another one after a recovery that may have lost data.
+    /// The group's history. Forced recovery starts a new one.
     pub history: HistoryId,
-    /// Its view.
+    /// The view number.
     pub view: ViewId,
     /// First slot.
     pub first: Slot,

@@ -8,7 +8,6 @@ use core::fmt::Debug;
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::broadcast::{Entry, EntryKind};
 use super::client::{
@@ -18,16 +17,6 @@ use super::data::{Call, Decision, Query};
 use super::{ClientMessage, PeerMessage, ReplyMessage, ServerMessage};
 use crate::codec::{Decode, DecodeError, Encode, decode_whole, encode_whole};
 use crate::storage::{CheckpointFrame, Manifest, Record};
-
-/// A deterministic proptest configuration that writes no regression files.
-fn config(cases: u32) -> ProptestConfig {
-    ProptestConfig {
-        cases,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..Default::default()
-    }
-}
 
 fn read<T: Decode>(bytes: &Bytes) -> Result<T, DecodeError> {
     decode_whole(bytes, "message")
@@ -107,7 +96,7 @@ fn mutated(bytes: &[u8], changes: &[(usize, u8)]) -> Bytes {
 }
 
 proptest! {
-    #![proptest_config(config(600))]
+    #![proptest_config(crate::seeded(600))]
 
     #[test]
     fn peer_messages_round_trip(message in arbitrary::peer_message()) {
@@ -187,7 +176,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(config(4000))]
+    #![proptest_config(crate::seeded(4000))]
 
     #[test]
     fn decoders_survive_any_bytes(bytes in vec(any::<u8>(), 0..300)) {

@@ -14,7 +14,7 @@ const REPLICAS: Many<Plain> = Many::of(REPLICAS_LIMIT, 16, Plain);
 pub struct ViewStart {
     /// The replication group.
     pub group: GroupId,
-    /// Its history.
+    /// The history (lineage) of the group.
     pub history: HistoryId,
     /// The view.
     pub view: ViewId,
@@ -83,7 +83,7 @@ pub struct Progress {
 pub struct GroupReport {
     /// The replication group.
     pub group: GroupId,
-    /// Its history.
+    /// The history (lineage) of the group.
     pub history: HistoryId,
     /// The view in effect: a majority of it has the state and votes.
     pub view: ViewId,

@@ -5,21 +5,11 @@ mod long;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::frame::{Class, Extent, Part, put_message};
 use crate::ids::{Boot, NodeId};
 use crate::keys::{Role, new_cluster_key};
-
-fn config(cases: u32) -> ProptestConfig {
-    ProptestConfig {
-        cases,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..Default::default()
-    }
-}
 
 const NETWORK: NetworkId = NetworkId([0x11; 16]);
 const ALICE: LinkEnd = LinkEnd { node: NodeId([0xaa; 16]), boot: Boot(3) };
@@ -344,7 +334,7 @@ mod cookies {
 }
 
 proptest! {
-    #![proptest_config(config(1000))]
+    #![proptest_config(crate::seeded(1000))]
 
     #[test]
     fn arbitrary_frames_survive_seal_and_open(frames in vec(any::<u8>(), 0..1500), number in 0..=VARINT_MAX, with_keys: bool) {

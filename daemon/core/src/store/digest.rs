@@ -101,7 +101,7 @@ impl Digest {
         Self(element([STATE | u64::from(group.0), slots]))
     }
 
-    /// One element that is given by its canonical encoding.
+    /// The digest of a single element, given its canonical encoding.
     pub(super) fn of_bytes(bytes: &[u8]) -> Self {
         Self(xxh3_128_with_seed(bytes, BYTES))
     }

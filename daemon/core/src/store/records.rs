@@ -31,7 +31,7 @@ pub(super) struct Records {
 struct Outgoing {
     /// The first slot of the new group.
     at: Slot,
-    /// As in [`Records`].
+    /// Leading key bytes that do not affect the slot.
     prefix: usize,
     tree: Tree,
     /// The digest of the records in `tree`.

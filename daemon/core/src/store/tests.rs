@@ -99,3 +99,9 @@ fn pairs(store: &Store, limit: usize) -> Vec<Pair> {
         }
     }
 }
+
+/// A deterministic proptest configuration that writes no regression files.
+pub(super) fn seeded(cases: u32) -> proptest::test_runner::Config {
+    let rng_seed = proptest::test_runner::RngSeed::Fixed(0x6861_7973);
+    proptest::test_runner::Config { cases, rng_seed, failure_persistence: None, ..Default::default() }
+}

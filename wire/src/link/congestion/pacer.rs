@@ -96,7 +96,7 @@ mod tests {
                 pacer.on_sent(now, 1200, rate);
                 sent += 1200;
             }
-            // As a poller that rounds up to the next millisecond and is then late by almost one more.
+            // Simulate a poller that rounds up to 1 ms and then wakes almost 1 ms late.
             now += Duration::from_micros(1900);
         }
         assert!(sent >= rate * 99 / 100, "{sent} of {rate}");

@@ -30,7 +30,7 @@ impl SlowStart {
         Self { round_began: Instant::ZERO, last: None, current: None, samples: 0, conservative: None }
     }
 
-    /// Takes in the round trip of a packet sent at `sent_at`. True if slow start is over.
+    /// Processes the RTT sample of a packet sent at `sent_at`. Returns whether slow start has ended.
     pub(super) fn on_round_trip(&mut self, now: Instant, sent_at: Instant, rtt: Duration) -> bool {
         if sent_at >= self.round_began {
             self.round_began = now;

@@ -35,13 +35,13 @@ pub enum Test {
     Absent,
     /// The key exists.
     Present,
-    /// It has this value.
+    /// The key has this value.
     Value(Bytes),
-    /// It has this version.
+    /// The key has this version.
     Version(Version),
-    /// It holds a [number](parse_number) that is at least this. An absent key counts as 0.
+    /// The key holds a [number](parse_number) that is at least this. An absent key counts as 0.
     AtLeast(i64),
-    /// It holds a number that is at most this. An absent key counts as 0.
+    /// The key holds a number that is at most this. An absent key counts as 0.
     AtMost(i64),
 }
 

@@ -295,7 +295,7 @@ fn debug_output_redacts_keys() {
 }
 
 proptest! {
-    #![proptest_config(config(1500))]
+    #![proptest_config(crate::seeded(1500))]
 
     #[test]
     fn arbitrary_bytes_fail_authentication(

@@ -7,7 +7,6 @@ use haystack_wire::message::client::{Refusal, SESSION_WINDOW};
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::rng::Rng;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::digests::from_scratch;
 use super::snapshots::{pull, read, restore};
@@ -398,12 +397,7 @@ fn run_limited(seed: u64, entries: u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 48,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(seeded(48))]
 
     #[test]
     fn store_matches_the_model_on_random_logs(seed: u64) {

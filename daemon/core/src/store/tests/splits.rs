@@ -4,7 +4,6 @@ use haystack_wire::message::client::Refusal;
 use haystack_wire::message::snapshot;
 use haystack_wire::rng::Rng;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::model::{Generator, Model, model_apply};
 use super::snapshots::{pull, restore};
@@ -297,12 +296,7 @@ fn run_clients(seed: u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 48,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(seeded(48))]
 
     #[test]
     fn store_matches_the_model_across_random_splits(seed: u64) {

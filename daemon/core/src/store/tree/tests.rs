@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::rng::Rng;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -110,12 +109,7 @@ fn an_emptied_tree_shrinks_whatever_the_order_of_removal() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 64,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(crate::store::tests::seeded(64))]
 
     #[test]
     fn tree_matches_btree_map(
@@ -169,12 +163,7 @@ fn rebuilt(tree: &Tree, most: usize, shape: Shape) -> Tree {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 64,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(0x6861_7973),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(crate::store::tests::seeded(64))]
 
     #[test]
     fn bulk_loaded_tree_matches_btree_map_under_further_changes(
