@@ -220,7 +220,7 @@ mod tests {
                     *3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n";
         assert_eq!(String::from_utf8(out).unwrap(), sent);
         assert_eq!(resp.hear(b"+OK\r\n+OK\r\n:", &mut Vec::new(), &mut done), Ok(10));
-        assert_eq!(done, []);
+        assert!(done.is_empty());
         assert_eq!(resp.hear(b":1\r\n", &mut Vec::new(), &mut done), Ok(4));
         assert_eq!(done, [0, 1]);
         resp.hear(b"+OK\r\n:0\r\n", &mut Vec::new(), &mut done).unwrap_err();
