@@ -118,7 +118,7 @@ pub struct Client {
     answer_time: AnswerTime,
     /// Whether the client is inside a call that submits an operation.
     is_submitting: bool,
-    /// Incremented whenever routes or retry timeouts may change, which invalidates each cached [`Way`](dispatch::Way).
+    /// Incremented whenever routes or retry timeouts may change, which invalidates each cached [`Route`](dispatch::Route).
     generation: u64,
     stats: Stats,
 }
@@ -487,7 +487,7 @@ impl Client {
             State::Sent(since) => self.on_silence(now, key, since),
             State::Blocked(_) => self.on_blocked_too_long(now, key),
             State::Waiting => {}
-            State::Resting | State::Idle | State::Parked(_) | State::Queued => self.route_again(now, key),
+            State::BackingOff | State::Idle | State::Parked(_) | State::Queued => self.route_again(now, key),
         }
     }
 }

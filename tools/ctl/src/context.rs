@@ -11,7 +11,7 @@ use haystack_client::{
 };
 
 use crate::cli::{Addresses, Options};
-use crate::failure::{Circumstance, Exit, Failure};
+use crate::failure::{Exit, Failure, RequestDetails};
 
 /// The daemons of `haystackd dev`.
 const DEV_CLUSTER: [&str; 3] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"];
@@ -114,7 +114,7 @@ impl Context {
 
     /// Converts a client error to a message and an exit status.
     pub(crate) fn failure(&self, error: &Error, is_write: bool) -> Failure {
-        let circumstance = Circumstance {
+        let circumstance = RequestDetails {
             is_write,
             addresses: self.addresses.clone(),
             has_key: !self.keys.is_empty(),

@@ -20,7 +20,7 @@ pub(crate) const EXIT_STATUS: &str = "EXIT STATUS:
 Put `--` before keys and values that may start with `-`: haystackctl put -- -5 minus";
 
 /// The advice when the cluster does not serve a request.
-const STATUS_TELLS: &str = "see `haystackctl status`";
+const SEE_STATUS: &str = "see `haystackctl status`";
 
 /// A command's exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +70,7 @@ pub(crate) struct Failure {
 
 /// The details of a request that its error message needs.
 #[derive(Clone, Debug)]
-pub(crate) struct Circumstance {
+pub(crate) struct RequestDetails {
     pub(crate) is_write: bool,
     /// The addresses that were contacted.
     pub(crate) addresses: Vec<String>,
@@ -102,19 +102,19 @@ impl Failure {
     }
 
     /// Converts a client error.
-    pub(crate) fn of(error: &Error, how: &Circumstance) -> Self {
+    pub(crate) fn of(error: &Error, how: &RequestDetails) -> Self {
         let exit = exit_of(error, how.is_write);
         let asked = || format!("(contacted {}, timeout {:?})", how.addresses.join(", "), how.timeout);
         let message = match error {
             Error::Unreachable(Wait::Connection) => nobody(how),
             Error::Refused(Refusal::NotLeader) => {
-                format!("no leader of the partition answered in time {}; {STATUS_TELLS}", asked())
+                format!("no leader of the partition answered in time {}; {SEE_STATUS}", asked())
             }
             Error::Refused(Refusal::NotReady) => format!(
-                "no leader of the partition answered in time, or a restore is unfinished {}; {STATUS_TELLS}",
+                "no leader of the partition answered in time, or a restore is unfinished {}; {SEE_STATUS}",
                 asked()
             ),
-            Error::Unreachable(_) | Error::Timeout(_) => format!("{error} {}; {STATUS_TELLS}", asked()),
+            Error::Unreachable(_) | Error::Timeout(_) => format!("{error} {}; {SEE_STATUS}", asked()),
             Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. }) => {
                 format!("refused: {error}")
             }
@@ -138,7 +138,7 @@ impl Failure {
 }
 
 /// The message when no daemon answered: the addresses tried, and the likely causes.
-fn nobody(how: &Circumstance) -> String {
+fn nobody(how: &RequestDetails) -> String {
     let key = if how.has_key {
         "that --key-file holds a key of this cluster"
     } else {

@@ -52,7 +52,7 @@ impl Facts {
     }
 
     /// Whether a replica is missing, or does not answer the leader.
-    pub fn is_worn(&self) -> bool {
+    pub fn is_degraded(&self) -> bool {
         self.missing() > 0 || self.there() < self.replicas
     }
 

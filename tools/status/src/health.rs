@@ -10,7 +10,7 @@ use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
 
 use crate::level::refusal;
-use crate::plans::newcomers;
+use crate::plans::learners;
 use crate::roster::{Row, rows};
 use crate::storage;
 use crate::text::count;
@@ -54,7 +54,7 @@ pub struct Report {
 pub fn judge(view: &View) -> Report {
     let unfounded = no_cluster(view).map(|why| (Health::Unavailable, why.to_owned()));
     let mut problems: Vec<(Health, String)> = unfounded.into_iter().collect();
-    if is_hasty(view) {
+    if has_no_reports(view) {
         let text = format!("{} did not collect replica status in time: try again", view.base.name);
         problems.push((Health::Unavailable, text));
     } else {
@@ -100,7 +100,7 @@ fn awaits_replica(view: &View, group: &GroupStatus) -> bool {
             && group.replicas.iter().all(|replica| Some(replica.node) != node.node)
     };
     let is_small_directory = group.group == GroupId::DIRECTORY && facts.replicas < 3;
-    (facts.is_worn() || is_small_directory) && view.nodes.iter().any(is_spare)
+    (facts.is_degraded() || is_small_directory) && view.nodes.iter().any(is_spare)
         || facts.there() < facts.replicas && facts.is_last_majority()
 }
 
@@ -110,13 +110,13 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     if let Some(why) = founding(view) {
         return vec![why];
     }
-    if is_hasty(view) {
+    if has_no_reports(view) {
         return vec![format!("{} did not collect replica status in time: try again", view.base.name)];
     }
     let mut missing: Vec<String> = of_groups(view).into_iter().map(|(_, problem)| problem).collect();
     let is_thin = |group: &&GroupStatus| {
         let facts = view.facts(group);
-        group.leader.is_some() && !facts.is_worn() && facts.is_last_majority()
+        group.leader.is_some() && !facts.is_degraded() && facts.is_last_majority()
     };
     for (durable, harm) in
         [(false, "discards the node's data"), (true, "interrupts service but loses no data")]
@@ -200,7 +200,7 @@ fn address(founder: &str) -> Option<SocketAddr> {
 
 /// Whether the status has no reports, not even the sender's own. That happens when a daemon gets too many status
 /// requests at once.
-fn is_hasty(view: &View) -> bool {
+fn has_no_reports(view: &View) -> bool {
     let reports = view.groups.iter().flat_map(|group| &group.replicas);
     !view.groups.is_empty()
         && view.row(view.base.node).is_some_and(|row| !row.reported)
@@ -215,7 +215,7 @@ fn of_groups(view: &View) -> Vec<(Health, String)> {
     };
     let has_majority = |group: &GroupStatus| view.facts(group).has_majority();
     let is_served = |group: &GroupStatus| has_majority(group) && group.leader.is_some();
-    let is_worn = |group: &GroupStatus| is_served(group) && view.facts(group).is_worn();
+    let is_degraded = |group: &GroupStatus| is_served(group) && view.facts(group).is_degraded();
     let is_last = |group: &GroupStatus| view.facts(group).is_last_majority();
     tell(Health::Unavailable, "no majority of replicas; unavailable, see `haystackctl recover`", &|group| {
         !has_majority(group) && !storage::awaits_start(view, group) && !storage::awaits_restore(view, group)
@@ -232,9 +232,9 @@ fn of_groups(view: &View) -> Vec<(Health, String)> {
         has_majority(group) && group.leader.is_none()
     });
     let is_repaired =
-        |group: &GroupStatus| view.plan_of(group.group).is_some_and(|plan| newcomers(plan).next().is_some());
+        |group: &GroupStatus| view.plan_of(group.group).is_some_and(|plan| learners(plan).next().is_some());
     for (said, repaired) in [("under-replicated", false), ("under-replicated, being repaired", true)] {
-        let is_such = |group: &GroupStatus| is_worn(group) && is_repaired(group) == repaired;
+        let is_such = |group: &GroupStatus| is_degraded(group) && is_repaired(group) == repaired;
         for (durable, harm) in [(false, "lose data"), (true, "interrupt service")] {
             tell(Health::Degraded, &format!("{said}; one more node failure would {harm}"), &|group| {
                 is_such(group) && is_last(group) && storage::is_durable(group) == durable

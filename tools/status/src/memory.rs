@@ -5,7 +5,7 @@ use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use serde_json::{Value, json};
 
 use crate::health::{group_name, who};
-use crate::plans::newcomers;
+use crate::plans::learners;
 use crate::units;
 use crate::view::View;
 
@@ -43,7 +43,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
         let plan = view.plan_of(group.group).filter(|plan| plan.copied == 0)?;
         let facts = view.facts(group);
         let bytes = facts.best?.bytes;
-        let mut targets = newcomers(plan).filter_map(|node| Some((node, usage(view, Some(node))?)));
+        let mut targets = learners(plan).filter_map(|node| Some((node, usage(view, Some(node))?)));
         let (node, usage) =
             targets.find(|(_, usage)| !usage.fits_replica(bytes, facts.live < facts.wanted))?;
         Some(format!(

@@ -162,7 +162,7 @@ fn group_json(
     let facts = view.facts(group);
     let health = match group.leader.is_some() && facts.has_majority() {
         false => Health::Unavailable,
-        true if facts.is_worn() => Health::Degraded,
+        true if facts.is_degraded() => Health::Degraded,
         true => Health::Ok,
     };
     json!({

@@ -58,14 +58,14 @@ pub(crate) fn bytes(view: &View, status: &PlanStatus) -> Option<u64> {
     if status.total > 0 {
         return Some(status.total);
     }
-    let newcomers = newcomers(status).count() as u64;
+    let learners = learners(status).count() as u64;
     let group = view.groups.iter().find(|group| group.group == status.plan.group)?;
     let stored = view.facts(group).best?.bytes;
-    (newcomers > 0 && stored > 0).then(|| (stored * newcomers).max(status.copied))
+    (learners > 0 && stored > 0).then(|| (stored * learners).max(status.copied))
 }
 
 /// The nodes that gain a replica.
-pub fn newcomers(status: &PlanStatus) -> impl Iterator<Item = NodeId> {
+pub fn learners(status: &PlanStatus) -> impl Iterator<Item = NodeId> {
     status.plan.replicas.iter().copied().filter(|node| !status.before.contains(node))
 }
 
@@ -84,7 +84,7 @@ pub fn change(view: &View, status: &PlanStatus) -> (String, String) {
     if let Some(new) = split {
         return ("-".to_owned(), format!("partition {} (slots {}-{})", new.group, new.first, new.last));
     }
-    let (from, to): (Vec<_>, Vec<_>) = (leavers(status).collect(), newcomers(status).collect());
+    let (from, to): (Vec<_>, Vec<_>) = (leavers(status).collect(), learners(status).collect());
     let first = |nodes: &[NodeId]| nodes.first().map(|node| view.name_of(*node)).unwrap_or_default();
     if from.is_empty() && to.is_empty() {
         return (format!("{} leads", first(&status.before)), format!("{} leads", first(replicas)));
@@ -123,7 +123,7 @@ pub fn shape(view: &View, plans: &Plans, dry: bool) -> Value {
             "group": group.0,
             "purpose": purpose(*why),
             "from": nodes(leavers(status).collect()),
-            "to": nodes(newcomers(status).collect()),
+            "to": nodes(learners(status).collect()),
             "replicas": nodes(replicas.clone()),
             "split": split.as_ref().map(|new| json!({
                 "group": new.group.0,

@@ -210,7 +210,7 @@ fn state_of(node: &NodeStatus) -> Option<&'static str> {
 
 pub(crate) fn is_well(view: &View, group: &GroupStatus) -> bool {
     let facts = view.facts(group);
-    group.leader.is_some() && facts.has_majority() && !facts.is_worn()
+    group.leader.is_some() && facts.has_majority() && !facts.is_degraded()
 }
 
 /// A one-line summary of all groups.

@@ -59,7 +59,8 @@ impl View {
     /// The first error, if no daemon answered.
     pub fn of(survey: Survey) -> Result<Self, Error> {
         let Survey { answers, silent } = survey;
-        let Some((_, base)) = answers.iter().max_by_key(|(_, status)| (sight(status), Reverse(status.node)))
+        let Some((_, base)) =
+            answers.iter().max_by_key(|(_, status)| (completeness(status), Reverse(status.node)))
         else {
             let reason = silent.into_iter().next().map(|(_, error)| error);
             return Err(reason.unwrap_or(Error::Unreachable(Wait::Connection)));
@@ -86,7 +87,7 @@ impl View {
 
     /// The daemon through which to reach the coordinator: the one with the most complete status. The first to answer
     /// may be a non-member, which cannot forward.
-    pub const fn adviser(&self) -> AdminTarget {
+    pub const fn admin_target(&self) -> AdminTarget {
         AdminTarget::Node(self.base.node)
     }
 
@@ -216,7 +217,7 @@ fn leader(group: &GroupStatus) -> Option<Ballot> {
 
 /// Ranks a status by completeness: members first, then by map epoch, reporting nodes, groups with a leader, and
 /// reachable nodes. An isolated leader still counts itself as a leader.
-fn sight(status: &Status) -> (bool, u64, usize, usize, usize) {
+fn completeness(status: &Status) -> (bool, u64, usize, usize, usize) {
     let is_member = status.standing == Standing::Member;
     let count = |is_such: fn(&NodeStatus) -> bool| status.nodes.iter().filter(|node| is_such(node)).count();
     let led = status.groups.iter().filter(|group| group.leader.is_some()).count();

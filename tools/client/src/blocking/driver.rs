@@ -17,7 +17,7 @@ const SUBMISSIONS_PER_TURN: u32 = 64;
 /// How often the keeper thread services an active connection. This is about the links' acknowledgement delay.
 pub(super) const KEEPER_PAUSE: Duration = Duration::from_millis(10);
 /// The keeper thread's longest sleep.
-const KEEPER_REST: Duration = Duration::from_secs(1);
+const KEEPER_SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// The result of an operation.
 pub(super) type End = Result<Answer, Error>;
@@ -70,11 +70,11 @@ impl Driver {
         }
         // The next call hits the same error, and can report it.
         if self.tend().is_err() {
-            return KEEPER_REST;
+            return KEEPER_SLEEP_MAX;
         }
         let now = self.io.now();
-        let due = self.io.client.poll_timeout().map_or(KEEPER_REST, |due| due.saturating_since(now));
-        let most = if self.io.client.outstanding() > 0 { KEEPER_PAUSE } else { KEEPER_REST };
+        let due = self.io.client.poll_timeout().map_or(KEEPER_SLEEP_MAX, |due| due.saturating_since(now));
+        let most = if self.io.client.outstanding() > 0 { KEEPER_PAUSE } else { KEEPER_SLEEP_MAX };
         let pause = due.clamp(KEEPER_PAUSE, most);
         self.is_keeper_away = pause > KEEPER_PAUSE;
         pause

@@ -11,13 +11,13 @@ use super::calls::Data;
 use super::dispatch::partition_for;
 use super::operation::{Operation, Work};
 use super::ops::{Bound, Key, State};
-use super::servers::Suited;
+use super::servers::Suitability;
 use super::{Answer, Client};
 use crate::error::Error;
 
 /// Immediate retries after refusals, before backing off. Enough to follow hints to the leader, but too few to spin
 /// between two daemons that point at each other.
-const JUMPS: u32 = 3;
+const IMMEDIATE_RETRIES: u32 = 3;
 
 /// Copies a value out of the receive buffer, which a caller that keeps the value would otherwise pin.
 fn detached(found: &Versioned) -> Versioned {
@@ -33,7 +33,7 @@ fn detached_effect(effect: &Effect) -> Effect {
 
 impl Client {
     pub(super) fn on_reply(&mut self, now: Instant, link: LinkId, node: NodeId, reply: &mut Reply) {
-        let (key, attempt) = Key::of_mark(reply.id);
+        let (key, attempt) = Key::of_request_id(reply.id);
         if let Some(hint) = reply.hint {
             self.note_hint(now, link, key, hint);
         }
@@ -118,7 +118,7 @@ impl Client {
     }
 
     pub(super) fn on_admin(&mut self, now: Instant, id: u64, reply: AdminReply) {
-        let (key, _) = Key::of_mark(id);
+        let (key, _) = Key::of_request_id(id);
         match self.ops.get(key) {
             Some(op) if matches!(op.work, Work::Admin { .. }) => {
                 self.complete(now, key, Ok(Answer::Admin(Box::new(reply))));
@@ -133,7 +133,7 @@ impl Client {
         let maybe_applied = op.may_be_appended();
         let (Some(ticket), Some((session, _))) = (op.ticket(), op.session) else { return };
         if session.group != op.group && !maybe_applied {
-            return self.number_anew(now, key);
+            return self.renumber(now, key);
         }
         self.stats.sessions_expired += 1;
         if session.group == op.group {
@@ -161,11 +161,11 @@ impl Client {
             }
             Refusal::NotReady => {
                 op.turns = op.turns.wrapping_add(1);
-                self.jump_or_pause(now, key);
+                self.retry_or_pause(now, key);
             }
-            Refusal::Overloaded => self.rest_overloaded(now, key),
+            Refusal::Overloaded => self.back_off_overloaded(now, key),
             // Repair may be under way.
-            Refusal::TooFewReplicas { .. } => self.rest(now, key),
+            Refusal::TooFewReplicas { .. } => self.back_off(now, key),
             Refusal::HistoryForked { history } => self.on_forked(now, link, key, history),
             Refusal::OutOfWindow => {
                 // This should not happen, as the client enforces the session window. Recover with a new session.
@@ -189,15 +189,15 @@ impl Client {
         }
         let is_named = group.leader.is_some();
         let named = group.leader.and_then(|leader| self.endpoint.link_to(leader));
-        let is_near = named.is_some_and(|link| self.suited(link) == Suited::Well);
+        let is_near = named.is_some_and(|link| self.suitability(link) == Suitability::Good);
         let Some(op) = self.ops.get_mut(key) else { return };
         if is_near {
             op.turns = 0;
-            self.jump_or_pause(now, key);
+            self.retry_or_pause(now, key);
         } else if is_named {
             // There is no usable link to the leader, so try another daemon, which may forward the request.
             op.turns = op.turns.wrapping_add(1);
-            self.jump_or_pause(now, key);
+            self.retry_or_pause(now, key);
         } else {
             op.turns = op.turns.wrapping_add(1);
             self.pause(now, key);
@@ -208,7 +208,7 @@ impl Client {
         let (Some(op), Some(map)) = (self.ops.get(key), &self.map) else { return };
         // A newer map has been requested. If it arrived before this refusal, retry at once.
         if partition_for(map, op).is_none_or(|partition| partition.group != op.group) {
-            self.jump_or_pause(now, key);
+            self.retry_or_pause(now, key);
         } else {
             self.pause(now, key);
         }
@@ -228,11 +228,11 @@ impl Client {
         }
     }
 
-    /// Retries at once up to [`JUMPS`] times, and then with back-off.
-    fn jump_or_pause(&mut self, now: Instant, key: Key) {
+    /// Retries at once up to [`IMMEDIATE_RETRIES`] times, and then with back-off.
+    fn retry_or_pause(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get_mut(key) else { return };
-        if op.jumps < JUMPS {
-            op.jumps += 1;
+        if op.immediate_retries < IMMEDIATE_RETRIES {
+            op.immediate_retries += 1;
             self.route_again(now, key);
         } else {
             self.pause(now, key);
@@ -246,7 +246,7 @@ impl Client {
             // If an unanswered attempt has opened a session, that expires unused.
             Work::Open => self.on_open_refused(now, key, &refusal),
             _ if op.may_be_appended() && !op.work.data().is_some_and(Data::is_idempotent) => {
-                self.rest(now, key)
+                self.back_off(now, key)
             }
             Work::User(_) | Work::Data(_) | Work::Admin { .. } | Work::Close => {
                 self.complete(now, key, Err(Error::Refused(refusal)))

@@ -338,7 +338,7 @@ impl Client {
                 && key != except
             {
                 // Back off first: two nodes may each name the other as leader.
-                (op.state, op.turns) = (State::Resting, 0);
+                (op.state, op.turns) = (State::BackingOff, 0);
                 op.wake = now.max(since + self.config.timeouts.backoff);
                 self.wheel.arm(key.place, op.wake.min(op.deadline));
             }

@@ -16,13 +16,13 @@ use haystack_wire::message::directory::{Partition, PartitionMap};
 use super::calls::Data;
 use super::operation::{AdminTarget, Control, Operation, Work};
 use super::ops::{Bound, Key, Op, State};
-use super::servers::Suited;
+use super::servers::Suitability;
 use super::{Answer, Client, Completion};
 use crate::error::{Error, Usage, Wait};
 
 /// Sends an operation's next attempt. A write must already have its sequence number, or nothing is sent.
 fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut Op) -> Result<(), SendError> {
-    let (id, group, history) = (key.mark(op.attempts), op.group, op.history);
+    let (id, group, history) = (key.request_id(op.attempts), op.group, op.history);
     let body = match &mut op.work {
         Work::User(Operation::Write(write)) if op.is_fencing => {
             let Some((session, seq)) = op.session else { return Ok(()) };
@@ -71,7 +71,7 @@ fn unlist_from(queue: &mut VecDeque<Key>, key: Key) {
 }
 
 /// The minimum back-off, which is the timers' resolution.
-const PAUSE_LEAST: Duration = Duration::from_millis(1);
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The maximum back-off of a transaction that holds no locks, as a multiple of the initial back-off.
 const CALL_BACKOFF_FACTOR: u32 = 5;
 /// Retries before the timeout starts to double. Daemons that forward to a dead leader are silent too, and at 100 ms
@@ -80,7 +80,7 @@ const EAGER_RETRIES: u32 = 10;
 
 /// The route of an attempt. It is cached, so that consecutive writes to a group need only one lookup.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Way {
+pub(super) struct Route {
     link: LinkId,
     /// How long a first attempt waits for its answer.
     retry: Duration,
@@ -199,24 +199,24 @@ impl Client {
                     unlist_from(&mut server.blocked, key);
                 }
             }
-            State::Idle | State::Sent(_) | State::Resting | State::Waiting => {}
+            State::Idle | State::Sent(_) | State::BackingOff | State::Waiting => {}
         }
     }
 
     /// Sends an operation to the daemon that suits best.
     pub(super) fn attempt(&mut self, now: Instant, key: Key) {
-        let way = self.find_way(now, key);
-        self.attempt_by(now, key, way);
+        let route = self.find_route(now, key);
+        self.attempt_by(now, key, route);
     }
 
-    pub(super) fn find_way(&mut self, now: Instant, key: Key) -> Option<Way> {
+    pub(super) fn find_route(&mut self, now: Instant, key: Key) -> Option<Route> {
         let link = self.choose(now, key)?;
         let is_blocked = self.servers.get(&link).is_some_and(|server| !server.blocked.is_empty());
-        Some(Way { link, retry: self.usual_retry(link), is_blocked, generation: self.generation })
+        Some(Route { link, retry: self.usual_retry(link), is_blocked, generation: self.generation })
     }
 
     /// Sends an operation on the given route, or parks it if there is none.
-    pub(super) fn attempt_by(&mut self, now: Instant, key: Key, way: Option<Way>) {
+    pub(super) fn attempt_by(&mut self, now: Instant, key: Key, route: Option<Route>) {
         let Some(op) = self.ops.get_mut(key) else { return };
         if let Some(map) = &self.map {
             bind(map, op);
@@ -224,7 +224,7 @@ impl Client {
         if matches!(op.work, Work::Data(_)) && self.start_transaction(now, key) {
             return;
         }
-        let Some(Way { link, retry: usual, is_blocked, .. }) = way else { return self.park(now, key) };
+        let Some(Route { link, retry: usual, is_blocked, .. }) = route else { return self.park(now, key) };
         let Some(op) = self.ops.get_mut(key) else { return };
         // Keep a timeout that earlier unanswered attempts have increased.
         op.retry = if op.attempts > 0 { op.retry.max(usual) } else { usual };
@@ -252,7 +252,7 @@ impl Client {
                 }
             }
             // The link is closing. Its pending event will reroute all its operations.
-            Err(SendError::Gone) => self.rest(now, key),
+            Err(SendError::Gone) => self.back_off(now, key),
             Err(SendError::TooLong) => {
                 let limit = self.message_bytes as u64;
                 self.complete(now, key, Err(Error::Refused(Refusal::TooLarge { limit })));
@@ -290,7 +290,7 @@ impl Client {
         if turns == 0
             && !is_stale
             && let Some(link) = leader.and_then(|leader| self.endpoint.link_to(leader))
-            && self.suited(link) == Suited::Well
+            && self.suitability(link) == Suitability::Good
         {
             return Some(link);
         }
@@ -299,8 +299,8 @@ impl Client {
         }
         self.list_candidates(id, leader);
         let first = if is_stale { turns + key.place as usize } else { turns };
-        let well = self.pick(Suited::Well, first);
-        well.or_else(|| self.pick(Suited::Poorly, first))
+        let well = self.pick(Suitability::Good, first);
+        well.or_else(|| self.pick(Suitability::Poor, first))
     }
 
     /// Lists the links that could serve a group, best first: the leader, the replicas, the others.
@@ -328,8 +328,8 @@ impl Client {
     }
 
     /// Picks candidate number `turn`, wrapping around, among those of the given suitability.
-    fn pick(&self, suited: Suited, turn: usize) -> Option<LinkId> {
-        let fitting = || self.scratch.iter().copied().filter(|link| self.suited(*link) == suited);
+    fn pick(&self, suitability: Suitability, turn: usize) -> Option<LinkId> {
+        let fitting = || self.scratch.iter().copied().filter(|link| self.suitability(*link) == suitability);
         let count = fitting().count();
         fitting().nth(turn.checked_rem(count)?)
     }
@@ -339,7 +339,7 @@ impl Client {
         match target {
             AdminTarget::Any => {
                 self.list_candidates(GroupId::DIRECTORY, None);
-                let well = self.pick(Suited::Well, turns);
+                let well = self.pick(Suitability::Good, turns);
                 let any = || {
                     let mut usable = self
                         .servers
@@ -386,20 +386,20 @@ impl Client {
     }
 
     /// Backs off after a transient refusal, such as overload.
-    pub(super) fn rest(&mut self, now: Instant, key: Key) {
-        self.rest_at_least(now, key, self.config.timeouts.backoff);
+    pub(super) fn back_off(&mut self, now: Instant, key: Key) {
+        self.back_off_at_least(now, key, self.config.timeouts.backoff);
     }
 
     /// Backs off after `Overloaded`. A call that met a lock has already waited at the leader, and a long back-off would
     /// let newer calls starve it.
-    pub(super) fn rest_overloaded(&mut self, now: Instant, key: Key) {
+    pub(super) fn back_off_overloaded(&mut self, now: Instant, key: Key) {
         let backoff = self.config.timeouts.backoff;
         let most = match self.ops.get(key).and_then(|op| op.work.data()) {
             Some(data) if data.holds_locks() => backoff,
             Some(Data::Transaction(_)) => backoff * CALL_BACKOFF_FACTOR,
-            _ => return self.rest(now, key),
+            _ => return self.back_off(now, key),
         };
-        self.rest_between(now, key, PAUSE_LEAST, most);
+        self.rest_between(now, key, PAUSE_MIN, most);
     }
 
     /// Backs off while the group changes its leader, replicas or slots. That usually takes a few round trips, so the
@@ -407,11 +407,11 @@ impl Client {
     pub(super) fn pause(&mut self, now: Instant, key: Key) {
         let link = self.ops.get(key).and_then(|op| op.link);
         let trip = link.and_then(|link| self.endpoint.remote(link)).map_or(Duration::ZERO, |link| link.srtt);
-        self.rest_at_least(now, key, trip.max(PAUSE_LEAST).min(self.config.timeouts.backoff));
+        self.back_off_at_least(now, key, trip.max(PAUSE_MIN).min(self.config.timeouts.backoff));
     }
 
     /// Backs off exponentially, with jitter.
-    fn rest_at_least(&mut self, now: Instant, key: Key, least: Duration) {
+    fn back_off_at_least(&mut self, now: Instant, key: Key, least: Duration) {
         self.rest_between(now, key, least, self.config.timeouts.backoff_most);
     }
 
@@ -420,10 +420,10 @@ impl Client {
         let Some(op) = self.ops.get_mut(key) else { return };
         op.backoff = (op.backoff * 2).clamp(least, most);
         let half = (op.backoff / 2).as_nanos() as u64;
-        let rest = Duration::from_nanos(half + self.rng.below(half.max(1)));
-        op.state = State::Resting;
-        op.jumps = 0;
-        op.wake = now + rest;
+        let back_off = Duration::from_nanos(half + self.rng.below(half.max(1)));
+        op.state = State::BackingOff;
+        op.immediate_retries = 0;
+        op.wake = now + back_off;
         self.wheel.arm(key.place, op.wake.min(op.deadline));
     }
 
@@ -471,7 +471,7 @@ impl Client {
             State::Blocked(_) => (Wait::Link, None),
             State::Idle => (Wait::Nothing, None),
             _ if matches!(op.work, Work::Admin { .. }) => (Wait::Daemon, None),
-            State::Sent(_) | State::Resting | State::Waiting => (Wait::Answer(op.group), None),
+            State::Sent(_) | State::BackingOff | State::Waiting => (Wait::Answer(op.group), None),
         };
         refusal = op.refusal.clone().or(refusal);
         let error = match (op.session, op.may_be_appended(), refusal) {

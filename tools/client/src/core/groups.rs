@@ -7,7 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, SessionId};
 
 use super::Client;
-use super::dispatch::Way;
+use super::dispatch::Route;
 use super::operation::Work;
 use super::ops::{Key, Op, State};
 use super::probes::Probing;
@@ -16,7 +16,7 @@ use crate::error::{Error, Wait};
 use haystack_wire::message::client::Refusal;
 
 /// How long the client tries to close an idle session. If that fails, the session expires by itself.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A group as the client knows it.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(super) struct Group {
     pub(super) leader: Option<NodeId>,
     pub(super) probing: Probing,
     /// The cached route of the latest write.
-    way: Option<Way>,
+    route: Option<Route>,
     pub(super) session: Session,
     /// Writes that wait for a session or a place in its window, in the order of submission.
     pub(super) queue: VecDeque<Key>,
@@ -55,14 +55,14 @@ impl Client {
         {
             op.session = Some((session, seq.seq));
             op.ack_below = seq.ack_below;
-            let known = group.way.filter(|way| way.generation == self.generation);
-            let way = known.or_else(|| self.find_way(now, key));
+            let known = group.route.filter(|route| route.generation == self.generation);
+            let route = known.or_else(|| self.find_route(now, key));
             // Cache the route only in a burst of submissions. While an input is being handled the route may still
             // change, and a single operation gains nothing.
             if known.is_none() && self.is_submitting && self.held > 1 {
-                self.groups.get_or_default(id).way = way;
+                self.groups.get_or_default(id).route = route;
             }
-            return self.attempt_by(now, key, way);
+            return self.attempt_by(now, key, route);
         }
         let Some(op) = self.ops.get_mut(key) else { return };
         op.state = State::Queued;
@@ -89,7 +89,7 @@ impl Client {
         loop {
             let Some(group) = self.groups.get_mut(&id) else { return };
             if group.is_idle(now, idle) {
-                self.end_session(now, id, now + CLOSE_PATIENCE);
+                self.end_session(now, id, now + CLOSE_TIMEOUT);
                 continue;
             }
             let Some(key) = group.queue.front().copied() else { return };
@@ -198,7 +198,7 @@ impl Client {
 
     /// Moves a write to another session after a split: the old group opened its session too late for the new group to
     /// inherit it. The write was never appended, so a new sequence number is safe.
-    pub(super) fn number_anew(&mut self, now: Instant, key: Key) {
+    pub(super) fn renumber(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get_mut(key) else { return };
         let Some((session, seq)) = op.session.take() else { return };
         op.bound = None;

@@ -36,16 +36,16 @@ impl Key {
     }
 
     /// The request ID of one attempt, below 2^62.
-    pub(super) const fn mark(self, attempt: u32) -> u64 {
+    pub(super) const fn request_id(self, attempt: u32) -> u64 {
         let attempt = (attempt % ATTEMPTS) as u64;
         (self.generation << ATTEMPT_BITS | attempt) << PLACE_BITS | self.place as u64
     }
 
     /// Splits a request ID into the operation and the attempt number.
-    pub(super) const fn of_mark(mark: u64) -> (Self, u32) {
-        let place = (mark & ((1 << PLACE_BITS) - 1)) as u32;
-        let attempt = (mark >> PLACE_BITS) as u32 % ATTEMPTS;
-        (Self { place, generation: mark >> (PLACE_BITS + ATTEMPT_BITS) & GENERATION_MASK }, attempt)
+    pub(super) const fn of_request_id(request_id: u64) -> (Self, u32) {
+        let place = (request_id & ((1 << PLACE_BITS) - 1)) as u32;
+        let attempt = (request_id >> PLACE_BITS) as u32 % ATTEMPTS;
+        (Self { place, generation: request_id >> (PLACE_BITS + ATTEMPT_BITS) & GENERATION_MASK }, attempt)
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) enum State {
     /// Sent, at this time; waits for the answer until the retry time.
     Sent(Instant),
     /// Backing off before the next attempt.
-    Resting,
+    BackingOff,
     /// A transaction that waits for its participants.
     Waiting,
 }
@@ -109,7 +109,7 @@ pub(super) struct Op {
     /// Whether its latest attempt has timed out, and another operation probes its group.
     pub(super) awaits_probe: bool,
     /// Refusals that were retried at once, without back-off.
-    pub(super) jumps: u32,
+    pub(super) immediate_retries: u32,
     /// Attempts without an answer: bit `attempt % 64`.
     open: u64,
     /// An unanswered attempt has dropped out of `open`, so the write may have been appended whatever is refused later.
@@ -145,7 +145,7 @@ impl Op {
             turns: 0,
             silences: 0,
             awaits_probe: false,
-            jumps: 0,
+            immediate_retries: 0,
             open: 0,
             lost: false,
             is_fencing: false,
@@ -174,7 +174,7 @@ impl Op {
 
     /// Whether a newer map or a new leader could fix the latest refusal.
     pub(super) const fn awaits_news(&self) -> bool {
-        matches!(self.state, State::Resting)
+        matches!(self.state, State::BackingOff)
             && matches!(
                 self.refusal,
                 Some(
@@ -329,9 +329,9 @@ mod tests {
             [(0, 0, 0), (5, 9, 63), ((1 << PLACE_BITS) - 1, GENERATION_MASK, 7)]
         {
             let key = Key { place, generation };
-            assert!(key.mark(attempt) <= VARINT_MAX);
-            assert_eq!(Key::of_mark(key.mark(attempt)), (key, attempt));
-            assert_eq!(Key::of_mark(key.mark(attempt + 64)), (key, attempt));
+            assert!(key.request_id(attempt) <= VARINT_MAX);
+            assert_eq!(Key::of_request_id(key.request_id(attempt)), (key, attempt));
+            assert_eq!(Key::of_request_id(key.request_id(attempt + 64)), (key, attempt));
         }
     }
 

@@ -60,7 +60,7 @@ impl Client {
         }
         for (key, op) in self.ops.iter_mut() {
             if op.awaits_probe && op.group == id && matches!(op.state, State::Sent(_)) && key != except {
-                (op.state, op.wake, op.turns) = (State::Resting, now, turns);
+                (op.state, op.wake, op.turns) = (State::BackingOff, now, turns);
                 self.stats.retries += 1;
                 self.wheel.arm(key.place, now);
             }

@@ -27,9 +27,9 @@ const DIAL_LIMIT: usize = 16;
 /// Time until a daemon without a map is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// Time until a daemon with the map of another cluster, or one that is not valid, is asked again.
-const ASK_STRANGER_AGAIN: Duration = Duration::from_secs(1);
+const ASK_FOREIGN_AGAIN: Duration = Duration::from_secs(1);
 /// Time until a daemon that has not answered is asked again.
-const ASK_THE_DEAF_AGAIN: Duration = Duration::from_secs(2);
+const ASK_SILENT_AGAIN: Duration = Duration::from_secs(2);
 /// Most links that are kept to processes whose address another process has taken.
 const DETACHED_LIMIT: usize = 16;
 
@@ -81,12 +81,12 @@ impl Server {
 
 /// How suitable a daemon is for requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Suited {
+pub(super) enum Suitability {
     /// Unusable.
     No,
     /// A last resort: the daemon is silent, or has left the cluster.
-    Poorly,
-    Well,
+    Poor,
+    Good,
 }
 
 /// Whether `map` lists `node` as a member.
@@ -96,12 +96,12 @@ fn names(map: &PartitionMap, node: NodeId) -> bool {
 
 impl Client {
     /// How suitable the daemon on `link` is for requests.
-    pub(super) fn suited(&self, link: LinkId) -> Suited {
-        let Some(server) = self.servers.get(&link) else { return Suited::No };
+    pub(super) fn suitability(&self, link: LinkId) -> Suitability {
+        let Some(server) = self.servers.get(&link) else { return Suitability::No };
         match server {
-            server if !server.member || server.detached => Suited::No,
-            server if server.left || self.is_silent(link, server) => Suited::Poorly,
-            _ => Suited::Well,
+            server if !server.member || server.detached => Suitability::No,
+            server if server.left || self.is_silent(link, server) => Suitability::Poor,
+            _ => Suitability::Good,
         }
     }
 
@@ -228,7 +228,7 @@ impl Client {
         }
         let message = encode_whole(&ClientMessage::MapRequest { id: 0, held });
         server.asking = match self.endpoint.send(now, link, Class::Client, message) {
-            Ok(()) => Asking::Asked(now + ASK_THE_DEAF_AGAIN),
+            Ok(()) => Asking::Asked(now + ASK_SILENT_AGAIN),
             Err(_) => Asking::At(now + ASK_AGAIN),
         };
     }
@@ -263,7 +263,7 @@ impl Client {
             }
             return;
         };
-        let ask_stranger_again = Asking::At(now + ASK_STRANGER_AGAIN);
+        let ask_stranger_again = Asking::At(now + ASK_FOREIGN_AGAIN);
         if map.validate().is_err() {
             self.stats.malformed += 1;
             server.asking = ask_stranger_again;

@@ -13,7 +13,7 @@ use crate::platform::{Socket, is_family_unsupported, is_mtu_probe_failure};
 use crate::send_errors::SendErrors;
 
 /// Longest datagram of UDP, in bytes.
-const DATAGRAM_MOST: usize = 65_536;
+const DATAGRAM_MAX: usize = 65_536;
 /// The maximum number of datagrams read before the client sends again: a few windows of small replies.
 const READ_BUDGET: usize = 256;
 /// IPv4 and IPv6: opened when the first address of the family is sent to.
@@ -43,7 +43,7 @@ impl Sockets {
             families: [None, None],
             out: Vec::new(),
             send_errors,
-            inbound: vec![0; DATAGRAM_MOST],
+            inbound: vec![0; DATAGRAM_MAX],
         })
     }
 
@@ -108,7 +108,7 @@ impl Sockets {
                     }
                     Err(error) if error.kind() == ErrorKind::WouldBlock => endpoint.is_readable = false,
                     // The kernel reports ICMP errors of earlier sends here.
-                    Err(error) if is_passing(error.kind()) => {}
+                    Err(error) if is_transient(error.kind()) => {}
                     Err(error) => return Err(Error::io("receiving", &error)),
                 }
             }
@@ -127,7 +127,7 @@ impl Sockets {
     }
 }
 
-const fn is_passing(kind: ErrorKind) -> bool {
+const fn is_transient(kind: ErrorKind) -> bool {
     matches!(
         kind,
         ErrorKind::Interrupted

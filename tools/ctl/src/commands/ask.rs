@@ -27,7 +27,7 @@ pub(crate) enum Denial {
 
 /// The result of an accepted admin request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum Accepted {
     /// The request was applied. The text says what happens next.
     Done(String),
     /// The plans that a dry run would create.
@@ -71,10 +71,10 @@ pub(crate) fn order(
     target: AdminTarget,
     order: Order,
     dry: bool,
-) -> Result<Taken, Denial> {
+) -> Result<Accepted, Denial> {
     match ask(connection, target, AdminRequest::Order { order, dry })? {
-        AdminReply::Done(next) if !dry => Ok(Taken::Done(next)),
-        AdminReply::Plans(plans) if dry => Ok(Taken::Would(plans)),
+        AdminReply::Done(next) if !dry => Ok(Accepted::Done(next)),
+        AdminReply::Plans(plans) if dry => Ok(Accepted::Would(plans)),
         other => Err(out_of_turn(&other)),
     }
 }
@@ -129,7 +129,7 @@ fn ask_with(
     send: impl Fn(&mut Connection) -> Result<AdminReply, Error>,
 ) -> Result<AdminReply, Denial> {
     let timeout = connection.timeout();
-    let reply = insist(timeout, |left| {
+    let reply = retry_until_elected(timeout, |left| {
         connection.set_timeout(left);
         send(connection)
     });
@@ -138,7 +138,7 @@ fn ask_with(
 }
 
 /// Repeats `ask` until a coordinator answers or `timeout` passes. `ask` gets the remaining time.
-fn insist(
+fn retry_until_elected(
     timeout: Duration,
     mut ask: impl FnMut(Duration) -> Result<AdminReply, Error>,
 ) -> Result<AdminReply, Denial> {
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_request_is_retried_while_a_coordinator_is_being_elected() {
         let mut answers = vec![AdminReply::Done("ok".to_owned()), AdminReply::Again("soon".to_owned())];
-        let reply = insist(Duration::from_secs(60), |_| Ok(answers.pop().unwrap()));
+        let reply = retry_until_elected(Duration::from_secs(60), |_| Ok(answers.pop().unwrap()));
         assert_eq!(reply, Ok(AdminReply::Done("ok".to_owned())));
     }
 
@@ -181,7 +181,7 @@ mod tests {
     fn the_time_limit_ends_the_wait_with_the_last_answer() {
         let timeout = Duration::from_millis(700);
         let (start, mut asked) = (clock::now(), 0);
-        let reply = insist(timeout, |left| {
+        let reply = retry_until_elected(timeout, |left| {
             asked += 1;
             assert!(left <= timeout && (asked == 1 || left < timeout), "{left:?}");
             Ok(AdminReply::Again(format!("answer {asked}")))

@@ -9,7 +9,7 @@ use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::plan::{Order, PLANS_LIMIT, Settings};
 use serde_json::{Value, json};
 
-use super::ask::{self, Taken};
+use super::ask::{self, Accepted};
 use super::status::look;
 use crate::cli::{Config, ConfigCommand};
 use crate::context::{Context, say};
@@ -17,9 +17,9 @@ use crate::failure::{Exit, Failure};
 use crate::output;
 
 /// The minimum copy rate in bytes per second. A lower value probably lacks its unit.
-const RATE_LEAST: u64 = 1 << 20;
+const RATE_MIN: u64 = 1 << 20;
 /// The minimum delay before a silent node is replaced, as in the daemon's configuration.
-const REPAIR_AFTER_LEAST: Duration = Duration::from_secs(1);
+const REPAIR_AFTER_MIN: Duration = Duration::from_secs(1);
 /// The names of the settings.
 const KEYS: [&str; 5] =
     ["min_replicas_for_writes", "repair_after", "max_concurrent_repairs", "snapshot_rate", "pause_repairs"];
@@ -45,13 +45,13 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
             // Validate the value before contacting the cluster.
             with(Settings::default(), key, &asked.value)?;
             let mut connection = context.open_for_status()?;
-            let (before, adviser) = newest(&mut connection, context)?;
+            let (before, admin_target) = newest(&mut connection, context)?;
             let settings = with(before, key, &asked.value)?;
             if settings == before {
                 say(&format!("{key} is already {}", text(&settings, Some(key))));
             } else {
-                let taken = ask::order(&mut connection, adviser, Order::Set(settings), false);
-                if let Taken::Done(next) = taken.map_err(|denial| denial.failure_of_order(context))? {
+                let taken = ask::order(&mut connection, admin_target, Order::Set(settings), false);
+                if let Accepted::Done(next) = taken.map_err(|denial| denial.failure_of_order(context))? {
                     say(&format!("{key} is {}: {next}", text(&settings, Some(key))));
                 }
             }
@@ -68,8 +68,8 @@ fn newest(connection: &mut Connection, context: &Context) -> Result<(Settings, A
     let view = look(connection, context.timeout).map_err(|error| context.failure(&error, false))?;
     view.founded()?;
     connection.set_timeout(context.timeout);
-    let settings = ask::settings(connection, view.adviser());
-    settings.map(|settings| (settings, view.adviser())).map_err(|denial| denial.failure(context))
+    let settings = ask::settings(connection, view.admin_target());
+    settings.map(|settings| (settings, view.admin_target())).map_err(|denial| denial.failure(context))
 }
 
 /// Validates the name of a setting.
@@ -99,7 +99,7 @@ fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Fail
             settings.repair_after_ms = None;
             Ok(())
         }
-        "repair_after" if units::seconds(value).is_ok_and(|time| time < REPAIR_AFTER_LEAST) => {
+        "repair_after" if units::seconds(value).is_ok_and(|time| time < REPAIR_AFTER_MIN) => {
             Err(format!("`{value}` is too short: use at least 1s, or `default`"))
         }
         "repair_after" => units::seconds(value)
@@ -110,7 +110,7 @@ fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Fail
             Ok(())
         }
         "snapshot_rate" => match units::size(value.strip_suffix("/s").unwrap_or(value)) {
-            Ok(bytes) if bytes < RATE_LEAST => {
+            Ok(bytes) if bytes < RATE_MIN => {
                 Err(format!("`{value}` is too slow for repairs to finish: use at least 1MiB, or `unlimited`"))
             }
             Ok(bytes) => {

@@ -15,7 +15,7 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use crate::signals::on_interrupt;
-use follow::{Follower, Source, Told};
+use follow::{Follower, Source, Update};
 
 /// The polling interval of `--follow`, short enough to feel immediate.
 const PERIOD: Duration = Duration::from_millis(200);
@@ -45,9 +45,9 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
     }
 }
 
-fn tell(told: &Told, follower: &Follower, as_json: bool) -> Result<(), Failure> {
+fn tell(told: &Update, follower: &Follower, as_json: bool) -> Result<(), Failure> {
     match told {
-        Told::Event { seen_by, record } => {
+        Update::Event { seen_by, record } => {
             let time = time(wall(), record.age_ms);
             if as_json {
                 output::json(&show::json(record, &time, seen_by, follower.names()))
@@ -63,14 +63,14 @@ fn tell(told: &Told, follower: &Follower, as_json: bool) -> Result<(), Failure> 
 }
 
 /// The notice on standard error for an update other than an event.
-fn notice(told: &Told) -> String {
+fn notice(told: &Update) -> String {
     match told {
-        Told::Event { seen_by, record } => format!("{seen_by}: event {}", record.number),
-        Told::Forgotten(1) => "1 event was discarded before it could be read".to_owned(),
-        Told::Forgotten(count) => format!("{count} events were discarded before they could be read"),
-        Told::Lost(name) => format!("{name} stopped responding; trying another node"),
-        Told::Follows { name, instead: false } => format!("events seen by {name}:"),
-        Told::Follows { name, instead: true } => {
+        Update::Event { seen_by, record } => format!("{seen_by}: event {}", record.number),
+        Update::Forgotten(1) => "1 event was discarded before it could be read".to_owned(),
+        Update::Forgotten(count) => format!("{count} events were discarded before they could be read"),
+        Update::Lost(name) => format!("{name} stopped responding; trying another node"),
+        Update::Follows { name, instead: false } => format!("events seen by {name}:"),
+        Update::Follows { name, instead: true } => {
             format!("continuing with events seen by {name}, which has its own numbering:")
         }
     }

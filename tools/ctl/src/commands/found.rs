@@ -21,7 +21,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// A daemon's response to the request to abandon its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Said {
+enum Response {
     Done(String),
     Refused(String),
     Silent(String),
@@ -58,22 +58,22 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     // The time spent at the confirmation prompt does not count towards the timeout.
     let left = limit.left();
     confirm(asked.yes, &addresses)?;
-    let mut said: Vec<Said> =
-        vec![Said::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
+    let mut said: Vec<Response> =
+        vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
     for (place, answer) in ask_each(context, &addresses, &AdminRequest::AbandonOldData, left) {
         said[place] = match answer {
-            Ok(AdminReply::Done(what)) => Said::Done(what),
-            Ok(AdminReply::Refused(why)) => Said::Refused(why),
-            Ok(_) => Said::Silent("SENT, outcome unknown: unexpected response".to_owned()),
-            Err(error) => Said::Silent(silence(&error)),
+            Ok(AdminReply::Done(what)) => Response::Done(what),
+            Ok(AdminReply::Refused(why)) => Response::Refused(why),
+            Ok(_) => Response::Silent("SENT, outcome unknown: unexpected response".to_owned()),
+            Err(error) => Response::Silent(silence(&error)),
         };
     }
-    let answers: Vec<(&String, &Said)> = addresses.iter().zip(&said).collect();
+    let answers: Vec<(&String, &Response)> = addresses.iter().zip(&said).collect();
     for (address, said) in &answers {
         say(&match said {
-            Said::Done(what) => format!("{address}: {what}"),
-            Said::Refused(why) => format!("{address}: REFUSED: {why}"),
-            Said::Silent(why) => {
+            Response::Done(what) => format!("{address}: {what}"),
+            Response::Refused(why) => format!("{address}: REFUSED: {why}"),
+            Response::Silent(why) => {
                 format!("{address}: {why}. Check that the daemon is running, then repeat this command")
             }
         });
@@ -96,7 +96,7 @@ fn recipients(given: &[String], known: &[(String, Status)]) -> Vec<String> {
     let named = known
         .iter()
         .map(|(address, status)| (address.clone(), own_address(status).map(|own| own.to_string())));
-    whom_to_ask(given, founders.chain(joined).collect(), &named.collect::<Vec<_>>())
+    distinct_addresses(given, founders.chain(joined).collect(), &named.collect::<Vec<_>>())
 }
 
 /// Collects the statuses of the daemons at the given addresses. After the first answer, the others have [`GRACE`].
@@ -141,7 +141,11 @@ fn own_address(status: &Status) -> Option<SocketAddr> {
 
 /// The given addresses, plus those of `others` that are not known aliases of them. A remaining duplicate is harmless,
 /// as the request is idempotent.
-fn whom_to_ask(given: &[String], others: Vec<String>, named: &[(String, Option<String>)]) -> Vec<String> {
+fn distinct_addresses(
+    given: &[String],
+    others: Vec<String>,
+    named: &[(String, Option<String>)],
+) -> Vec<String> {
     let mut all = given.to_vec();
     for other in others {
         let is_asked = named.iter().any(|(given, own)| own.as_ref() == Some(&other) && all.contains(given));
@@ -164,24 +168,24 @@ fn confirm(yes: bool, addresses: &[String]) -> Result<(), Failure> {
 }
 
 /// The overall exit status. An unreachable daemon takes precedence over one that refused because its cluster is alive.
-fn exit(said: &[Said]) -> Exit {
-    if said.iter().any(|said| matches!(said, Said::Refused(_))) {
+fn exit(said: &[Response]) -> Exit {
+    if said.iter().any(|said| matches!(said, Response::Refused(_))) {
         Exit::Refused
-    } else if said.iter().any(|said| matches!(said, Said::Silent(_))) {
+    } else if said.iter().any(|said| matches!(said, Response::Silent(_))) {
         Exit::Unreachable
     } else {
         Exit::Done
     }
 }
 
-fn shape(answers: &[(&String, &Said)], exit: Exit) -> Value {
+fn shape(answers: &[(&String, &Response)], exit: Exit) -> Value {
     let daemons: Vec<Value> = answers
         .iter()
         .map(|(address, said)| {
             let (result, message) = match said {
-                Said::Done(what) => ("done", what),
-                Said::Refused(why) => ("refused", why),
-                Said::Silent(why) => ("unreachable", why),
+                Response::Done(what) => ("done", what),
+                Response::Refused(why) => ("refused", why),
+                Response::Silent(why) => ("unreachable", why),
             };
             json!({ "address": address, "result": result, "message": message })
         })
@@ -200,14 +204,14 @@ mod tests {
         let given = ["localhost:7400".to_owned(), "127.0.0.1:7401".to_owned()];
         let founders = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7402"];
         let named = [("localhost:7400".to_owned(), Some("127.0.0.1:7400".to_owned()))];
-        let all = whom_to_ask(&given, founders.map(str::to_owned).to_vec(), &named);
+        let all = distinct_addresses(&given, founders.map(str::to_owned).to_vec(), &named);
         assert_eq!(all, ["localhost:7400", "127.0.0.1:7401", "127.0.0.1:7402"]);
     }
 
     #[test]
     fn the_command_succeeds_only_if_all_daemons_abandon_their_data() {
-        let done = || Said::Done("d".into());
-        let (refused, silent) = (Said::Refused("r".into()), Said::Silent("s".into()));
+        let done = || Response::Done("d".into());
+        let (refused, silent) = (Response::Refused("r".into()), Response::Silent("s".into()));
         assert_eq!(exit(&[done(), done()]), Exit::Done);
         assert_eq!(exit(&[done(), silent.clone()]), Exit::Unreachable);
         assert_eq!(exit(&[silent, refused, done()]), Exit::Refused);
@@ -221,7 +225,7 @@ mod tests {
 
     #[test]
     fn the_answers_have_the_documented_shape() {
-        let (address, said) = ("a:1".to_owned(), Said::Refused("lives".into()));
+        let (address, said) = ("a:1".to_owned(), Response::Refused("lives".into()));
         assert_eq!(
             shape(&[(&address, &said)], Exit::Refused),
             json!({

@@ -7,7 +7,7 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
 use serde_json::json;
 
-use super::ask::{self, Denial, Taken};
+use super::ask::{self, Accepted, Denial};
 use super::node::{find_node, find_replaced_node, find_silent_node};
 use super::status;
 use super::status::{View, look};
@@ -20,7 +20,7 @@ use crate::failure::{Exit, Failure};
 use crate::output;
 
 /// A connection for admin requests, with the cluster's status before the request.
-struct Desk<'a> {
+struct Admin<'a> {
     context: &'a Context,
     connection: Connection,
     view: View,
@@ -31,10 +31,10 @@ struct Desk<'a> {
 /// # Errors
 /// If there is no such node, the request is refused, or its outcome is unknown.
 pub(crate) fn drain(asked: &Leave, context: &Context) -> Result<Exit, Failure> {
-    let desk = Desk::open(context)?;
-    let node = find_node(&desk.view, &asked.node)?;
-    let goal = desk.without(node);
-    desk.order(Order::Drain { node }, asked.how, &goal)
+    let admin = Admin::open(context)?;
+    let node = find_node(&admin.view, &asked.node)?;
+    let goal = admin.without(node);
+    admin.order(Order::Drain { node }, asked.how, &goal)
 }
 
 /// Cancels the drain of a node.
@@ -42,9 +42,9 @@ pub(crate) fn drain(asked: &Leave, context: &Context) -> Result<Exit, Failure> {
 /// # Errors
 /// As [`drain`].
 pub(crate) fn keep(asked: &Keep, context: &Context) -> Result<Exit, Failure> {
-    let desk = Desk::open(context)?;
-    let node = find_node(&desk.view, &asked.node)?;
-    desk.order_at_once(Order::Keep { node })
+    let admin = Admin::open(context)?;
+    let node = find_node(&admin.view, &asked.node)?;
+    admin.order_at_once(Order::Keep { node })
 }
 
 /// Permanently removes an unreachable node.
@@ -52,17 +52,17 @@ pub(crate) fn keep(asked: &Keep, context: &Context) -> Result<Exit, Failure> {
 /// # Errors
 /// As [`drain`].
 pub(crate) fn remove(asked: &Remove, context: &Context) -> Result<Exit, Failure> {
-    let desk = Desk::open(context)?;
-    let node = find_silent_node(&desk.view, &asked.node)?;
-    let goal = desk.without(node);
-    if status::can_return(&desk.view, node) {
+    let admin = Admin::open(context)?;
+    let node = find_silent_node(&admin.view, &asked.node)?;
+    let goal = admin.without(node);
+    if status::can_return(&admin.view, node) {
         say(&format!(
             "{} is durable: if it is started after its removal, it sets its data aside and joins as a new, empty node",
-            desk.view.name_of(node)
+            admin.view.name_of(node)
         ));
     }
     let order = Order::Remove { node, accept_data_loss: asked.accept_data_loss };
-    desk.order(order, asked.how, &goal)
+    admin.order(order, asked.how, &goal)
 }
 
 /// Moves all replicas of a node to another node.
@@ -70,16 +70,16 @@ pub(crate) fn remove(asked: &Remove, context: &Context) -> Result<Exit, Failure>
 /// # Errors
 /// As [`drain`].
 pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failure> {
-    let desk = Desk::open(context)?;
+    let admin = Admin::open(context)?;
     // A dead node and its replacement may have the same name.
-    let new = find_node(&desk.view, &asked.new)?;
-    let old = find_replaced_node(&desk.view, &asked.old, new)?;
+    let new = find_node(&admin.view, &asked.new)?;
+    let old = find_replaced_node(&admin.view, &asked.old, new)?;
     if old == new {
-        let who = desk.view.row(old).map_or_else(|| old.short(), status::who);
+        let who = admin.view.row(old).map_or_else(|| old.short(), status::who);
         return Err(Failure::usage(format!("{who} cannot replace itself: specify two different nodes")));
     }
-    let goal = desk.without(old);
-    desk.order(Order::Replace { old, new }, asked.how, &goal)
+    let goal = admin.without(old);
+    admin.order(Order::Replace { old, new }, asked.how, &goal)
 }
 
 /// Spreads replicas and leaders evenly.
@@ -87,7 +87,7 @@ pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failur
 /// # Errors
 /// As [`drain`].
 pub(crate) fn rebalance(asked: &Rebalance, context: &Context) -> Result<Exit, Failure> {
-    Desk::open(context)?.order(Order::Rebalance, asked.how, &Goal::Level)
+    Admin::open(context)?.order(Order::Rebalance, asked.how, &Goal::Balanced)
 }
 
 /// Changes how many replicas partitions have.
@@ -101,7 +101,7 @@ pub(crate) fn set(asked: &Set, context: &Context) -> Result<Exit, Failure> {
         let lost = if degree == 1 { "loses data" } else { "makes partitions unavailable" };
         say(&format!("with fewer than 3 replicas the loss of one node {lost}"));
     }
-    Desk::open(context)?.order(Order::Degree { degree }, asked.how, &Goal::Degree(degree))
+    Admin::open(context)?.order(Order::Degree { degree }, asked.how, &Goal::Degree(degree))
 }
 
 /// Splits a partition.
@@ -109,10 +109,10 @@ pub(crate) fn set(asked: &Set, context: &Context) -> Result<Exit, Failure> {
 /// # Errors
 /// As [`drain`].
 pub(crate) fn split(asked: &Split, context: &Context) -> Result<Exit, Failure> {
-    let desk = Desk::open(context)?;
-    let group = desk.group(asked.partition)?;
-    let goal = Goal::Divided(group.group, group.slots);
-    desk.order(Order::Split { group: asked.partition }, asked.how, &goal)
+    let admin = Admin::open(context)?;
+    let group = admin.group(asked.partition)?;
+    let goal = Goal::Split(group.group, group.slots);
+    admin.order(Order::Split { group: asked.partition }, asked.how, &goal)
 }
 
 /// Transfers a group's leadership to another replica.
@@ -120,10 +120,10 @@ pub(crate) fn split(asked: &Split, context: &Context) -> Result<Exit, Failure> {
 /// # Errors
 /// As [`drain`].
 pub(crate) fn transfer_leader(asked: &TransferLeader, context: &Context) -> Result<Exit, Failure> {
-    let desk = Desk::open(context)?;
-    let group = desk.group(asked.group)?.group;
-    let node = find_node(&desk.view, &asked.node)?;
-    desk.order_at_once(Order::Lead { group, node })
+    let admin = Admin::open(context)?;
+    let group = admin.group(asked.group)?.group;
+    let node = find_node(&admin.view, &asked.node)?;
+    admin.order_at_once(Order::Lead { group, node })
 }
 
 /// Cancels a plan.
@@ -131,10 +131,10 @@ pub(crate) fn transfer_leader(asked: &TransferLeader, context: &Context) -> Resu
 /// # Errors
 /// As [`drain`].
 pub(crate) fn abort(asked: &Abort, context: &Context) -> Result<Exit, Failure> {
-    Desk::open(context)?.order_at_once(Order::Abort { plan: asked.plan })
+    Admin::open(context)?.order_at_once(Order::Abort { plan: asked.plan })
 }
 
-impl<'a> Desk<'a> {
+impl<'a> Admin<'a> {
     fn open(context: &'a Context) -> Result<Self, Failure> {
         let mut connection = context.open_for_status()?;
         let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
@@ -157,7 +157,7 @@ impl<'a> Desk<'a> {
     }
 
     /// Whether the request is already in effect.
-    fn is_so(&self, order: &Order) -> bool {
+    fn is_in_effect(&self, order: &Order) -> bool {
         let has_state = |node, state| self.view.row(node).is_some_and(|row| row.state == Some(state));
         match order {
             Order::Drain { node } => has_state(*node, NodeState::Draining),
@@ -170,24 +170,25 @@ impl<'a> Desk<'a> {
 
     fn order_at_once(self, order: Order) -> Result<Exit, Failure> {
         // The goal is unused without `--wait`.
-        self.order(order, How::default(), &Goal::Calm)
+        self.order(order, How::default(), &Goal::NoPlans)
     }
 
     /// Sends an admin request. With `--plan` it is a dry run, and with `--wait` this waits for `goal`.
     fn order(mut self, order: Order, how: How, goal: &Goal) -> Result<Exit, Failure> {
         let context = self.context;
         // Without a reachable coordinator, the status may be out of date.
-        let is_so = self.is_so(&order) && self.view.coordinator().is_some_and(|known| known.answers);
-        let taken = ask::order(&mut self.connection, self.view.adviser(), order, how.plan);
+        let is_in_effect =
+            self.is_in_effect(&order) && self.view.coordinator().is_some_and(|known| known.answers);
+        let taken = ask::order(&mut self.connection, self.view.admin_target(), order, how.plan);
         let next = match taken {
-            Ok(Taken::Done(next)) => next,
+            Ok(Accepted::Done(next)) => next,
             // Repeating a request that is already in effect succeeds, so that a wait can be resumed.
-            Err(Denial::Refused(why)) if is_so && !how.plan => why,
-            Ok(Taken::Would(plans)) if context.json => {
+            Err(Denial::Refused(why)) if is_in_effect && !how.plan => why,
+            Ok(Accepted::Would(plans)) if context.json => {
                 output::json(&plans::shape(&self.view, &plans, true))?;
                 return Ok(Exit::Done);
             }
-            Ok(Taken::Would(plans)) => {
+            Ok(Accepted::Would(plans)) => {
                 output::line(&plans::text(&self.view, &plans, true))?;
                 return Ok(Exit::Done);
             }

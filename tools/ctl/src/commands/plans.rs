@@ -19,14 +19,14 @@ pub(crate) fn plans(asked: &Asked, context: &Context) -> Result<Exit, Failure> {
     let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
     view.founded()?;
     if asked.wait {
-        let waited = wait(&Goal::Calm, &mut connection, context)?;
+        let waited = wait(&Goal::NoPlans, &mut connection, context)?;
         if context.json {
             output::json(&waited.to_json())?;
         }
         return Ok(waited.exit());
     }
     connection.set_timeout(context.timeout);
-    let plans = ask::plans(&mut connection, view.adviser()).map_err(|denial| denial.failure(context))?;
+    let plans = ask::plans(&mut connection, view.admin_target()).map_err(|denial| denial.failure(context))?;
     if context.json {
         output::json(&shape(&view, &plans, false))?;
     } else {

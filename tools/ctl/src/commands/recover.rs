@@ -26,7 +26,7 @@ struct Lost<'a> {
     /// The reports of the surviving replicas, the most complete first.
     left: Vec<(NodeId, ReplicaReport)>,
     /// The node from which the group would be recovered.
-    heir: NodeId,
+    survivor: NodeId,
 }
 
 impl Lost<'_> {
@@ -43,7 +43,7 @@ fn reports(group: &GroupStatus, node: NodeId) -> bool {
 
 /// The result of recovering one group.
 #[derive(Debug)]
-struct Told {
+struct Attempt {
     group: GroupId,
     node: String,
     exit: Exit,
@@ -104,7 +104,8 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
     }
     // Fetching the status left a shorter timeout on the connection.
     connection.set_timeout(context.timeout);
-    let mut told: Vec<Told> = in_order(&lost).map(|lost| go_on(&view, &mut connection, lost)).collect();
+    let mut told: Vec<Attempt> =
+        in_order(&lost).map(|lost| recover_group(&view, &mut connection, lost)).collect();
     if lost.iter().any(|lost| lost.left.is_empty()) {
         // Fetch the status again: a replica from before a split may just have recovered some of these slots.
         let view = seen(&mut connection)?;
@@ -112,14 +113,14 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
         let still = self::lost(&view, asked.group, &quarantine);
         let empty = still.iter().filter(|lost| lost.left.is_empty());
         told.extend(empty.map(|lost| match asked.accept_empty || lost.group.group == GroupId::DIRECTORY {
-            true => go_on(&view, &mut connection, lost),
+            true => recover_group(&view, &mut connection, lost),
             false => spare(&view, lost),
         }));
     }
     if context.json {
         output::json(&shape(&view, &lost, &told))?;
     }
-    for Told { group, node, message, .. } in &told {
+    for Attempt { group, node, message, .. } in &told {
         say(&format!("{}: {node} {message}", called(*group)));
     }
     say(
@@ -170,8 +171,8 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
             .filter_map(|row| row.node)
             .min_by_key(|node| (knows_less(node), *node))
     };
-    let heir = left.first().map(|(node, _)| *node).or_else(any).unwrap_or(view.base.node);
-    Some(Lost { group, left, heir })
+    let survivor = left.first().map(|(node, _)| *node).or_else(any).unwrap_or(view.base.node);
+    Some(Lost { group, left, survivor })
 }
 
 /// The groups with a surviving replica: the directory, then the newest partition first. Slots that were split off are
@@ -182,17 +183,17 @@ fn in_order<'a, 'b>(lost: &'b [Lost<'a>]) -> impl Iterator<Item = &'b Lost<'a>> 
     lost.into_iter()
 }
 
-fn go_on(view: &View, connection: &mut Connection, lost: &Lost<'_>) -> Told {
+fn recover_group(view: &View, connection: &mut Connection, lost: &Lost<'_>) -> Attempt {
     let group = lost.group.group;
     let history = lost
         .left
         .first()
-        .filter(|_| !lost.is_quarantined(lost.heir))
+        .filter(|_| !lost.is_quarantined(lost.survivor))
         .map_or(lost.group.history, |(_, report)| report.history);
-    let node = view.name_of(lost.heir);
-    let at = target(view, connection, lost.heir);
+    let node = view.name_of(lost.survivor);
+    let at = target(view, connection, lost.survivor);
     let (exit, message) = outcome(connection.admin(at, AdminRequest::Recover { group, history }));
-    Told { group, node, exit, message }
+    Attempt { group, node, exit, message }
 }
 
 /// Prefers an existing link, because peers may know the node at an address that cannot be reached from here.
@@ -219,13 +220,13 @@ fn outcome(answer: Result<AdminReply, Error>) -> (Exit, String) {
 }
 
 /// Skips a partition without a reachable replica, because a node that is merely slow may have all its data.
-fn spare(view: &View, lost: &Lost<'_>) -> Told {
+fn spare(view: &View, lost: &Lost<'_>) -> Attempt {
     let message = format!(
         "has no replica, nor does any other reachable node; nothing was done. Only {} may still have the data: \
          wait if they can return. If they are permanently lost, add --accept-empty",
         silent(view, lost.group).join(", ")
     );
-    Told { group: lost.group.group, node: view.name_of(lost.heir), exit: Exit::Refused, message }
+    Attempt { group: lost.group.group, node: view.name_of(lost.survivor), exit: Exit::Refused, message }
 }
 
 fn called(group: GroupId) -> String {
@@ -320,13 +321,13 @@ fn table(view: &View, lost: &[Lost<'_>]) -> String {
         };
         let label = |node| view.name_of(node) + if lost.is_quarantined(node) { " (quarantine)" } else { "" };
         let left: Vec<String> = lost.left.iter().map(|(node, _)| label(*node)).collect();
-        let heir = label(lost.heir);
+        let survivor = label(lost.survivor);
         let is_directory = lost.group.group == GroupId::DIRECTORY;
         vec![
             if is_directory { "directory".to_owned() } else { lost.group.group.to_string() },
             silent(view, lost.group).join(", "),
             if left.is_empty() { "none".to_owned() } else { left.join(", ") },
-            if left.is_empty() && !is_directory { format!("{heir}, EMPTY") } else { heir },
+            if left.is_empty() && !is_directory { format!("{survivor}, EMPTY") } else { survivor },
             if is_directory { "-".to_owned() } else { number(|report| report.keys) },
             number(|report| report.len.0),
             number(|report| report.decided.0),
@@ -335,7 +336,7 @@ fn table(view: &View, lost: &[Lost<'_>]) -> String {
     output::table(&columns, rows)
 }
 
-fn shape(view: &View, lost: &[Lost<'_>], told: &[Told]) -> Value {
+fn shape(view: &View, lost: &[Lost<'_>], told: &[Attempt]) -> Value {
     let one = |lost: &Lost<'_>| {
         let left = lost.left.iter().map(|(node, report)| {
             json!({
@@ -352,10 +353,10 @@ fn shape(view: &View, lost: &[Lost<'_>], told: &[Told]) -> Value {
             "group": lost.group.group.0,
             "silent": silent(view, lost.group),
             "left": left.collect::<Vec<_>>(),
-            "goes_on": view.name_of(lost.heir),
+            "goes_on": view.name_of(lost.survivor),
         })
     };
-    let result = |told: &Told| {
+    let result = |told: &Attempt| {
         json!({
             "group": told.group.0,
             "node": told.node,
@@ -395,8 +396,8 @@ mod tests {
         view_of([status])
     }
 
-    fn heir(view: &View) -> Option<NodeId> {
-        judge(view, &view.groups[1], &Quarantine::default()).map(|lost| lost.heir)
+    fn survivor(view: &View) -> Option<NodeId> {
+        judge(view, &view.groups[1], &Quarantine::default()).map(|lost| lost.survivor)
     }
 
     #[test]
@@ -419,15 +420,15 @@ mod tests {
     #[test]
     fn recovery_prefers_a_replica_of_a_later_view() {
         let view = leaderless(&[(1, None), (2, None), (3, Some(0)), (4, Some(1))]);
-        assert_eq!(heir(&view), Some(node(4)));
+        assert_eq!(survivor(&view), Some(node(4)));
         let view = leaderless(&[(1, Some(0)), (2, Some(0)), (3, None)]);
-        assert_eq!(heir(&view), None, "they will have a leader");
+        assert_eq!(survivor(&view), None, "they will have a leader");
     }
 
     #[test]
     fn a_replica_of_an_old_view_does_not_count_towards_the_new_majority() {
         let left = [(4, Some(0)), (5, Some(0)), (6, Some(1)), (7, Some(1))];
         let view = leaderless(&[&[(1, None), (2, None), (3, None)][..], &left].concat());
-        assert_eq!(heir(&view), Some(node(6)));
+        assert_eq!(survivor(&view), Some(node(6)));
     }
 }

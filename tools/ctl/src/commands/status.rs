@@ -24,13 +24,13 @@ pub(crate) use haystack_status::{
 };
 
 /// The polling interval of `wait`, short enough to feel immediate.
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// After this long without an answer, the command prints what it is waiting for.
 const SOON: Duration = Duration::from_secs(1);
 /// The timeout for fetching the plans: many round trips, but no noticeable delay.
-const PLANS_PATIENCE: Duration = Duration::from_millis(500);
+const PLANS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout of each poll in `wait`.
-const LOOK_LIMIT: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the cluster status.
 ///
@@ -104,8 +104,8 @@ fn unseen_json(failure: &Failure) -> Value {
 /// Adds the open plans, if the coordinator answers soon.
 fn with_plans(mut view: View, connection: &mut Connection, context: &Context) -> View {
     if view.coordinator().is_some_and(|known| known.answers) {
-        connection.set_timeout(context.timeout.min(PLANS_PATIENCE));
-        view.plans = ask::plans(connection, view.adviser()).ok();
+        connection.set_timeout(context.timeout.min(PLANS_TIMEOUT));
+        view.plans = ask::plans(connection, view.admin_target()).ok();
     }
     view
 }
@@ -119,7 +119,7 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
     let mut connection = context.open_for_status()?;
     let mut told = String::new();
     loop {
-        let seen = look(&mut connection, limit.left().min(LOOK_LIMIT));
+        let seen = look(&mut connection, limit.left().min(POLL_TIMEOUT));
         let missing = match &seen {
             Ok(view) => haystack_status::missing(view).join("; "),
             Err(error) if error.is_cluster_conflict() => return Err(context.failure(error, false)),
@@ -137,7 +137,7 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
             }
             Err(error) => context.failure(&error, false),
         };
-        if limit.left() <= LOOK_PERIOD * 2 {
+        if limit.left() <= POLL_PERIOD * 2 {
             // Too little time is left for another poll.
             return Err(failure);
         }
@@ -145,7 +145,7 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
             say(&format!("waiting: {missing}"));
             told = missing;
         }
-        pause(LOOK_PERIOD);
+        pause(POLL_PERIOD);
     }
 }
 

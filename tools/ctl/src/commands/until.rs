@@ -12,7 +12,7 @@ use haystack_wire::ids::{ClusterId, Epoch};
 use haystack_wire::message::plan::{Order, Plans};
 use serde_json::{Value, json};
 
-use super::ask::{self, Denial, Taken};
+use super::ask::{self, Accepted, Denial};
 use super::status::{View, look};
 use crate::clock::{Limit, now, pause};
 use crate::context::{Context, say};
@@ -26,7 +26,7 @@ use progress::Progress;
 /// The polling interval. Every poll makes all daemons report, so it must not be too short.
 const PERIOD: Duration = Duration::from_millis(500);
 /// The timeout of one poll, after which the user sees that no daemon answers.
-const LOOK_LIMIT: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a wait ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,10 +108,10 @@ pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) 
 
 /// Consecutive polls with the same leaders before a rebalance counts as complete. Leaders move one by one, within a
 /// second or two.
-const STEADY_LOOKS: usize = 4;
+const STEADY_POLLS: usize = 4;
 
 /// Consecutive polls before a request counts as dropped. The map that records its completed plan may arrive late.
-const DROPPED_LOOKS: usize = 4;
+const DROPPED_POLLS: usize = 4;
 
 /// State carried from one poll to the next.
 #[derive(Debug, Default)]
@@ -131,18 +131,18 @@ pub(crate) struct Watch {
 impl Watch {
     /// Polls the cluster once.
     pub(crate) fn look(&mut self, goal: &Goal, connection: &mut Connection, context: &Context) -> Seen {
-        let view = match look(connection, LOOK_LIMIT) {
+        let view = match look(connection, POLL_TIMEOUT) {
             Ok(view) => view,
             Err(error) if error.is_cluster_conflict() => return Seen::Nothing(error.to_string()),
             Err(_) => return Seen::Nothing(format!("no daemon answers at {}", context.addresses.join(", "))),
         };
-        connection.set_timeout(LOOK_LIMIT);
-        let plans = ask::plans(connection, view.adviser()).and_then(|plans| match goal {
+        connection.set_timeout(POLL_TIMEOUT);
+        let plans = ask::plans(connection, view.admin_target()).and_then(|plans| match goal {
             // A dry run of `rebalance` shows the remaining moves.
-            Goal::Level if plans.plans.is_empty() => {
-                match ask::order(connection, view.adviser(), Order::Rebalance, true)? {
-                    Taken::Would(plans) => Ok(plans),
-                    Taken::Done(_) => Ok(plans),
+            Goal::Balanced if plans.plans.is_empty() => {
+                match ask::order(connection, view.admin_target(), Order::Rebalance, true)? {
+                    Accepted::Would(plans) => Ok(plans),
+                    Accepted::Done(_) => Ok(plans),
                 }
             }
             _ => Ok(plans),
@@ -166,7 +166,7 @@ impl Watch {
         self.newest = epoch;
         let is_in_force = goal.is_in_force(view);
         self.dropped = if goal.is_dropped(view, &plans) { self.dropped + 1 } else { 0 };
-        if (self.was_in_force && !is_in_force) || self.dropped >= DROPPED_LOOKS {
+        if (self.was_in_force && !is_in_force) || self.dropped >= DROPPED_POLLS {
             return Seen::Revoked(goal.revoked());
         }
         self.was_in_force = is_in_force;
@@ -176,7 +176,7 @@ impl Watch {
                 let bytes = haystack_status::plans::sum(view, &plans);
                 Seen::Left(left, plans, bytes)
             }
-            None if *goal == Goal::Level && !self.is_steady(view) => {
+            None if *goal == Goal::Balanced && !self.is_steady(view) => {
                 let left = Left { steps: 1, what: vec!["leaders are being rebalanced".to_owned()] };
                 Seen::Left(left, plans, (0, 0))
             }
@@ -224,7 +224,7 @@ impl Watch {
         let (known, looks) = &mut self.leaders;
         *looks = if *known == leaders { *looks + 1 } else { 1 };
         *known = leaders;
-        *looks >= STEADY_LOOKS && known.iter().all(Option::is_some)
+        *looks >= STEADY_POLLS && known.iter().all(Option::is_some)
     }
 }
 

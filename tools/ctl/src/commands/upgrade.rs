@@ -29,7 +29,7 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
         return Err(behind(&view, levels));
     }
     connection.set_timeout(context.timeout);
-    let message = ask::maintain(&mut connection, view.adviser(), Maintenance::RaiseLevel { level })
+    let message = ask::maintain(&mut connection, view.admin_target(), Maintenance::RaiseLevel { level })
         .map_err(|denial| denial.failure_of_order(context))?;
     if context.json {
         output::json(&json!({"level": level, "previous_level": levels.current, "message": message}))?;

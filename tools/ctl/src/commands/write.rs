@@ -280,7 +280,7 @@ enum Unsettled {
 /// The share of the timeout that a write may take. The rest is reserved for resolving an unknown outcome.
 const WRITE_SHARE: f64 = 0.75;
 /// The minimum remaining time for a retry: a few round trips.
-const TRY_LEAST: Duration = Duration::from_millis(50);
+const RETRY_TIME_MIN: Duration = Duration::from_millis(50);
 
 /// Sends a write, and resolves it if its outcome is unknown. A write that definitely never applies is retried while
 /// time remains.
@@ -291,7 +291,7 @@ fn settle<W: Writer>(writer: &mut W, write: &W::Write, timeout: Duration) -> Res
             Ok(done) => return Ok(done),
             Err(Error::Unknown(ticket)) => match writer.resolve(&ticket, limit.left()) {
                 Ok(Settled::Applied(done)) => return Ok(done),
-                Ok(Settled::NeverApplies) if limit.left() < TRY_LEAST => {
+                Ok(Settled::NeverApplies) if limit.left() < RETRY_TIME_MIN => {
                     return Err(Unsettled::GivenUp(ticket));
                 }
                 Ok(Settled::NeverApplies) => {}
@@ -306,7 +306,7 @@ fn settle<W: Writer>(writer: &mut W, write: &W::Write, timeout: Duration) -> Res
                 Error::SessionExpired { maybe_applied: false, .. }
                 | Error::Unreachable(_)
                 | Error::Refused(Refusal::NotLeader | Refusal::NotReady | Refusal::Overloaded),
-            ) if limit.left() >= TRY_LEAST => {}
+            ) if limit.left() >= RETRY_TIME_MIN => {}
             Err(error) => return Err(Unsettled::Error(error)),
         }
     }

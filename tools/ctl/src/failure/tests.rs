@@ -3,8 +3,8 @@ use haystack_wire::ids::{HistoryId, SessionId};
 
 use super::*;
 
-fn how(is_write: bool) -> Circumstance {
-    Circumstance {
+fn how(is_write: bool) -> RequestDetails {
+    RequestDetails {
         is_write,
         addresses: vec!["127.0.0.1:9".into(), "store:7400".into()],
         has_key: false,

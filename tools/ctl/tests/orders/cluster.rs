@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     /// Copies half of the first plan, or carries it out.
-    fn go_on(&mut self) {
+    fn advance(&mut self) {
         let Some(first) = self.plans.plans.first_mut() else { return };
         if first.copied < first.total {
             first.copied += first.total / 2;
@@ -266,7 +266,7 @@ impl Cluster {
             }
             AdminRequest::Plans => {
                 let plans = self.plans.clone();
-                self.go_on();
+                self.advance();
                 AdminReply::Plans(plans)
             }
             AdminRequest::Settings => AdminReply::Settings(self.settings),

@@ -45,7 +45,7 @@ pub(super) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
                     .to_owned(),
             );
         }
-    } else if !has_cuts && any(|_, facts| facts.is_worn()) {
+    } else if !has_cuts && any(|_, facts| facts.is_degraded()) {
         remedies.push(
             "Missing replicas are rebuilt automatically. If that makes no progress, `haystackctl plans` shows why.".to_owned(),
         );

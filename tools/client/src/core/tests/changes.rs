@@ -113,10 +113,10 @@ fn an_unknown_write_is_resolved_by_the_new_owner_of_its_key() {
     let mut sim = ClientSim::new(5, 3, 1);
     let key = moving_key(&sim);
     put(&mut sim, &key, "1");
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::ServeSilently);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::ServeSilently);
     let told = sim.call(Operation::put(key, "2"), 1000);
     let Err(Error::Unknown(ticket)) = told else { panic!("must be unknown: {told:?}") };
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Serve);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Serve);
     sim.cluster().split(1, 2);
     sim.cluster().record();
     let Ok(Answer::Applied { at, .. }) = sim.call(Operation::Resolve(ticket), 5000) else {
@@ -186,7 +186,7 @@ fn a_node_removed_from_the_map_gets_no_requests_although_still_connected() {
         map.directory.replicas.retain(|node| *node != gone);
     }
     // The removed node redirects every request.
-    sim.daemons[0].habit = Act::PointTo(1);
+    sim.daemons[0].default_act = Act::PointTo(1);
     put(&mut sim, &key, "2");
     sim.run(100);
     assert_eq!(sim.client.map().unwrap().epoch, Epoch(2));
@@ -205,19 +205,19 @@ fn a_view_change_costs_a_few_round_trips_and_few_retries() {
     put(&mut sim, &key, "1");
     sim.run(100);
     for lasts in [3, 6, 12] {
-        sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Refuse(Refusal::NotReady));
+        sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Refuse(Refusal::NotReady));
         let before: usize = sim.daemons.iter().map(|daemon| daemon.seen.len()).sum();
         let start = sim.now;
         let op = sim.submit(Operation::put(key.clone(), "2"), 5000);
         sim.run(lasts);
-        sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Serve);
+        sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Serve);
         written(sim.complete(op));
         let (took, asked) =
             (sim.now - start, sim.daemons.iter().map(|daemon| daemon.seen.len()).sum::<usize>());
         assert!(took < ms(2 * lasts + 6), "{took:?} for {lasts} ms");
         assert!(asked - before < 12, "{} requests", asked - before);
     }
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Refuse(Refusal::NotReady));
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Refuse(Refusal::NotReady));
     let before: usize = sim.daemons.iter().map(|daemon| daemon.seen.len()).sum();
     assert_eq!(sim.call(Operation::put(key, "3"), 3000), Err(Error::Refused(Refusal::NotReady)));
     let asked = sim.daemons.iter().map(|daemon| daemon.seen.len()).sum::<usize>() - before;
@@ -232,7 +232,7 @@ fn too_few_replicas_is_retried_and_fails_definitely_at_the_deadline() {
     let few = Refusal::TooFewReplicas { answer: 1, needed: 2 };
     sim.daemons[0].script.extend(vec![Act::Refuse(few.clone()); 4]);
     put(&mut sim, &key, "2");
-    sim.daemons[0].habit = Act::Refuse(few.clone());
+    sim.daemons[0].default_act = Act::Refuse(few.clone());
     let told = sim.call(Operation::put(key, "3"), 1000);
     assert_eq!(told, Err(Error::Refused(few)));
     assert!(told.unwrap_err().is_definite());
@@ -297,6 +297,6 @@ fn the_client_tries_other_daemons_if_one_is_stuck_in_an_old_history() {
     }
     // The client reaches the new leader only through the other daemons, one of which is out of date.
     sim.network.isolated.insert(sim.daemons[2].addr);
-    sim.daemons[0].habit = Act::Refuse(Refusal::HistoryForked { history: HistoryId(0) });
+    sim.daemons[0].default_act = Act::Refuse(Refusal::HistoryForked { history: HistoryId(0) });
     put(&mut sim, &Bytes::from("a"), "1");
 }

@@ -48,9 +48,9 @@ fn disturb(sim: &mut ClientSim) {
                 4 => Act::Refuse(Refusal::NotReady),
                 _ => Act::PointTo(sim.rng.below(count) as usize),
             };
-            sim.daemons[index].habit = act;
+            sim.daemons[index].default_act = act;
         }
-        6 | 7 => sim.daemons[index].habit = Act::Serve,
+        6 | 7 => sim.daemons[index].default_act = Act::Serve,
         8 => sim.release(index),
         9 => {
             let cluster = sim.daemons[index].cluster.clone();
@@ -81,7 +81,7 @@ fn heal(sim: &mut ClientSim) {
     sim.network.heal();
     sim.network.faults = lossy(0.0);
     for index in 0..sim.daemons.len() {
-        sim.daemons[index].habit = Act::Serve;
+        sim.daemons[index].default_act = Act::Serve;
         sim.release(index);
     }
     sim.cluster().groups.values_mut().for_each(|group| group.leader = Some(0));

@@ -53,7 +53,7 @@ pub(super) struct Daemon {
     /// How the daemon handles its next requests, one entry each.
     pub(super) script: VecDeque<Act>,
     /// How the daemon handles requests once the script is used up.
-    pub(super) habit: Act,
+    pub(super) default_act: Act,
     /// Requests that arrived.
     pub(super) seen: Vec<Request>,
     kept: Vec<(LinkId, Request)>,
@@ -140,7 +140,7 @@ impl ClientSim {
     }
 
     /// Replaces all daemons with a new cluster at the same addresses.
-    pub(super) fn refound(&mut self, partitions: u32) {
+    pub(super) fn replace_cluster(&mut self, partitions: u32) {
         let nodes: Vec<(NodeId, SocketAddr)> =
             self.daemons.iter().map(|daemon| (NodeId(self.rng.bytes()), daemon.addr)).collect();
         let cluster = Rc::new(RefCell::new(Cluster::new(2, partitions, &nodes)));
@@ -238,8 +238,9 @@ impl ClientSim {
                     self.daemons[index].seen.push(request.clone());
                     let daemon = &mut self.daemons[index];
                     let ruled = daemon.rule.as_ref().and_then(|rule| rule(&request));
-                    let act =
-                        ruled.or_else(|| daemon.script.pop_front()).unwrap_or_else(|| daemon.habit.clone());
+                    let act = ruled
+                        .or_else(|| daemon.script.pop_front())
+                        .unwrap_or_else(|| daemon.default_act.clone());
                     self.act(index, link, request, act);
                 }
                 ClientMessage::MapRequest { id, held } => {
@@ -335,7 +336,7 @@ fn daemon(
         alive: true,
         rule: None,
         script: VecDeque::new(),
-        habit: Act::Serve,
+        default_act: Act::Serve,
         seen: Vec::new(),
         kept: Vec::new(),
         server: Server::new(haystack_fake::config(node), now, rng.fork()),

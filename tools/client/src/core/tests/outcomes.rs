@@ -66,9 +66,9 @@ fn a_write_whose_reply_is_lost_is_retried_with_the_same_number_and_applied_once(
 fn a_write_without_any_answer_is_unknown_and_a_resolve_finds_the_lost_reply() {
     let mut sim = ClientSim::new(3, 3, 1);
     sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::ServeSilently);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::ServeSilently);
     let Err(Error::Unknown(ticket)) = sim.call(put("a", "1"), 3000) else { panic!("must be unknown") };
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Serve);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Serve);
     let resolved = sim.call(Operation::Resolve(ticket), 5000);
     assert_eq!(effect(resolved), Effect::Written);
     assert_eq!(sim.cluster().group(1).applied.len(), 2);
@@ -78,9 +78,9 @@ fn a_write_without_any_answer_is_unknown_and_a_resolve_finds_the_lost_reply() {
 fn a_resolve_fences_a_write_that_is_still_in_flight() {
     let mut sim = ClientSim::new(4, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons[0].habit = Act::Keep;
+    sim.daemons[0].default_act = Act::Keep;
     let Err(Error::Unknown(ticket)) = sim.call(put("a", "1"), 600) else { panic!("must be unknown") };
-    sim.daemons[0].habit = Act::Serve;
+    sim.daemons[0].default_act = Act::Serve;
     assert_eq!(sim.call(Operation::Resolve(ticket.clone()), 5000), Ok(Answer::NeverApplies));
     sim.release(0);
     sim.run(100);
@@ -92,14 +92,14 @@ fn a_resolve_fences_a_write_that_is_still_in_flight() {
 fn a_refusal_is_reported_only_if_every_attempt_was_refused() {
     let mut sim = ClientSim::new(5, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons[0].habit = Act::Refuse(Refusal::Full);
+    sim.daemons[0].default_act = Act::Refuse(Refusal::Full);
     assert_eq!(sim.call(put("a", "1"), 5000), Err(Error::Refused(Refusal::Full)));
     sim.daemons[0].script.push_back(Act::Keep);
     let op = sim.submit(put("a", "2"), 3000);
     let completion = sim.complete(op);
     assert!(completion.attempts > 2);
     assert!(matches!(completion.outcome, Err(Error::Unknown(_))), "{completion:?}");
-    sim.daemons[0].habit = Act::Serve;
+    sim.daemons[0].default_act = Act::Serve;
     sim.release(0);
     assert_eq!(value(sim.call(Operation::get("a"), 5000)), Some(Bytes::from("2")));
 }
@@ -126,7 +126,7 @@ fn a_transient_refusal_is_retried_until_the_deadline() {
     let op = sim.submit(put("a", "1"), 5000);
     let completion = sim.complete(op);
     assert_eq!(completion.attempts, 1, "the session took the refusals");
-    sim.daemons[0].habit = Act::Refuse(Refusal::Overloaded);
+    sim.daemons[0].default_act = Act::Refuse(Refusal::Overloaded);
     let start = sim.now;
     assert_eq!(sim.call(put("a", "2"), 2000), Err(Error::Refused(Refusal::Overloaded)));
     assert!(sim.now - start >= ms(2000));
@@ -157,9 +157,9 @@ fn a_session_is_closed_once_every_operation_of_it_is_answered() {
 fn a_session_with_an_unknown_write_is_closed_only_after_a_resolve() {
     let mut sim = ClientSim::new(12, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons[0].habit = Act::ServeSilently;
+    sim.daemons[0].default_act = Act::ServeSilently;
     let Err(Error::Unknown(ticket)) = sim.call(put("a", "1"), 600) else { panic!("must be unknown") };
-    sim.daemons[0].habit = Act::Serve;
+    sim.daemons[0].default_act = Act::Serve;
     sim.client.close_sessions(sim.now, sim.now + ms(1000));
     assert_eq!(sim.client.closing(), 0);
     assert_eq!(effect(sim.call(Operation::Resolve(ticket), 5000)), Effect::Written);
@@ -172,7 +172,7 @@ fn a_session_with_an_unknown_write_is_closed_only_after_a_resolve() {
 fn an_unanswered_session_close_times_out_without_a_completion() {
     let mut sim = ClientSim::new(13, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons[0].habit = Act::Ignore;
+    sim.daemons[0].default_act = Act::Ignore;
     sim.client.close_sessions(sim.now, sim.now + ms(200));
     sim.run(250);
     assert_eq!((sim.client.closing(), sim.client.outstanding(), sim.done.len()), (0, 0, 0));
@@ -252,11 +252,11 @@ fn a_write_after_a_long_idle_time_uses_a_new_session() {
 fn writes_beyond_the_session_window_are_queued() {
     let mut sim = ClientSim::new(10, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons[0].habit = Act::Keep;
+    sim.daemons[0].default_act = Act::Keep;
     let ops: Vec<_> = (0..200).map(|n| sim.submit(put("a", &n.to_string()), 20_000)).collect();
     sim.run(100);
     assert_eq!(sim.daemons[0].commands().len(), 2 + SESSION_WINDOW as usize);
-    sim.daemons[0].habit = Act::Serve;
+    sim.daemons[0].default_act = Act::Serve;
     sim.release(0);
     for op in ops {
         assert_eq!(effect(sim.finish(op)), Effect::Written);
@@ -270,9 +270,9 @@ fn writes_beyond_the_session_window_are_queued() {
 fn unknown_writes_do_not_block_a_session_for_ever_and_stay_resolvable() {
     let mut sim = ClientSim::new(11, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons[0].habit = Act::ServeSilently;
+    sim.daemons[0].default_act = Act::ServeSilently;
     let Err(Error::Unknown(ticket)) = sim.call(put("lost", "1"), 600) else { panic!("must be unknown") };
-    sim.daemons[0].habit = Act::Serve;
+    sim.daemons[0].default_act = Act::Serve;
     for n in 0..200 {
         assert_eq!(effect(sim.call(put("a", &n.to_string()), 5000)), Effect::Written);
     }
@@ -284,10 +284,10 @@ fn unknown_writes_do_not_block_a_session_for_ever_and_stay_resolvable() {
 fn a_reply_after_the_operation_has_ended_is_ignored() {
     let mut sim = ClientSim::new(12, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons[0].habit = Act::Keep;
+    sim.daemons[0].default_act = Act::Keep;
     assert!(matches!(sim.call(put("a", "1"), 90), Err(Error::Unknown(_))));
     assert_eq!(sim.call(Operation::get("a"), 90), Err(Error::Timeout(Wait::Answer(GroupId(1)))));
-    sim.daemons[0].habit = Act::Serve;
+    sim.daemons[0].default_act = Act::Serve;
     sim.release(0);
     sim.run(100);
     assert_eq!(sim.client.stats().late, 2);
@@ -305,7 +305,7 @@ fn unsent_and_unanswered_operations_get_different_errors() {
     assert_eq!(sim.call(put("a", "1"), 3000), Err(Error::Unreachable(Wait::Map)));
     sim.cluster().map = map;
     assert_eq!(effect(sim.call(put("a", "1"), 5000)), Effect::Written);
-    sim.daemons[0].habit = Act::Ignore;
+    sim.daemons[0].default_act = Act::Ignore;
     assert!(matches!(sim.call(Operation::get("a"), 1000), Err(Error::Timeout(_))));
 }
 
@@ -399,7 +399,7 @@ fn a_short_value_does_not_pin_the_receive_buffer() {
 fn a_forbidden_session_fails_its_writes_although_an_attempt_to_open_it_is_unanswered() {
     let mut sim = ClientSim::new(5, 1, 1);
     sim.daemons[0].script.push_back(Act::Ignore);
-    sim.daemons[0].habit = Act::Refuse(Refusal::Forbidden);
+    sim.daemons[0].default_act = Act::Refuse(Refusal::Forbidden);
     let start = sim.now;
     assert_eq!(sim.call(put("a", "1"), 60_000), Err(Error::Refused(Refusal::Forbidden)));
     assert!(sim.now - start < ms(1000));

@@ -58,8 +58,8 @@ fn a_leader_change_invalidates_the_cached_route() {
 #[test]
 fn daemons_that_point_at_each_other_are_not_asked_in_a_tight_loop() {
     let mut sim = ClientSim::new(3, 2, 1);
-    sim.daemons[0].habit = Act::PointTo(1);
-    sim.daemons[1].habit = Act::PointTo(0);
+    sim.daemons[0].default_act = Act::PointTo(1);
+    sim.daemons[1].default_act = Act::PointTo(0);
     assert_eq!(sim.call(Operation::get("a"), 3000), Err(Error::Refused(Refusal::NotLeader)));
     assert!(sim.daemons[0].seen.len() + sim.daemons[1].seen.len() < 80);
 }
@@ -88,7 +88,7 @@ fn a_write_fails_over_from_a_dead_leader_within_a_second_and_applies_once() {
 fn only_probes_are_retried_while_the_leader_is_paused() {
     let mut sim = ClientSim::new(4, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Keep);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Keep);
     let burst: Vec<_> =
         (0..SESSION_WINDOW).map(|n| sim.submit(Operation::put(n.to_string(), ""), 5000)).collect();
     sim.run(250);
@@ -115,7 +115,7 @@ fn waiting_operations_are_resent_once_a_probe_finds_the_new_leader() {
 fn waiting_operations_use_the_probes_route_if_the_leader_ignores_the_client() {
     let mut sim = ClientSim::new(4, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
-    sim.daemons[0].habit = Act::Ignore;
+    sim.daemons[0].default_act = Act::Ignore;
     let start = sim.now;
     let burst: Vec<_> = (0..8).map(|n| sim.submit(Operation::put(n.to_string(), ""), 5000)).collect();
     burst.iter().for_each(|op| written(sim.finish(*op)));
@@ -126,7 +126,7 @@ fn waiting_operations_use_the_probes_route_if_the_leader_ignores_the_client() {
 fn a_stale_read_does_not_wait_for_the_probe_of_a_write() {
     let mut sim = ClientSim::new(4, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Ignore);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Ignore);
     sim.submit(Operation::put("a", "2"), 5000);
     sim.run(10);
     let read = sim.submit(Operation::Get { key: "a".into(), stale: true }, 350);
@@ -173,7 +173,7 @@ fn requests_to_a_vanished_process_are_rerouted_at_once() {
 fn a_late_refusal_of_an_earlier_attempt_does_not_affect_the_current_one() {
     let mut sim = ClientSim::new(18, 2, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Keep);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Keep);
     let op = sim.submit(Operation::put("a", "2"), 20_000);
     sim.run(150);
     sim.release_as(0, &Act::Refuse(Refusal::NotLeader));
@@ -203,7 +203,7 @@ fn a_new_process_at_an_old_address_is_recognized_as_a_new_node() {
     sim.run(10);
     let cluster = sim.daemons[0].cluster.clone();
     sim.restart(0, &cluster);
-    sim.daemons[0].habit = Act::Refuse(Refusal::NotReady);
+    sim.daemons[0].default_act = Act::Refuse(Refusal::NotReady);
     sim.cluster().group(1).leader = Some(1);
     written(sim.finish(op));
     for n in 0..10 {
@@ -230,10 +230,10 @@ fn each_group_has_a_session_of_its_own() {
 fn a_replaced_cluster_is_reported_and_never_receives_an_old_session() {
     let mut sim = ClientSim::new(8, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Ignore);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Ignore);
     let op = sim.submit(Operation::put("a", "2"), 20_000);
     sim.run(10);
-    sim.refound(1);
+    sim.replace_cluster(1);
     let told = sim.finish(op);
     assert!(matches!(told, Err(Error::HistoryForked { maybe_applied: true, .. })), "{told:?}");
     written(sim.call(Operation::put("a", "3"), 5000));
@@ -247,7 +247,7 @@ fn a_replaced_cluster_is_reported_and_never_receives_an_old_session() {
 fn an_unsent_write_never_uses_its_sequence_number_in_another_cluster() {
     let mut sim = ClientSim::new(8, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
-    sim.refound(1);
+    sim.replace_cluster(1);
     // Some writes get sequence numbers in the old session while no daemon is reachable.
     let ops: Vec<_> = (0..300)
         .map(|n| {
@@ -266,9 +266,9 @@ fn an_unsent_write_never_uses_its_sequence_number_in_another_cluster() {
 fn a_resolve_for_another_clusters_ticket_is_not_sent() {
     let mut sim = ClientSim::new(8, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Ignore);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Ignore);
     let Err(Error::Unknown(ticket)) = sim.call(Operation::put("a", "2"), 500) else { panic!("an answer") };
-    sim.refound(1);
+    sim.replace_cluster(1);
     // The client notices the new cluster with its next request.
     assert!(sim.call(Operation::put("a", "3"), 5000).is_err());
     (0..3).for_each(|n| written(sim.call(Operation::put("a", n.to_string()), 5000)));
@@ -280,12 +280,12 @@ fn a_resolve_for_another_clusters_ticket_is_not_sent() {
 fn queued_writes_never_use_an_old_session_in_another_cluster() {
     let mut sim = ClientSim::new(8, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
-    sim.daemons.iter_mut().for_each(|daemon| daemon.habit = Act::Ignore);
+    sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Ignore);
     let window = SESSION_WINDOW as usize;
     let ops: Vec<_> =
         (0..2 * window).map(|n| sim.submit(Operation::put("a", n.to_string()), 20_000)).collect();
     sim.run(10);
-    sim.refound(1);
+    sim.replace_cluster(1);
     let (sent, waiting) = ops.split_at(window);
     for op in sent {
         let told = sim.finish(*op);
@@ -306,7 +306,7 @@ fn a_daemon_of_another_cluster_gets_no_requests() {
     sim.cluster().group(1).leader = Some(2);
     written(sim.call(Operation::put("a", "1"), 5000));
     let mut other = ClientSim::new(10, 3, 1);
-    other.refound(1);
+    other.replace_cluster(1);
     let cluster = other.daemons[0].cluster.clone();
     sim.restart(2, &cluster);
     sim.cluster().group(1).leader = Some(1);

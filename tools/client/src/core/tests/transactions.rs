@@ -287,11 +287,11 @@ fn contending_transactions_apply_once_each_through_loss_and_splits() {
 fn a_plain_write_can_be_resolved_as_a_transaction() {
     let mut sim = ClientSim::ready(1);
     sim.call(Operation::put("a", "0"), 1000).unwrap();
-    sim.daemons[0].habit = Act::ServeSilently;
+    sim.daemons[0].default_act = Act::ServeSilently;
     let Err(Error::Unknown(ticket)) = sim.call(Operation::delete("a"), 300) else {
         panic!("must be unknown")
     };
-    sim.daemons[0].habit = Act::Serve;
+    sim.daemons[0].default_act = Act::Serve;
     let resolved = verdict(sim.request(Request::Resolve(ticket), 1000));
     assert!(
         matches!(&resolved, Verdict::Then(results) if matches!(results[..], [OpResult::Done { previous: Some(_) }]))

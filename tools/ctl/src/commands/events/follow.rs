@@ -20,7 +20,7 @@ pub(super) trait Source {
 
 /// An update to show to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Told {
+pub(super) enum Update {
     Event {
         /// The name of the daemon that recorded the event.
         seen_by: String,
@@ -87,7 +87,7 @@ impl Follower {
     ///
     /// # Errors
     /// If there is no daemon to follow.
-    pub(super) fn poll(&mut self, source: &mut impl Source) -> Result<Vec<Told>, Error> {
+    pub(super) fn poll(&mut self, source: &mut impl Source) -> Result<Vec<Update>, Error> {
         let mut told = Vec::new();
         let daemon = self.daemon(source, &mut told)?;
         let asked = source.elapsed();
@@ -100,18 +100,18 @@ impl Follower {
             Err(_) => {
                 self.daemon = None;
                 if self.lost.is_none() {
-                    told.push(Told::Lost(daemon.name.clone()));
+                    told.push(Update::Lost(daemon.name.clone()));
                     self.lost = Some(daemon);
                 }
                 return Ok(told);
             }
         };
         if self.lost.take().is_some() {
-            told.push(Told::Follows { name: daemon.name.clone(), instead: true });
+            told.push(Update::Follows { name: daemon.name.clone(), instead: true });
         }
         let first = records.first().map_or(next, |record| record.number);
         if next > 0 && first > next {
-            told.push(Told::Forgotten(first - next));
+            told.push(Update::Forgotten(first - next));
         }
         self.next = records.last().map_or(next, |record| record.number + 1);
         if is_other {
@@ -123,12 +123,12 @@ impl Follower {
         self.heard = asked.max(Duration::from_nanos(1));
         self.learn_from(&records, daemon.node, source);
         let seen_by = daemon.name;
-        told.extend(records.into_iter().map(|record| Told::Event { seen_by: seen_by.clone(), record }));
+        told.extend(records.into_iter().map(|record| Update::Event { seen_by: seen_by.clone(), record }));
         Ok(told)
     }
 
     /// The daemon to follow: the current one, or else the next that answers.
-    fn daemon(&mut self, source: &mut impl Source, told: &mut Vec<Told>) -> Result<Daemon, Error> {
+    fn daemon(&mut self, source: &mut impl Source, told: &mut Vec<Update>) -> Result<Daemon, Error> {
         if let Some(daemon) = &self.daemon {
             return Ok(daemon.clone());
         }
@@ -136,7 +136,7 @@ impl Follower {
         self.learn(&status);
         let daemon = Daemon { node: status.node, name: status.name };
         if self.lost.is_none() {
-            told.push(Told::Follows { name: daemon.name.clone(), instead: false });
+            told.push(Update::Follows { name: daemon.name.clone(), instead: false });
         }
         self.daemon = Some(daemon.clone());
         Ok(daemon)

@@ -57,14 +57,14 @@ fn suspect(number: u8) -> ClusterEvent {
     ClusterEvent::Suspect { node: node(number) }
 }
 
-fn follows(name: &str, instead: bool) -> Told {
-    Told::Follows { name: name.to_owned(), instead }
+fn follows(name: &str, instead: bool) -> Update {
+    Update::Follows { name: name.to_owned(), instead }
 }
 
 /// The daemon name and number of each reported event.
-fn numbers(told: &[Told]) -> Vec<(&str, u64)> {
+fn numbers(told: &[Update]) -> Vec<(&str, u64)> {
     let numbers = told.iter().filter_map(|told| match told {
-        Told::Event { seen_by, record } => Some((&**seen_by, record.number)),
+        Update::Event { seen_by, record } => Some((&**seen_by, record.number)),
         _ => None,
     });
     numbers.collect()
@@ -91,9 +91,9 @@ fn events_dropped_from_the_log_are_counted() {
     (0..9).for_each(|_| cluster.happens(1, 9_000, suspect(2)));
     cluster.feeds.get_mut(&1).unwrap().drain(..4);
     let told = Follower::new(0).poll(&mut cluster).unwrap();
-    assert!(!told.iter().any(|told| matches!(told, Told::Forgotten(_))), "all that it has was asked for");
+    assert!(!told.iter().any(|told| matches!(told, Update::Forgotten(_))), "all that it has was asked for");
     let told = Follower::new(2).poll(&mut cluster).unwrap();
-    assert_eq!(told[1], Told::Forgotten(3));
+    assert_eq!(told[1], Update::Forgotten(3));
     assert_eq!(notice(&told[1]), "3 events were discarded before they could be read");
 }
 
@@ -114,7 +114,7 @@ fn following_fails_over_to_another_daemon_without_repeating_events() {
     follower.poll(&mut cluster).unwrap();
     cluster.now += Duration::from_secs(1);
     cluster.silent.insert(1);
-    assert_eq!(follower.poll(&mut cluster), Ok(vec![Told::Lost("n1".to_owned())]));
+    assert_eq!(follower.poll(&mut cluster), Ok(vec![Update::Lost("n1".to_owned())]));
     assert!(follower.is_lost());
     cluster.silent.insert(2);
     assert_eq!(follower.poll(&mut cluster), Err(Error::Unreachable(Wait::Connection)));

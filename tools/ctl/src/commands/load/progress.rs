@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::engine::Watcher;
-use super::report::{BAD_LINES_TOLD, Report};
+use super::report::{BAD_LINES_LISTED, Report};
 use crate::clock::now;
 use crate::context::say;
 
@@ -61,7 +61,7 @@ fn bar(size: Option<u64>) -> ProgressBar {
 impl Watcher for Progress {
     fn bad(&mut self, number: u64, problem: &str) {
         self.bad += 1;
-        match self.bad.cmp(&BAD_LINES_TOLD) {
+        match self.bad.cmp(&BAD_LINES_LISTED) {
             std::cmp::Ordering::Less => self.say(&format!("line {number}: {problem}")),
             std::cmp::Ordering::Equal => {
                 self.say(&format!("line {number}: {problem}\nfurther bad lines are counted but not shown"));

@@ -9,7 +9,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{count, will_expire};
 
 /// The maximum number of bad lines that are listed. The rest are only counted.
-pub(crate) const BAD_LINES_TOLD: usize = 100;
+pub(crate) const BAD_LINES_LISTED: usize = 100;
 
 /// The counts and failures of a load.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +73,7 @@ impl Report {
     pub(crate) fn note_bad(&mut self, number: u64, problem: &str, by_cluster: bool) {
         let count = if by_cluster { &mut self.refused } else { &mut self.malformed };
         *count += 1;
-        if self.bad.len() < BAD_LINES_TOLD {
+        if self.bad.len() < BAD_LINES_LISTED {
             self.bad.push((number, problem.to_owned()));
         }
     }

@@ -131,9 +131,9 @@ impl<'a> Target<'a> {
 
     /// Blocks the cluster for other clients, or takes over its unfinished restore.
     pub(super) fn begin(&mut self, backup: u64, floor: HistoryId) -> Result<(), Failure> {
-        let adviser = self.look()?.adviser();
+        let admin_target = self.look()?.admin_target();
         let request = Maintenance::BeginRestore { backup, history: floor };
-        let begun = ask::maintain(&mut self.connection, adviser, request);
+        let begun = ask::maintain(&mut self.connection, admin_target, request);
         begun.map(drop).map_err(|denial| denial.failure_of_order(self.context))
     }
 
@@ -184,7 +184,7 @@ impl<'a> Target<'a> {
             history.zip(floor(&view.base)).is_some_and(|(history, floor)| history <= floor)
         };
         view.partitions().any(is_old)
-            && ask::maintain(&mut self.connection, view.adviser(), Maintenance::EndRestore).is_ok()
+            && ask::maintain(&mut self.connection, view.admin_target(), Maintenance::EndRestore).is_ok()
     }
 
     pub(super) fn write(
@@ -234,7 +234,7 @@ impl<'a> Target<'a> {
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         // Unlike `BeginRestore`, this is safe to repeat.
         self.wait(self.stall_timeout(), |target, view| {
-            match ask::maintain(&mut target.connection, view.adviser(), Maintenance::EndRestore) {
+            match ask::maintain(&mut target.connection, view.admin_target(), Maintenance::EndRestore) {
                 Ok(_) => Ok(None),
                 Err(denial @ Denial::Refused(_)) => Err(denial.failure(target.context)),
                 Err(_) => Ok(Some("the coordinator has not confirmed the end of the restore".to_owned())),

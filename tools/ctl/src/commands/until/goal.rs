@@ -19,11 +19,11 @@ pub(crate) enum Goal {
     /// Every partition has this many replicas.
     Degree(u32),
     /// Replicas and leaders are balanced.
-    Level,
+    Balanced,
     /// The partition that had these slots has split.
-    Divided(GroupId, Option<SlotRange>),
+    Split(GroupId, Option<SlotRange>),
     /// No plan is open or blocked.
-    Calm,
+    NoPlans,
     /// The next daemon may be restarted.
     Restart,
 }
@@ -51,9 +51,9 @@ impl Goal {
         let (steps, what) = match self {
             Self::Empty(node, name) => empty(view, plans, *node, name, self.is_in_force(view)),
             Self::Degree(degree) => even(view, *degree),
-            Self::Level => level(view, plans),
-            Self::Divided(group, slots) => divided(view, *group, *slots),
-            Self::Calm => calm(view, plans),
+            Self::Balanced => level(view, plans),
+            Self::Split(group, slots) => divided(view, *group, *slots),
+            Self::NoPlans => calm(view, plans),
             Self::Restart => {
                 let mut missing = before_restart(view, plans);
                 missing.extend((!plans.held_up.is_empty()).then(|| HELD_UP.to_owned()));
@@ -71,13 +71,13 @@ impl Goal {
                 !matches!(state, Some(NodeState::Up | NodeState::Joining))
             }
             Self::Degree(degree) => view.base.degree == *degree,
-            Self::Level | Self::Divided(..) | Self::Calm | Self::Restart => true,
+            Self::Balanced | Self::Split(..) | Self::NoPlans | Self::Restart => true,
         }
     }
 
     /// Whether the coordinator has dropped the request, so that it must be sent again.
     pub(crate) fn is_dropped(&self, view: &View, plans: &Plans) -> bool {
-        let Self::Divided(group, slots) = self else { return false };
+        let Self::Split(group, slots) = self else { return false };
         let divides = |status: &PlanStatus| status.plan.group == *group && status.plan.split.is_some();
         parts(view, *slots).len() < 2 && !plans.plans.iter().any(divides)
     }
@@ -87,9 +87,9 @@ impl Goal {
         match self {
             Self::Empty(_, name) => format!("{name} has no replicas left"),
             Self::Degree(degree) => format!("every partition has {}", count(u64::from(*degree), "replica")),
-            Self::Level => "replicas and leaders are balanced".to_owned(),
-            Self::Divided(group, _) => format!("{} is split", group_name(*group)),
-            Self::Calm => "all plans are complete".to_owned(),
+            Self::Balanced => "replicas and leaders are balanced".to_owned(),
+            Self::Split(group, _) => format!("{} is split", group_name(*group)),
+            Self::NoPlans => "all plans are complete".to_owned(),
             Self::Restart => "the next daemon may be restarted".to_owned(),
         }
     }
@@ -98,7 +98,7 @@ impl Goal {
     pub(crate) fn revoked(&self) -> String {
         match self {
             Self::Empty(_, name) => format!("the drain of {name} was cancelled"),
-            Self::Divided(group, _) => format!(
+            Self::Split(group, _) => format!(
                 "{} was not split: the plan was aborted. Run `haystackctl split {group}` to retry",
                 group_name(*group)
             ),

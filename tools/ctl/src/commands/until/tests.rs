@@ -58,7 +58,7 @@ fn rest_of(goal: &Goal, view: &View) -> Option<Left> {
 fn a_split_is_complete_when_both_halves_have_a_leader() {
     let mut status = status_of(1);
     let slots = status.groups[2].slots;
-    let goal = Goal::Divided(GroupId(2), slots);
+    let goal = Goal::Split(GroupId(2), slots);
     let view = view_of([status.clone()]);
     assert_eq!(left(&goal, &view, &Plans::default()), (2, "partition 2 is not split yet".into()));
     let mut new = status.groups[2].clone();
@@ -78,7 +78,7 @@ fn a_split_is_complete_when_both_halves_have_a_leader() {
 #[test]
 fn the_wait_for_a_split_ends_when_its_plan_is_dropped() {
     let view = view_of([status_of(1)]);
-    let goal = Goal::Divided(GroupId(2), status_of(1).groups[2].slots);
+    let goal = Goal::Split(GroupId(2), status_of(1).groups[2].slots);
     let mut watch = Watch::default();
     let mut see = |plans| watch.judge(&goal, &view, plans);
     for _ in 0..10 {
@@ -93,7 +93,7 @@ fn the_wait_for_a_split_ends_when_its_plan_is_dropped() {
 
 #[test]
 fn a_rebalance_is_incomplete_while_a_node_with_replicas_is_down() {
-    let level = |status| left(&Goal::Level, &view_of([status]), &Plans::default());
+    let level = |status| left(&Goal::Balanced, &view_of([status]), &Plans::default());
     assert_eq!(level(status_of(1)).0, 0);
     let mut silent = status_of(1);
     silent.nodes[1].up = false;
@@ -160,7 +160,7 @@ fn a_restart_waits_until_replicas_reach_the_previous_polls_decided_index() {
 
 #[test]
 fn the_wait_for_plans_continues_while_any_is_open_or_blocked() {
-    let calm = |status, plans: &Plans| left(&Goal::Calm, &view_of([status]), plans);
+    let calm = |status, plans: &Plans| left(&Goal::NoPlans, &view_of([status]), plans);
     assert_eq!(calm(status_of(1), &Plans::default()).0, 0);
     assert_eq!(calm(draining(2), &Plans::default()), (3, "n3 still has 3 replicas".into()));
     let open = plans([plan(1, 1, &[2, 1, 3], Purpose::Balance)]);
@@ -168,7 +168,7 @@ fn the_wait_for_plans_continues_while_any_is_open_or_blocked() {
     let held_up = Plans { held_up: "no node is free".to_owned(), ..Plans::default() };
     assert_eq!(calm(status_of(1), &held_up), (1, "a repair or reconfiguration is blocked".into()));
     let view = view_of([status_of(1)]);
-    let missing = Goal::Calm.left(&view, &held_up).unwrap().missing(&held_up);
+    let missing = Goal::NoPlans.left(&view, &held_up).unwrap().missing(&held_up);
     assert_eq!(missing, ["a repair or reconfiguration is blocked", "no node is free"]);
 }
 
