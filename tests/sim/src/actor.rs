@@ -1,4 +1,4 @@
-//! A client's process: the sans-IO client, and somebody who uses it.
+//! A client process: the sans-IO client, and workers that send it random operations.
 
 mod answers;
 
@@ -17,140 +17,123 @@ use haystack_wire::message::client::{Effect, Expect, Versioned};
 use crate::check::canons::Canons;
 use crate::check::linear::{Action, Held};
 use crate::check::{Check, ensure};
+use crate::clock::Clock;
 use crate::history::{History, Status};
-use crate::host::Clock;
 use crate::operations::{Observed, User};
+use crate::redis::Ledger;
 use crate::scenario::{Load, SECONDS};
 use crate::value;
-use answers::{not_closed, on_look, on_page, settle};
+use answers::{not_closed, on_page, on_stale_read, settle};
 
-/// Time that a resolve has.
+/// The timeout for resolving a write with an unknown outcome.
 const RESOLVE_PATIENCE: u64 = 3 * SECONDS;
-/// Time that the end of a session has.
+/// The timeout for closing sessions.
 const CLOSE_PATIENCE: u64 = 2 * SECONDS;
 /// Bytes of keys and values that a scan asks for.
 const SCAN_BYTES: u32 = 2_000;
 
-/// What everybody shares: the record of the run.
-#[derive(Debug)]
+/// The history and reference logs of a run, shared by all clients and checkers.
+#[derive(Debug, Default)]
 pub(crate) struct Record {
     pub(crate) keys: Vec<String>,
     pub(crate) history: History,
     pub(crate) canons: Canons,
-    /// Writes of unknown outcome with what settles them.
+    /// Writes with an unknown outcome: their index in the history, and the ticket that resolves them.
     pub(crate) tickets: Vec<(usize, Ticket)>,
-    pub(crate) seen: Seen,
+    pub(crate) seen: AnswerCounts,
     pub(crate) observed: Rc<RefCell<Observed>>,
-    /// What administrators were told, by kind of answer and order.
+    pub(crate) redis: Rc<RefCell<Ledger>>,
+    /// The number of admin replies, by outcome and kind of request.
     pub(crate) orders: BTreeMap<(&'static str, &'static str), u64>,
 }
 
-/// What answers said, counted.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seen {
-    pub(crate) reads: u64,
-    pub(crate) writes: u64,
-    pub(crate) mismatches: u64,
-    pub(crate) stale_reads: u64,
-    pub(crate) pages: u64,
-    pub(crate) refused: u64,
-    pub(crate) unknown: u64,
-    pub(crate) timeouts: u64,
-    pub(crate) unreachable: u64,
-    pub(crate) sessions_expired: u64,
-    pub(crate) resolved_applied: u64,
-    pub(crate) resolved_never: u64,
-    pub(crate) resolved_expired: u64,
-    pub(crate) resolves_given_up: u64,
-    pub(crate) retried: u64,
+macro_rules! answer_counts {
+    ($($name:ident)*) => {
+        /// The number of answers of each kind.
+        #[derive(Debug, Default)]
+        pub(crate) struct AnswerCounts { $($name: u64,)* }
+
+        impl AnswerCounts {
+            pub(crate) fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
+                [$((stringify!($name), self.$name)),*].into_iter()
+            }
+        }
+    };
 }
 
-impl Seen {
-    /// The counters by name.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        [
-            ("reads", self.reads),
-            ("writes", self.writes),
-            ("mismatches", self.mismatches),
-            ("stale_reads", self.stale_reads),
-            ("pages", self.pages),
-            ("refused", self.refused),
-            ("unknown", self.unknown),
-            ("timeouts", self.timeouts),
-            ("unreachable", self.unreachable),
-            ("sessions_expired", self.sessions_expired),
-            ("resolved_applied", self.resolved_applied),
-            ("resolved_never_applies", self.resolved_never),
-            ("resolved_expired", self.resolved_expired),
-            ("resolves_given_up", self.resolves_given_up),
-            ("answered_after_retries", self.retried),
-        ]
-        .into_iter()
-    }
+answer_counts! {
+    reads writes mismatches stale_reads pages refused unknown timeouts unreachable sessions_expired
+    resolved_applied resolved_never_applies resolved_expired resolves_given_up answered_after_retries
 }
 
-/// What a place is waiting for.
+/// What a worker is waiting for.
 #[derive(Clone, Copy, Debug)]
 enum Waits {
-    /// For its time.
+    /// The time of the worker's next operation.
     Until(u64),
-    /// For the answer to an operation of the history.
+    /// The answer to an operation that is recorded in the history.
     Answer { op: usize, id: OpId },
-    /// For an answer that is only checked.
+    /// The answer to a stale read, which is checked but not recorded.
     Look { key: u32, id: OpId },
-    /// For a page after a key.
+    /// A page of a scan.
     Page { group: GroupId, after: Option<u32>, id: OpId },
-    /// For what became of an unknown write.
+    /// The resolution of a write with an unknown outcome.
     Resolve { op: usize, id: OpId },
 }
 
-/// A place for one operation at a time.
+/// Runs one operation at a time.
 #[derive(Clone, Debug)]
-struct Place {
+struct Worker {
     client: u32,
     waits: Waits,
 }
 
-/// What to do next.
+/// An operation that a phase or script has requested.
 #[derive(Clone, Debug)]
-enum Errand {
+enum Task {
     Get(u32),
     Put(u32),
     Resolve(usize, Ticket),
 }
 
-/// A client and its user.
+/// A client with its workload.
 pub(crate) struct Actor {
     pub(crate) core: Client,
-    /// Its tasks that use the operations of feature level 3.
+    /// The tasks that use the operations of feature level 3.
     pub(crate) user: Option<User>,
-    places: Vec<Place>,
-    /// All that its places have had.
+    workers: Vec<Worker>,
+    /// Every client number that the workers have used in the history.
     numbers: Vec<u32>,
     dice: Dice,
     load: Load,
-    /// The last that this client saw of each key.
+    /// The latest value and version that this client saw for each key.
     known: BTreeMap<u32, (Held, Option<Version>)>,
-    /// Errands before anything else.
-    errands: Vec<Errand>,
-    /// Whether it asks by itself.
+    /// Requested operations, which run before random ones.
+    tasks: Vec<Task>,
+    /// Whether the workers start random operations.
     pub(crate) active: bool,
-    /// Operations have at least until then, if that is set.
+    /// If set, no operation times out before this time.
     pub(crate) deadline: Option<u64>,
 }
 
 impl std::fmt::Debug for Actor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Actor").field("places", &self.places).finish_non_exhaustive()
+        f.debug_struct("Actor").field("places", &self.workers).finish_non_exhaustive()
+    }
+}
+
+impl Record {
+    /// The group that currently holds a key.
+    pub(crate) fn group_of(&self, key: u32) -> Option<GroupId> {
+        self.canons.group_of(self.keys[key as usize].as_bytes())
     }
 }
 
 impl Actor {
-    /// A client with a user that follows `load`.
     pub(crate) fn new(core: Client, load: Load, mut dice: Dice, history: &mut History, now: u64) -> Self {
         let depth = dice.range(load.depth.0, load.depth.1);
-        let places: Vec<Place> = (0..depth)
-            .map(|_| Place {
+        let workers: Vec<Worker> = (0..depth)
+            .map(|_| Worker {
                 client: history.client(),
                 waits: Waits::Until(now + dice.below(load.think + 1)),
             })
@@ -158,82 +141,82 @@ impl Actor {
         Self {
             core,
             user: None,
-            numbers: places.iter().map(|place| place.client).collect(),
-            places,
+            numbers: workers.iter().map(|worker| worker.client).collect(),
+            workers,
             dice,
             load,
             known: BTreeMap::new(),
-            errands: Vec::new(),
+            tasks: Vec::new(),
             active: true,
             deadline: None,
         }
     }
 
-    /// When the user does something next, if nothing happens before.
+    /// The next time at which a worker or task is due.
     pub(crate) fn wakes(&self) -> u64 {
-        let idle = self.active || !self.errands.is_empty();
-        let wakes = self.places.iter().map(|place| match place.waits {
+        let idle = self.active || !self.tasks.is_empty();
+        let wakes = self.workers.iter().map(|worker| match worker.waits {
             Waits::Until(at) if idle => at,
             _ => u64::MAX,
         });
         wakes.chain(self.user.as_ref().map(User::wakes)).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether nothing is under way at the groups that `lively` names; others may never answer.
-    pub(crate) fn is_idle(&self, record: &Record, lively: &impl Fn(GroupId) -> bool) -> bool {
+    /// Whether no operation is pending in a `live` group. Other groups may never answer.
+    pub(crate) fn is_idle(&self, record: &Record, live: &impl Fn(GroupId) -> bool) -> bool {
         let of_key = |key: u32| record.canons.group_of(record.keys[key as usize].as_bytes());
         let of_op = |op: usize| of_key(record.history.ops[op].key);
-        let waits = |place: &Place| match place.waits {
+        let waits = |worker: &Worker| match worker.waits {
             Waits::Until(_) => false,
-            Waits::Answer { op, .. } | Waits::Resolve { op, .. } => of_op(op).is_some_and(lively),
-            Waits::Look { key, .. } => of_key(key).is_some_and(lively),
+            Waits::Answer { op, .. } | Waits::Resolve { op, .. } => of_op(op).is_some_and(live),
+            Waits::Look { key, .. } => of_key(key).is_some_and(live),
             // A scan may wait for an abandoned transaction lock, for which UNLOCK has its own, longer bound.
             Waits::Page { group, .. } => {
-                lively(group) && !record.canons.get(group).is_some_and(|canon| canon.model.has_locks())
+                live(group) && !record.canons.get(group).is_some_and(|canon| canon.model.has_locks())
             }
         };
-        self.errands.is_empty() && !self.places.iter().any(waits)
+        self.tasks.is_empty() && !self.workers.iter().any(waits)
     }
 
-    /// Whether nothing but the user's own rhythm is waited for, for reports.
+    /// Describes what each worker and task is waiting for, for violation reports.
     pub(crate) fn waits_for(&self) -> String {
-        let waits = self.places.iter().map(|place| format!("{:?}", place.waits));
+        let waits = self.workers.iter().map(|worker| format!("{:?}", worker.waits));
         waits.chain(self.user.iter().flat_map(User::waits_for)).collect::<Vec<_>>().join(", ")
     }
 
-    /// The numbers under which its operations are in the history.
+    /// The client numbers of this process in the history.
     pub(crate) fn numbers(&self) -> &[u32] {
         &self.numbers
     }
 
-    /// Reads these keys as soon as there is a place.
+    /// Queues a read of each key.
     pub(crate) fn read_all(&mut self, keys: impl Iterator<Item = u32>) {
-        self.errands.extend(keys.map(Errand::Get));
+        self.tasks.extend(keys.map(Task::Get));
     }
 
-    /// Writes these keys as soon as there is a place.
+    /// Queues a write to each key.
     pub(crate) fn write_all(&mut self, keys: impl Iterator<Item = u32>) {
-        self.errands.extend(keys.map(Errand::Put));
+        self.tasks.extend(keys.map(Task::Put));
     }
 
-    /// Settles these writes as soon as there is a place.
+    /// Queues the resolution of each write.
     pub(crate) fn resolve_all(&mut self, tickets: Vec<(usize, Ticket)>) {
-        self.errands.extend(tickets.into_iter().map(|(op, ticket)| Errand::Resolve(op, ticket)));
+        self.tasks.extend(tickets.into_iter().map(|(op, ticket)| Task::Resolve(op, ticket)));
     }
 
-    /// Begins what is due.
+    /// Starts an operation on every worker that is due.
     pub(crate) fn begin(&mut self, now: u64, clock: Clock, record: &mut Record) {
-        for at in 0..self.places.len() {
-            if !matches!(self.places[at].waits, Waits::Until(due) if due <= now) {
+        for at in 0..self.workers.len() {
+            if !matches!(self.workers[at].waits, Waits::Until(due) if due <= now) {
                 continue;
             }
-            match self.errands.pop() {
-                Some(Errand::Get(key)) => self.ask(at, now, clock, record, key, Action::Get, 0),
-                Some(Errand::Put(key)) => {
+            match self.tasks.pop() {
+                Some(Task::Get(key)) => self.ask(at, now, clock, record, key, Action::Get, 0),
+                Some(Task::Put(key)) => {
                     let value = record.history.next_value();
                     self.ask(at, now, clock, record, key, Action::Put(value), 8);
                 }
-                Some(Errand::Resolve(op, ticket)) => self.resolve(at, now, clock, op, ticket),
+                Some(Task::Resolve(op, ticket)) => self.resolve(at, now, clock, op, ticket),
                 None if self.active => self.draw(at, now, clock, record),
                 None => {}
             }
@@ -291,9 +274,9 @@ impl Actor {
             }
         };
         let due = self.due(now, clock);
-        let op = record.history.begin(self.places[at].client, key, action, length, now);
+        let op = record.history.begin(self.workers[at].client, key, action, length, now);
         match self.core.submit(clock.at(now), operation, due) {
-            Ok(id) => self.places[at].waits = Waits::Answer { op, id },
+            Ok(id) => self.workers[at].waits = Waits::Answer { op, id },
             Err(_) => {
                 let op = &mut record.history.ops[op];
                 (op.status, op.end) = (Status::Failed, Some(now));
@@ -302,7 +285,7 @@ impl Actor {
         }
     }
 
-    /// The same expectation in one of its forms.
+    /// Expresses a CAS expectation by version or by value, at random.
     fn expectation(&mut self, key: u32, expect: Held, record: &Record) -> Expect {
         let Some(value) = expect else { return Expect::Absent };
         let version = self.known.get(&key).and_then(|(_, version)| *version);
@@ -316,7 +299,7 @@ impl Actor {
         let name = Bytes::copy_from_slice(record.keys[key as usize].as_bytes());
         let due = self.due(now, clock);
         match self.core.submit(clock.at(now), Operation::Get { key: name, stale: true }, due) {
-            Ok(id) => self.places[at].waits = Waits::Look { key, id },
+            Ok(id) => self.workers[at].waits = Waits::Look { key, id },
             Err(_) => self.rest(at, now),
         }
     }
@@ -330,7 +313,7 @@ impl Actor {
         let due = self.due(now, clock);
         let scan = Operation::Scan { slots, after: name, limit: SCAN_BYTES };
         match self.core.submit(clock.at(now), scan, due) {
-            Ok(id) => self.places[at].waits = Waits::Page { group, after, id },
+            Ok(id) => self.workers[at].waits = Waits::Page { group, after, id },
             Err(_) => self.rest(at, now),
         }
     }
@@ -338,33 +321,34 @@ impl Actor {
     fn resolve(&mut self, at: usize, now: u64, clock: Clock, op: usize, ticket: Ticket) {
         let due = clock.at(self.deadline.unwrap_or(0).max(now + RESOLVE_PATIENCE));
         match self.core.submit(clock.at(now), Operation::Resolve(ticket), due) {
-            Ok(id) => self.places[at].waits = Waits::Resolve { op, id },
+            Ok(id) => self.workers[at].waits = Waits::Resolve { op, id },
             Err(_) => self.rest(at, now),
         }
     }
 
     fn rest(&mut self, at: usize, now: u64) {
-        self.places[at].waits = Waits::Until(now + self.dice.wait(self.load.think));
+        self.workers[at].waits = Waits::Until(now + self.dice.wait(self.load.think));
     }
 
-    /// Takes what the client has to tell.
+    /// Checks and records the operations that have completed.
     pub(crate) fn end(&mut self, who: &str, now: u64, clock: Clock, record: &mut Record) -> Check {
         while let Some(completion) = self.core.poll_completion() {
             if let Some(user) = self.user.as_mut().filter(|user| user.awaits(completion.op)) {
-                user.handle_completion(who, record, completion)?;
+                user.handle_completion(who, &mut record.canons, completion)?;
                 continue;
             }
-            let Some(at) = self.places.iter().position(|place| place.waits.is_for(completion.op)) else {
-                ensure!(false, Integrity, "{who} got an answer that it did not wait for, or got twice");
+            let Some(at) = self.workers.iter().position(|worker| worker.waits.is_for(completion.op)) else {
+                ensure!(false, Integrity, "{who} got an unexpected or duplicate answer");
                 return Ok(());
             };
-            record.seen.retried += u64::from(completion.attempts > 1 && completion.outcome.is_ok());
-            match self.places[at].waits {
+            record.seen.answered_after_retries +=
+                u64::from(completion.attempts > 1 && completion.outcome.is_ok());
+            match self.workers[at].waits {
                 Waits::Answer { op, .. } => self.on_answer(who, at, now, clock, record, op, completion)?,
                 Waits::Resolve { op, .. } => self.on_resolved(who, at, now, record, op, completion)?,
                 Waits::Look { key, .. } => {
                     self.rest(at, now);
-                    on_look(who, record, key, &completion)?;
+                    on_stale_read(who, record, key, &completion)?;
                 }
                 Waits::Page { after, .. } => {
                     self.rest(at, now);
@@ -435,16 +419,16 @@ impl Actor {
             (asked.status, asked.end) = (Status::Failed, Some(now));
             self.rest(at, now);
         } else {
-            // Perhaps it happened; it will not any more.
+            // The write may have been applied, but cannot be applied after this point.
             (asked.status, asked.settled) = (Status::Unknown, Some(now));
             self.begin_anew(at, now, record);
         }
     }
 
-    /// After an unknown outcome the place goes on as another client.
+    /// Gives a worker a new client number, because its last operation stays open in the history.
     fn begin_anew(&mut self, at: usize, now: u64, record: &mut Record) {
-        self.places[at].client = record.history.client();
-        self.numbers.push(self.places[at].client);
+        self.workers[at].client = record.history.client();
+        self.numbers.push(self.workers[at].client);
         self.rest(at, now);
     }
 
@@ -459,7 +443,7 @@ impl Actor {
     ) -> Check {
         match completion.outcome {
             Ok(Answer::NeverApplies) => {
-                record.seen.resolved_never += 1;
+                record.seen.resolved_never_applies += 1;
                 let asked = &mut record.history.ops[op];
                 (asked.status, asked.end) = (Status::Failed, Some(now));
                 self.rest(at, now);
@@ -487,7 +471,7 @@ impl Actor {
         }
     }
 
-    /// Remembers what an answer told of its key.
+    /// Remembers the value and version in an answer, for later CAS operations.
     fn learn(&mut self, key: u32, action: Action, answer: &Answer) {
         let of = |found: &Option<Versioned>| match found {
             Some(found) => (value::decode(&found.value), Some(found.version)),

@@ -1,76 +1,28 @@
-//! Administrators: clients that give orders at any moment, and are held to what they are told came of them.
+//! Administrators: clients that send random admin requests and check the replies against the directory's log.
 
 use std::collections::BTreeSet;
 
 use haystack_client::core::{AdminTarget, Answer, Client, OpId};
 use haystack_core::directory::machine::{DirectoryCommand, Proposal};
-use haystack_kit::{Dice, Ppm};
+use haystack_kit::Dice;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::plan::{Order, Settings};
 
 use crate::actor::Record;
-use crate::check::{Check, Violation, ensure};
-use crate::cluster::Cluster;
-use crate::faults::Fault;
-use crate::host::Clock;
+use crate::check::canons::names;
+use crate::check::{Check, ensure};
+use crate::clock::Clock;
 use crate::scenario::SECONDS;
+use crate::scenario::admins::{AdminAction, Habits};
 
-/// How long an administrator waits for an answer: a little more than the daemons do.
+/// The timeout of an admin request, slightly longer than the daemons' own.
 const PATIENCE: u64 = 8 * SECONDS;
-/// Partitions are not divided beyond so many, as every one more makes the run slower.
-const PARTITIONS_MOST: usize = 20;
+/// Administrators stop splitting at this many partitions, because each one slows the run down.
+const PARTITIONS_MAX: usize = 20;
 
-/// What administrators do.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Habits {
-    /// How many there are.
-    pub(crate) administrators: usize,
-    /// Nanoseconds between two orders of one of them, on average.
-    pub(crate) think: u64,
-    /// Weights of the [`Deed`]s.
-    pub(crate) deeds: [u32; Deed::ALL.len()],
-    /// Share of orders of which only the plans are asked for.
-    pub(crate) dry: Ppm,
-    /// Whether a scenario sends their requests and reads the replies instead.
-    pub(crate) is_scripted: bool,
-}
-
-/// What an administrator may want.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
-    Drain,
-    Keep,
-    Remove,
-    Replace,
-    Rebalance,
-    Degree,
-    Split,
-    Lead,
-    Abort,
-    Set,
-    /// Stops a node that has given everything away.
-    Retire,
-}
-
-impl Deed {
-    pub(crate) const ALL: [Self; 11] = [
-        Self::Drain,
-        Self::Keep,
-        Self::Remove,
-        Self::Replace,
-        Self::Rebalance,
-        Self::Degree,
-        Self::Split,
-        Self::Lead,
-        Self::Abort,
-        Self::Set,
-        Self::Retire,
-    ];
-}
-
-/// The name of an order in reports.
+/// The name of a request in the coverage table.
 const fn name(order: &Order) -> &'static str {
     match order {
         Order::Drain { .. } => "drain",
@@ -86,28 +38,27 @@ const fn name(order: &Order) -> &'static str {
     }
 }
 
-/// An order under way.
+/// An admin request that awaits its reply.
 #[derive(Clone, Debug)]
-struct Asked {
+struct PendingRequest {
     id: OpId,
     order: Order,
     dry: bool,
-    /// Commands that the directory had carried out before.
+    /// The number of commands that the directory had applied when the request was sent.
     since: usize,
 }
 
-/// An administrator.
 pub(crate) struct Administrator {
     pub(crate) core: Client,
     dice: Dice,
     habits: Habits,
-    asked: Option<Asked>,
+    asked: Option<PendingRequest>,
     wakes: u64,
-    /// Whether it is hurried: its next order comes in the middle of a change.
+    /// Whether the next request was brought forward to coincide with a reconfiguration.
     hurried: bool,
-    /// Whether it orders by itself.
+    /// Whether the administrator still sends random requests.
     pub(crate) active: bool,
-    /// A node that it wants stopped now.
+    /// A drained node that the simulator should stop after this turn.
     pub(crate) retires: Option<NodeId>,
 }
 
@@ -123,26 +74,26 @@ impl Administrator {
         Self { core, dice, habits, asked: None, wakes, hurried: false, active: true, retires: None }
     }
 
-    /// When it does something next, if nothing happens before.
+    /// The time of the next request, or `u64::MAX` if none is planned.
     pub(crate) const fn wakes(&self) -> u64 {
         if self.active && self.asked.is_none() && !self.habits.is_scripted { self.wakes } else { u64::MAX }
     }
 
-    /// It orders something at once, unless it waits for an answer.
+    /// Makes the next request due now, unless one is pending.
     pub(crate) const fn hurry(&mut self, now: u64) {
         if self.active && self.asked.is_none() {
             (self.wakes, self.hurried) = (now, true);
         }
     }
 
-    /// Whether it has just ordered something because it was hurried.
+    /// Whether [`Self::hurry`] has just caused a request. Resets the flag.
     pub(crate) const fn has_meddled(&mut self) -> bool {
         let meddled = self.hurried && self.asked.is_some();
         self.hurried = false;
         meddled
     }
 
-    /// Orders something if it is time.
+    /// Sends a random request if one is due.
     pub(crate) fn begin(&mut self, now: u64, clock: Clock, record: &Record, dead: &BTreeSet<NodeId>) {
         if self.wakes() > now {
             return;
@@ -153,13 +104,13 @@ impl Administrator {
         let request = AdminRequest::Order { order: order.clone(), dry };
         let due = clock.at(now + PATIENCE);
         if let Ok(id) = self.core.submit_admin(clock.at(now), AdminTarget::Any, request, due) {
-            self.asked = Some(Asked { id, order, dry, since: record.canons.commands().len() });
+            self.asked = Some(PendingRequest { id, order, dry, since: record.canons.commands().len() });
         }
     }
 
     fn draw(&mut self, record: &Record, dead: &BTreeSet<NodeId>) -> Option<Order> {
         let map = self.core.map()?.clone();
-        let deed = Deed::ALL[self.dice.weighted(&self.habits.deeds)?];
+        let action = AdminAction::ALL[self.dice.weighted(&self.habits.actions)?];
         let dice = &mut self.dice;
         let mut node = |fits: &dyn Fn(NodeId, NodeState) -> bool| {
             let rows = map.nodes.iter().filter(|row| fits(row.info.node, row.state));
@@ -167,41 +118,41 @@ impl Administrator {
         };
         let up = |_, state| state == NodeState::Up;
         let draining = |_, state| state == NodeState::Draining;
-        Some(match deed {
-            Deed::Drain => Order::Drain { node: node(&up)? },
-            Deed::Keep => Order::Keep { node: node(&draining)? },
-            Deed::Replace => Order::Replace { old: node(&up)?, new: node(&up)? },
-            Deed::Remove => Order::Remove {
+        Some(match action {
+            AdminAction::Drain => Order::Drain { node: node(&up)? },
+            AdminAction::Keep => Order::Keep { node: node(&draining)? },
+            AdminAction::Replace => Order::Replace { old: node(&up)?, new: node(&up)? },
+            AdminAction::Remove => Order::Remove {
                 node: node(&|node, state| dead.contains(&node) && state != NodeState::Gone)?,
                 accept_data_loss: false,
             },
-            Deed::Retire => {
+            AdminAction::Retire => {
                 self.retires = node(&|node, state| draining(node, state) && !names(&map, node));
                 return None;
             }
-            Deed::Rebalance => Order::Rebalance,
-            Deed::Degree => Order::Degree { degree: dice.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5])? },
-            Deed::Split if map.partitions.len() >= PARTITIONS_MOST => return None,
-            Deed::Split => Order::Split { group: group(dice, &map)? },
-            Deed::Lead => {
+            AdminAction::Rebalance => Order::Rebalance,
+            AdminAction::Degree => Order::Degree { degree: dice.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5])? },
+            AdminAction::Split if map.partitions.len() >= PARTITIONS_MAX => return None,
+            AdminAction::Split => Order::Split { group: group(dice, &map)? },
+            AdminAction::Lead => {
                 let group = group(dice, &map)?;
                 Order::Lead { group, node: dice.pick(map.replicas_of(group)?)? }
             }
-            Deed::Abort => {
+            AdminAction::Abort => {
                 let plans = record.canons.directory().plans().values();
                 Order::Abort { plan: dice.pick(&plans.map(|plan| plan.id).collect::<Vec<_>>())? }
             }
-            Deed::Set => Order::Set(settings(dice, &map)),
+            AdminAction::Set => Order::Set(settings(dice, &map)),
         })
     }
 
-    /// Takes what it is told.
+    /// Checks and counts the replies that have arrived.
     pub(crate) fn end(&mut self, who: &str, record: &mut Record) -> Check {
         while !self.habits.is_scripted
             && let Some(completion) = self.core.poll_completion()
         {
             let Some(asked) = self.asked.take_if(|asked| asked.id == completion.op) else {
-                ensure!(false, Integrity, "{who} got an answer that it did not wait for, or got twice");
+                ensure!(false, Integrity, "{who} got an unexpected or duplicate answer");
                 return Ok(());
             };
             let part = match completion.outcome {
@@ -213,7 +164,7 @@ impl Administrator {
                         ensure!(
                             !asked.dry && (done || by_message),
                             Definite,
-                            "{who} was told of {:?} that it is done, which it is not: {word}",
+                            "{who} got Done for {:?}, which was not applied: {word}",
                             asked.order
                         );
                         "orders.done"
@@ -222,7 +173,7 @@ impl Administrator {
                     AdminReply::Unknown(_) => "orders.unknown",
                     AdminReply::Plans(_) if asked.dry => "orders.foreseen",
                     other => {
-                        ensure!(false, Integrity, "{who} ordered {:?} and was told {other:?}", asked.order);
+                        ensure!(false, Integrity, "{who} ordered {:?} and got {other:?}", asked.order);
                         return Ok(());
                     }
                 },
@@ -234,39 +185,6 @@ impl Administrator {
     }
 }
 
-impl Cluster {
-    /// An administrator's turn, as a client's.
-    pub(crate) fn admin_turn(
-        &mut self,
-        at: usize,
-        admin: &mut Administrator,
-    ) -> Result<(u64, Option<u64>), Violation> {
-        let now = self.queue.now();
-        let clock = self.hosts[at].clock;
-        let local = clock.at(now);
-        let mut datagrams = self.read(at, |from, bytes| admin.core.handle_datagram(local, from, bytes));
-        if admin.core.poll_timeout().is_some_and(|due| due <= local) {
-            admin.core.handle_timeout(local);
-        }
-        admin.end(&self.hosts[at].name, &mut self.record)?;
-        admin.begin(now, clock, &self.record, &(&self.dead | &self.expendable));
-        if admin.has_meddled() {
-            self.hit(Fault::Meddle);
-        }
-        let core = &mut admin.core;
-        datagrams +=
-            self.write(at, now + self.scenario.cpu.turn, |buf| Some(core.poll_transmit(local, buf)?.to));
-        let due = admin.core.poll_wakeup(local).map_or(u64::MAX, |due| clock.when(due));
-        Ok((datagrams, Some(due.min(admin.wakes())).filter(|due| *due < u64::MAX)))
-    }
-}
-
-/// Whether the map gives a node anything.
-pub(crate) fn names(map: &PartitionMap, node: NodeId) -> bool {
-    let partitions = map.partitions.iter().any(|part| part.replicas.contains(&node));
-    partitions || map.directory.replicas.contains(&node)
-}
-
 fn group(dice: &mut Dice, map: &PartitionMap) -> Option<GroupId> {
     dice.pick(&map.partitions.iter().map(|part| part.group).collect::<Vec<_>>())
 }
@@ -274,7 +192,7 @@ fn group(dice: &mut Dice, map: &PartitionMap) -> Option<GroupId> {
 fn settings(dice: &mut Dice, map: &PartitionMap) -> Settings {
     let most = u64::from(map.degree / 2 + 1);
     Settings {
-        // No more than what must answer anyway, so that whatever goes on takes writes.
+        // At most a majority, so that every group with a quorum accepts writes.
         min_replicas_for_writes: dice.range(1, most) as u32,
         repair_after_ms: dice.coin().then(|| dice.magnitude(300, 8_000)),
         max_concurrent_repairs: dice.magnitude(1, 16) as u32,
@@ -283,7 +201,7 @@ fn settings(dice: &mut Dice, map: &PartitionMap) -> Settings {
     }
 }
 
-/// Whether a command of the directory is what an order comes to.
+/// Whether `command` is the directory command that implements `order`.
 fn is_of(order: &Order, command: &DirectoryCommand) -> bool {
     match (order, command) {
         (Order::Drain { node }, DirectoryCommand::Drain { node: drained, heir: None }) => node == drained,

@@ -1,4 +1,4 @@
-//! What a whole cluster costs each of its nodes: when idle, and while the partition map keeps changing.
+//! Measures each node's links and traffic, when the cluster is idle and during a repair.
 
 use haystack_core::mutation::Mutations;
 use haystack_core::node::Node;
@@ -6,12 +6,13 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::GroupId;
 use haystack_wire::link::Features;
 use haystack_wire::message::directory::NodeState;
-use slog::{Logger, o};
 
 use crate::check::{Check, Violation, ensure};
-use crate::cluster::{Cluster, Setting};
+use crate::cluster::Cluster;
+use crate::lab::calm;
+use crate::scenario::shape::{Joiner, Provisioning};
 use crate::scenario::{MILLIS, SECONDS};
-use crate::shape::{Joiner, Luggage};
+use crate::world::World;
 
 /// Larger clusters are bootstrapped by this many nodes, and the others join.
 const FOUNDERS_MAX: usize = 60;
@@ -35,7 +36,7 @@ pub struct Cost {
     pub map_bytes: usize,
     /// Epochs from the loss of a node until its replicas were replaced.
     pub epochs: u64,
-    /// Bytes of maps and deltas sent during these.
+    /// Bytes of maps and deltas sent during the repair.
     pub map_traffic: Spread,
 }
 
@@ -45,56 +46,60 @@ pub struct Cost {
 /// If a check of the simulation fails, or the cluster does not become stable.
 pub fn measure(nodes: usize, partitions: u32, has_deltas: bool) -> Result<Cost, Violation> {
     let founders = nodes.min(FOUNDERS_MAX);
-    let mut scenario = crate::drill::calm(founders, partitions, false);
+    let mut scenario = calm(founders, partitions, false);
     scenario.shape.joiners =
-        vec![Joiner { starts: 0, luggage: Luggage::Own, seeds: vec![0, 1] }; nodes - founders];
+        vec![Joiner { starts: 0, provisioning: Provisioning::Own, seeds: vec![0, 1] }; nodes - founders];
     (scenario.load.clients, scenario.later, scenario.early_wakeups) = (0, 0, 0);
     if !has_deltas {
         scenario.links.features = Features::PEER_BATCHES;
     }
-    let log = Logger::root(slog::Discard, o!());
-    let mut sim = Cluster::new(Setting { seed: 1, scenario, mutations: Mutations::none(), log });
-    (founders..nodes).for_each(|at| sim.start_at(at, 2 * SECONDS + (at - founders) as u64 * 20 * MILLIS));
+    let mut sim = Cluster::new(1, scenario, Mutations::none());
+    (founders..nodes)
+        .for_each(|at| sim.world.start_at(at, 2 * SECONDS + (at - founders) as u64 * 20 * MILLIS));
     settle(&mut sim, nodes)?;
 
     let sent = |node: &Node| [node.endpoint().stats().datagrams_out, node.endpoint().stats().bytes_out];
-    let before: Vec<[u64; 2]> = sim.nodes().map(|(_, node)| sent(node)).collect();
-    sim.run(sim.queue.now() + IDLE_SECONDS * SECONDS)?;
-    let [datagrams, bytes] =
-        [0, 1].map(|what| spread(&sim, |at, node| (sent(node)[what] - before[at][what]) / IDLE_SECONDS));
-    let links = spread(&sim, |_, node| {
+    let before: Vec<[u64; 2]> = sim.world.nodes().map(|(_, node)| sent(node)).collect();
+    sim.pass(IDLE_SECONDS * SECONDS)?;
+    let [datagrams, bytes] = [0, 1]
+        .map(|what| spread(&sim.world, |at, node| (sent(node)[what] - before[at][what]) / IDLE_SECONDS));
+    let links = spread(&sim.world, |_, node| {
         node.members().filter_map(|it| node.endpoint().link_to(it.node)).count() as u64
     });
 
-    let before: Vec<u64> = sim.nodes().map(|(_, node)| node.stats().map_bytes_sent).collect();
-    let epoch = |sim: &Cluster| sim.record.canons.map().map_or(0, |map| map.epoch.0);
-    let first_epoch = epoch(&sim);
-    let victim = sim.daemons().find(|at| sim.replica(*at, GroupId::DIRECTORY).is_none()).unwrap_or_default();
-    sim.retired.insert(victim);
-    sim.kill(victim);
+    let before: Vec<u64> = sim.world.nodes().map(|(_, node)| node.stats().map_bytes_sent).collect();
+    let epoch = |world: &World| world.record.canons.map().map_or(0, |map| map.epoch.0);
+    let first_epoch = epoch(&sim.world);
+    let victim = sim
+        .world
+        .daemons()
+        .find(|at| sim.world.replica(*at, GroupId::DIRECTORY).is_none())
+        .unwrap_or_default();
+    sim.world.roster.retired.insert(victim);
+    sim.world.kill(victim);
     settle(&mut sim, nodes - 1)?;
     Ok(Cost {
         links,
         datagrams,
         bytes,
-        map_bytes: sim.record.canons.map().map_or(0, |map| map.encoded_len()),
-        epochs: epoch(&sim) - first_epoch,
-        map_traffic: spread(&sim, |at, node| node.stats().map_bytes_sent - before[at]),
+        map_bytes: sim.world.record.canons.map().map_or(0, |map| map.encoded_len()),
+        epochs: epoch(&sim.world) - first_epoch,
+        map_traffic: spread(&sim.world, |at, node| node.stats().map_bytes_sent - before[at]),
     })
 }
 
-fn spread(sim: &Cluster, of: impl Fn(usize, &Node) -> u64) -> Spread {
-    let all: Vec<f64> = sim.nodes().map(|(at, node)| of(at, node) as f64).collect();
+fn spread(world: &World, of: impl Fn(usize, &Node) -> u64) -> Spread {
+    let all: Vec<f64> = world.nodes().map(|(at, node)| of(at, node) as f64).collect();
     [all.iter().sum::<f64>() / all.len() as f64, all.iter().copied().fold(0.0, f64::max)]
 }
 
 /// Waits until exactly `live` nodes are up and hold the replicas, and all have had the latest map for some seconds.
 fn settle(sim: &mut Cluster, live: usize) -> Check {
-    let (deadline, mut stable_for) = (sim.queue.now() + TIMEOUT, 0);
+    let (deadline, mut stable_for) = (sim.world.now() + TIMEOUT, 0);
     while stable_for < 3 {
-        ensure!(sim.queue.now() < deadline, Live, "{live} nodes do not become stable: {}", sim.scene());
-        sim.run(sim.queue.now() + SECONDS)?;
-        let is_stable = sim.record.canons.map().is_some_and(|map| {
+        ensure!(sim.world.now() < deadline, Live, "{live} nodes do not become stable: {}", sim.world);
+        sim.pass(SECONDS)?;
+        let is_stable = sim.world.record.canons.map().is_some_and(|map| {
             let up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
             let held = up
                 .clone()
@@ -102,7 +107,7 @@ fn settle(sim: &mut Cluster, live: usize) -> Check {
             up.count() == live
                 && held.clone().all(|replicas| replicas > 0)
                 && held.sum::<usize>() == map.partitions.len() * map.degree as usize
-                && sim.nodes().all(|(_, node)| node.map() == Some(map))
+                && sim.world.nodes().all(|(_, node)| node.map() == Some(map))
         });
         stable_for = if is_stable { stable_for + 1 } else { 0 };
     }

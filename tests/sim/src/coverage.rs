@@ -1,15 +1,15 @@
-//! How often rare things happened: what was never reached was never tested.
+//! Counts how often runs reach rare states, to reveal untested code paths.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Counters that no run of whole clusters raises, by the part that they are of.
-const BEYOND: [(&str, &[&str]); 13] = [
-    // Only a broken program comes there. What is damaged or forged is refused before.
+/// The counters that whole-cluster runs are not expected to reach, by component.
+const UNREACHABLE: [(&str, &[&str]); 13] = [
+    // These need a buggy peer: corrupted and forged datagrams are rejected earlier.
     ("broadcast", &["drop_implausible", "drop_misrouted", "drop_stranger"]),
-    // A leader writes only to who has promised it, and from where that one has decided.
+    // A leader sends entries only to followers that have promised, starting at their decided index.
     ("broadcast", &["drop_unpromised", "drop_sync_below_decided"]),
-    // The bound of what is staged is above all that a log keeps.
+    // The staging limit exceeds the size of any retained log.
     ("broadcast", &["drop_stage_full"]),
     ("election", &["drop_bad_ballot", "drop_not_replica", "drop_unknown_nonce"]),
     ("node", &["drop_malformed", "drop_not_a_peer", "drop_reply"]),
@@ -19,7 +19,7 @@ const BEYOND: [(&str, &[&str]); 13] = [
     ("client.link", &["drop_conflict", "drop_malformed", "violations"]),
     // Only with `--memory`.
     ("node", &["writes_refused_full"]),
-    // Bounds far above what a dozen daemons need; the links' own tests come to them. Daemons take every call.
+    // A dozen daemons never reach these limits, and always accept handshakes. The link tests cover them.
     (
         "link",
         &[
@@ -32,7 +32,7 @@ const BEYOND: [(&str, &[&str]); 13] = [
         ],
     ),
     ("client.link", &["drop_assembly_full", "drop_outbox_full", "would_block"]),
-    // Clients call, and are not called; and they send nothing but requests.
+    // Clients never accept handshakes, and send only requests.
     (
         "client.link",
         &[
@@ -59,7 +59,7 @@ const BEYOND: [(&str, &[&str]); 13] = [
     ),
 ];
 
-/// Counters by part and name.
+/// Counters by component and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     counts: BTreeMap<(&'static str, &'static str), u64>,
@@ -73,7 +73,7 @@ impl Coverage {
         *self.counts.entry((part, name)).or_default() += count;
     }
 
-    /// Adds all of a part's counters.
+    /// Adds several counters of one component.
     pub fn add_all<C: Into<(&'static str, u64)>>(
         &mut self,
         part: &'static str,
@@ -88,14 +88,14 @@ impl Coverage {
         found.map_or(0, |(_, count)| *count)
     }
 
-    /// Ends a run: every counter above 0 was reached by one run more.
+    /// Counts this run for every nonzero counter.
     pub fn end_run(&mut self) {
         for (key, count) in &self.counts {
             *self.runs.entry(*key).or_default() += u64::from(*count > 0);
         }
     }
 
-    /// Adds what other runs reached.
+    /// Adds the counters of other runs.
     pub fn merge(&mut self, other: &Self) {
         for (key, count) in &other.counts {
             *self.counts.entry(*key).or_default() += count;
@@ -105,9 +105,9 @@ impl Coverage {
         }
     }
 
-    /// Counters that stayed 0 and should not have: what was never reached was never tested.
+    /// The counters that should be reachable but are still zero.
     pub fn never(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        let beyond = |part, name| BEYOND.iter().any(|(of, names)| *of == part && names.contains(&name));
+        let beyond = |part, name| UNREACHABLE.iter().any(|(of, names)| *of == part && names.contains(&name));
         let zeros = self.counts.iter().filter(|(_, count)| **count == 0).map(|(key, _)| *key);
         zeros.filter(move |(part, name)| !beyond(*part, *name))
     }

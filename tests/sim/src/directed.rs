@@ -10,8 +10,8 @@ mod stage;
 use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
-use crate::durable::schedules as durable;
-use crate::operations::schedules::{self as operations, backups};
+use crate::lab::durable;
+use crate::lab::operations::{self, backups};
 
 /// A schedule with a name.
 #[derive(Clone, Copy)]
@@ -80,7 +80,7 @@ impl Schedule {
             over_seeds(durable::a_disk_that_is_rolled_back, mutations)
         }),
         Self::new("a_restore_drill", Mutation::CopyUnvetted, |mutations| {
-            over_seeds(crate::durable::copies::a_restore_drill, mutations)
+            over_seeds(crate::lab::copies::a_restore_drill, mutations)
         }),
         Self::new("a_flip_at_the_end_of_the_log", Mutation::DamageCutAsTorn, |mutations| {
             over_seeds(durable::a_flip_at_the_end_of_the_log, mutations)

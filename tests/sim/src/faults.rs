@@ -1,9 +1,8 @@
-//! The nemesis: what is done to the system on purpose, and when it ends.
+//! The fault injector: starts faults at random or at critical protocol steps, and ends them.
 
 mod disks;
 mod forgery;
-mod hosts;
-mod kinds;
+pub(crate) mod hosts;
 mod leaders;
 mod network;
 mod views;
@@ -15,65 +14,57 @@ use haystack_core::group::Group;
 use haystack_kit::{Dice, LinkFault};
 use haystack_wire::ids::GroupId;
 
-use crate::cluster::{Cluster, Event};
-use crate::history::Note;
-use crate::host::Process;
+use crate::scenario::faults::Fault;
 use crate::scenario::{MILLIS, SECONDS};
+use crate::world::host::Process;
+use crate::world::{Event, World};
 
-pub(crate) use kinds::Fault;
-
-/// What goes on until it ends.
+/// The change that a fault makes to the world, which is reverted when the fault ends.
 #[derive(Clone, Debug)]
-enum Ongoing {
+enum Effect {
     Links(Vec<(usize, usize, LinkFault)>),
     Paused(Vec<usize>),
     SlowCpu(usize),
     SlowDisk(usize),
     FullDisk(usize),
     SmallBuffer(usize),
-    /// A host has another address, and whether it comes back.
+    /// A host's address has changed. The flag says whether the old address is restored afterwards.
     Moved(usize, bool),
 }
 
-/// A fault that goes on.
+/// A fault that has started and not yet ended.
 #[derive(Clone, Debug)]
-struct Lasting {
-    ongoing: Ongoing,
-    /// What it counts for, unless it only prepares another.
+struct ActiveFault {
+    ongoing: Effect,
+    /// The kind to count in the coverage table; `None` for the first stage of a two-stage fault.
     fault: Option<Fault>,
-    /// What its victims had suffered of its kind before.
+    /// The value of [`impact`] when the fault started.
     before: u64,
 }
 
-/// What begins when a fault ends, for how long, and what it counts for.
-type Follow = (Ongoing, u64, Fault);
+/// The second stage of a fault: its effect, its duration in nanoseconds, and the kind to count.
+type FollowUp = (Effect, u64, Fault);
 
-/// Who decides on faults.
+/// Chooses faults with its own random stream, and tracks the active ones.
 #[derive(Debug)]
-pub(crate) struct Nemesis {
+pub(crate) struct Injector {
     dice: Dice,
-    ongoing: BTreeMap<u32, Lasting>,
-    /// What follows the end of a fault.
-    follows: BTreeMap<u32, Follow>,
+    ongoing: BTreeMap<u32, ActiveFault>,
+    /// Second stages, by the ID of the fault whose end starts them.
+    follows: BTreeMap<u32, FollowUp>,
     begun: u32,
-    /// Faults have begun.
+    /// Whether the fault phase has started.
     begun_storm: bool,
-    /// The fault that holds all but one majority apart, and until when others follow it.
+    /// The ID of the current [`Fault::Carousel`] partition, and the time at which the rotation ends.
     carousel: Option<(u32, u64)>,
-    /// No fault begins any more.
+    /// Whether the fault phase is over.
     pub(crate) calm: bool,
-    /// Whose state directory is never lost: if all are, nothing is left that knows of the cluster.
+    /// Selects one initial member whose state directory is never lost, so that some node remembers the cluster.
     keeper: u64,
-    /// Whether a state directory was lost.
-    pub(crate) wiped: bool,
-    /// How often each kind changed anything. One that goes on counts once, when it is over, and only if it met a datagram,
-    /// a turn or a write. Of datagrams that nobody sent each counts that was read.
-    pub(crate) hits: BTreeMap<Fault, u64>,
 }
 
-impl Nemesis {
+impl Injector {
     pub(crate) fn new(mut dice: Dice) -> Self {
-        let hits = Fault::ALL.iter().map(|fault| (*fault, 0)).collect();
         let keeper = dice.u64();
         Self {
             dice,
@@ -84,290 +75,275 @@ impl Nemesis {
             begun_storm: false,
             carousel: None,
             calm: false,
-            wiped: false,
-            hits,
-        }
-    }
-}
-
-/// The mark of the end of a process that ended by itself.
-pub(crate) const fn stopped(host: usize) -> u32 {
-    u32::MAX - host as u32
-}
-
-impl Cluster {
-    /// Faults begin.
-    pub(crate) fn begin_storm(&mut self) {
-        self.nemesis.begun_storm = true;
-        self.net.faults = self.scenario.network;
-        self.set_buggify();
-        let now = self.queue.now();
-        let first = self.nemesis.dice.wait(self.scenario.strikes);
-        self.queue.push(now + first, Event::Strike);
-        if self.scenario.rolling.is_some() {
-            self.queue.push(now + first, Event::Roll { host: 0 });
-        }
-        for (host, joiner) in (self.scenario.shape.founders..).zip(&self.scenario.shape.joiners) {
-            self.queue.push(now + joiner.starts, Event::Start { host: host as u16, life: 1 });
         }
     }
 
-    /// How daemons mistreat their groups' messages now: at founding only if that is in the storm too.
-    pub(crate) fn buggify(&self) -> FaultRates {
-        let storms = self.nemesis.begun_storm && !self.nemesis.calm;
-        if storms { self.scenario.buggify } else { FaultRates::default() }
+    /// Starts the fault phase, and schedules the joiners.
+    pub(crate) fn begin_storm(&mut self, world: &mut World) {
+        self.begun_storm = true;
+        world.net.faults = world.scenario.network;
+        self.set_buggify(world);
+        let now = world.now();
+        let first = self.dice.wait(world.scenario.strikes);
+        world.queue.push(now + first, Event::Strike);
+        if world.scenario.rolling.is_some() {
+            world.queue.push(now + first, Event::Roll { host: 0 });
+        }
+        for (host, joiner) in (world.scenario.shape.founders..).zip(&world.scenario.shape.joiners) {
+            world.queue.push(now + joiner.starts, Event::Start { host: host as u16, boot: 1 });
+        }
     }
 
-    fn set_buggify(&mut self) {
-        let rates = self.buggify();
-        for host in &mut self.hosts {
+    /// The current rates of message faults inside daemons. They are zero outside the fault phase.
+    pub(crate) fn buggify(&self, world: &World) -> FaultRates {
+        let storms = self.begun_storm && !self.calm;
+        if storms { world.scenario.buggify } else { FaultRates::default() }
+    }
+
+    fn set_buggify(&mut self, world: &mut World) {
+        let rates = self.buggify(world);
+        for host in &mut world.hosts {
             if let Process::Daemon(daemon) = &mut host.process {
                 daemon.node.set_fault_rates(rates);
             }
         }
     }
 
-    /// The next fault begins.
-    pub(crate) fn strike(&mut self) {
-        if self.nemesis.calm {
+    /// Starts a random fault and schedules the next one.
+    pub(crate) fn strike(&mut self, world: &mut World) {
+        if self.calm {
             return;
         }
-        let now = self.queue.now();
-        let next = self.nemesis.dice.wait(self.scenario.strikes);
-        self.queue.push(now + next, Event::Strike);
-        let Some(kind) = self.nemesis.dice.weighted(&self.scenario.faults) else { return };
+        let now = world.now();
+        let next = self.dice.wait(world.scenario.strikes);
+        world.queue.push(now + next, Event::Strike);
+        let Some(kind) = self.dice.weighted(&world.scenario.faults) else { return };
         let fault = Fault::ALL[kind];
-        let lasts = self.nemesis.dice.magnitude(10 * MILLIS, self.scenario.lasts);
+        let lasts = self.dice.magnitude(10 * MILLIS, world.scenario.lasts);
         match fault {
-            Fault::Depose => return self.depose(now),
-            Fault::Constrained => return self.constrain(now),
-            Fault::Zombie => return self.outlive(now),
-            Fault::Carousel => return self.begin_carousel(now),
+            Fault::Depose => return self.depose(world, now),
+            Fault::Constrained => return self.constrain(world, now),
+            Fault::Zombie => return self.make_zombie(world, now),
+            Fault::Carousel => return self.begin_carousel(world, now),
             _ => {}
         }
-        let Some(ongoing) = self.begin(fault) else { return };
-        self.trace.mix(now ^ ((kind as u64) << 48));
+        let Some(ongoing) = self.begin(world, fault) else { return };
+        world.trace.mix(now ^ ((kind as u64) << 48));
         let mut end = now;
         if let Some(ongoing) = ongoing {
             end += lasts;
-            self.lasts(ongoing, lasts, Some(fault));
+            self.lasts(world, ongoing, lasts, Some(fault));
         }
-        self.record.history.notes.push(Note { what: fault.name().to_owned(), start: now, end });
+        world.record.history.note(fault.name(), now, end);
     }
 
-    /// A fault has begun that ends after `nanos`, and counts for `fault` if it changes anything; its number.
-    fn lasts(&mut self, ongoing: Ongoing, nanos: u64, fault: Option<Fault>) -> u32 {
-        self.nemesis.begun += 1;
-        let before = self.suffered(&ongoing);
-        self.nemesis.ongoing.insert(self.nemesis.begun, Lasting { ongoing, fault, before });
-        self.queue.push(self.queue.now() + nanos, Event::Ends { fault: self.nemesis.begun });
-        self.nemesis.begun
+    /// Registers an active fault, schedules its end after `nanos`, and returns its ID.
+    fn lasts(&mut self, world: &mut World, ongoing: Effect, nanos: u64, fault: Option<Fault>) -> u32 {
+        self.begun += 1;
+        let before = impact(world, &ongoing);
+        self.ongoing.insert(self.begun, ActiveFault { ongoing, fault, before });
+        world.queue.push(world.now() + nanos, Event::Ends { fault: self.begun });
+        self.begun
     }
 
-    /// A fault has changed something.
-    pub(crate) fn hit(&mut self, fault: Fault) {
-        *self.nemesis.hits.entry(fault).or_default() += 1;
+    /// Counts the faults that are still active at the end of the run.
+    pub(crate) fn settle_all(&mut self, world: &mut World) {
+        let ongoing = std::mem::take(&mut self.ongoing);
+        ongoing.values().for_each(|lasting| count_if_effective(world, lasting));
     }
 
-    /// How often the victims of a fault have suffered from what it does, since the beginning.
-    fn suffered(&self, ongoing: &Ongoing) -> u64 {
-        match ongoing {
-            Ongoing::Links(troubles) => {
-                troubles.iter().map(|(from, to, trouble)| self.net.affected(*from, *to, *trouble)).sum()
-            }
-            Ongoing::Paused(hosts) => hosts.iter().map(|at| self.hosts[*at].suffered.stalls).sum(),
-            Ongoing::SlowCpu(at) => self.hosts[*at].suffered.slow_turns,
-            Ongoing::SlowDisk(at) => self.hosts[*at].suffered.slow_writes,
-            Ongoing::FullDisk(_) => 0,
-            Ongoing::SmallBuffer(at) => self.hosts[*at].suffered.overflows,
-            Ongoing::Moved(at, _) => self.hosts[*at].suffered.missed,
-        }
-    }
-
-    /// Counts a fault that is over, if it changed anything.
-    fn settle(&mut self, lasting: &Lasting) {
-        if let Some(fault) = lasting.fault.filter(|_| self.suffered(&lasting.ongoing) > lasting.before) {
-            self.hit(fault);
-        }
-    }
-
-    /// The run is over, and with it whatever went on.
-    pub(crate) fn settle_all(&mut self) {
-        let ongoing = std::mem::take(&mut self.nemesis.ongoing);
-        ongoing.values().for_each(|lasting| self.settle(lasting));
-    }
-
-    /// Begins a fault: nothing if it cannot be had now, `Some(None)` if it is over at once.
-    fn begin(&mut self, fault: Fault) -> Option<Option<Ongoing>> {
+    /// Starts a fault. Returns `None` if it is impossible now, and `Some(None)` if it is instantaneous.
+    fn begin(&mut self, world: &mut World, fault: Fault) -> Option<Option<Effect>> {
         match fault {
-            Fault::Pause | Fault::PauseAll | Fault::SlowCpu | Fault::PauseClient => self.begin_stall(fault),
+            Fault::Pause | Fault::PauseAll | Fault::SlowCpu | Fault::PauseClient => {
+                self.begin_stall(world, fault)
+            }
             Fault::Crash
             | Fault::CrashLeader
             | Fault::CrashCoordinator
-            | Fault::CrashNewcomer
+            | Fault::CrashLearner
             | Fault::CrashAndWipe
             | Fault::Stop
-            | Fault::CrashClient => self.begin_end(fault),
-            Fault::ClockJump | Fault::ClientMoves | Fault::DaemonMoves => self.begin_change(fault),
+            | Fault::CrashClient => self.begin_end(world, fault),
+            Fault::ClockJump | Fault::ClientMoves | Fault::DaemonMoves => self.begin_change(world, fault),
             Fault::PowerCut
             | Fault::Blackout
             | Fault::AimedCut
             | Fault::FailedSync
             | Fault::FullDisk
-            | Fault::Rot => self.begin_disk_fault(fault),
+            | Fault::Rot => self.begin_disk_fault(world, fault),
             Fault::SlowDisk => {
-                let at = self.victim()?;
-                self.hosts[at].disk_slowness = self.nemesis.dice.magnitude(10, 1_000);
-                Some(Some(Ongoing::SlowDisk(at)))
+                let at = self.victim(world)?;
+                world.hosts[at].disk_slowness = self.dice.magnitude(10, 1_000);
+                Some(Some(Effect::SlowDisk(at)))
             }
             Fault::SmallBuffer => {
-                let at = self.victim()?;
-                self.hosts[at].buffer = self.nemesis.dice.magnitude(1 << 10, 16 << 10);
-                Some(Some(Ongoing::SmallBuffer(at)))
+                let at = self.victim(world)?;
+                world.hosts[at].buffer = self.dice.magnitude(1 << 10, 16 << 10);
+                Some(Some(Effect::SmallBuffer(at)))
             }
-            Fault::Replay => {
-                self.replay();
-                Some(None)
-            }
-            Fault::Forge => {
-                self.forge();
-                Some(None)
-            }
-            Fault::Spoof => {
-                self.spoof();
+            Fault::Replay | Fault::Forge | Fault::Spoof => {
+                match fault {
+                    Fault::Replay => self.replay(world),
+                    Fault::Forge => self.forge(world),
+                    _ => self.spoof(world),
+                }
                 Some(None)
             }
             _ => {
-                let troubles = self.troubles(fault)?;
-                for (from, to, trouble) in &troubles {
-                    self.net.inject(*from, *to, *trouble);
-                }
-                Some(Some(Ongoing::Links(troubles)))
+                let link_faults = self.link_faults(world, fault)?;
+                break_links(world, &link_faults);
+                Some(Some(Effect::Links(link_faults)))
             }
         }
     }
 
-    /// A daemon to strike: often a leader.
-    fn victim(&mut self) -> Option<usize> {
-        if self.nemesis.dice.chance(self.scenario.at_leader) {
-            let leaders = self.leaders();
-            if let Some(leader) = self.nemesis.dice.pick(&leaders) {
+    /// Picks the host of a running daemon, preferring leaders as the scenario says.
+    fn victim(&mut self, world: &mut World) -> Option<usize> {
+        if self.dice.chance(world.scenario.at_leader) {
+            let leaders = leaders_of(world, |_| true);
+            if let Some(leader) = self.dice.pick(&leaders) {
                 return Some(leader);
             }
         }
-        let alive: Vec<usize> = self.daemons().filter(|at| self.hosts[*at].daemon().is_some()).collect();
-        self.nemesis.dice.pick(&alive)
+        let alive: Vec<usize> = world.daemons().filter(|at| world.hosts[*at].daemon().is_some()).collect();
+        self.dice.pick(&alive)
     }
 
-    /// Daemons that lead a group, as they see it.
-    fn leaders(&self) -> Vec<usize> {
-        self.leaders_of(|_| true)
-    }
-
-    /// Daemons that lead one of these groups, as they see it.
-    fn leaders_of(&self, wanted: impl Fn(GroupId) -> bool) -> Vec<usize> {
-        let leads = |group: &Group| wanted(group.id()) && group.leads();
-        self.nodes().filter(|(_, node)| node.groups().any(leads)).map(|(at, _)| at).collect()
-    }
-
-    /// A fault ends.
-    pub(crate) fn ends(&mut self, fault: u32) {
+    /// Reverts the fault with this ID, and starts its second stage if it has one.
+    pub(crate) fn ends(&mut self, world: &mut World, fault: u32) {
         let host = (u32::MAX - fault) as usize;
-        if self.daemons().contains(&host) {
-            if self.hosts[host].daemon().is_some_and(|daemon| daemon.stopped) {
-                self.kill(host);
-                if self.retired.contains(&host) {
+        if world.daemons().contains(&host) {
+            if world.hosts[host].daemon().is_some_and(|daemon| daemon.stopped) {
+                world.kill(host);
+                if world.roster.retired.contains(&host) {
                     return;
                 }
-                // Once all is calm nobody waits for it.
-                let most = if self.nemesis.calm { 20 * MILLIS } else { 5 * SECONDS };
-                let returns = self.queue.now() + self.nemesis.dice.magnitude(20 * MILLIS, most);
-                self.start_at(host, returns);
+                // After the fault phase, restart quickly so that the liveness deadlines hold.
+                let most = if self.calm { 20 * MILLIS } else { 5 * SECONDS };
+                let returns = world.now() + self.dice.magnitude(20 * MILLIS, most);
+                world.start_at(host, returns);
             }
             return;
         }
-        if let Some((follows, lasts, counts_for)) = self.nemesis.follows.remove(&fault)
-            && !self.nemesis.calm
+        if let Some((follows, lasts, counts_for)) = self.follows.remove(&fault)
+            && !self.calm
         {
             match &follows {
-                Ongoing::Links(troubles) => {
-                    for (from, to, trouble) in troubles {
-                        self.net.inject(*from, *to, *trouble);
-                    }
+                Effect::Links(link_faults) => {
+                    break_links(world, link_faults);
                 }
-                Ongoing::Paused(hosts) => hosts.iter().for_each(|at| self.hosts[*at].pauses += 1),
+                Effect::Paused(hosts) => hosts.iter().for_each(|at| world.hosts[*at].pauses += 1),
                 _ => {}
             }
-            self.lasts(follows, lasts, Some(counts_for));
+            self.lasts(world, follows, lasts, Some(counts_for));
         }
-        if let Some((turn, until)) = self.nemesis.carousel
+        if let Some((turn, until)) = self.carousel
             && turn == fault
         {
-            self.nemesis.carousel = None;
-            if self.queue.now() < until && !self.nemesis.calm {
-                self.turn_carousel(until);
+            self.carousel = None;
+            if world.now() < until && !self.calm {
+                self.turn_carousel(world, until);
             }
         }
-        let Some(lasting) = self.nemesis.ongoing.remove(&fault) else { return };
-        self.settle(&lasting);
+        let Some(lasting) = self.ongoing.remove(&fault) else { return };
+        count_if_effective(world, &lasting);
         match lasting.ongoing {
-            Ongoing::Links(troubles) => {
-                for (from, to, trouble) in troubles {
-                    self.net.revert(from, to, trouble);
+            Effect::Links(link_faults) => {
+                for (from, to, link_fault) in link_faults {
+                    world.net.revert(from, to, link_fault);
                 }
             }
-            Ongoing::Paused(hosts) => {
+            Effect::Paused(hosts) => {
                 for at in hosts {
-                    self.hosts[at].pauses = self.hosts[at].pauses.saturating_sub(1);
-                    self.schedule_turn(at);
+                    world.hosts[at].pauses = world.hosts[at].pauses.saturating_sub(1);
+                    world.schedule_turn(at);
                 }
             }
-            Ongoing::SlowCpu(at) => self.hosts[at].slowness = 1,
-            Ongoing::SlowDisk(at) => self.hosts[at].disk_slowness = 1,
-            Ongoing::FullDisk(at) => self.disks[at].files.capacity = u64::MAX / 2,
-            Ongoing::SmallBuffer(at) => self.hosts[at].buffer = self.scenario.buffer,
-            Ongoing::Moved(at, true) => self.hosts[at].addr = self.hosts[at].home,
-            Ongoing::Moved(_, false) => {}
+            Effect::SlowCpu(at) => world.hosts[at].slowness = 1,
+            Effect::SlowDisk(at) => world.hosts[at].disk_slowness = 1,
+            Effect::FullDisk(at) => world.disks[at].files.capacity = u64::MAX / 2,
+            Effect::SmallBuffer(at) => world.hosts[at].buffer = world.scenario.buffer,
+            Effect::Moved(at, true) => world.hosts[at].addr = world.hosts[at].home,
+            Effect::Moved(_, false) => {}
         }
     }
 
-    /// Ends all faults among the hosts that `healed` names; no new ones begin anywhere.
-    pub(crate) fn heal(&mut self, healed: impl Fn(usize) -> bool) {
-        self.nemesis.calm = true;
-        for at in self.administrators() {
-            if let Process::Admin(admin) = &mut self.hosts[at].process {
+    /// Ends the fault phase, and reverts all faults on and between the `healed` hosts.
+    pub(crate) fn heal(&mut self, world: &mut World, healed: impl Fn(usize) -> bool) {
+        let now = world.now();
+        self.calm = true;
+        for at in world.administrators() {
+            if let Process::Admin(admin) = &mut world.hosts[at].process {
                 admin.active = false;
             }
         }
-        self.net.faults = self.scenario.network.healthy();
-        self.net.reset_links(&healed);
-        // Like the network faults it ends everywhere: a leader beyond the core may adopt a long log for ever over links that
-        // lose what they took, which no election could know of.
-        self.set_buggify();
-        for at in (0..self.ghost()).filter(|at| healed(*at)) {
-            let host = &mut self.hosts[at];
+        world.net.faults = world.scenario.network.healthy();
+        world.net.reset_links(&healed);
+        // Message faults end on unhealed hosts too. Otherwise a leader there could keep losing the log that it adopts,
+        // while its heartbeats prevent a new election.
+        self.set_buggify(world);
+        for at in (0..world.unused_host()).filter(|at| healed(*at)) {
+            let host = &mut world.hosts[at];
             (host.pauses, host.slowness, host.disk_slowness) = (0, 1, 1);
-            host.free_at = host.free_at.min(self.queue.now());
+            host.free_at = host.free_at.min(now);
             host.turn_scheduled = false;
             host.buffer = 4 << 20;
             host.addr = host.home;
-            host.disk_free_at = self.queue.now();
+            host.disk_free_at = now;
             if let Process::Daemon(daemon) = &mut host.process {
-                // What waits for a slow disk is written now.
+                // Complete the writes that were waiting for a slow disk.
                 for job in daemon.jobs.iter().flatten() {
-                    let event = Event::Written { host: at as u16, life: host.life, lane: job.lane() };
-                    self.queue.push(self.queue.now() + MILLIS, event);
+                    let event = Event::Written { host: at as u16, boot: host.boot, lane: job.lane() };
+                    world.queue.push(now + MILLIS, event);
                 }
                 if let Some((lsn, _)) = daemon.writing.back() {
-                    let event = Event::Persisted { host: at as u16, life: host.life, lsn: lsn.0 };
-                    self.queue.push(self.queue.now() + MILLIS, event);
+                    let event = Event::Persisted { host: at as u16, boot: host.boot, lsn: lsn.0 };
+                    world.queue.push(now + MILLIS, event);
                 }
             }
-            self.schedule_turn(at);
+            world.schedule_turn(at);
         }
     }
 }
 
+/// The pseudo fault ID whose end cleans up after a daemon that exited on `host`.
+pub(crate) const fn stopped(host: usize) -> u32 {
+    u32::MAX - host as u32
+}
+
+/// The total number of datagrams, turns or writes of the targeted links or hosts that this kind of effect has hit.
+fn impact(world: &World, ongoing: &Effect) -> u64 {
+    match ongoing {
+        Effect::Links(link_faults) => {
+            link_faults.iter().map(|(from, to, link_fault)| world.net.affected(*from, *to, *link_fault)).sum()
+        }
+        Effect::Paused(hosts) => hosts.iter().map(|at| world.hosts[*at].impact.stalls).sum(),
+        Effect::SlowCpu(at) => world.hosts[*at].impact.slow_turns,
+        Effect::SlowDisk(at) => world.hosts[*at].impact.slow_writes,
+        Effect::FullDisk(_) => 0,
+        Effect::SmallBuffer(at) => world.hosts[*at].impact.overflows,
+        Effect::Moved(at, _) => world.hosts[*at].impact.missed,
+    }
+}
+
+/// Counts a finished fault if it affected a datagram, a turn or a write.
+fn count_if_effective(world: &mut World, lasting: &ActiveFault) {
+    if let Some(fault) = lasting.fault.filter(|_| impact(world, &lasting.ongoing) > lasting.before) {
+        world.count_fault(fault);
+    }
+}
+
+/// The hosts whose daemons believe that they lead one of the `wanted` groups.
+fn leaders_of(world: &World, wanted: impl Fn(GroupId) -> bool) -> Vec<usize> {
+    let leads = |group: &Group| wanted(group.id()) && group.leads();
+    world.nodes().filter(|(_, node)| node.groups().any(leads)).map(|(at, _)| at).collect()
+}
+
 fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..count).flat_map(move |a| (0..count).map(move |b| (a, b))).filter(|(a, b)| a != b)
+}
+
+fn break_links(world: &mut World, links: &[(usize, usize, LinkFault)]) {
+    links.iter().for_each(|(from, to, fault)| world.net.inject(*from, *to, *fault));
 }

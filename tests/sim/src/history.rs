@@ -1,4 +1,4 @@
-//! What clients asked and were told, and how it is written down.
+//! The history of client operations, and its JSON output.
 
 use std::io::{self, Write};
 
@@ -14,45 +14,42 @@ use crate::value::{self, Value};
 pub(crate) enum Status {
     /// No answer yet. At the end of a run that is an unknown outcome.
     Pending,
-    /// Done. Reads and deletes saw this.
+    /// The operation succeeded. For reads and deletes, holds the value found.
     Done(Held),
-    /// A CAS found this, and did nothing.
+    /// A CAS found this other value, and changed nothing.
     Mismatch(Held),
-    /// Surely nothing happened, and nothing will.
+    /// The operation was not applied and never will be.
     Failed,
-    /// It may have happened.
+    /// The operation may have been applied.
     Unknown,
 }
 
 /// An operation on one key.
 #[derive(Clone, Debug)]
 pub(crate) struct Op {
-    /// The client, by the rule that each has one operation at a time and a new number after an unknown outcome.
+    /// The client number. Each has one operation at a time, and is retired after an unknown outcome.
     pub(crate) client: u32,
-    /// The key.
     pub(crate) key: u32,
-    /// What was asked.
     pub(crate) action: Action,
-    /// Length of the value written, to name it.
+    /// The length of the written value, in bytes.
     pub(crate) length: usize,
-    /// When it was asked.
+    /// The time of submission.
     pub(crate) start: u64,
-    /// When it was answered, or when its outcome was settled.
+    /// The time at which the operation was answered or resolved.
     pub(crate) end: Option<u64>,
-    /// How it ended.
     pub(crate) status: Status,
-    /// An unknown write that will not happen any more after this time, because its session is gone.
+    /// For an unknown write, the time after which it can no longer apply because its session has expired.
     pub(crate) settled: Option<u64>,
     /// The group that answered.
     pub(crate) group: Option<GroupId>,
-    /// Its place in the order of the group, if the answer told.
+    /// The operation's position in its group's order, according to the answer.
     pub(crate) position: Option<u64>,
-    /// The session and number of a write, as far as the client told.
+    /// The session and sequence number of a write, if the client reported them.
     pub(crate) session: Option<(SessionId, u64)>,
 }
 
 impl Op {
-    /// The operation as the exact search takes it; nothing if it surely did nothing.
+    /// Converts the operation for the linearizability search. Returns `None` if it definitely failed.
     pub(crate) fn call(&self) -> Option<Call> {
         let (answer, end) = match self.status {
             Status::Failed => return None,
@@ -63,21 +60,21 @@ impl Op {
         Some(Call { start: self.start, end, action: self.action, answer })
     }
 
-    /// Whether nothing came of it.
+    /// Whether the operation definitely failed.
     pub(crate) const fn is_refused(&self) -> bool {
         matches!(self.status, Status::Failed)
     }
 
-    /// Whether the outcome is open.
+    /// Whether the operation is pending or its outcome is unknown.
     pub(crate) const fn is_open(&self) -> bool {
         matches!(self.status, Status::Pending | Status::Unknown)
     }
 }
 
-/// A mark of a fault.
+/// The name and period of a fault, for the JSON output.
 #[derive(Clone, Debug)]
 pub(crate) struct Note {
-    pub(crate) what: String,
+    pub(crate) what: &'static str,
     pub(crate) start: u64,
     pub(crate) end: u64,
 }
@@ -91,18 +88,23 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// A client's number that nobody had.
+    /// Records the period of a fault.
+    pub(crate) fn note(&mut self, what: &'static str, start: u64, end: u64) {
+        self.notes.push(Note { what, start, end });
+    }
+
+    /// Allocates a new client number.
     pub(crate) const fn client(&mut self) -> u32 {
         self.clients += 1;
         self.clients
     }
 
-    /// A value that nobody wrote: the number of the operation that will write it.
+    /// A unique value for the next operation: its index plus one.
     pub(crate) const fn next_value(&self) -> Value {
         self.ops.len() as Value + 1
     }
 
-    /// Notes the beginning of an operation; its number.
+    /// Records the start of an operation, and returns its index.
     pub(crate) fn begin(
         &mut self,
         client: u32,
@@ -127,7 +129,7 @@ impl History {
         self.ops.len() - 1
     }
 
-    /// How many operations ended in which way: done or mismatch, failed, open.
+    /// The numbers of answered, failed and open operations.
     pub(crate) fn counts(&self) -> (usize, usize, usize) {
         self.ops.iter().fold((0, 0, 0), |(done, failed, open), op| match op.status {
             Status::Done(_) | Status::Mismatch(_) => (done + 1, failed, open),
@@ -197,7 +199,7 @@ impl History {
     }
 }
 
-/// The position of a write or a read, as answers tell it.
+/// Converts the log index in an answer to a position that orders both reads and writes.
 pub(crate) const fn position(is_read: bool, index: u64) -> u64 {
     if is_read { witness::of_read(index) } else { witness::of_write(index) }
 }

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use haystack_core::mutation::Mutations;
-use slog::{Logger, o};
 
 use crate::check::{Violation, ensure};
-use crate::cluster::{Cluster, Setting};
+use crate::cluster::Cluster;
+use crate::lab::calm;
 use crate::scenario::{MILLIS, SECONDS};
-use crate::verdict::{self, Looked};
+use crate::verdict::{self, SearchCounts};
 
 const CLIENTS: usize = 64;
 const LOSSY_FOR: u64 = 10 * SECONDS;
@@ -18,23 +18,23 @@ const LOSSY_FOR: u64 = 10 * SECONDS;
 /// # Errors
 /// If a check of the simulation fails, or an operation is never answered.
 pub fn latencies(seed: u64, partitions: u32, percent: u32) -> Result<[Duration; 3], Violation> {
-    let mut scenario = crate::drill::calm(3, partitions, false);
+    let mut scenario = calm(3, partitions, false);
     let load = &mut scenario.load;
     (load.clients, load.depth, load.think, load.mix) = (CLIENTS, (1, 1), 400 * MILLIS, [1, 1, 0, 0, 0, 0]);
     (load.keys, load.patience) = (4 * CLIENTS, (LOSSY_FOR, LOSSY_FOR));
-    let log = Logger::root(slog::Discard, o!());
-    let mut sim = Cluster::new(Setting { seed, scenario, mutations: Mutations::none(), log });
+    let mut sim = Cluster::new(seed, scenario, Mutations::none());
     sim.run(8 * SECONDS)?;
-    let first = sim.record.history.ops.len();
-    sim.net.faults.loss = 1.0 - (1.0 - f64::from(percent) / 100.0).powi(2);
-    sim.run(sim.queue.now() + LOSSY_FOR)?;
-    let begun = first..sim.record.history.ops.len();
-    let is_answered =
-        sim.reach(LOSSY_FOR, |sim| sim.record.history.ops[begun.clone()].iter().all(|op| !op.is_open()))?;
-    ensure!(is_answered, Live, "operations are unanswered at {percent} % loss: {}", sim.scene());
-    verdict::check(&sim.record, &mut Looked::default())?;
+    let first = sim.world.record.history.ops.len();
+    sim.world.net.faults.loss = 1.0 - (1.0 - f64::from(percent) / 100.0).powi(2);
+    sim.pass(LOSSY_FOR)?;
+    let begun = first..sim.world.record.history.ops.len();
+    let is_answered = sim.run_until(LOSSY_FOR, |world| {
+        world.record.history.ops[begun.clone()].iter().all(|op| !op.is_open())
+    })?;
+    ensure!(is_answered, Live, "operations are unanswered at {percent} % loss: {}", sim.world);
+    verdict::check(&sim.world.record, &mut SearchCounts::default())?;
     let mut all: Vec<u64> =
-        sim.record.history.ops[begun].iter().filter_map(|op| Some(op.end? - op.start)).collect();
+        sim.world.record.history.ops[begun].iter().filter_map(|op| Some(op.end? - op.start)).collect();
     all.sort_unstable();
     Ok([50, 99, 100].map(|percentile| Duration::from_nanos(all[(all.len() - 1) * percentile / 100])))
 }

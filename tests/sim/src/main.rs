@@ -1,9 +1,9 @@
-//! `haystack-sim`: runs clusters in virtual time. One seed is one run; a violation ends with status 1 and the line
-//! that shows it again.
+//! `haystack-sim` runs clusters in virtual time, one run per seed. On a violation it prints the command that reproduces
+//! it, and exits with status 1.
 
 mod figures;
 mod mutants;
-mod night;
+mod soak_command;
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -25,25 +25,25 @@ struct Cli {
     /// Runs this seed.
     #[structopt(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Runs so many seeds.
+    /// Runs this many consecutive seeds.
     #[structopt(long)]
     seeds: Option<u64>,
-    /// The first of them.
+    /// The first seed.
     #[structopt(long, default_value = "1")]
     from: u64,
-    /// Threads to run them on.
+    /// The number of threads.
     #[structopt(long, default_value = "2")]
     jobs: usize,
-    /// Goes on after a violation.
+    /// Continues after a violation.
     #[structopt(long)]
     keep_going: bool,
-    /// Ends the run after so many simulated seconds.
+    /// Ends the run after this many simulated seconds.
     #[structopt(long)]
     until: Option<f64>,
     /// Leaves a fault out; may be repeated.
     #[structopt(long, number_of_values = 1)]
     without: Vec<String>,
-    /// Makes less of something than the seed draws, as in founders=3; may be repeated.
+    /// Limits a size that the seed draws, as in founders=3; may be repeated.
     #[structopt(long, number_of_values = 1)]
     at_most: Vec<AtMost>,
     /// Runs every seed twice, and reports it if the traces differ.
@@ -55,19 +55,19 @@ struct Cli {
     /// Plays all directed schedules.
     #[structopt(long)]
     scenarios: bool,
-    /// Plays this transcript, and prints it as it is now.
+    /// Runs this transcript, and prints it with the current output.
     #[structopt(long, parse(from_os_str))]
     transcript: Option<PathBuf>,
-    /// Makes every seed a consensus storm; some are anyway.
+    /// Makes every seed a consensus storm: rapid leader changes while logs differ.
     #[structopt(long)]
     storms: bool,
-    /// Makes every seed a founding under troubles.
+    /// Makes every seed a bootstrap under faults.
     #[structopt(long, conflicts_with = "storms")]
     founding: bool,
-    /// Makes every seed churn: daemons come and go, and administrators are at work; some are anyway.
+    /// Makes nodes join and leave in every seed, while administrators send requests.
     #[structopt(long, conflicts_with_all = &["storms", "founding"])]
     churn: bool,
-    /// Makes every seed five daemons that nothing happens to, under a hundred operations a second: how fast is the simulator?
+    /// Runs five daemons without faults at 100 operations per second, to measure the simulator's speed.
     #[structopt(long, conflicts_with_all = &["storms", "founding", "churn"])]
     steady: bool,
     /// Gives the daemons memory limits that the workload reaches, and checks safety only.
@@ -83,32 +83,32 @@ struct Cli {
     /// Adds Redis gateways and their clients. Combines with --durable, --storms and --churn.
     #[structopt(long, conflicts_with_all = &["views", "founding", "operations"])]
     redis: bool,
-    /// Changes the views of one group under troubles, without links and nodes.
+    /// Reconfigures a single group under faults, without the link and node layers.
     #[structopt(long, conflicts_with_all = &["storms", "founding"])]
     views: bool,
-    /// Looks for what a violation does not need: faults, time, daemons, clients, keys.
+    /// Minimizes a failing seed by removing faults, time, daemons, clients and keys.
     #[structopt(long)]
     shrink: bool,
     /// Prints the scenario and the daemons' logs.
     #[structopt(long)]
     verbose: bool,
-    /// Writes what clients asked and were told to this file, as JSON lines.
+    /// Writes the history of client operations to this file, as JSON lines.
     #[structopt(long, parse(from_os_str))]
     history: Option<PathBuf>,
     /// Prints the coverage table.
     #[structopt(long)]
     coverage: bool,
-    /// Plants every mistake in turn, runs seeds and scenarios until it is reported, and prints what was.
+    /// Enables each mutation (a deliberate bug) in turn, and prints the seed or scenario that catches it.
     #[structopt(long)]
     mutations: bool,
-    /// Breaks a rule on purpose.
+    /// Enables this mutation (a deliberate bug).
     #[structopt(long)]
     mutation: Option<String>,
     #[structopt(subcommand)]
     part: Option<Part>,
 }
 
-/// What else there is to simulate.
+/// Measurements and long runs.
 #[derive(Debug, StructOpt)]
 enum Part {
     /// Measures failure detector and membership.
@@ -117,15 +117,11 @@ enum Part {
     Cost(figures::Cost),
     /// Measures the latency of 64 clients at several rates of packet loss.
     Loss(figures::Loss),
-    /// Runs seeds for hours, and ends with a table of what they reached.
-    Soak(night::Night),
+    /// Runs seeds for hours, and prints their coverage table.
+    Soak(soak_command::SoakCommand),
 }
 
 impl Cli {
-    fn wants_mutations(&self) -> Option<bool> {
-        self.mutations.then(|| mutants::all_are_found(self.from, self.seeds, self.jobs))
-    }
-
     fn profile(&self) -> Profile {
         let asked = [
             (self.storms, Profile::Storm),
@@ -170,7 +166,7 @@ impl Cli {
             .ok_or(format!("no mutation is called {name}; there are: {}", known.join(", ")))
     }
 
-    /// The line that shows a seed again.
+    /// The command line that reproduces a seed.
     fn replay(&self, seed: u64, options: &Options) -> String {
         let line = options.replay(seed);
         if let Some(mutation) = &self.mutation {
@@ -193,7 +189,7 @@ fn main() -> ExitCode {
         }
         Some(Part::Cost(cost)) => return cost.check().map_or_else(usage, |()| figures::status(cost.print())),
         Some(Part::Loss(loss)) => return figures::status(loss.print()),
-        Some(Part::Soak(night)) => return night.pass().map_or_else(usage, ExitCode::from),
+        Some(Part::Soak(command)) => return command.pass().map_or_else(usage, ExitCode::from),
         None => {}
     }
     let options = match cli.options() {
@@ -201,7 +197,8 @@ fn main() -> ExitCode {
         Err(problem) => return usage(problem),
     };
     let began = Instant::now();
-    if let Some(found) = cli.wants_mutations() {
+    if cli.mutations {
+        let found = mutants::all_are_found(cli.from, cli.seeds, cli.jobs);
         return if found { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if let Some(path) = &cli.transcript {
@@ -234,7 +231,7 @@ fn scenarios(cli: &Cli, options: &Options) -> ExitCode {
     if schedules.is_empty() && drills.is_empty() {
         let known = Schedule::ALL.iter().map(|schedule| schedule.name);
         let known: Vec<_> = known.chain(Drill::ALL.iter().map(|drill| drill.name)).collect();
-        eprintln!("haystack-sim: no scenario is called so; there are: {}", known.join(", "));
+        eprintln!("haystack-sim: unknown scenario; choose from: {}", known.join(", "));
         return ExitCode::from(2);
     }
     let mut code = ExitCode::SUCCESS;
@@ -293,7 +290,7 @@ fn one(cli: &Cli, seed: u64, options: &Options) -> ExitCode {
     tell(cli, options, &report)
 }
 
-/// Runs seeds of changing views.
+/// Runs `--views` seeds.
 fn change_views(cli: &Cli, options: &Options, began: Instant) -> ExitCode {
     let tell = |run: &Views| {
         let Some(violation) = &run.violation else { return };

@@ -1,7 +1,7 @@
-//! The self-test: every planted mistake must be reported, by seeds or by directed schedules.
+//! The simulator's self-test: a seed or a directed schedule must catch every mutation.
 //!
-//! Each search is a process of its own, since an assertion that fails ends the process where panics abort. What stops
-//! progress only is not counted: these are mistakes of safety.
+//! Each search runs in a child process, since a failed assertion may abort. Liveness violations do not count, because
+//! the mutations break safety.
 
 use std::collections::VecDeque;
 use std::process::Command;
@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 use haystack_core::mutation::Mutation;
 use haystack_sim::{Schedule, workloads};
 
-/// Seeds that whole clusters may take for each mistake, unless told otherwise; half as many more are storms.
+/// The default number of whole-cluster seeds per mutation. Half as many consensus storms run in addition.
 const SEEDS: u64 = 20;
 
-/// Seeds that changing views may take for each of their mistakes: a thousand take some seconds.
+/// The number of `--views` seeds per mutation. A thousand take a few seconds.
 const VIEWS: &str = "20000";
 
-/// Seeds that each mutation of durable mode or of feature level 3 may take. Most show in the first few.
+/// The number of seeds per mutation of durable mode or feature level 3. Most are caught in the first few.
 const TARGETED: &str = "100";
 
-/// Why no seed of whole clusters can show a mistake, if that is so: then only schedules are played.
+/// The reason why only a directed schedule can catch a mutation, if that is the case.
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::BallotReused => Some("elections draw every ballot above all that they know"),
@@ -28,7 +28,7 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     }
 }
 
-/// Whether a mistake is looked for by changing views of one group.
+/// Whether `--views` seeds are used to catch a mutation.
 fn of_views(mutation: Mutation) -> bool {
     Mutation::VIEWS.contains(&mutation) || mutation == Mutation::AppendPastStop
 }
@@ -43,18 +43,18 @@ const fn workload_for(mutation: Mutation) -> Option<&'static str> {
     }
 }
 
-/// What was reported.
+/// The violation that caught a mutation.
 #[derive(Clone, Debug)]
 struct Report {
     /// The seed or the schedule.
     subject: String,
     property: String,
-    /// Seeds that it took, that one included.
+    /// The number of seeds run, including the failing one.
     seeds: u64,
     took: Duration,
 }
 
-/// What became of one mistake.
+/// The search results for one mutation.
 #[derive(Debug)]
 struct Row {
     mutation: Mutation,
@@ -62,7 +62,7 @@ struct Row {
     by_schedule: Option<Report>,
 }
 
-/// Looks for every planted mistake, prints what was found, and says whether all were.
+/// Searches for every mutation, prints the results, and returns whether all were caught.
 pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize) -> bool {
     let seeds = seeds.unwrap_or(SEEDS);
     let todo: Mutex<VecDeque<Mutation>> = Mutex::new(Mutation::all().collect());
@@ -121,7 +121,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
             };
             search(flags).map(|found| Report { subject: format!("{kind} {}", found.subject), ..found })
         }
-        // Storms first: most of these are mistakes of agreement.
+        // Try consensus storms first, since most of the remaining mutations break consensus.
         None => run(&name, &["--storms", "--from", &from, "--seeds", &storms, "--jobs", "1"])
             .map(|found| Report { subject: format!("storm {}", found.subject), ..found })
             .or_else(|| {
@@ -132,7 +132,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
     Row { mutation, by_seed, by_schedule }
 }
 
-/// Runs this program with the mistake planted, and reads what it reports.
+/// Runs this program with a mutation enabled, and parses its output.
 #[expect(clippy::disallowed_methods, reason = "how long the search takes is measured in real time")]
 fn run(mutation: &str, args: &[&str]) -> Option<Report> {
     let began = Instant::now();
@@ -144,8 +144,8 @@ fn run(mutation: &str, args: &[&str]) -> Option<Report> {
     Some(Report { took: began.elapsed(), ..found })
 }
 
-/// The first violation of safety in what was printed: `VIOLATION <subject>: <property>: <words>`. If `live`, a lack of
-/// progress is one too: a group whose data nobody can serve any more has lost it.
+/// Parses the first safety violation of the form `VIOLATION <subject>: <property>: <message>`. With `live`, liveness
+/// violations count too, since a group that can never serve again has lost its data.
 fn reported(said: &str, live: bool) -> Option<Report> {
     said.lines().find_map(|line| {
         let mut parts = line.strip_prefix("VIOLATION ")?.splitn(3, ": ");
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lack_of_progress_is_no_finding() {
+    fn liveness_violation_does_not_count_as_catching_a_mutation() {
         assert!(reported("seeds 1 to 9\nVIOLATION seed 4: LIVE: no leader: really\n", false).is_none());
         let report = reported("VIOLATION seed 4: LIVE: x\nVIOLATION scenario some: LOG: at 3: y\n", false);
         let report = report.expect("the second line is one");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_are_counted_from_the_first() {
+    fn reported_seed_count_is_relative_to_the_first_seed() {
         let report = reported("seeds 5 to 9\nVIOLATION seed 7: LOG: x\n", false);
         assert_eq!(report.map(|report| report.seeds), Some(3));
     }

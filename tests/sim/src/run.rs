@@ -4,78 +4,22 @@ use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use haystack_core::mutation::Mutations;
 use slog::{Drain, Logger, OwnedKVList, o};
 
 use crate::check::{Check, Property, Violation, ensure};
-use crate::cluster::{Cluster, Setting};
-use crate::faults::Fault;
-use crate::operations::workloads;
+use crate::clock::time;
+use crate::cluster::Cluster;
+use crate::phases::recovery::recover_lost;
+use crate::phases::run_phases;
+use crate::phases::workloads::check_operations;
 use crate::report::{self, Report};
+use crate::scenario::options::Options;
 use crate::scenario::{Profile, Scenario};
-use crate::shrink::AtMost;
-use crate::verdict::{self, Looked};
+use crate::verdict::{self, SearchCounts};
+use crate::world::World;
+use crate::world::describe::describe;
 
-/// How to run a seed.
-#[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// Ends the faults, and the run, at this simulated time.
-    pub until: Option<Duration>,
-    /// Faults to leave out, by name ([`faults`]).
-    pub without: Vec<String>,
-    /// What there is to be less of than the seed draws.
-    pub at_most: Vec<AtMost>,
-    /// What the seeds are to bring forth.
-    pub profile: Profile,
-    /// Whether the daemons are durable, or are converted.
-    pub durable: bool,
-    /// Whether clients use the operations of feature level 3 too.
-    pub operations: bool,
-    /// Whether most clients are Redis gateways.
-    pub redis: bool,
-    /// Rules to break.
-    pub mutations: Mutations,
-    /// Whether a lack of progress is borne: what breaks a rule of safety often stops progress first, and that proves
-    /// little.
-    pub safety_only: bool,
-    /// Whether it is run again, to see that it comes to the same.
-    pub twice: bool,
-    /// Whether the daemons' logs are printed.
-    pub verbose: bool,
-    /// Whether the history is wanted.
-    pub history: bool,
-}
-
-/// The names that [`Options::without`] knows.
-pub fn faults() -> impl Iterator<Item = &'static str> {
-    let network = [
-        "loss",
-        "burst",
-        "duplication",
-        "reordering",
-        "corruption",
-        "truncation",
-        "drift",
-        "leases",
-        "versions",
-        "early_wakeups",
-        "losses",
-        "joiners",
-        "founding_in_storm",
-        "buggify",
-        "consensus_storm",
-        "churn",
-        "orders",
-        "rolling",
-        "conversion",
-        "interrupts",
-        "bulk",
-        "reference",
-    ];
-    Fault::ALL.iter().map(|fault| fault.name()).chain(network).chain(workloads())
-}
-
-/// What is run.
+/// Identifies a run in a panic report.
 #[derive(Clone, Copy, Debug)]
 enum Subject {
     Seed(u64),
@@ -94,16 +38,14 @@ impl std::fmt::Display for Subject {
 }
 
 thread_local! {
-    /// The run of this thread, for whoever must tell of a panic.
+    /// This thread's current run, for the panic hook.
     static SUBJECT: Cell<Option<Subject>> = const { Cell::new(None) };
-    /// Simulated nanoseconds.
-    static CLOCK: Cell<u64> = const { Cell::new(0) };
-    /// The last panic's words.
+    /// The message of the last panic.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Makes a panic inside a run a violation of that run. Where panics abort, the process ends with status 1 after the
-/// violation was told.
+/// Installs a hook that turns a panic inside a run into a violation. If panics abort, the hook prints the violation and
+/// exits with status 1.
 fn catch_panics() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
@@ -111,7 +53,7 @@ fn catch_panics() {
         std::panic::set_hook(Box::new(move |info| {
             let Some(subject) = SUBJECT.get() else { return before(info) };
             let at = info.location().map(ToString::to_string).unwrap_or_default();
-            let what = format!("{} at {at}, at {} ns", words(info.payload()), CLOCK.get());
+            let what = format!("{} at {at}, at {} ns", info.payload_as_str().unwrap_or("panic"), time());
             if cfg!(panic = "unwind") {
                 PANIC.set(Some(what));
             } else {
@@ -123,7 +65,7 @@ fn catch_panics() {
     });
 }
 
-/// Runs `run`, and gives what did not hold; an assertion that failed is that too.
+/// Calls `run` and returns its violation, if any. A panic counts as a violation.
 fn guard(subject: Subject, run: impl FnOnce() -> Check) -> Option<Violation> {
     catch_panics();
     SUBJECT.set(Some(subject));
@@ -138,22 +80,14 @@ fn guard(subject: Subject, run: impl FnOnce() -> Check) -> Option<Violation> {
     }
 }
 
-/// Plays a schedule as [`run()`] runs a seed.
+/// Runs a named scenario, and turns a panic into a violation.
 pub(crate) fn guarded(name: &'static str, play: impl FnOnce() -> Check) -> Option<Violation> {
     guard(Subject::Schedule(name), play)
 }
 
-/// Changes views as [`run()`] runs a seed.
+/// Runs a `--views` seed, and turns a panic into a violation.
 pub(crate) fn guarded_views(seed: u64, course: impl FnOnce() -> Check) -> Option<Violation> {
     guard(Subject::Views(seed), course)
-}
-
-fn words(payload: &dyn std::any::Any) -> &str {
-    payload
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("panic")
 }
 
 /// Runs a seed.
@@ -168,66 +102,59 @@ pub fn run(seed: u64, options: &Options) -> Report {
 }
 
 fn run_once(seed: u64, options: &Options) -> Report {
-    let scenario = Scenario::draw(seed, options);
+    let mut sim = Cluster::new(seed, Scenario::draw(seed, options), options.mutations);
     if options.verbose {
-        println!("{scenario:#?}");
+        println!("{:#?}", sim.world.scenario);
+        sim.world.setup.log = Logger::root(Printer, o!());
     }
-    let log = if options.verbose { Logger::root(Printer, o!()) } else { Logger::root(slog::Discard, o!()) };
-    let setting = Setting { seed, scenario, mutations: options.mutations, log };
-    let mut sim = Cluster::new(setting);
+
     let until = options.until.map_or(u64::MAX, |until| until.as_nanos() as u64);
-    let mut looked = Looked::default();
+    let mut searches = SearchCounts::default();
     let safety_only = options.safety_only || options.profile == Profile::Memory;
     let violation = guard(Subject::Seed(seed), || {
-        let course = sim.course(until);
-        // A wrong answer says more than the lack of progress that may follow it.
+        let course = run_phases(&mut sim, until);
+        // Prefer reporting a wrong answer over the liveness violation that it may have caused.
         if course.as_ref().err().is_none_or(|violation| violation.property == Property::Live) {
-            sim.check_operations()?;
-            sim.record.observed.borrow().redis.check()?;
+            check_operations(&sim.world)?;
+            sim.world.record.redis.borrow().check()?;
         }
         course?;
-        last_look(&sim, &mut looked)?;
+        check_history(&sim.world, &mut searches)?;
         if options.until.is_none() && !safety_only && !options.operations && !options.redis {
-            sim.recover_lost()
+            recover_lost(&mut sim)
         } else {
             Ok(())
         }
     });
     let violation = violation.filter(|violation| !safety_only || violation.property != Property::Live);
     if options.verbose && violation.is_some() {
-        println!("{}", sim.scene_with(true));
+        println!("{}", describe(&sim.world, true));
     }
-    report::count_all(&mut sim, looked);
+    report::count_all(&mut sim, searches);
     let mut history = Vec::new();
     if options.history {
-        sim.record.history.write(&sim.record.keys, &mut history).expect("memory takes what is written");
+        sim.world
+            .record
+            .history
+            .write(&sim.world.record.keys, &mut history)
+            .expect("memory takes what is written");
     }
     Report {
         seed,
-        trace: sim.trace.hash(),
+        trace: sim.world.trace.hash(),
         violation,
-        simulated: Duration::from_nanos(sim.queue.now()),
-        ops: sim.record.history.counts(),
-        entries: sim.entries(),
-        coverage: sim.coverage,
+        simulated: Duration::from_nanos(sim.world.now()),
+        ops: sim.world.record.history.counts(),
+        entries: sim.world.record.canons.iter().map(|(_, canon)| canon.own()).sum(),
+        coverage: sim.world.coverage,
         history,
     }
 }
 
-fn last_look(sim: &Cluster, looked: &mut Looked) -> Check {
-    let amplified = sim.amplified;
+fn check_history(world: &World, searches: &mut SearchCounts) -> Check {
+    let amplified = world.packets.amplified;
     ensure!(amplified == 0, Amplification, "{amplified} bytes more went to an address than came in its name");
-    verdict::check(&sim.record, looked)
-}
-
-/// The simulated time.
-pub(crate) fn time() -> u64 {
-    CLOCK.get()
-}
-
-/// The simulated time that log lines carry.
-pub(crate) fn note_time(now: u64) {
-    CLOCK.set(now);
+    verdict::check(&world.record, searches)
 }
 
 /// Prints the daemons' logs with the simulated time.
@@ -250,7 +177,7 @@ impl Drain for Printer {
         // Writing to a string does not fail.
         let _ = values.serialize(record, &mut pairs);
         let _ = record.kv().serialize(record, &mut pairs);
-        println!("{:>15} ns {}{}", CLOCK.get(), record.msg(), pairs.0);
+        println!("{:>15} ns {}{}", time(), record.msg(), pairs.0);
         Ok(())
     }
 }

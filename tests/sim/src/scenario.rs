@@ -1,7 +1,19 @@
-//! What one seed means: cluster, network, faults and workload, all drawn from it.
+//! Derives a run's cluster, network, faults and workload from its seed.
 //!
-//! Swarm testing (Groce et al., ISSTA 2012): each seed enables a random subset of the faults at random rates, because
-//! what one fault reaches another one often prevents.
+//! This is swarm testing (Groce et al., ISSTA 2012): each seed enables a random subset of the faults at random rates,
+//! because one fault often masks the states that another would reach.
+
+pub(crate) mod admins;
+mod bootstrap;
+mod churn;
+pub(crate) mod faults;
+pub(crate) mod gateways;
+pub(crate) mod operations;
+pub(crate) mod options;
+pub(crate) mod shape;
+mod steady;
+pub(crate) mod storage;
+mod storm;
 
 use std::time::Duration;
 
@@ -13,20 +25,19 @@ use haystack_wire::frame::Class;
 use haystack_wire::link;
 use haystack_wire::message::election::LEASE_MOST;
 
-use crate::admin::Habits;
-use crate::durable::{Storage, add_disks};
-use crate::faults::Fault;
-use crate::operations::{Mix, add_operations};
-use crate::redis::{Gateways, add_gateways};
-use crate::run::Options;
-use crate::shape::Shape;
-use crate::{churn, founding, steady, storm};
+use admins::Habits;
+use faults::Fault;
+use gateways::{Gateways, add_gateways};
+use operations::{Mix, add_operations};
+use options::Options;
+use shape::Shape;
+use storage::{Storage, add_disks};
 
 pub(crate) const MICROS: u64 = 1_000;
 pub(crate) const MILLIS: u64 = 1_000_000;
 pub(crate) const SECONDS: u64 = 1_000_000_000;
 
-/// How datagrams are addressed, which decides how large they are.
+/// The hosts' address family, which determines the maximum datagram size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Addressing {
     V4,
@@ -34,37 +45,36 @@ pub(crate) enum Addressing {
     Loopback,
 }
 
-/// The founders that clients are told of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The initial members whose addresses a client is configured with.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Contacts {
-    /// Some, at random.
+    /// A random subset.
+    #[default]
     Some,
-    /// All.
     All,
-    /// Only that of the client's own number.
+    /// Only the member with the same index as the client.
     Own,
 }
 
-/// What clients do.
-#[derive(Clone, Debug)]
+/// The clients' workload.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Load {
-    /// Clients, without the one that reads everything at the end.
+    /// The number of clients, excluding the auditor.
     pub(crate) clients: usize,
-    /// The founders that a client is told of.
     pub(crate) contacts: Contacts,
-    /// Operations that a client has under way at once.
+    /// The range of the number of concurrent operations per client.
     pub(crate) depth: (u64, u64),
-    /// Keys that they share.
+    /// The number of keys, which all clients share.
     pub(crate) keys: usize,
     /// Shares of get, put, delete, cas, stale get, scan.
     pub(crate) mix: [u32; 6],
-    /// Nanoseconds between two operations of one place, on average.
+    /// Mean nanoseconds between two operations of one worker.
     pub(crate) think: u64,
     /// Length of ordinary values.
     pub(crate) small: (u64, u64),
     /// Share and length of large values.
     pub(crate) large: (Ppm, u64),
-    /// Time that an operation has.
+    /// The range of operation timeouts, in nanoseconds.
     pub(crate) patience: (u64, u64),
     /// Share of unknown writes that are resolved at once.
     pub(crate) resolve: Ppm,
@@ -72,7 +82,7 @@ pub(crate) struct Load {
     pub(crate) close: Ppm,
 }
 
-/// What a process costs.
+/// The CPU time that a process uses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cpu {
     /// Nanoseconds per turn.
@@ -81,46 +91,46 @@ pub(crate) struct Cpu {
     pub(crate) datagram: u64,
 }
 
-/// The worst that happens to the daemons of a run.
+/// The permanent node losses that a run allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Losses {
     /// No group loses more than a minority of its replicas.
     Minority,
-    /// Nor does the directory, but partitions may.
+    /// The directory keeps its majority, but partitions may lose theirs.
     Partitions,
-    /// Anything may be lost.
+    /// Any number of nodes may be lost.
     Any,
-    /// A majority of the founders is lost at once, and comes back without memory.
+    /// A majority of the initial members crashes at once, and restarts without data.
     Majority,
-    /// All are killed and started again.
+    /// All daemons crash at once, and restart without data.
     All,
 }
 
-/// What a seed is to bring forth.
+/// The kind of scenario that a seed generates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
-    /// Anything; a consensus storm now and then.
+    /// A random mix of faults. Some seeds become consensus storms or churn.
     #[default]
     Swarm,
-    /// Consensus storms.
+    /// Rapid leader changes while logs differ.
     Storm,
-    /// Troubles while a cluster is founded.
+    /// Faults during bootstrap.
     Founding,
-    /// Daemons that come and go, and administrators at work.
+    /// Nodes join and leave while administrators send requests.
     Churn,
-    /// Little to do, and no troubles.
+    /// A light load without faults.
     Steady,
     /// Like `Swarm`, with memory limits that the workload reaches. Only safety is checked, as writes are refused.
     Memory,
 }
 
-/// Everything drawn from a seed.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
     pub(crate) shape: Shape,
-    /// Whether all is bent towards what hurts agreement.
+    /// Whether the consensus storm profile applies.
     pub(crate) consensus_storm: bool,
-    /// Whether the cluster is changed all the time.
+    /// Whether the churn profile applies.
     pub(crate) churn: bool,
     pub(crate) admins: Habits,
     /// Nanoseconds between two restarts, if all daemons are restarted one after the other.
@@ -129,45 +139,44 @@ pub(crate) struct Scenario {
     pub(crate) sealed: bool,
     pub(crate) limits: Limits,
     pub(crate) links: link::Limits,
-    /// How groups' messages are mistreated inside the daemons.
+    /// The rates at which daemons drop, duplicate and delay group messages internally.
     pub(crate) buggify: FaultRates,
     pub(crate) session_ttl: Duration,
     /// The smallest memory limit among the daemons, unless they have the default.
     pub(crate) memory_limit: Option<u64>,
-    /// The network while it misbehaves.
+    /// The network's behaviour during the fault phase.
     pub(crate) network: Faults,
-    /// Whether it misbehaves before the cluster is founded.
-    pub(crate) founding_in_storm: bool,
-    /// Whether nothing but the founding is looked at.
-    pub(crate) founding_only: bool,
-    /// How long founders listen for an existing cluster.
+    /// Whether the fault phase starts before bootstrap.
+    pub(crate) bootstrap_in_storm: bool,
+    /// Whether the run checks only the bootstrap.
+    pub(crate) bootstrap_only: bool,
+    /// How long initial members listen for an existing cluster.
     pub(crate) bootstrap_delay: Duration,
-    /// The hosts that founders have as seeds.
+    /// The hosts that initial members have as seeds.
     pub(crate) founder_seeds: Vec<usize>,
-    /// Nanoseconds of misbehaviour.
+    /// The length of the fault phase, in nanoseconds.
     pub(crate) storm: u64,
     /// Weights of [`Fault::ALL`].
     pub(crate) faults: Vec<u32>,
-    /// Nanoseconds between two of them, on average.
+    /// Mean nanoseconds between two faults.
     pub(crate) strikes: u64,
-    /// Nanoseconds that they last at most.
+    /// The maximum duration of a fault, in nanoseconds.
     pub(crate) lasts: u64,
-    /// Share of strikes at a daemon that aim at a leader.
+    /// The share of daemon faults that target a leader.
     pub(crate) at_leader: Ppm,
-    /// Founders that may be lost for good.
     pub(crate) losses: Losses,
     pub(crate) cpu: Cpu,
     /// Sleeps are rounded up to a multiple of this, as the poller does.
     pub(crate) timer_grid: u64,
     /// Largest clock drift.
     pub(crate) drift: Ppm,
-    /// For how long leaders read by themselves; 0: they ask a majority.
+    /// The read lease. If zero, leaders confirm each read with a majority.
     pub(crate) lease: Duration,
-    /// Share of daemons' processes that are of a later release, which speaks one wire version more.
+    /// The share of daemons that simulate a newer release with one more wire version.
     pub(crate) later: Ppm,
     /// Hosts whose daemons support only the first feature level.
     pub(crate) first_release: Vec<usize>,
-    /// Share of daemons' turns with a call for timers that are not due.
+    /// The share of turns in which a daemon's timeout handler is called early.
     pub(crate) early_wakeups: Ppm,
     /// Nanoseconds that a write to disk takes.
     pub(crate) disk: (u64, u64),
@@ -183,7 +192,34 @@ pub(crate) struct Scenario {
 }
 
 impl Scenario {
-    /// Draws everything from `seed`, and cuts it down as the options say.
+    /// Replaces the fault weights. Each of `kinds` that is picked and enabled gets a weight up to its maximum.
+    fn draw_weights(
+        &mut self,
+        dice: &mut Dice,
+        kinds: &[(Fault, u32)],
+        is_picked: fn(&mut Dice) -> bool,
+        enabled: &impl Fn(&str) -> bool,
+    ) {
+        for (fault, weight) in Fault::ALL.iter().zip(&mut self.faults) {
+            let max = kinds.iter().find(|(kind, _)| kind == fault).map_or(0, |(_, max)| *max);
+            let drawn = if is_picked(dice) { dice.range(0, u64::from(max)) as u32 } else { 0 };
+            *weight = if enabled(fault.name()) { drawn } else { 0 };
+        }
+    }
+
+    pub(crate) fn storage(&self) -> Storage {
+        self.storage.unwrap_or_default()
+    }
+
+    pub(crate) const fn loses_majorities(&self) -> bool {
+        matches!(self.losses, Losses::Majority | Losses::All)
+    }
+
+    pub(crate) fn weight(&self, fault: Fault) -> Ppm {
+        self.faults[fault as usize]
+    }
+
+    /// Draws a scenario from `seed`, restricted by `options`.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
         let without = &options.without;
         let mut dice = Dice::new(seed, "scenario");
@@ -223,8 +259,8 @@ impl Scenario {
                 900_000
             }),
             network: network(dice, &enabled),
-            founding_in_storm: dice.chance(400_000) && enabled("founding_in_storm"),
-            founding_only: false,
+            bootstrap_in_storm: dice.chance(400_000) && enabled("founding_in_storm"),
+            bootstrap_only: false,
             bootstrap_delay: Duration::ZERO,
             founder_seeds: Vec::new(),
             storm: dice.range(47, 57) * SECONDS,
@@ -251,16 +287,16 @@ impl Scenario {
             drawn.network.mtu = usize::MAX;
         }
         match options.profile {
-            Profile::Founding => founding::bend(seed, &mut drawn, &enabled),
-            Profile::Churn => churn::stir(seed, true, &mut drawn, &enabled),
-            Profile::Storm => storm::brew(seed, true, &mut drawn, &enabled),
+            Profile::Founding => bootstrap::apply(seed, &mut drawn, &enabled),
+            Profile::Churn => churn::apply(seed, true, &mut drawn, &enabled),
+            Profile::Storm => storm::apply(seed, true, &mut drawn, &enabled),
             Profile::Steady => steady::calm(&mut drawn),
             Profile::Swarm | Profile::Memory => {
                 if enabled("consensus_storm") {
-                    storm::brew(seed, false, &mut drawn, &enabled);
+                    storm::apply(seed, false, &mut drawn, &enabled);
                 }
                 if enabled("churn") {
-                    churn::stir(seed, false, &mut drawn, &enabled);
+                    churn::apply(seed, false, &mut drawn, &enabled);
                 }
             }
         }
@@ -280,7 +316,7 @@ impl Scenario {
     }
 }
 
-/// Small bounds in some seeds, so that chunks, windows, compaction and snapshots are met within seconds.
+/// Draws replication limits. Small ones exercise chunking, flow control, compaction and snapshots within seconds.
 fn limits(dice: &mut Dice) -> Limits {
     let product = Limits::default();
     match dice.below(4) {
@@ -297,7 +333,7 @@ fn limits(dice: &mut Dice) -> Limits {
                 tail_min: dice.magnitude(128, 8 << 10),
                 tail_lagging: dice.magnitude(256, 32 << 10),
                 tail_transfer,
-                // One entry of any length may be in flight alone.
+                // Leave room for one oversized entry, which may exceed the in-flight limit.
                 stage: (tail_transfer + inflight) * 2 + (4 << 20),
                 patience: Duration::from_millis(dice.range(1_000, 10_000)),
                 ..product
@@ -311,7 +347,7 @@ fn links(dice: &mut Dice) -> link::Limits {
     let mut limits = link::Limits::default();
     if dice.chance(300_000) {
         limits.packets_per_key = 2048;
-        // The least that every link grants, and room for the largest single entry.
+        // The smallest window that a link allows, which still fits the largest entry.
         for class in [Class::Broadcast, Class::Client] {
             let class = &mut limits.classes[class.index()];
             (class.bytes, class.messages, class.message_bytes) = (512 << 10, 1024, 512 << 10);
@@ -320,14 +356,14 @@ fn links(dice: &mut Dice) -> link::Limits {
     limits
 }
 
-/// Leases in two of five seeds, from a stream of its own.
+/// Draws the read lease from a separate random stream. Two in five seeds have one.
 pub(crate) fn lease(seed: u64, enabled: &impl Fn(&str) -> bool) -> Duration {
     let mut dice = Dice::new(seed, "lease");
     let millis = dice.range(u64::from(LEASE_LEAST), u64::from(LEASE_MOST));
     Duration::from_millis(if dice.chance(400_000) && enabled("leases") { millis } else { 0 })
 }
 
-/// Half of the points at a time, each at a rate of its own.
+/// Draws the rates of message faults inside daemons. Each is enabled in half of the seeds.
 pub(crate) fn buggify(dice: &mut Dice) -> FaultRates {
     let mut rate = |most: u64| if dice.coin() { dice.magnitude(1_000, most) as Ppm } else { 0 };
     FaultRates {
@@ -355,7 +391,8 @@ fn network(dice: &mut Dice, enabled: &impl Fn(&str) -> bool) -> Faults {
         link_delay: (Duration::from_nanos(far / 20), Duration::from_nanos(far)),
         jitter: Duration::from_nanos(jitter),
         fifo: true,
-        // Over tunnels, Ethernet and its jumbo frames; without a draw of its own, which would change all that follow.
+        // The MTUs of tunnels, Ethernet and jumbo frames. Derived from the jitter, as a new draw would change every
+        // seed.
         mtu: [1252, 1452, 1472, 8972][(jitter % 4) as usize],
         bandwidth: dice.magnitude(2_000_000, 1_000_000_000),
         queue_max: Duration::from_millis(dice.magnitude(2, 100)),
@@ -384,7 +421,7 @@ fn load(dice: &mut Dice) -> Load {
         mix[1] = 1;
     }
     let depth = if dice.chance(100_000) { (1, 64) } else { (1, dice.range(1, 6)) };
-    // Operations per second of all together.
+    // Total operations per second across all clients.
     let rate = dice.magnitude(10, 150);
     Load {
         clients,

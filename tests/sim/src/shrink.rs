@@ -1,127 +1,12 @@
-//! Cutting a failing seed down: which faults, clients, nodes and how much time it does not need.
-
-use std::str::FromStr;
+//! Minimizes a failing seed.
 
 use crate::check::Violation;
-use crate::run::{Options, run};
-use crate::scenario::{MILLIS, Profile, Scenario};
+use crate::run::run;
+use crate::scenario::Scenario;
+use crate::scenario::options::{AtMost, Options, Size, faults};
 
-macro_rules! sizes {
-    ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal: $smaller:expr,)*) => {
-        /// What there may be less of than a seed draws.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Size {
-            $($(#[doc = $doc])+ $variant,)*
-        }
-
-        impl Size {
-            /// All of them, those first that save the most.
-            const ALL: &[(Self, &[u64])] = &[$((Self::$variant, &$smaller),)*];
-
-            /// The name, as switches know it.
-            const fn name(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $name,)*
-                }
-            }
-        }
-    };
-}
-
-sizes! {
-    /// Milliseconds during which faults begin.
-    Storm = "storm": [500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000],
-    /// Daemons that join.
-    Joiners = "joiners": [0, 1, 2],
-    /// Daemons that found the cluster.
-    Founders = "founders": [1, 3, 5],
-    /// Partitions at the beginning.
-    Partitions = "partitions": [1, 2, 4, 8],
-    /// Clients.
-    Clients = "clients": [1, 2, 3],
-    /// Operations that a client has under way at once.
-    Depth = "depth": [1, 2, 4, 8],
-    /// Keys.
-    Keys = "keys": [1, 2, 4, 16],
-}
-
-/// No more than so much of something: `founders=3`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AtMost {
-    /// Of what.
-    pub size: Size,
-    /// How much.
-    pub most: u64,
-}
-
-impl std::fmt::Display for AtMost {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}={}", self.size.name(), self.most)
-    }
-}
-
-impl FromStr for AtMost {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let known = || Size::ALL.iter().map(|(size, _)| *size);
-        let found = text.split_once('=').and_then(|(name, most)| {
-            Some(Self { size: known().find(|size| size.name() == name)?, most: most.parse().ok()? })
-        });
-        found.ok_or_else(|| {
-            let names: Vec<_> = known().map(Size::name).collect();
-            format!("{text} is not one of these with a number, as in founders=3: {}", names.join(", "))
-        })
-    }
-}
-
-impl AtMost {
-    /// Cuts a scenario down, and says whether it had more.
-    pub(crate) fn apply(self, scenario: &mut Scenario) -> bool {
-        let most = self.most;
-        let (shape, load) = (&mut scenario.shape, &mut scenario.load);
-        let cut = |value: &mut usize| {
-            let more = *value as u64 > most;
-            *value = (*value).min(most as usize);
-            more
-        };
-        match self.size {
-            Size::Storm => {
-                let more = scenario.storm > most * MILLIS;
-                scenario.storm = scenario.storm.min(most * MILLIS);
-                more
-            }
-            Size::Joiners => {
-                let more = shape.joiners.len() as u64 > most;
-                shape.joiners.truncate(most as usize);
-                more
-            }
-            Size::Founders => {
-                let more = cut(&mut shape.founders);
-                shape.degree = shape.degree.min(shape.founders as u32);
-                for joiner in &mut shape.joiners {
-                    joiner.know_founders(shape.founders);
-                }
-                more
-            }
-            Size::Partitions => {
-                let more = u64::from(shape.partitions) > most;
-                shape.partitions = shape.partitions.min(most as u32);
-                more
-            }
-            Size::Clients => cut(&mut load.clients),
-            Size::Depth => {
-                let more = load.depth.1 > most;
-                load.depth = (load.depth.0.min(most), load.depth.1.min(most));
-                more
-            }
-            Size::Keys => cut(&mut load.keys),
-        }
-    }
-}
-
-/// Leaves out of a failing seed what it does not need to fail in the same way: faults, time, daemons, partitions, clients,
-/// keys. Gives the options that are left, and the violation that they lead to.
+/// Removes faults and reduces sizes as long as a seed still violates the same property. Returns the resulting options
+/// and their violation.
 pub fn shrink(seed: u64, options: &Options) -> Option<(Options, Violation)> {
     let mut options = Options { history: false, verbose: false, ..options.clone() };
     let mut violation = run(seed, &options).violation?;
@@ -148,7 +33,7 @@ pub fn shrink(seed: u64, options: &Options) -> Option<(Options, Violation)> {
             }
         }
     }
-    for fault in crate::run::faults() {
+    for fault in faults() {
         let mut tried = options.clone();
         tried.without.push(fault.to_owned());
         try_out(tried, &mut options);
@@ -156,42 +41,13 @@ pub fn shrink(seed: u64, options: &Options) -> Option<(Options, Violation)> {
     Some((options, violation))
 }
 
-impl Options {
-    /// The line that shows a seed again.
-    pub fn replay(&self, seed: u64) -> String {
-        let mut line = format!("haystack-sim --seed {seed}");
-        line += match self.profile {
-            Profile::Swarm => "",
-            Profile::Storm => " --storms",
-            Profile::Founding => " --founding",
-            Profile::Churn => " --churn",
-            Profile::Steady => " --steady",
-            Profile::Memory => " --memory",
-        };
-        if self.durable {
-            line += " --durable";
-        }
-        if self.operations {
-            line += " --operations";
-        }
-        if self.redis {
-            line += " --redis";
-        }
-        if let Some(until) = self.until {
-            line += &format!(" --until {}", until.as_secs_f64());
-        }
-        self.at_most.iter().for_each(|at_most| line += &format!(" --at-most {at_most}"));
-        self.without.iter().for_each(|fault| line += &format!(" --without {fault}"));
-        line
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scenario::Profile;
 
     #[test]
-    fn a_cut_is_written_as_it_is_read() {
+    fn size_limit_round_trips_through_text() {
         for (size, smaller) in Size::ALL {
             let at_most = AtMost { size: *size, most: smaller[0] };
             assert_eq!(at_most.to_string().parse(), Ok(at_most));
@@ -200,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scenario_is_cut_down_and_keeps_what_is_small() {
+    fn applying_a_size_limit_twice_changes_nothing_more() {
         let mut drawn = Scenario::draw(3, &Options::default());
         for (size, _) in Size::ALL {
             let at_most = AtMost { size: *size, most: 1 };
@@ -211,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_line_says_all_that_differs() {
+    fn replay_command_lists_all_non_default_options() {
         let options = Options {
             profile: Profile::Churn,
             without: vec!["loss".to_owned()],

@@ -1,4 +1,4 @@
-//! Many runs: seeds in a row, on several threads.
+//! Runs a range of seeds on several threads.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -9,20 +9,21 @@ use std::time::Duration;
 use crate::check::Violation;
 use crate::coverage::Coverage;
 use crate::report::Report;
-use crate::run::{Options, run};
+use crate::run::run;
+use crate::scenario::options::Options;
 
-/// What many runs came to.
+/// The combined results of many runs.
 #[derive(Debug, Default)]
 pub struct Soak {
     /// Seeds that were run.
     pub seeds: u64,
-    /// What did not hold, by seed.
+    /// The violations, by seed.
     pub violations: BTreeMap<u64, Violation>,
-    /// Everything reached.
+    /// The merged coverage table.
     pub coverage: Coverage,
     /// Simulated time of all runs.
     pub simulated: Duration,
-    /// Operations answered, surely failed, of unknown outcome.
+    /// The numbers of operations that were answered, definitely failed, or have an unknown outcome.
     pub ops: (usize, usize, usize),
     /// Entries of all logs.
     pub entries: u64,
@@ -42,8 +43,8 @@ impl Soak {
     }
 }
 
-/// Runs the seeds from `from` to below `to` on `jobs` threads, adds what they come to to `soak`, and tells each report.
-/// No seed begins once that answer is a break.
+/// Runs the seeds `from..to` on `jobs` threads, adds each report to `soak`, and passes it to `tell`. No further seed
+/// starts once `tell` returns `Break`.
 pub fn soak(
     (from, to): (u64, u64),
     jobs: usize,

@@ -11,27 +11,19 @@ use std::time::Duration;
 
 use haystack_core::mutation::Mutations;
 use haystack_wire::ids::{GroupId, NodeId};
-use slog::{Logger, o};
 
-use crate::cluster::{Cluster, Setting};
-use crate::drill;
+use crate::cluster::Cluster;
+use crate::lab::calm;
+use crate::quorum::is_serving;
 use crate::scenario::MILLIS;
+use crate::world::World;
+use crate::world::packets::Sent;
 use words::{Shows, TOPICS, Topic, say};
 
 /// The delay of every datagram, in nanoseconds. It is fixed to keep the timestamps readable.
 const DELAY: u64 = MILLIS / 2;
 /// The time limit of the `serve` step, in milliseconds.
 const PATIENCE: u64 = 10_000;
-
-/// A datagram as it was sent.
-#[derive(Clone, Debug)]
-pub(crate) struct Sent {
-    pub(crate) at: u64,
-    pub(crate) from: usize,
-    pub(crate) to: usize,
-    pub(crate) bytes: Vec<u8>,
-    pub(crate) lost: bool,
-}
 
 /// Replays a transcript's steps and returns the regenerated text.
 ///
@@ -76,35 +68,39 @@ impl Stage {
             ["between", one, other] => self.between = Some([self.host(one)?.1, self.host(other)?.1]),
             ["run", millis] => return self.run(number(millis)?, |_| false),
             ["serve"] => {
-                let heard = self.run(PATIENCE, Cluster::serves)?;
-                return if self.sim()?.serves() { Ok(heard) } else { Err("nobody serves".to_owned()) };
+                let heard = self.run(PATIENCE, is_serving)?;
+                return if is_serving(&self.sim()?.world) {
+                    Ok(heard)
+                } else {
+                    Err("nobody serves".to_owned())
+                };
             }
             ["write", count] => {
                 let sim = self.sim()?;
-                let auditor = sim.auditor();
-                if let Some(actor) = sim.hosts[auditor].actor_mut() {
+                let auditor = sim.world.auditor();
+                if let Some(actor) = sim.world.hosts[auditor].actor_mut() {
                     actor.write_all(0..number(count)? as u32);
                 }
-                sim.schedule_turn(auditor);
+                sim.world.schedule_turn(auditor);
             }
             ["cut", one] => {
                 let (sim, one) = self.host(one)?;
-                let others: Vec<usize> = sim.daemons().filter(|other| *other != one).collect();
-                others.into_iter().for_each(|other| cut(sim, one, other));
+                let others: Vec<usize> = sim.world.daemons().filter(|other| *other != one).collect();
+                others.into_iter().for_each(|other| sim.world.net.cut_both(one, other));
             }
             ["cut", one, other] => {
                 let other = self.host(other)?.1;
                 let (sim, one) = self.host(one)?;
-                cut(sim, one, other);
+                sim.world.net.cut_both(one, other);
             }
-            ["heal"] => self.sim()?.net.reset_links(|_| true),
+            ["heal"] => self.sim()?.world.net.reset_links(|_| true),
             ["kill", one] => {
                 let (sim, one) = self.host(one)?;
-                sim.kill(one);
+                sim.world.kill(one);
             }
             ["start", one] => {
                 let (sim, one) = self.host(one)?;
-                sim.start_at(one, sim.queue.now());
+                sim.world.start_at(one, sim.world.now());
             }
             _ => return Err(format!("{step} is no step")),
         }
@@ -117,21 +113,21 @@ impl Stage {
 
     fn host(&mut self, name: &str) -> Result<(&mut Cluster, usize), String> {
         let sim = self.sim()?;
-        let found = sim.hosts.iter().position(|host| host.name.split('.').next() == Some(name));
+        let found = sim.world.hosts.iter().position(|host| host.name.split('.').next() == Some(name));
         found.map(|at| (sim, at)).ok_or_else(|| format!("nobody is called {name}"))
     }
 
     /// Runs until `reached` holds or `millis` have passed, and returns the selected messages.
-    fn run(&mut self, millis: u64, reached: impl Fn(&Cluster) -> bool) -> Result<Vec<String>, String> {
+    fn run(&mut self, millis: u64, reached: impl Fn(&World) -> bool) -> Result<Vec<String>, String> {
         let sim = self.sim()?;
-        let since = sim.queue.now();
-        sim.tap = Some(Vec::new());
-        sim.reach(millis * MILLIS, reached).map_err(|violation| violation.to_string())?;
-        let sent = sim.tap.take().unwrap_or_default();
+        let since = sim.world.now();
+        sim.world.packets.tap = Some(Vec::new());
+        sim.run_until(millis * MILLIS, reached).map_err(|violation| violation.to_string())?;
+        let sent = sim.world.packets.tap.take().unwrap_or_default();
         let (now, hosts): (u64, Vec<String>) =
-            (sim.queue.now(), sim.hosts.iter().map(|host| host.name.to_string()).collect());
-        let daemons = sim.daemons();
-        let living: Vec<_> = sim.nodes().map(|(at, node)| (node.id(), hosts[at].clone())).collect();
+            (sim.world.now(), sim.world.hosts.iter().map(|host| host.name.to_string()).collect());
+        let daemons = sim.world.daemons();
+        let living: Vec<_> = sim.world.nodes().map(|(at, node)| (node.id(), hosts[at].clone())).collect();
         self.names.extend(living);
         let (mut lines, shows) = (Vec::new(), &self.shows);
         let wanted = |sent: &&Sent| {
@@ -156,19 +152,14 @@ fn topic(name: &str) -> Result<Topic, String> {
     found.ok_or_else(|| format!("{name} is not one of {}", known()))
 }
 
-fn cut(sim: &mut Cluster, one: usize, other: usize) {
-    sim.net.cut_both(one, other);
-}
-
 /// A cluster whose daemons have not started yet, with one scripted client.
 fn empty(count: usize) -> Cluster {
-    let mut scenario = drill::calm(count, 1, false);
+    let mut scenario = calm(count, 1, false);
     scenario.network.link_delay = (Duration::from_nanos(DELAY), Duration::from_nanos(DELAY));
     scenario.network.jitter = Duration::ZERO;
     scenario.shape.degree = count.min(3) as u32;
     scenario.shape.repair_after = Duration::from_secs(1);
     scenario.load.clients = 0;
     scenario.sealed = false;
-    let log = Logger::root(slog::Discard, o!());
-    Cluster::new(Setting { seed: 1, scenario, mutations: Mutations::none(), log })
+    Cluster::new(1, scenario, Mutations::none())
 }

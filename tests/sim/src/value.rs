@@ -1,5 +1,4 @@
-//! Values that say who wrote them: every write has its own number, and the rest of the bytes follow from it, so that
-//! a value with a wrong byte is noticed.
+//! Self-checking values. Each write has a unique number that determines all its bytes, so corruption is detected.
 
 use bytes::Bytes;
 
@@ -10,7 +9,7 @@ fn filler(value: Value, at: usize) -> u8 {
     (value as u8).wrapping_mul(31).wrapping_add(at as u8)
 }
 
-/// The bytes of a value: `v<number>/<length>:` and a pattern up to `length`, at least the words themselves.
+/// Encodes a value as `v<number>/<length>:`, padded with a pattern to `length` bytes.
 pub(crate) fn encode(value: Value, length: usize) -> Bytes {
     let mut length = length;
     while name(value, length).len() >= length {
@@ -23,7 +22,7 @@ pub(crate) fn encode(value: Value, length: usize) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// How a value is written in a history.
+/// The short form of a value in the JSON history.
 pub(crate) fn name(value: Value, length: usize) -> String {
     format!("v{value}/{length}")
 }
@@ -44,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_read_back_whole_or_not_at_all() {
+    fn value_round_trips_and_corruption_or_truncation_is_detected() {
         for (value, length) in [(1, 0), (7, 8), (u64::MAX, 0), (100_000, 9), (12, 64), (99, 100_000)] {
             let bytes = encode(value, length);
             assert!(bytes.len() >= length);

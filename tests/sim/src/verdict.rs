@@ -1,4 +1,4 @@
-//! The last look at a run's history: is it linearizable, and did nothing happen that was told to have failed?
+//! The final check of a run's history: it is linearizable, and no operation that was reported as failed took effect.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +10,28 @@ use crate::actor::Record;
 use crate::check::linear::{self, Action, Answer, Call, Verdict};
 use crate::check::model::Effective;
 use crate::check::witness::{self, Placed};
-use crate::check::{Check, ensure};
+use crate::check::{Check, Property, Violation, ensure};
 use crate::history::{Op, Status};
 use crate::value;
 
-/// Configurations that the exact search may explore per key: nearly all histories that can be decided need fewer, and the
-/// others took a fifth of all the time.
+/// The number of states that the exact search may explore per key. Nearly all tractable histories need fewer.
 const BUDGET: usize = 20_000;
 
-/// What the last look came to, beside violations.
+/// Statistics of the history check.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Looked {
+pub(crate) struct SearchCounts {
     /// Keys whose history was searched exactly.
     pub(crate) searched: u64,
-    /// Keys whose history was too large for it.
+    /// Keys whose history exceeded the search budget.
     pub(crate) too_large: u64,
-    /// Unknown writes that the log has.
+    /// Writes with an unknown outcome that appear in the log.
     pub(crate) unknown_applied: u64,
 }
 
 /// Checks the whole history.
-pub(crate) fn check(record: &Record, looked: &mut Looked) -> Check {
+pub(crate) fn check(record: &Record, searches: &mut SearchCounts) -> Check {
     let mut placed = answered(record);
-    let has_operations = record.observed.borrow().is_used();
+    let has_operations = record.observed.borrow().is_used() || record.redis.borrow().is_used();
     let mut effective_ops: BTreeMap<usize, GroupId> = BTreeMap::new();
     for (group, canon) in record.canons.iter() {
         let here = placed.entry(group).or_default();
@@ -55,12 +54,12 @@ pub(crate) fn check(record: &Record, looked: &mut Looked) -> Check {
                     ensure!(
                         false,
                         Definite,
-                        "operation {at} was told to have failed, but it is in the log of group {group} at {}: {op:?}",
+                        "operation {at} was reported as failed, but it is in the log of group {group} at {}: {op:?}",
                         effective.index
                     );
                 }
                 Some((at, op)) if op.is_open() => {
-                    looked.unknown_applied += 1;
+                    searches.unknown_applied += 1;
                     here.push(unanswered(at, op, effective.index));
                 }
                 Some(_) => {}
@@ -90,10 +89,10 @@ pub(crate) fn check(record: &Record, looked: &mut Looked) -> Check {
         let mut here = lineage(record, &placed, group);
         witness::check(&mut here)?;
     }
-    exact(record, looked)
+    exact(record, searches)
 }
 
-/// The operations of a group, after those of the groups that it was split off of its keys.
+/// A group's operations, plus those on its keys in the groups that it was split from.
 fn lineage(record: &Record, placed: &BTreeMap<GroupId, Vec<Placed>>, group: GroupId) -> Vec<Placed> {
     let mut all = placed.get(&group).cloned().unwrap_or_default();
     let (mut at, mut from) = (group, Slot(0));
@@ -143,29 +142,17 @@ fn unanswered(at: usize, op: &Op, index: u64) -> Placed {
     }
 }
 
-/// The operation that a write in the log belongs to: by its value, which is the operation's number, or by session
-/// and number. A delete of a client that died may have neither.
-fn find<'a>(
-    record: &'a Record,
-    effective: &Effective,
-) -> Result<Option<(usize, &'a Op)>, crate::check::Violation> {
+/// Finds the operation behind a logged write, by its unique value or by session and sequence number. A delete from a
+/// crashed client may match none.
+fn find<'a>(record: &'a Record, effective: &Effective) -> Result<Option<(usize, &'a Op)>, Violation> {
     let ops = &record.history.ops;
     let key = key_of(record, effective)?;
     let number = match &effective.write {
         Write::Put { value, .. } | Write::Cas { value, .. } => {
             let number = value::decode(value).and_then(|value| usize::try_from(value).ok());
-            match number.filter(|number| (1..=ops.len()).contains(number)) {
-                Some(number) => Some(number - 1),
-                None => {
-                    ensure!(
-                        false,
-                        Integrity,
-                        "a value that nobody wrote is in the log at {}",
-                        effective.index
-                    );
-                    None
-                }
-            }
+            let number = number.filter(|number| (1..=ops.len()).contains(number));
+            ensure!(number.is_some(), Integrity, "no client wrote the value at index {}", effective.index);
+            number.map(|number| number - 1)
         }
         Write::Delete { .. } => {
             let session = Some((effective.session, effective.seq));
@@ -179,21 +166,17 @@ fn find<'a>(
     Ok(found)
 }
 
-fn key_of(record: &Record, effective: &Effective) -> Result<u32, crate::check::Violation> {
+fn key_of(record: &Record, effective: &Effective) -> Result<u32, Violation> {
     let key = effective.write.key();
     let found =
         std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix('k')).and_then(|key| key.parse().ok());
-    match found.filter(|key| (*key as usize) < record.keys.len()) {
-        Some(key) => Ok(key),
-        None => {
-            ensure!(false, Integrity, "a key that nobody used is in the log: {key:?}");
-            Ok(0)
-        }
-    }
+    found
+        .filter(|key| (*key as usize) < record.keys.len())
+        .ok_or_else(|| Violation::new(Property::Integrity, format!("no client used the logged key {key:?}")))
 }
 
-/// The search that believes no position.
-fn exact(record: &Record, looked: &mut Looked) -> Check {
+/// Searches for a linearization of each key's history, without trusting the log positions in the answers.
+fn exact(record: &Record, searches: &mut SearchCounts) -> Check {
     let mut by_key: BTreeMap<u32, Vec<(usize, Call)>> = BTreeMap::new();
     for (at, op) in record.history.ops.iter().enumerate() {
         if let Some(call) = op.call() {
@@ -203,8 +186,8 @@ fn exact(record: &Record, looked: &mut Looked) -> Check {
     for (key, calls) in by_key {
         let (ops, calls): (Vec<usize>, Vec<Call>) = calls.into_iter().unzip();
         match linear::search(&calls, BUDGET) {
-            Verdict::Linearizable => looked.searched += 1,
-            Verdict::TooLarge => looked.too_large += 1,
+            Verdict::Linearizable => searches.searched += 1,
+            Verdict::TooLarge => searches.too_large += 1,
             Verdict::Violation(at) => {
                 ensure!(
                     false,

@@ -1,4 +1,4 @@
-//! What answers must be: each is held against the log, and noted.
+//! Checks the clients' answers against the reference log, and records them in the history.
 
 use haystack_client::core::{Answer, Completion};
 use haystack_wire::ids::{GroupId, SessionId};
@@ -10,15 +10,14 @@ use crate::check::{Check, Property, Violation, ensure};
 use crate::history::{self, Status};
 use crate::value::{self, Value};
 
-/// A client closes a session only when it has all its replies: it may never be told afterwards that an operation of
-/// it is lost with the session.
+/// Checks that an expired session was not closed by its own client, which must first wait for all replies.
 pub(super) fn not_closed(who: &str, record: &mut Record, session: SessionId, seq: u64) -> Check {
     let closed = record.canons.group(session.group).model.is_closed(session);
     ensure!(!closed, Once, "{who} closed {session:?} and needed the reply to {seq}");
     Ok(())
 }
 
-/// The value that was found, which must be one that somebody wrote.
+/// Decodes a returned value, and checks that some client wrote it.
 fn held(who: &str, found: Option<&Versioned>, record: &Record) -> Result<Held, Violation> {
     let Some(found) = found else { return Ok(None) };
     let value: Option<Value> = value::decode(&found.value);
@@ -31,7 +30,7 @@ fn held(who: &str, found: Option<&Versioned>, record: &Record) -> Result<Held, V
     }
 }
 
-/// An operation is answered: holds the answer against the log, and notes it.
+/// Checks an answer against the reference log, and completes the operation in the history.
 pub(super) fn settle(
     who: &str,
     now: u64,
@@ -42,7 +41,7 @@ pub(super) fn settle(
 ) -> Check {
     let asked = &record.history.ops[op];
     let name = record.keys[asked.key as usize].as_bytes();
-    // A reply that was remembered goes with its key to another group, and still says where the write stands.
+    // After a split, the new group may return a cached reply whose version refers to the parent's log.
     let group = if let Answer::Applied { at, .. } = answer { at.group } else { answerer };
     let canon = record.canons.group(group);
     let (status, index) = match (answer, asked.action) {
@@ -66,14 +65,14 @@ pub(super) fn settle(
                     Status::Mismatch(held(who, actual.as_ref(), record)?)
                 }
                 _ => {
-                    ensure!(false, Integrity, "{who} asked for {action:?} and was told {effect:?}");
+                    ensure!(false, Integrity, "{who} asked for {action:?} and got {effect:?}");
                     return Ok(());
                 }
             };
             (status, at.index.0)
         }
         (answer, action) => {
-            ensure!(false, Integrity, "{who} asked for {action:?} and was told {answer:?}");
+            ensure!(false, Integrity, "{who} asked for {action:?} and got {answer:?}");
             return Ok(());
         }
     };
@@ -88,15 +87,15 @@ pub(super) fn settle(
     Ok(())
 }
 
-/// A read that may be behind still shows a state that once was.
-pub(super) fn on_look(who: &str, record: &mut Record, key: u32, completion: &Completion) -> Check {
+/// Checks that a stale read matches the reference log at the index that it reports.
+pub(super) fn on_stale_read(who: &str, record: &mut Record, key: u32, completion: &Completion) -> Check {
     let Ok(Answer::Stale { at, found, .. }) = &completion.outcome else { return Ok(()) };
     record.seen.stale_reads += 1;
     let name = record.keys[key as usize].as_bytes();
     record.canons.group(completion.group).read(who, name, *at, found.as_ref())
 }
 
-/// A page is what the log says, pair by pair.
+/// Checks a page of a scan against the reference log.
 pub(super) fn on_page(who: &str, record: &mut Record, after: Option<u32>, completion: &Completion) -> Check {
     let Ok(Answer::Page { at, pairs, more }) = &completion.outcome else { return Ok(()) };
     record.seen.pages += 1;

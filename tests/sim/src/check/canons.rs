@@ -18,7 +18,6 @@ use super::canon::{Applied, Canon};
 use super::model::Commit;
 use super::views::Tally;
 use super::{Check, ensure};
-use crate::admin::names;
 
 /// The reference logs of all groups.
 #[derive(Debug, Default)]
@@ -254,4 +253,10 @@ fn firsts(map: &PartitionMap) -> impl Iterator<Item = ViewStart> + '_ {
         first_view(part.group, part.replicas.clone(), Some(slots))
     });
     std::iter::once(directory).chain(partitions)
+}
+
+/// Whether the map assigns any replica to `node`.
+pub(crate) fn names(map: &PartitionMap, node: NodeId) -> bool {
+    let partitions = map.partitions.iter().any(|part| part.replicas.contains(&node));
+    partitions || map.directory.replicas.contains(&node)
 }

@@ -244,7 +244,7 @@ impl Model {
     /// Takes the changes made by the last entry.
     pub(crate) fn take_commit(&mut self) -> Option<Commit> {
         let changes = std::mem::take(&mut self.committed);
-        (!changes.is_empty()).then(|| Commit { time: crate::run::time(), changes })
+        (!changes.is_empty()).then(|| Commit { time: crate::clock::time(), changes })
     }
 
     /// Applies the next entry.
@@ -399,7 +399,7 @@ impl Model {
     }
 
     fn record(&mut self, index: u64, key: &Bytes, kind: EventKind) {
-        let change = Changed { version: self.version(index), kind, time: crate::run::time() };
+        let change = Changed { version: self.version(index), kind, time: crate::clock::time() };
         self.keys.entry(key.clone()).or_default().push(change);
     }
 }

@@ -196,7 +196,7 @@ impl Seen {
             && let Ok(sign) = decode_whole::<StopSign>(&entry.copied().body, "stop-sign")
         {
             self.stop = Some(stop);
-            let new = canons.views_mut(id).ends(crate::run::time(), view, stop, sign);
+            let new = canons.views_mut(id).ends(crate::clock::time(), view, stop, sign);
             glance.ends = glance.ends.or(new.then_some(id));
         }
         if let Some(tally) = canons.views(id) {

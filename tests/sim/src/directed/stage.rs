@@ -221,7 +221,7 @@ impl Stage {
 
     fn step(&mut self) -> Check {
         self.now += STEP;
-        crate::run::note_time(self.now.as_nanos());
+        crate::clock::note_time(self.now.as_nanos());
         for replica in 0..self.groups.len() {
             let now = self.local(replica);
             if self.awake[replica] && self.groups[replica].poll_timeout().is_some_and(|at| at <= now) {

@@ -1,22 +1,24 @@
-//! What may happen to the power and the disks of durable daemons.
+//! Power cuts and disk faults of durable daemons.
 
 use haystack_core::storage::{IDENTITY, Lane};
 use haystack_kit::{CopyOnWrite, Disk, Rot};
 
-use super::{Fault, Ongoing};
-use crate::cluster::{Cluster, Event};
+use super::{Effect, Injector};
+use crate::quorum::may_lose;
+use crate::scenario::faults::Fault;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
+use crate::world::{Event, World};
 
-/// More modifying calls than most starts make.
+/// Exceeds the number of modifying disk calls in a typical daemon start.
 const START_CALLS: u64 = 40;
 
-impl Cluster {
-    pub(super) fn begin_disk_fault(&mut self, fault: Fault) -> Option<Option<Ongoing>> {
-        let at = self.victim().filter(|at| self.disks[*at].is_durable)?;
-        let (dice, files) = (&mut self.nemesis.dice, &mut self.disks[at].files);
+impl Injector {
+    pub(super) fn begin_disk_fault(&mut self, world: &mut World, fault: Fault) -> Option<Option<Effect>> {
+        let at = self.victim(world).filter(|at| world.disks[*at].is_durable)?;
+        let (dice, files) = (&mut self.dice, &mut world.disks[at].files);
         match fault {
-            Fault::PowerCut => self.cut_power(&[at]),
-            Fault::Blackout => self.black_out(),
+            Fault::PowerCut => self.cut_power(world, &[at]),
+            Fault::Blackout => self.black_out(world),
             Fault::FailedSync => files.fails_sync = true,
             Fault::FullDisk => {
                 let free = dice.magnitude(1, 1 << 20) - 1;
@@ -25,96 +27,88 @@ impl Cluster {
                 // Under a snapshot, deleting files frees nothing.
                 let has_snapshot = files.copy_on_write.is_some() && free.is_multiple_of(2);
                 files.capacity = if has_snapshot { 0 } else { files.used_bytes() + free };
-                self.hit(fault);
-                return Some(Some(Ongoing::FullDisk(at)));
+                world.count_fault(fault);
+                return Some(Some(Effect::FullDisk(at)));
             }
-            Fault::Rot => self.rot(at)?,
+            Fault::Rot => self.rot(world, at)?,
             _ => return None,
         }
-        self.hit(fault);
+        world.count_fault(fault);
         Some(None)
     }
 
-    /// These hosts lose power, and get it back one by one.
-    pub(crate) fn cut_power(&mut self, hosts: &[usize]) {
+    /// Cuts the power of these hosts, and restarts each after a random delay.
+    pub(crate) fn cut_power(&mut self, world: &mut World, hosts: &[usize]) {
         for at in hosts.iter().copied() {
-            if self.hosts[at].daemon().is_some() {
-                self.kill(at);
-                let returns = self.queue.now() + self.nemesis.dice.magnitude(20 * MILLIS, 3 * SECONDS);
-                if !self.retired.contains(&at) {
-                    self.start_at(at, returns);
+            if world.hosts[at].daemon().is_some() {
+                world.kill(at);
+                let returns = world.now() + self.dice.magnitude(20 * MILLIS, 3 * SECONDS);
+                if !world.roster.retired.contains(&at) {
+                    world.start_at(at, returns);
                 }
             }
-            self.disks[at].files.cut_power();
-            self.touch(at);
+            world.disks[at].files.cut_power();
+            world.disks[at].touch();
         }
     }
 
-    pub(crate) fn black_out(&mut self) {
-        let durable: Vec<usize> = self.daemons().filter(|at| self.disks[*at].is_durable).collect();
-        self.cut_power(&durable);
+    pub(crate) fn black_out(&mut self, world: &mut World) {
+        let durable: Vec<usize> = world.daemons().filter(|at| world.disks[*at].is_durable).collect();
+        self.cut_power(world, &durable);
     }
 
     /// Damages a file, mostly while the daemon is down. Otherwise the damage waits for a restart.
-    fn rot(&mut self, at: usize) -> Option<()> {
-        let files = [self.data_files(at), vec![IDENTITY.to_owned()]].concat();
-        if !self.may_lose(at) || self.record.canons.map().is_none() || self.is_keeper(at) {
+    fn rot(&mut self, world: &mut World, at: usize) -> Option<()> {
+        let files = [world.disks[at].data_files(), vec![IDENTITY.to_owned()]].concat();
+        if !may_lose(world, at) || world.record.canons.map().is_none() || self.is_keeper(world, at) {
             return None;
         }
-        self.write_off(at);
-        let dice = &mut self.nemesis.dice;
+        world.write_off(at);
+        let dice = &mut self.dice;
         let (path, rot) = (&files[dice.index(files.len())], dice.pick(&Rot::ALL)?);
-        let offset = dice.below(self.disks[at].files.size(path).ok()?);
+        let offset = dice.below(world.disks[at].files.size(path).ok()?);
         if dice.chance(800_000) {
-            self.cut_power(&[at]);
+            self.cut_power(world, &[at]);
         }
-        self.disks[at].files.rot(path, rot, offset).ok()
-    }
-
-    /// From now on nothing may depend on a host's durable node, or on its files.
-    pub(crate) fn write_off(&mut self, at: usize) {
-        if let Some(ledger) = &mut self.disks[at].ledger {
-            ledger.is_damaged = true;
-            self.expendable.insert(ledger.node);
-        }
+        world.disks[at].files.rot(path, rot, offset).ok()
     }
 
     /// Empties a host's state directory.
-    pub(crate) fn wipe(&mut self, at: usize) {
-        self.dead.extend(self.disks[at].ledger.take().map(|ledger| ledger.node));
-        self.disks[at].files = Disk::new(self.nemesis.dice.fork());
-        self.nemesis.wiped = true;
+    pub(crate) fn wipe(&mut self, world: &mut World, at: usize) {
+        world.roster.dead.extend(world.disks[at].ledger.take().map(|ledger| ledger.node));
+        world.disks[at].files = Disk::new(self.dice.fork());
+        world.roster.wiped = true;
     }
 
-    /// May interrupt the start that follows, or one of the first jobs.
-    pub(crate) fn aim_at_start(&mut self, at: usize) {
-        if self.seizes_moment(Fault::AimedCut) {
-            self.disks[at].files.fuse = Some(self.nemesis.dice.below(START_CALLS));
+    /// Sometimes arms a power cut that interrupts the daemon's start or one of its first disk jobs.
+    pub(crate) fn aim_at_start(&mut self, world: &mut World, at: usize) {
+        if self.triggers(world, Fault::AimedCut) {
+            world.disks[at].files.fuse = Some(self.dice.below(START_CALLS));
         }
     }
 
-    /// May cut the power during a job or just after it. Jobs are many, and checkpoints the rarer ones.
-    pub(crate) fn aim_at_job(&mut self, at: usize, lane: Lane, takes: u64) {
+    /// Sometimes cuts the power during or just after a disk job. Background jobs are rarer, so their chance is higher.
+    pub(crate) fn aim_at_job(&mut self, world: &mut World, at: usize, lane: Lane, takes: u64) {
         let share = if lane == Lane::Log { 300 } else { 2_000 };
-        if self.nemesis.dice.chance(share) {
-            self.aim_cut(at, 2 * takes);
+        if self.dice.chance(share) {
+            self.aim_cut(world, at, 2 * takes);
         }
     }
 
-    /// May cut the power within this time.
-    pub(super) fn aim_cut(&mut self, at: usize, within: u64) {
-        if self.disks[at].is_durable && self.seizes_moment(Fault::AimedCut) {
-            let when = self.queue.now() + self.nemesis.dice.range(MICROS, within);
-            self.queue.push(when, Event::Ambush { host: at as u16, fault: Fault::AimedCut });
+    /// Sometimes schedules a power cut in the next `within` nanoseconds.
+    pub(super) fn aim_cut(&mut self, world: &mut World, at: usize, within: u64) {
+        if world.disks[at].is_durable && self.triggers(world, Fault::AimedCut) {
+            let when = world.now() + self.dice.range(MICROS, within);
+            world.queue.push(when, Event::Ambush { host: at as u16, fault: Fault::AimedCut });
         }
     }
 
-    pub(super) fn cut_aimed(&mut self, at: usize) {
-        if self.nemesis.dice.coin() {
-            self.black_out()
+    pub(super) fn cut_aimed(&mut self, world: &mut World, at: usize) {
+        if self.dice.coin() {
+            self.black_out(world)
         } else {
-            self.cut_power(&[at])
+            self.cut_power(world, &[at])
         }
-        self.hit(Fault::AimedCut);
+        world.count_fault(Fault::AimedCut);
     }
 }

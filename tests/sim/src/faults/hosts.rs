@@ -1,222 +1,214 @@
-//! What may happen to a host and its process.
+//! Faults of hosts and processes: pauses, crashes, restarts, clock jumps and address changes.
 
 use std::collections::BTreeSet;
 
-use haystack_core::directory::placement::directory_replicas;
 use haystack_core::node::Command;
 use haystack_kit::LinkFault;
 use haystack_wire::ids::{GroupId, NodeId};
 
-use super::{Fault, Ongoing};
+use super::{Effect, Injector, leaders_of};
+use crate::check::canons::names;
 use crate::check::views::Tally;
-use crate::cluster::Cluster;
-use crate::host::{Process, moved};
-use crate::scenario::{Losses, MILLIS, SECONDS};
+use crate::quorum::{may_end, may_lose};
+use crate::scenario::faults::Fault;
+use crate::scenario::{MILLIS, SECONDS};
+use crate::world::host::{Process, moved};
+use crate::world::{Event, World};
 
-impl Cluster {
-    /// Somebody stands still, or is slow.
-    pub(super) fn begin_stall(&mut self, fault: Fault) -> Option<Option<Ongoing>> {
-        let victims = match fault {
-            Fault::PauseAll => self.daemons().collect(),
-            Fault::PauseClient => {
-                let clients: Vec<usize> = self.clients().collect();
-                vec![self.nemesis.dice.pick(&clients)?]
-            }
-            _ => vec![self.victim()?],
-        };
-        if fault == Fault::SlowCpu {
-            self.hosts[victims[0]].slowness = self.nemesis.dice.magnitude(10, 1_000);
-            return Some(Some(Ongoing::SlowCpu(victims[0])));
-        }
-        let now = self.queue.now();
-        for at in &victims {
-            let host = &mut self.hosts[*at];
-            host.pauses += 1;
-            // Only expiry relies on the clock being read after a datagram has arrived.
-            let stale = if self.scenario.operations.is_some() { host.inbox.len() as u64 } else { u64::MAX };
-            host.stood_at.get_or_insert((host.clock.at(now), stale));
-        }
-        Some(Some(Ongoing::Paused(victims)))
+impl Injector {
+    /// One step of a rolling restart: stops the daemon on host `at`, or retries soon if a quorum depends on it.
+    pub(crate) fn roll(&mut self, world: &mut World, at: usize) {
+        let Some(pace) = world.scenario.rolling.filter(|_| !self.calm) else { return };
+        let spared = world.hosts[at].daemon().is_none() || stop_daemon(world, at);
+        let next = if spared { (at + 1) % world.scenario.shape.daemons() } else { at };
+        world.coverage.add("churn", "rolled", u64::from(spared));
+        let soon = world.now() + if spared { pace } else { 300 * MILLIS };
+        world.queue.push(soon, Event::Roll { host: next as u16 });
     }
 
-    /// Somebody dies, or is told to end.
-    pub(super) fn begin_end(&mut self, fault: Fault) -> Option<Option<Ongoing>> {
-        let now = self.queue.now();
-        let returns = now + self.nemesis.dice.magnitude(20 * MILLIS, 5 * SECONDS);
+    /// Stops a drained node. Half of the time its host later starts a new node.
+    pub(crate) fn retire(&mut self, world: &mut World, node: NodeId) {
+        let is_drained = world.record.canons.map().is_some_and(|map| !names(map, node));
+        let Some(at) = world.alive().get(&node).copied().filter(|_| is_drained) else { return };
+        if stop_daemon(world, at) {
+            world.coverage.add("churn", "retired", 1);
+            if world.dice.coin() {
+                world.roster.retired.insert(at);
+            }
+        }
+    }
+
+    /// Pauses processes or slows a CPU.
+    pub(super) fn begin_stall(&mut self, world: &mut World, fault: Fault) -> Option<Option<Effect>> {
+        let victims = match fault {
+            Fault::PauseAll => world.daemons().collect(),
+            Fault::PauseClient => {
+                let clients: Vec<usize> = world.clients().collect();
+                vec![self.dice.pick(&clients)?]
+            }
+            _ => vec![self.victim(world)?],
+        };
+        if fault == Fault::SlowCpu {
+            world.hosts[victims[0]].slowness = self.dice.magnitude(10, 1_000);
+            return Some(Some(Effect::SlowCpu(victims[0])));
+        }
+        let now = world.now();
+        for at in &victims {
+            let host = &mut world.hosts[*at];
+            host.pauses += 1;
+            // Only expiry relies on the clock being read after a datagram has arrived.
+            let stale = if world.scenario.operations.is_some() { host.inbox.len() as u64 } else { u64::MAX };
+            host.paused_at.get_or_insert((host.clock.at(now), stale));
+        }
+        Some(Some(Effect::Paused(victims)))
+    }
+
+    /// Crashes a process or stops it gracefully.
+    pub(super) fn begin_end(&mut self, world: &mut World, fault: Fault) -> Option<Option<Effect>> {
+        let now = world.now();
+        let returns = now + self.dice.magnitude(20 * MILLIS, 5 * SECONDS);
         if fault == Fault::CrashClient {
-            let clients: Vec<usize> = self.clients().filter(|at| *at != self.auditor()).collect();
-            let at = self.nemesis.dice.pick(&clients)?;
-            self.hosts[at].has_client().then_some(())?;
-            self.kill(at);
-            self.start_at(at, returns);
-            self.hit(fault);
+            let clients: Vec<usize> = world.clients().filter(|at| *at != world.auditor()).collect();
+            let at = self.dice.pick(&clients)?;
+            world.hosts[at].has_client().then_some(())?;
+            world.kill(at);
+            world.start_at(at, returns);
+            world.count_fault(fault);
             return Some(None);
         }
         let at = match fault {
-            Fault::CrashLeader => self.nemesis.dice.pick(&self.leaders_of(|_| true))?,
+            Fault::CrashLeader => self.dice.pick(&leaders_of(world, |_| true))?,
             Fault::CrashCoordinator => {
-                self.nemesis.dice.pick(&self.leaders_of(|group| group == GroupId::DIRECTORY))?
+                self.dice.pick(&leaders_of(world, |group| group == GroupId::DIRECTORY))?
             }
-            Fault::CrashNewcomer => self.nemesis.dice.pick(&self.newcomers())?,
-            _ => self.victim()?,
+            Fault::CrashLearner => self.dice.pick(&learners(world))?,
+            _ => self.victim(world)?,
         };
         let is_allowed = if fault == Fault::CrashAndWipe {
-            self.may_lose(at) && !self.is_keeper(at)
+            may_lose(world, at) && !self.is_keeper(world, at)
         } else {
-            self.may_end(at)
+            may_end(world, at)
         };
         if !is_allowed {
             return None;
         }
         if fault == Fault::Stop {
-            return self.stop(at).then(|| {
-                self.hit(fault);
+            return stop_daemon(world, at).then(|| {
+                world.count_fault(fault);
                 None
             });
         }
         let expendable =
-            self.disks[at].ledger.as_ref().map(|ledger| ledger.node).filter(|_| self.may_lose(at));
-        self.kill(at);
+            world.disks[at].ledger.as_ref().map(|ledger| ledger.node).filter(|_| may_lose(world, at));
+        world.kill(at);
         if fault == Fault::CrashAndWipe {
-            self.wipe(at);
+            self.wipe(world, at);
         }
         // An administrator may give up on a durable node, which then returns after its removal.
-        if let Some(node) = expendable
-            .filter(|_| self.scenario.admins.administrators > 0 && self.nemesis.dice.chance(300_000))
+        if let Some(node) =
+            expendable.filter(|_| world.scenario.admins.administrators > 0 && self.dice.chance(300_000))
         {
-            self.expendable.insert(node);
+            world.roster.expendable.insert(node);
         }
-        self.start_at(at, returns);
-        self.hit(fault);
+        world.start_at(at, returns);
+        world.count_fault(fault);
         Some(None)
     }
 
-    /// A client crashes, stalls or loses a daemon in the middle of a transaction.
-    pub(super) fn interrupt(&mut self, at: usize, fault: Fault) {
-        if !self.hosts[at].has_client() {
+    /// Crashes or pauses a client in the middle of a transaction, or cuts its link to a daemon.
+    pub(super) fn interrupt(&mut self, world: &mut World, at: usize, fault: Fault) {
+        if !world.hosts[at].has_client() {
             return;
         }
-        let nanos = self.nemesis.dice.magnitude(200 * MILLIS, 8 * SECONDS);
-        self.coverage.add("operations", "clients_interrupted", 1);
+        let nanos = self.dice.magnitude(200 * MILLIS, 8 * SECONDS);
+        world.coverage.add("operations", "clients_interrupted", 1);
         match fault {
             Fault::CrashClient => {
-                self.kill(at);
-                self.start_at(at, self.queue.now() + nanos / 8);
-                self.hit(fault);
+                world.kill(at);
+                world.start_at(at, world.now() + nanos / 8);
+                world.count_fault(fault);
             }
             Fault::PauseClient => {
-                self.hosts[at].pauses += 1;
-                self.lasts(Ongoing::Paused(vec![at]), nanos, Some(fault));
+                world.hosts[at].pauses += 1;
+                self.lasts(world, Effect::Paused(vec![at]), nanos, Some(fault));
             }
             _ => {
-                let Some(daemon) = self.victim() else { return };
-                let (from, to) = if self.nemesis.dice.coin() { (at, daemon) } else { (daemon, at) };
-                self.net.inject(from, to, LinkFault::Cut);
-                self.lasts(Ongoing::Links(vec![(from, to, LinkFault::Cut)]), nanos, Some(fault));
+                let Some(daemon) = self.victim(world) else { return };
+                let (from, to) = if self.dice.coin() { (at, daemon) } else { (daemon, at) };
+                world.net.inject(from, to, LinkFault::Cut);
+                self.lasts(world, Effect::Links(vec![(from, to, LinkFault::Cut)]), nanos, Some(fault));
             }
         }
     }
 
-    pub(super) const fn is_keeper(&self, at: usize) -> bool {
-        self.nemesis.keeper % self.scenario.shape.founders as u64 == at as u64
+    pub(super) const fn is_keeper(&self, world: &World, at: usize) -> bool {
+        self.keeper % world.scenario.shape.founders as u64 == at as u64
     }
 
-    /// Whether the process may end. A durable one always may, as it returns with its data.
-    pub(super) fn may_end(&self, at: usize) -> bool {
-        self.hosts[at].daemon().is_some_and(|daemon| daemon.node.id().is_durable() && !daemon.stopping)
-            || self.may_lose(at)
-    }
-
-    /// Hosts of nodes that are to get a replica and do not have it yet.
-    fn newcomers(&self) -> Vec<usize> {
-        let canons = &self.record.canons;
-        let plans = canons.directory().plans().values();
-        let coming = plans.flat_map(|plan| {
-            let newest = canons.views(plan.group).and_then(Tally::newest);
-            let has = move |node: &&NodeId| newest.is_some_and(|view| view.replicas.contains(node));
-            plan.replicas.iter().filter(move |node| !has(node))
-        });
-        let coming: BTreeSet<NodeId> = coming.copied().collect();
-        self.nodes().filter(|(_, node)| coming.contains(&node.id())).map(|(at, _)| at).collect()
-    }
-
-    /// A host's clock or address is not what it was.
-    pub(super) fn begin_change(&mut self, fault: Fault) -> Option<Option<Ongoing>> {
+    /// Makes a host's clock jump or changes its address.
+    pub(super) fn begin_change(&mut self, world: &mut World, fault: Fault) -> Option<Option<Effect>> {
         match fault {
             Fault::ClockJump => {
-                // Leases need clocks that go on with time.
-                let first = if self.scenario.lease.is_zero() { 0 } else { self.clients().start };
-                let all: Vec<usize> = (first..self.ghost()).collect();
-                let at = self.nemesis.dice.pick(&all)?;
-                let nanos = self.nemesis.dice.magnitude(MILLIS, 10 * SECONDS);
-                self.hosts[at].clock.jump(nanos);
-                if self.daemons().contains(&at) {
-                    self.record.observed.borrow_mut().jumps.push((self.queue.now(), nanos));
+                // Read leases assume bounded drift, so with leases only the clients' clocks jump.
+                let first = if world.scenario.lease.is_zero() { 0 } else { world.clients().start };
+                let all: Vec<usize> = (first..world.unused_host()).collect();
+                let at = self.dice.pick(&all)?;
+                let nanos = self.dice.magnitude(MILLIS, 10 * SECONDS);
+                world.hosts[at].clock.jump(nanos);
+                if world.daemons().contains(&at) {
+                    world.record.observed.borrow_mut().jumps.push((world.now(), nanos));
                 }
-                self.schedule_turn(at);
-                self.hit(fault);
+                world.schedule_turn(at);
+                world.count_fault(fault);
                 Some(None)
             }
             Fault::ClientMoves => {
-                let clients: Vec<usize> = self.clients().collect();
-                let at = self.nemesis.dice.pick(&clients)?;
-                self.moves(at);
-                // It stays there. What is sent to where it was is noted for some seconds.
-                Some(Some(Ongoing::Moved(at, false)))
+                let clients: Vec<usize> = world.clients().collect();
+                let at = self.dice.pick(&clients)?;
+                self.moves(world, at);
+                // The client keeps the new address. The fault stays active only to count datagrams sent to the old one.
+                Some(Some(Effect::Moved(at, false)))
             }
             _ => {
-                let at = self.victim()?;
-                self.moves(at);
-                Some(Some(Ongoing::Moved(at, true)))
+                let at = self.victim(world)?;
+                self.moves(world, at);
+                Some(Some(Effect::Moved(at, true)))
             }
         }
     }
 
-    fn moves(&mut self, at: usize) {
-        let moves = self.nemesis.dice.u64() as usize;
-        self.hosts[at].addr = moved(self.hosts[at].home, moves);
+    fn moves(&mut self, world: &mut World, at: usize) {
+        let moves = self.dice.u64() as usize;
+        world.hosts[at].addr = moved(world.hosts[at].home, moves);
     }
+}
 
-    /// Tells a daemon to end, if the cluster can spare it.
-    pub(crate) fn stop(&mut self, at: usize) -> bool {
-        let local = self.hosts[at].clock.at(self.queue.now());
-        if !self.may_end(at) {
-            return false;
-        }
-        self.hosts[at].stood_at = None;
-        let Process::Daemon(daemon) = &mut self.hosts[at].process else { return false };
-        daemon.stopping = true;
-        // It is lost from now on, for the count.
-        self.dead.extend(Some(daemon.node.id()).filter(|node| !node.is_durable()));
-        // It cannot be stopping already.
-        let _ = daemon.node.handle_command(local, Command::Stop);
-        self.schedule_turn(at);
-        true
+/// Stops a daemon gracefully if the cluster can spare it, and returns whether it did.
+pub(crate) fn stop_daemon(world: &mut World, at: usize) -> bool {
+    let local = world.hosts[at].clock.at(world.now());
+    if !may_end(world, at) {
+        return false;
     }
+    world.hosts[at].paused_at = None;
+    let Process::Daemon(daemon) = &mut world.hosts[at].process else { return false };
+    daemon.stopping = true;
+    // A node in memory mode no longer counts towards any quorum.
+    world.roster.dead.extend(Some(daemon.node.id()).filter(|node| !node.is_durable()));
+    // This fails only if the daemon is already stopping, which `may_end` rules out.
+    let _ = daemon.node.handle_command(local, Command::Stop);
+    world.schedule_turn(at);
+    true
+}
 
-    /// Whether the cluster may lose the process for good.
-    pub(crate) fn may_lose(&self, at: usize) -> bool {
-        let Some(daemon) = self.hosts[at].daemon().filter(|daemon| !daemon.stopping) else { return false };
-        let id = daemon.node.id();
-        if self.scenario.losses == Losses::Any {
-            return true;
-        }
-        // What a node that is down will return with is not known.
-        if self.daemons().any(|at| self.is_returning(at)) {
-            return false;
-        }
-        let spare = |replicas: &[NodeId], count: usize| {
-            let lost = replicas.iter().filter(|replica| self.is_lost(**replica)).count();
-            lost < (count - 1) / 2
-        };
-        if self.record.canons.map().is_some() {
-            return self.may_lose_member(id);
-        }
-        // Of every list that it may vote in, the smallest group must stay, whoever makes it up.
-        daemon.granted.iter().all(|list| {
-            let founders: Vec<NodeId> = list.founders.iter().map(|founder| founder.node).collect();
-            let least = directory_replicas(list).len().min(list.degree as usize);
-            spare(&founders, least)
-        })
-    }
+/// The hosts of nodes that an open plan adds to a group.
+fn learners(world: &World) -> Vec<usize> {
+    let canons = &world.record.canons;
+    let plans = canons.directory().plans().values();
+    let coming = plans.flat_map(|plan| {
+        let newest = canons.views(plan.group).and_then(Tally::newest);
+        let has = move |node: &&NodeId| newest.is_some_and(|view| view.replicas.contains(node));
+        plan.replicas.iter().filter(move |node| !has(node))
+    });
+    let coming: BTreeSet<NodeId> = coming.copied().collect();
+    world.nodes().filter(|(_, node)| coming.contains(&node.id())).map(|(at, _)| at).collect()
 }

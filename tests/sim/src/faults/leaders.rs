@@ -1,70 +1,67 @@
-//! Faults that follow leaders: they begin when somebody leads, and go on from one to the next.
+//! Faults that target leaders and elections.
 
 use haystack_kit::{LinkFault, Ppm};
 
-use super::{Fault, Ongoing, pairs};
-use crate::cluster::{Cluster, Event};
-use crate::history::Note;
+use super::views::hurry;
+use super::{Effect, Injector, break_links, leaders_of, pairs};
+use crate::scenario::faults::Fault;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
+use crate::world::{Event, World};
 
-/// Share of new leaders that are ambushed, in millionths per weight.
+/// The chance that an election triggers a fault, per unit of the fault's weight.
 const AMBUSH: Ppm = 80_000;
 
-impl Cluster {
-    /// A daemon has begun to lead a group, or to ask for that.
-    pub(crate) fn on_leader(&mut self, at: usize) {
-        if !self.nemesis.begun_storm || self.nemesis.calm {
+impl Injector {
+    /// May schedule faults for a daemon that has just become a leader or started its prepare phase.
+    pub(crate) fn on_leader(&mut self, world: &mut World, at: usize) {
+        if !self.begun_storm || self.calm {
             return;
         }
-        let weight = self.weight(Fault::Ambush);
-        if self.nemesis.dice.chance(weight * AMBUSH) {
-            let soon = self.queue.now() + self.nemesis.dice.magnitude(100 * MICROS, 300 * MILLIS);
-            self.queue.push(soon, Event::Ambush { host: at as u16, fault: Fault::Ambush });
+        let weight = world.scenario.weight(Fault::Ambush);
+        if self.dice.chance(weight * AMBUSH) {
+            let soon = world.now() + self.dice.magnitude(100 * MICROS, 300 * MILLIS);
+            world.queue.push(soon, Event::Ambush { host: at as u16, fault: Fault::Ambush });
         }
-        if self.nemesis.carousel.is_some() {
-            let soon = self.queue.now() + self.nemesis.dice.magnitude(100 * MICROS, 100 * MILLIS);
-            self.queue.push(soon, Event::Ambush { host: at as u16, fault: Fault::Carousel });
+        if self.carousel.is_some() {
+            let soon = world.now() + self.dice.magnitude(100 * MICROS, 100 * MILLIS);
+            world.queue.push(soon, Event::Ambush { host: at as u16, fault: Fault::Carousel });
         }
-        let weight = self.weight(Fault::StallSource);
-        if weight > 0 && self.nemesis.dice.chance(weight * AMBUSH) {
-            let soon = self.queue.now() + self.nemesis.dice.magnitude(100 * MICROS, 30 * MILLIS);
-            self.queue.push(soon, Event::Ambush { host: at as u16, fault: Fault::StallSource });
+        let weight = world.scenario.weight(Fault::StallSource);
+        if weight > 0 && self.dice.chance(weight * AMBUSH) {
+            let soon = world.now() + self.dice.magnitude(100 * MICROS, 30 * MILLIS);
+            world.queue.push(soon, Event::Ambush { host: at as u16, fault: Fault::StallSource });
         }
     }
 
-    pub(super) fn weight(&self, fault: Fault) -> Ppm {
-        let kind = Fault::ALL.iter().position(|kind| *kind == fault);
-        kind.map_or(0, |kind| self.scenario.faults[kind])
-    }
-
-    /// Cuts off a daemon that has just begun to lead, or one that it hears; sometimes all who were cut off come back
-    /// before that.
-    pub(crate) fn ambush(&mut self, at: usize, fault: Fault) {
-        if self.nemesis.calm {
+    /// Starts a fault that a protocol step triggered on host `at`.
+    pub(crate) fn ambush(&mut self, world: &mut World, at: usize, fault: Fault) {
+        if self.calm {
             return;
         }
         match fault {
-            Fault::Turnover => return self.overturn(at),
-            Fault::AimedCut => return self.cut_aimed(at),
-            Fault::Meddle => return self.hurry(at),
-            Fault::CrashClient | Fault::PauseClient | Fault::CutClient => return self.interrupt(at, fault),
+            Fault::Turnover => return self.disrupt(world, at),
+            Fault::AimedCut => return self.cut_aimed(world, at),
+            Fault::Meddle => return hurry(world, at),
+            Fault::CrashClient | Fault::PauseClient | Fault::CutClient => {
+                return self.interrupt(world, at, fault);
+            }
             _ => {}
         }
-        let now = self.queue.now();
+        let now = world.now();
         if fault == Fault::Carousel {
-            if let Some((fault, _)) = self.nemesis.carousel {
-                self.ends(fault);
+            if let Some((fault, _)) = self.carousel {
+                self.ends(world, fault);
             }
             return;
         }
-        if self.nemesis.dice.coin() {
-            let all = self.ghost();
-            self.net.reset_links(|host| host < all);
+        if self.dice.coin() {
+            let all = world.unused_host();
+            world.net.reset_links(|host| host < all);
         }
-        let lasts = self.nemesis.dice.magnitude(50 * MILLIS, 2 * SECONDS);
-        let others: Vec<usize> = self.daemons().filter(|host| *host != at).collect();
-        let troubles = if fault == Fault::StallSource {
-            let silent = self.nemesis.dice.pick(&others).unwrap_or(at);
+        let lasts = self.dice.magnitude(50 * MILLIS, 2 * SECONDS);
+        let others: Vec<usize> = world.daemons().filter(|host| *host != at).collect();
+        let link_faults = if fault == Fault::StallSource {
+            let silent = self.dice.pick(&others).unwrap_or(at);
             vec![(silent, at, LinkFault::Cut)]
         } else {
             others
@@ -72,104 +69,94 @@ impl Cluster {
                 .flat_map(|host| [(at, *host, LinkFault::Cut), (*host, at, LinkFault::Cut)])
                 .collect()
         };
-        for (from, to, trouble) in &troubles {
-            self.net.inject(*from, *to, *trouble);
-        }
-        self.lasts(Ongoing::Links(troubles), lasts, Some(fault));
-        let what = fault.name().to_owned();
-        self.record.history.notes.push(Note { what, start: now, end: now + lasts });
+        break_links(world, &link_faults);
+        self.lasts(world, Effect::Links(link_faults), lasts, Some(fault));
+        world.record.history.note(fault.name(), now, now + lasts);
     }
 
-    /// A leader loses a follower for a while, and then everybody, or everybody but that follower.
-    pub(super) fn depose(&mut self, now: u64) {
-        let leaders = self.leaders();
-        let Some(leader) = self.nemesis.dice.pick(&leaders) else { return };
-        let others: Vec<usize> = self.daemons().filter(|host| *host != leader).collect();
-        let Some(behind) = self.nemesis.dice.pick(&others) else { return };
+    /// Cuts a leader's link to one follower, and later its links to the other peers.
+    pub(super) fn depose(&mut self, world: &mut World, now: u64) {
+        let leaders = leaders_of(world, |_| true);
+        let Some(leader) = self.dice.pick(&leaders) else { return };
+        let others: Vec<usize> = world.daemons().filter(|host| *host != leader).collect();
+        let Some(behind) = self.dice.pick(&others) else { return };
         let first = vec![(leader, behind, LinkFault::Cut)];
-        self.net.cut(leader, behind);
-        let lags = self.nemesis.dice.magnitude(20 * MILLIS, 2 * SECONDS);
-        let fault = self.lasts(Ongoing::Links(first), lags, None);
-        let spared = self.nemesis.dice.coin();
+        world.net.cut(leader, behind);
+        let lags = self.dice.magnitude(20 * MILLIS, 2 * SECONDS);
+        let fault = self.lasts(world, Effect::Links(first), lags, None);
+        let spared = self.dice.coin();
         let cut = others.iter().filter(|host| !spared || **host != behind);
         let then =
             cut.flat_map(|host| [(leader, *host, LinkFault::Cut), (*host, leader, LinkFault::Cut)]).collect();
-        let isolated = self.nemesis.dice.magnitude(300 * MILLIS, 4 * SECONDS);
-        self.nemesis.follows.insert(fault, (Ongoing::Links(then), isolated, Fault::Depose));
+        let isolated = self.dice.magnitude(300 * MILLIS, 4 * SECONDS);
+        self.follows.insert(fault, (Effect::Links(then), isolated, Fault::Depose));
         let end = now + lags + isolated;
-        self.record.history.notes.push(Note { what: Fault::Depose.name().to_owned(), start: now, end });
+        world.record.history.note(Fault::Depose.name(), now, end);
     }
 
-    /// A daemon misses what is decided for a moment; then only it has a majority, and the leader reaches nobody.
-    pub(super) fn constrain(&mut self, now: u64) {
-        let leaders = self.leaders();
-        let Some(leader) = self.nemesis.dice.pick(&leaders) else { return };
-        let daemons = self.daemons();
+    /// Isolates a follower briefly so that it lags. Then isolates the leader, and lets the others reach only that
+    /// follower.
+    pub(super) fn constrain(&mut self, world: &mut World, now: u64) {
+        let leaders = leaders_of(world, |_| true);
+        let Some(leader) = self.dice.pick(&leaders) else { return };
+        let daemons = world.daemons();
         let others: Vec<usize> = daemons.clone().filter(|host| *host != leader).collect();
-        let Some(hub) = self.nemesis.dice.pick(&others) else { return };
+        let Some(hub) = self.dice.pick(&others) else { return };
         let cut = |keeps: &dyn Fn(usize, usize) -> bool| {
             let cut = pairs(daemons.len()).filter(|(from, to)| !keeps(*from, *to));
             cut.map(|(from, to)| (from, to, LinkFault::Cut)).collect::<Vec<_>>()
         };
         let first = cut(&|from, to| from != hub && to != hub);
         let then = cut(&|from, to| (from == hub || to == hub) && from != leader && to != leader);
-        for (from, to, trouble) in &first {
-            self.net.inject(*from, *to, *trouble);
-        }
-        let lags = self.nemesis.dice.magnitude(10 * MILLIS, 400 * MILLIS);
-        let fault = self.lasts(Ongoing::Links(first), lags, None);
-        let lasts = self.nemesis.dice.magnitude(300 * MILLIS, 4 * SECONDS);
-        self.nemesis.follows.insert(fault, (Ongoing::Links(then), lasts, Fault::Constrained));
-        let what = Fault::Constrained.name().to_owned();
-        self.record.history.notes.push(Note { what, start: now, end: now + lags + lasts });
+        break_links(world, &first);
+        let lags = self.dice.magnitude(10 * MILLIS, 400 * MILLIS);
+        let fault = self.lasts(world, Effect::Links(first), lags, None);
+        let lasts = self.dice.magnitude(300 * MILLIS, 4 * SECONDS);
+        self.follows.insert(fault, (Effect::Links(then), lasts, Fault::Constrained));
+        world.record.history.note(Fault::Constrained.name(), now, now + lags + lasts);
     }
 
-    /// One majority after the other is alone with itself for a while.
-    pub(super) fn begin_carousel(&mut self, now: u64) {
-        if self.nemesis.carousel.is_some() {
+    /// Starts a [`Fault::Carousel`] of a few seconds, unless one is active.
+    pub(super) fn begin_carousel(&mut self, world: &mut World, now: u64) {
+        if self.carousel.is_some() {
             return;
         }
-        let until = now + self.nemesis.dice.range(2 * SECONDS, 6 * SECONDS);
-        let what = Fault::Carousel.name().to_owned();
-        self.record.history.notes.push(Note { what, start: now, end: until });
-        self.turn_carousel(until);
+        let until = now + self.dice.range(2 * SECONDS, 6 * SECONDS);
+        world.record.history.note(Fault::Carousel.name(), now, until);
+        self.turn_carousel(world, until);
     }
 
-    /// Links one majority of the daemons with each other and with nobody else, until one of it leads or for a while.
-    pub(super) fn turn_carousel(&mut self, until: u64) {
-        let mut row: Vec<usize> = self.founders().collect();
-        self.nemesis.dice.shuffle(&mut row);
+    /// Connects only a random majority of the initial members, until it elects a leader or a timeout passes.
+    pub(super) fn turn_carousel(&mut self, world: &mut World, until: u64) {
+        let mut row: Vec<usize> = world.founders().collect();
+        self.dice.shuffle(&mut row);
         let linked = row.len() / 2 + 1;
         let cut: Vec<_> = pairs(row.len())
             .filter(|(a, b)| *a >= linked || *b >= linked)
             .map(|(a, b)| (row[a], row[b], LinkFault::Cut))
             .collect();
-        for (from, to, trouble) in &cut {
-            self.net.inject(*from, *to, *trouble);
-        }
-        let nanos = self.nemesis.dice.range(300 * MILLIS, SECONDS);
-        let fault = self.lasts(Ongoing::Links(cut), nanos, Some(Fault::Carousel));
-        self.nemesis.carousel = Some((fault, until));
+        break_links(world, &cut);
+        let nanos = self.dice.range(300 * MILLIS, SECONDS);
+        let fault = self.lasts(world, Effect::Links(cut), nanos, Some(Fault::Carousel));
+        self.carousel = Some((fault, until));
     }
 
-    /// What a leader is told becomes old on its way, and the leader stands still meanwhile: when it goes on, another
-    /// may lead, and the answers that arrive are of the time before.
-    pub(super) fn outlive(&mut self, now: u64) {
-        let leaders = self.leaders();
-        let Some(leader) = self.nemesis.dice.pick(&leaders) else { return };
-        let dice = &mut self.nemesis.dice;
+    /// Pauses a leader and delays the replies to it. When it resumes, it may have been replaced, but receives
+    /// acknowledgements from before that.
+    pub(super) fn make_zombie(&mut self, world: &mut World, now: u64) {
+        let leaders = leaders_of(world, |_| true);
+        let Some(leader) = self.dice.pick(&leaders) else { return };
+        let dice = &mut self.dice;
         let soon = dice.magnitude(MILLIS, 30 * MILLIS);
         let still = dice.range(300 * MILLIS, 1_500 * MILLIS);
         let late = still + dice.below(300 * MILLIS);
-        let others = self.daemons().filter(|host| *host != leader);
+        let others = world.daemons().filter(|host| *host != leader);
         let news: Vec<_> = others.map(|host| (host, leader, LinkFault::Slow(late))).collect();
-        for (from, to, trouble) in &news {
-            self.net.inject(*from, *to, *trouble);
-        }
-        self.lasts(Ongoing::Links(news), soon + 2 * late, None);
-        let before = self.lasts(Ongoing::Links(Vec::new()), soon, None);
-        self.nemesis.follows.insert(before, (Ongoing::Paused(vec![leader]), still, Fault::Zombie));
+        break_links(world, &news);
+        self.lasts(world, Effect::Links(news), soon + 2 * late, None);
+        let before = self.lasts(world, Effect::Links(Vec::new()), soon, None);
+        self.follows.insert(before, (Effect::Paused(vec![leader]), still, Fault::Zombie));
         let end = now + soon + 2 * late;
-        self.record.history.notes.push(Note { what: Fault::Zombie.name().to_owned(), start: now, end });
+        world.record.history.note(Fault::Zombie.name(), now, end);
     }
 }

@@ -1,127 +1,119 @@
-//! Faults that follow changes of views: they begin when a plan is opened, when a log ends in a stop-sign, when a view
-//! has begun.
+//! Faults triggered by the steps of a reconfiguration: a new plan, an accepted stop-sign, or the start of a view.
 
 use haystack_kit::{LinkFault, Ppm};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::plan::Plan;
 
-use super::{Fault, Ongoing};
+use super::{Effect, Injector, break_links, leaders_of};
 use crate::check::replica::Glance;
-use crate::cluster::{Cluster, Event};
-use crate::host::Process;
+use crate::quorum::may_end;
+use crate::scenario::faults::Fault;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
+use crate::world::host::Process;
+use crate::world::{Event, World};
 
-/// Share of moments that are used, in millionths per weight.
+/// The chance that a step triggers a fault, per unit of the fault's weight.
 const TURNOVER: Ppm = 50_000;
 
-impl Cluster {
-    /// A process has just ended a view, or is the first in one.
-    pub(crate) fn on_turn_of_views(&mut self, at: usize, glance: Glance) {
+impl Injector {
+    /// May schedule faults if a daemon has just accepted a stop-sign or started a view.
+    pub(crate) fn on_view_change(&mut self, world: &mut World, at: usize, glance: Glance) {
         let Some(group) = glance.ends.or(glance.begins) else { return };
-        self.begun = glance.begins;
-        self.coverage.add("views", if glance.ends.is_some() { "ended" } else { "begun" }, 1);
-        self.meddle();
-        self.aim_cut(at, 4 * self.scenario.disk.1);
-        if self.seizes_moment(Fault::Turnover) {
-            let soon = self.nemesis.dice.magnitude(MICROS, 200 * MILLIS);
-            self.strike_group(group, Some(at), soon);
+        world.coverage.add("views", if glance.ends.is_some() { "ended" } else { "begun" }, 1);
+        self.meddle(world);
+        self.aim_cut(world, at, 4 * world.scenario.disk.1);
+        if self.triggers(world, Fault::Turnover) {
+            let soon = self.dice.magnitude(MICROS, 200 * MILLIS);
+            self.strike_group(world, group, Some(at), soon);
         }
     }
 
-    /// A group is to be changed.
-    pub(crate) fn on_plan(&mut self, plan: &Plan) {
-        self.meddle();
-        if !self.seizes_moment(Fault::Turnover) {
+    /// May schedule faults for a reconfiguration that the directory has just planned.
+    pub(crate) fn on_plan(&mut self, world: &mut World, plan: &Plan) {
+        self.meddle(world);
+        if !self.triggers(world, Fault::Turnover) {
             return;
         }
-        let soon = self.nemesis.dice.magnitude(MILLIS, 2 * SECONDS);
-        let newcomers: Vec<usize> = self.hosts_of(&plan.replicas).collect();
-        let newcomer = self.nemesis.dice.pick(&newcomers);
-        self.strike_group(plan.group, newcomer, soon);
+        let soon = self.dice.magnitude(MILLIS, 2 * SECONDS);
+        let learners: Vec<usize> = hosts_of(world, &plan.replicas).collect();
+        let learner = self.dice.pick(&learners);
+        self.strike_group(world, plan.group, learner, soon);
     }
 
-    /// An administrator gives an order soon, whatever is under way.
-    fn meddle(&mut self) {
-        let administrators: Vec<usize> = self.administrators().collect();
+    /// May schedule an admin request that overlaps the current reconfiguration.
+    fn meddle(&mut self, world: &mut World) {
+        let administrators: Vec<usize> = world.administrators().collect();
         if !administrators.is_empty()
-            && self.seizes_moment(Fault::Meddle)
-            && let Some(host) = self.nemesis.dice.pick(&administrators)
+            && self.triggers(world, Fault::Meddle)
+            && let Some(host) = self.dice.pick(&administrators)
         {
-            let soon = self.queue.now() + self.nemesis.dice.magnitude(MICROS, 500 * MILLIS);
-            self.queue.push(soon, Event::Ambush { host: host as u16, fault: Fault::Meddle });
+            let soon = world.now() + self.dice.magnitude(MICROS, 500 * MILLIS);
+            world.queue.push(soon, Event::Ambush { host: host as u16, fault: Fault::Meddle });
         }
     }
 
-    pub(super) fn seizes_moment(&mut self, fault: Fault) -> bool {
-        let weight = self.weight(fault);
-        let storms = self.nemesis.begun_storm && !self.nemesis.calm;
-        storms && weight > 0 && self.nemesis.dice.chance(weight * TURNOVER)
+    pub(super) fn triggers(&mut self, world: &mut World, fault: Fault) -> bool {
+        let weight = world.scenario.weight(fault);
+        let storms = self.begun_storm && !self.calm;
+        storms && weight > 0 && self.dice.chance(weight * TURNOVER)
     }
 
-    fn hosts_of<'a>(&'a self, nodes: &'a [NodeId]) -> impl Iterator<Item = usize> + 'a {
-        self.nodes().filter(|(_, node)| nodes.contains(&node.id())).map(|(at, _)| at)
-    }
-
-    /// Something happens soon to one of those on whom a change depends: who just did a step of it, who leads the group,
-    /// who coordinates, or anybody else of it.
-    fn strike_group(&mut self, group: GroupId, first: Option<usize>, soon: u64) {
-        let leads = |group: GroupId| {
-            move |(at, node): (usize, &haystack_core::node::Node)| {
-                node.groups().any(|own| own.id() == group && own.leads()).then_some(at)
-            }
-        };
-        let leader = self.nodes().find_map(leads(group));
-        let coordinator = self.nodes().find_map(leads(GroupId::DIRECTORY));
-        let holders = self.nodes().filter(|(_, node)| node.groups().any(|own| own.id() == group));
+    /// Schedules a fault for one of: the host `first`, the group's leader, the coordinator, or a random replica.
+    fn strike_group(&mut self, world: &mut World, group: GroupId, first: Option<usize>, soon: u64) {
+        let [leader, coordinator] =
+            [group, GroupId::DIRECTORY].map(|id| leaders_of(world, |led| led == id).first().copied());
+        let holders = world.nodes().filter(|(_, node)| node.groups().any(|own| own.id() == group));
         let holders: Vec<usize> = holders.map(|(at, _)| at).collect();
-        let anybody = self.nemesis.dice.pick(&holders);
+        let anybody = self.dice.pick(&holders);
         let all: Vec<usize> = [first, leader, coordinator, anybody].into_iter().flatten().collect();
-        if let Some(host) = self.nemesis.dice.pick(&all) {
-            let when = self.queue.now() + soon;
-            self.queue.push(when, Event::Ambush { host: host as u16, fault: Fault::Turnover });
+        if let Some(host) = self.dice.pick(&all) {
+            let when = world.now() + soon;
+            world.queue.push(when, Event::Ambush { host: host as u16, fault: Fault::Turnover });
         }
     }
 
-    /// An administrator does not wait any longer.
-    pub(super) fn hurry(&mut self, at: usize) {
-        if let Process::Admin(admin) = &mut self.hosts[at].process {
-            admin.hurry(self.queue.now());
-        }
-        self.schedule_turn(at);
-    }
-
-    /// It is killed, stands still, or hears and is heard by nobody, or only by some.
-    pub(super) fn overturn(&mut self, at: usize) {
-        let lasts = self.nemesis.dice.magnitude(20 * MILLIS, 6 * SECONDS);
-        let others: Vec<usize> = self.daemons().filter(|host| *host != at).collect();
-        let what = self.nemesis.dice.below(6);
+    /// Crashes or pauses a daemon, or cuts some or all of its links to peers.
+    pub(super) fn disrupt(&mut self, world: &mut World, at: usize) {
+        let lasts = self.dice.magnitude(20 * MILLIS, 6 * SECONDS);
+        let others: Vec<usize> = world.daemons().filter(|host| *host != at).collect();
+        let what = self.dice.below(6);
         let ongoing = match what {
             0 | 1 => {
-                let returns = self.queue.now() + self.nemesis.dice.magnitude(20 * MILLIS, 8 * SECONDS);
-                if !self.may_end(at) {
+                let returns = world.now() + self.dice.magnitude(20 * MILLIS, 8 * SECONDS);
+                if !may_end(world, at) {
                     return;
                 }
-                self.kill(at);
-                self.start_at(at, returns);
-                return self.hit(Fault::Turnover);
+                world.kill(at);
+                world.start_at(at, returns);
+                return world.count_fault(Fault::Turnover);
             }
             2 => {
-                self.hosts[at].pauses += 1;
-                Ongoing::Paused(vec![at])
+                world.hosts[at].pauses += 1;
+                Effect::Paused(vec![at])
             }
             _ => {
-                let spared = if what == 3 { self.nemesis.dice.pick(&others) } else { None };
+                let spared = if what == 3 { self.dice.pick(&others) } else { None };
                 let cut = others.into_iter().filter(|host| Some(*host) != spared);
-                let troubles: Vec<_> = cut
+                let link_faults: Vec<_> = cut
                     .flat_map(|host| [(at, host, LinkFault::Cut), (host, at, LinkFault::Cut)])
                     .filter(|(from, ..)| what != 4 || *from == at)
                     .collect();
-                for (from, to, trouble) in &troubles {
-                    self.net.inject(*from, *to, *trouble);
-                }
-                Ongoing::Links(troubles)
+                break_links(world, &link_faults);
+                Effect::Links(link_faults)
             }
         };
-        self.lasts(ongoing, lasts, Some(Fault::Turnover));
+        self.lasts(world, ongoing, lasts, Some(Fault::Turnover));
     }
+}
+
+fn hosts_of<'a>(world: &'a World, nodes: &'a [NodeId]) -> impl Iterator<Item = usize> + 'a {
+    world.nodes().filter(|(_, node)| nodes.contains(&node.id())).map(|(at, _)| at)
+}
+
+/// Makes an administrator send its next request now.
+pub(super) fn hurry(world: &mut World, at: usize) {
+    if let Process::Admin(admin) = &mut world.hosts[at].process {
+        admin.hurry(world.queue.now());
+    }
+    world.schedule_turn(at);
 }

@@ -19,16 +19,16 @@ const LISTS: u64 = 4;
 /// After this many attempts to append, the oldest list is replaced by a new one.
 const ROTATION: u64 = 16;
 
-pub(super) fn key(number: u64) -> Bytes {
+pub(crate) fn key(number: u64) -> Bytes {
     format!("l/{number}").into()
 }
 
 /// Reads every list that the first `attempts` appends may have written.
-pub(super) fn audit(attempts: u64) -> Transaction {
+pub(crate) fn audit(attempts: u64) -> Transaction {
     calls::all((0..attempts / ROTATION + LISTS).map(|number| op(&key(number), Action::Get)))
 }
 
-pub(super) async fn work(mut io: Io) -> Check {
+pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let oldest = io.observed().appends / ROTATION;
         let mut keys: Vec<Bytes> = (oldest..oldest + LISTS).map(key).collect();

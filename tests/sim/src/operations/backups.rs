@@ -27,7 +27,7 @@ pub(crate) struct File {
     /// When the client began to read pages. The backup's point in time is earlier.
     fixed: u64,
     /// The attempts that got as far as reading.
-    pub(super) attempts: u32,
+    pub(crate) attempts: u32,
     items: BTreeMap<Bytes, Item>,
 }
 
@@ -35,12 +35,12 @@ type Filter = Box<dyn Fn(&BackupRequest) -> bool>;
 
 /// Lets a schedule stop a backup at a chosen step.
 #[derive(Default)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     /// Requests that match wait until this is `None`.
-    pub(super) filter: Option<Filter>,
+    pub(crate) filter: Option<Filter>,
     /// Whether matching requests are sent once before they wait, to simulate a lost reply.
-    pub(super) loses_answers: bool,
-    pub(super) waiting: Vec<(Tag, Request)>,
+    pub(crate) loses_answers: bool,
+    pub(crate) waiting: Vec<(Tag, Request)>,
 }
 
 struct Gated {
@@ -82,7 +82,7 @@ impl Machine for Gated {
     }
 }
 
-pub(super) async fn work(mut io: Io) -> Check {
+pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let (page_bytes, pause) =
             (io.dice.magnitude(256, 16 << 10), io.dice.magnitude(MILLIS / 10, 50 * MILLIS));
@@ -97,7 +97,7 @@ pub(super) async fn work(mut io: Io) -> Check {
 }
 
 /// Takes a backup with a pause after each page, and records it.
-pub(super) async fn take(
+pub(crate) async fn take(
     io: &mut Io,
     page_bytes: u32,
     pause: u64,

@@ -9,21 +9,21 @@ use super::counters::number_in;
 use super::io::Io;
 use crate::check::{Check, ensure};
 
-pub(super) const ACCOUNTS: u64 = 6;
+pub(crate) const ACCOUNTS: u64 = 6;
 /// Accounts start empty, so the total is 0. Each may be overdrawn by this much.
 const CREDIT: i64 = 100;
 
-pub(super) fn account(number: u64) -> Bytes {
+pub(crate) fn account(number: u64) -> Bytes {
     format!("b/{number}").into()
 }
 
 /// Reads all accounts.
-pub(super) fn audit() -> Transaction {
+pub(crate) fn audit() -> Transaction {
     calls::all((0..ACCOUNTS).map(|number| op(&account(number), Action::Get)))
 }
 
 /// Pays `amount` to each payee, if the payer can afford it.
-pub(super) fn transfer(io: &Io, payer: &Bytes, payees: &[Bytes], amount: i64) -> Transaction {
+pub(crate) fn transfer(io: &Io, payer: &Bytes, payees: &[Bytes], amount: i64) -> Transaction {
     let total = amount * payees.len() as i64;
     let credits = payees.iter().map(|payee| op(payee, Action::Increment(amount)));
     Transaction {
@@ -37,7 +37,7 @@ pub(super) fn transfer(io: &Io, payer: &Bytes, payees: &[Bytes], amount: i64) ->
     }
 }
 
-pub(super) async fn work(mut io: Io) -> Check {
+pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let mut accounts: Vec<Bytes> = (0..ACCOUNTS).map(account).collect();
         io.dice.shuffle(&mut accounts);

@@ -23,7 +23,7 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// The results, if the conditions held.
-    pub(super) fn then(&self) -> Option<&[OpResult]> {
+    pub(crate) fn then(&self) -> Option<&[OpResult]> {
         match self {
             Self::Done(Verdict::Then(results)) => Some(results),
             _ => None,
@@ -31,7 +31,7 @@ impl Outcome {
     }
 
     /// The items that the transaction read, if its conditions held.
-    pub(super) fn items(&self) -> impl Iterator<Item = Option<&Item>> {
+    pub(crate) fn items(&self) -> impl Iterator<Item = Option<&Item>> {
         self.then().into_iter().flatten().filter_map(|result| match result {
             OpResult::Got(item) => Some(item.as_ref()),
             _ => None,
@@ -52,7 +52,7 @@ pub(crate) struct Call {
 
 impl Call {
     /// The operations that ran, with their results.
-    pub(super) fn results(&self) -> impl Iterator<Item = (&Op, &OpResult)> {
+    pub(crate) fn results(&self) -> impl Iterator<Item = (&Op, &OpResult)> {
         let (ops, results): (&[Op], &[OpResult]) = match &self.outcome {
             Outcome::Done(Verdict::Then(results)) => (&self.transaction.then, results),
             Outcome::Done(Verdict::Otherwise(results)) => (&self.transaction.otherwise, results),
@@ -62,7 +62,7 @@ impl Call {
     }
 
     /// The keys that the transaction read, with their values.
-    pub(super) fn reads(&self) -> impl Iterator<Item = (&Bytes, Option<&Item>)> {
+    pub(crate) fn reads(&self) -> impl Iterator<Item = (&Bytes, Option<&Item>)> {
         self.results().filter_map(|(op, result)| match result {
             OpResult::Got(item) => Some((&op.key, item.as_ref())),
             _ => None,
@@ -70,36 +70,36 @@ impl Call {
     }
 
     /// Whether its first branch is known to have run.
-    pub(super) fn has_applied(&self) -> bool {
+    pub(crate) fn has_applied(&self) -> bool {
         self.outcome.then().is_some()
     }
 
     /// Whether the `then` branch has run or may still run.
-    pub(super) fn may_apply(&self) -> bool {
+    pub(crate) fn may_apply(&self) -> bool {
         self.has_applied() || self.outcome == Outcome::Unknown
     }
 }
 
-pub(super) fn op(key: &Bytes, action: Action) -> Op {
+pub(crate) fn op(key: &Bytes, action: Action) -> Op {
     Op { key: key.clone(), action }
 }
 
-pub(super) fn condition(key: &Bytes, test: Test) -> Condition {
+pub(crate) fn condition(key: &Bytes, test: Test) -> Condition {
     Condition { key: key.clone(), test }
 }
 
 /// The action equivalent to a plain PUT.
-pub(super) fn put(value: impl Into<Bytes>) -> Action {
+pub(crate) fn put(value: impl Into<Bytes>) -> Action {
     Action::Put { value: value.into(), expiry: Expiry::Never }
 }
 
 /// An unconditional transaction.
-pub(super) fn all(ops: impl IntoIterator<Item = Op>) -> Transaction {
+pub(crate) fn all(ops: impl IntoIterator<Item = Op>) -> Transaction {
     Transaction { then: ops.into_iter().collect(), ..Transaction::default() }
 }
 
 /// The transaction equivalent to a plain CAS.
-pub(super) fn cas(key: &Bytes, test: Test, value: impl Into<Bytes>) -> Transaction {
+pub(crate) fn cas(key: &Bytes, test: Test, value: impl Into<Bytes>) -> Transaction {
     Transaction {
         conditions: vec![condition(key, test)],
         then: vec![op(key, put(value))],
@@ -108,12 +108,12 @@ pub(super) fn cas(key: &Bytes, test: Test, value: impl Into<Bytes>) -> Transacti
 }
 
 /// The condition that a key is still as it was read.
-pub(super) fn unchanged(version: Option<Version>) -> Test {
+pub(crate) fn unchanged(version: Option<Version>) -> Test {
     version.map_or(Test::Absent, Test::Version)
 }
 
 /// The transaction that a plain write equals.
-pub(super) fn of_write(write: &Write) -> Transaction {
+pub(crate) fn of_write(write: &Write) -> Transaction {
     match write {
         Write::Put { key, value } => all([op(key, put(value.clone()))]),
         Write::Delete { key } => all([op(key, Action::Delete)]),
@@ -129,7 +129,7 @@ pub(super) fn of_write(write: &Write) -> Transaction {
 }
 
 /// The plain operation that a transaction equals, if there is one.
-pub(super) fn as_plain(transaction: &Transaction) -> Option<Operation> {
+pub(crate) fn as_plain(transaction: &Transaction) -> Option<Operation> {
     let [Op { key, action }] = &transaction.then[..] else { return None };
     let (key, test) = (key.clone(), transaction.conditions.first().map(|condition| condition.test.clone()));
     let write = match (action.clone(), test) {

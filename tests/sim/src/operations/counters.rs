@@ -17,17 +17,17 @@ fn key(number: u64) -> Bytes {
 }
 
 /// The number that a key holds; 0 if it is absent.
-pub(super) fn number_in(item: Option<&Item>) -> i64 {
+pub(crate) fn number_in(item: Option<&Item>) -> i64 {
     item.and_then(|item| parse_number(&item.value)).unwrap_or(0)
 }
 
 /// Reads all counters.
-pub(super) fn audit() -> Transaction {
+pub(crate) fn audit() -> Transaction {
     calls::all((0..COUNTERS).map(|number| op(&key(number), Action::Get)))
 }
 
 /// Increments by unique amounts, which identify the increments in the log.
-pub(super) async fn work(mut io: Io) -> Check {
+pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let (number, by) = (io.dice.below(COUNTERS), io.unique().cast_signed());
         let increment = |number| op(&key(number % COUNTERS), Action::Increment(by));

@@ -15,24 +15,24 @@ use crate::check::{Check, ensure};
 use crate::scenario::MILLIS;
 
 /// The longest time to live of any workload.
-pub(super) const TTL_MAX_MS: u64 = 8_000;
+pub(crate) const TTL_MAX_MS: u64 = 8_000;
 const PREFIX: &str = "e/";
 /// The number of most recent keys from which readers choose.
 const RECENT: usize = 6;
 
-pub(super) fn key(number: u64) -> Bytes {
+pub(crate) fn key(number: u64) -> Bytes {
     format!("{PREFIX}{number}").into()
 }
 
-pub(super) fn create(key: &Bytes, ttl_ms: u64) -> Transaction {
+pub(crate) fn create(key: &Bytes, ttl_ms: u64) -> Transaction {
     calls::all([op(key, Action::Put { value: "0".into(), expiry: Expiry::After(ttl_ms) })])
 }
 
-pub(super) fn change(key: &Bytes, action: Action) -> Transaction {
+pub(crate) fn change(key: &Bytes, action: Action) -> Transaction {
     Transaction { conditions: vec![condition(key, Test::Present)], ..calls::all([op(key, action)]) }
 }
 
-pub(super) fn read(key: &Bytes) -> Transaction {
+pub(crate) fn read(key: &Bytes) -> Transaction {
     calls::all([op(key, Action::Get)])
 }
 
@@ -45,7 +45,7 @@ async fn run(io: &mut Io, mut transaction: Transaction) -> Result<Outcome, crate
 }
 
 /// Creates keys and renews them, often just before they expire.
-pub(super) async fn work(mut io: Io) -> Check {
+pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let (key, mut ttl_ms) = (key(io.unique()), io.dice.magnitude(20, TTL_MAX_MS));
         io.observed().expiring.push(key.clone());
@@ -77,7 +77,7 @@ pub(super) async fn work(mut io: Io) -> Check {
 }
 
 /// Reads the keys of other tasks.
-pub(super) async fn observe(mut io: Io) -> Check {
+pub(crate) async fn observe(mut io: Io) -> Check {
     while io.think().await {
         let age = io.dice.index(RECENT);
         let key = io.observed().expiring.iter().rev().nth(age).cloned();

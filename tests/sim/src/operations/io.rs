@@ -19,84 +19,84 @@ use haystack_wire::message::directory::PartitionMap;
 use super::calls::{self, Call, Outcome};
 use super::{Mix, Observed, Workload};
 use crate::check::{Property, Violation};
-use crate::host::Clock;
+use crate::clock::Clock;
 use crate::scenario::{MILLIS, SECONDS};
 
 /// The timeout for resolving an unknown outcome.
 const RESOLVE_PATIENCE: u64 = 3 * SECONDS;
 
 #[derive(Clone, Debug)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Plain(Operation),
     Data(data::Request),
 }
 
 #[derive(Debug)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Plain(Answer),
     Data(data::Answer),
 }
 
 /// State shared between a task and the `User` that polls it.
 #[derive(Debug)]
-pub(super) struct Mailbox {
-    pub(super) now: u64,
-    pub(super) clock: Clock,
-    pub(super) map: Option<Rc<PartitionMap>>,
+pub(crate) struct Mailbox {
+    pub(crate) now: u64,
+    pub(crate) clock: Clock,
+    pub(crate) map: Option<Rc<PartitionMap>>,
     /// Whether workloads begin new work.
-    pub(super) is_active: bool,
+    pub(crate) is_active: bool,
     /// When the task wants to be polled, unless a reply comes first.
-    pub(super) wakes: u64,
+    pub(crate) wakes: u64,
     /// Requests to submit, with their numbers and deadlines.
-    pub(super) requests: Vec<(u64, Request, Instant)>,
-    pub(super) replies: VecDeque<(u64, Result<Reply, Error>)>,
+    pub(crate) requests: Vec<(u64, Request, Instant)>,
+    pub(crate) replies: VecDeque<(u64, Result<Reply, Error>)>,
 }
 
 /// A task's access to its client, to time and to the record.
 pub(crate) struct Io {
-    pub(super) dice: Dice,
-    pub(super) mix: Mix,
-    pub(super) mailbox: Rc<RefCell<Mailbox>>,
-    pub(super) observed: Rc<RefCell<Observed>>,
-    pub(super) sent: u64,
+    pub(crate) dice: Dice,
+    pub(crate) mix: Mix,
+    pub(crate) mailbox: Rc<RefCell<Mailbox>>,
+    pub(crate) observed: Rc<RefCell<Observed>>,
+    pub(crate) sent: u64,
 }
 
 impl Io {
     /// The true time.
-    pub(super) fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.mailbox.borrow().now
     }
 
-    pub(super) fn clock(&self) -> Clock {
+    pub(crate) fn clock(&self) -> Clock {
         self.mailbox.borrow().clock
     }
 
     /// The time by the client's clock.
-    pub(super) fn local(&self) -> Instant {
+    pub(crate) fn local(&self) -> Instant {
         self.clock().at(self.now())
     }
 
-    pub(super) fn observed(&self) -> RefMut<'_, Observed> {
+    pub(crate) fn observed(&self) -> RefMut<'_, Observed> {
         self.observed.borrow_mut()
     }
 
-    pub(super) fn count(&self, name: &'static str) {
+    pub(crate) fn count(&self, name: &'static str) {
         self.observed().count(name, 1);
     }
 
     /// A positive number that no other call returns.
-    pub(super) fn unique(&self) -> u64 {
+    pub(crate) fn unique(&self) -> u64 {
         let mut observed = self.observed();
         observed.numbers += 1;
         observed.numbers
     }
 
-    pub(super) fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.mailbox.borrow().is_active
     }
 
     /// The client's map, as soon as it has one.
-    pub(super) async fn map(&self) -> Rc<PartitionMap> {
+    pub(crate) async fn map(&self) -> Rc<PartitionMap> {
         loop {
             if let Some(map) = self.mailbox.borrow().map.clone() {
                 return map;
@@ -105,7 +105,7 @@ impl Io {
         }
     }
 
-    pub(super) async fn sleep(&self, nanos: u64) {
+    pub(crate) async fn sleep(&self, nanos: u64) {
         let until = self.now() + nanos;
         poll_fn(|_| {
             let mut mailbox = self.mailbox.borrow_mut();
@@ -116,13 +116,13 @@ impl Io {
     }
 
     /// Sleeps for the think time, and returns whether the workload should continue.
-    pub(super) async fn think(&mut self) -> bool {
+    pub(crate) async fn think(&mut self) -> bool {
         let nanos = self.dice.wait(self.mix.think);
         self.sleep(nanos).await;
         self.is_active()
     }
 
-    pub(super) fn patience(&mut self) -> u64 {
+    pub(crate) fn patience(&mut self) -> u64 {
         self.dice.range(self.mix.patience.0, self.mix.patience.1)
     }
 
@@ -148,7 +148,7 @@ impl Io {
     }
 
     /// Submits a request and waits for its reply.
-    pub(super) async fn ask(&mut self, request: Request, patience: u64) -> Result<Reply, Error> {
+    pub(crate) async fn ask(&mut self, request: Request, patience: u64) -> Result<Reply, Error> {
         let number = self.send(request, self.clock().at(self.now() + patience));
         loop {
             if let Some((_, reply)) = self.receive(u64::MAX, Some(number)).await {
@@ -158,7 +158,7 @@ impl Io {
     }
 
     /// Runs a transaction and records it. If an equivalent plain operation exists, that is often sent instead.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &mut self,
         workload: Workload,
         transaction: Transaction,
@@ -198,7 +198,7 @@ impl Io {
     }
 
     /// Repeats a transaction until it is answered.
-    pub(super) async fn insist(
+    pub(crate) async fn insist(
         &mut self,
         workload: Workload,
         transaction: Transaction,
@@ -238,7 +238,7 @@ fn outcome(reply: Result<Reply, Error>, is_read: bool) -> Result<Outcome, Violat
 }
 
 /// A state machine of the client that needs many requests.
-pub(super) trait Machine {
+pub(crate) trait Machine {
     fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(data::Tag, data::Request)>;
     fn handle_outcome(&mut self, tag: data::Tag, outcome: Result<data::Answer, Error>, now: Instant);
     fn poll_timeout(&self) -> Option<Instant>;
@@ -263,18 +263,18 @@ macro_rules! machines {
 machines!(data::Lister, data::Watcher, data::Lease);
 
 /// Runs a [`Machine`].
-pub(super) struct Driver<M> {
-    pub(super) machine: M,
+pub(crate) struct Driver<M> {
+    pub(crate) machine: M,
     tags: BTreeMap<u64, data::Tag>,
 }
 
 impl<M: Machine> Driver<M> {
-    pub(super) const fn new(machine: M) -> Self {
+    pub(crate) const fn new(machine: M) -> Self {
         Self { machine, tags: BTreeMap::new() }
     }
 
     /// Submits its requests, and waits for one outcome, for its timeout, or until the time `until`.
-    pub(super) async fn step(&mut self, io: &mut Io, until: u64) {
+    pub(crate) async fn step(&mut self, io: &mut Io, until: u64) {
         let map = io.map().await;
         while let Some((tag, request)) = self.machine.poll_request(&map, io.local()) {
             let deadline = io.local() + request.wait() + Duration::from_nanos(io.patience());

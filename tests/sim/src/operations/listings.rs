@@ -12,7 +12,7 @@ use super::io::{Driver, Io};
 use crate::check::{Check, ensure};
 use crate::scenario::MILLIS;
 
-pub(super) const PREFIX: &str = "p/";
+pub(crate) const PREFIX: &str = "p/";
 /// Keys that a task keeps. Their values fill several pages.
 const KEPT: usize = 24;
 const VALUE_BYTES: u64 = 1_500;
@@ -27,7 +27,7 @@ pub(crate) struct Listing {
 }
 
 /// Creates a few keys in one transaction, and returns them if that is known to have succeeded.
-pub(super) async fn create(io: &mut Io) -> Result<Vec<Bytes>, crate::check::Violation> {
+pub(crate) async fn create(io: &mut Io) -> Result<Vec<Bytes>, crate::check::Violation> {
     let count = io.dice.range(1, 3);
     let key = |_| Bytes::from(format!("{PREFIX}{:03x}.{}", io.dice.below(0x300), io.unique()));
     let keys: Vec<Bytes> = (0..count).map(key).collect();
@@ -37,7 +37,7 @@ pub(super) async fn create(io: &mut Io) -> Result<Vec<Bytes>, crate::check::Viol
     Ok(if outcome.then().is_some() { keys } else { Vec::new() })
 }
 
-pub(super) async fn populate(mut io: Io) -> Check {
+pub(crate) async fn populate(mut io: Io) -> Check {
     let mut keys = Vec::new();
     while io.think().await {
         if keys.len() < KEPT {
@@ -50,7 +50,7 @@ pub(super) async fn populate(mut io: Io) -> Check {
     Ok(())
 }
 
-pub(super) async fn work(mut io: Io) -> Check {
+pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let prefix = io.dice.pick(&[PREFIX, PREFIX, "p/1"]).unwrap_or(PREFIX);
         let pause = io.dice.magnitude(MILLIS, 100 * MILLIS);
@@ -61,7 +61,7 @@ pub(super) async fn work(mut io: Io) -> Check {
 }
 
 /// Lists a prefix with a pause after each key, and continues after the last key if the listing fails.
-pub(super) async fn list(io: &mut Io, prefix: Bytes, pause: u64) -> Check {
+pub(crate) async fn list(io: &mut Io, prefix: Bytes, pause: u64) -> Check {
     let (start, values) = (io.now(), io.dice.chance(800_000));
     let mut keys: Vec<Bytes> = Vec::new();
     let mut driver = Driver::new(Lister::new(prefix.clone(), None, values));

@@ -12,9 +12,9 @@ use haystack_kit::Dice;
 
 use super::io::{Io, Mailbox, Reply, Request};
 use super::{Mix, Observed, reference};
-use crate::actor::Record;
+use crate::check::canons::Canons;
 use crate::check::{Check, ensure};
-use crate::host::Clock;
+use crate::clock::Clock;
 
 /// More polling rounds than this in one loop iteration count as a busy loop.
 const ROUNDS_MAX: usize = 1_000;
@@ -49,17 +49,17 @@ pub(crate) struct User {
     plain: BTreeMap<OpId, Sent>,
     data: BTreeMap<OpId, Sent>,
     /// Whether it has begun a transaction across partitions since this was last reset.
-    pub(super) has_begun_transaction: bool,
+    pub(crate) has_begun_transaction: bool,
 }
 
 impl User {
-    pub(super) fn new(dice: Dice, mix: Mix, observed: Rc<RefCell<Observed>>) -> Self {
+    pub(crate) fn new(dice: Dice, mix: Mix, observed: Rc<RefCell<Observed>>) -> Self {
         let (plain, data) = (BTreeMap::new(), BTreeMap::new());
         Self { dice, mix, observed, tasks: Vec::new(), plain, data, has_begun_transaction: false }
     }
 
     /// Adds a task, which starts in the next loop iteration.
-    pub(super) fn spawn<F>(&mut self, is_endless: bool, task: impl FnOnce(Io) -> F)
+    pub(crate) fn spawn<F>(&mut self, is_endless: bool, task: impl FnOnce(Io) -> F)
     where
         F: Future<Output = Check> + 'static,
     {
@@ -83,7 +83,7 @@ impl User {
     }
 
     /// Whether all finite tasks have ended.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.tasks.iter().all(|task| task.is_endless)
     }
 
@@ -101,12 +101,12 @@ impl User {
     pub(crate) fn handle_completion(
         &mut self,
         who: &str,
-        record: &mut Record,
+        canons: &mut Canons,
         completion: Completion,
     ) -> Check {
         let Some(sent) = self.plain.remove(&completion.op) else { return Ok(()) };
         if let (Request::Plain(operation), true) = (&sent.request, self.mix.has_reference) {
-            reference::check_plain(who, &mut record.canons, operation, &completion)?;
+            reference::check_plain(who, canons, operation, &completion)?;
         }
         sent.deliver(completion.outcome.map(Reply::Plain));
         Ok(())
@@ -119,7 +119,7 @@ impl User {
         (now, clock): (u64, Clock),
         is_active: bool,
         core: &mut Client,
-        record: &mut Record,
+        canons: &mut Canons,
     ) -> Check {
         for round in 0.. {
             ensure!(round < ROUNDS_MAX, Live, "{who} submits requests that fail at once, without pause");
@@ -130,7 +130,7 @@ impl User {
                     continue;
                 };
                 if self.mix.has_reference {
-                    reference::check_data(who, &mut record.canons, request, &completion)?;
+                    reference::check_data(who, canons, request, &completion)?;
                 }
                 sent.deliver(completion.outcome.map(Reply::Data));
             }

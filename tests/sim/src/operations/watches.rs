@@ -15,9 +15,9 @@ use crate::check::{Check, Property, Violation, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
 /// How long a partition keeps changes, unless its history's byte limit is reached first.
-pub(super) const HISTORY_AGE: u64 = 300 * SECONDS;
+pub(crate) const HISTORY_AGE: u64 = 300 * SECONDS;
 /// The key whose large values overflow the history.
-pub(super) const BULK_KEY: &str = "z";
+pub(crate) const BULK_KEY: &str = "z";
 const BULK_BYTES: usize = 96 << 10;
 
 /// A watch, which outlives its client's processes.
@@ -28,24 +28,24 @@ pub(crate) struct Watch {
     pattern: Pattern,
     start: u64,
     /// From this time on it must see every change.
-    pub(super) established: Option<u64>,
-    pub(super) events: Vec<Event>,
+    pub(crate) established: Option<u64>,
+    pub(crate) events: Vec<Event>,
     /// The saved resume token, and how many events it covers.
     token: Option<(String, usize)>,
     /// Whether it has ended with `HistoryLost`.
-    pub(super) is_lost: bool,
+    pub(crate) is_lost: bool,
 }
 
 /// How a watcher misbehaves.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Habits {
+pub(crate) struct Habits {
     /// The chance per step that it stalls, and that it starts again from its saved token.
-    pub(super) stalls: u32,
-    pub(super) stall_max: u64,
+    pub(crate) stalls: u32,
+    pub(crate) stall_max: u64,
 }
 
 /// Watches a random pattern.
-pub(super) async fn work(mut io: Io, host: usize) -> Check {
+pub(crate) async fn work(mut io: Io, host: usize) -> Check {
     let patterns = [("", false), ("m/", false), ("m/", false), ("b/", false), ("e/", false), ("m/0", true)];
     let (name, is_key) =
         if io.mix.has_bulk { (BULK_KEY, io.dice.coin()) } else { patterns[io.dice.index(6)] };
@@ -56,7 +56,7 @@ pub(super) async fn work(mut io: Io, host: usize) -> Check {
 }
 
 /// Continues the host's watch, or begins one. After `HistoryLost` it begins another.
-pub(super) async fn follow(mut io: Io, host: usize, pattern: Pattern, habits: Habits) -> Check {
+pub(crate) async fn follow(mut io: Io, host: usize, pattern: Pattern, habits: Habits) -> Check {
     loop {
         let (number, watcher) = open(&io, host, &pattern)?;
         let mut driver = Driver::new(watcher);
@@ -124,12 +124,12 @@ fn open(io: &Io, host: usize, pattern: &Pattern) -> Result<(usize, Watcher), Vio
 }
 
 /// Overwrites one key with a large value.
-pub(super) async fn write_bulk(io: &mut Io) -> Check {
+pub(crate) async fn write_bulk(io: &mut Io) -> Check {
     let value = crate::value::encode(io.unique(), BULK_BYTES);
     io.run(Mixed, calls::all([op(&BULK_KEY.into(), calls::put(value))])).await.map(drop)
 }
 
-pub(super) async fn flood(mut io: Io) -> Check {
+pub(crate) async fn flood(mut io: Io) -> Check {
     while io.is_active() {
         write_bulk(&mut io).await?;
         io.sleep(80 * MILLIS).await;
@@ -151,7 +151,7 @@ fn reports(event: &Event, changes: &[Changed]) -> bool {
 }
 
 /// Per key, a watch's events are consecutive changes that begin in time. If `is_settled`, none is left.
-pub(super) fn check(watches: &[Watch], canons: &Canons, is_settled: bool) -> Check {
+pub(crate) fn check(watches: &[Watch], canons: &Canons, is_settled: bool) -> Check {
     // A split copies a key's past to its new partition.
     let mut pasts: BTreeMap<&Bytes, &[Changed]> = BTreeMap::new();
     for (key, past) in canons.iter().flat_map(|(_, canon)| canon.model.pasts()) {

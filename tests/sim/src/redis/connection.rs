@@ -12,7 +12,6 @@ use haystack_resp::{Protocol, Reply};
 
 use super::{Gateways, Ledger};
 use crate::check::{Property, Violation, ensure};
-use crate::operations::Observed;
 
 pub(super) type Command = Vec<String>;
 
@@ -30,11 +29,11 @@ pub(super) struct Socket {
     pub(super) replies: Vec<Reply>,
 }
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     pub(super) dice: Dice,
     pub(super) settings: Gateways,
     pub(super) socket: Rc<RefCell<Socket>>,
-    pub(super) observed: Rc<RefCell<Observed>>,
+    pub(super) ledger: Rc<RefCell<Ledger>>,
 }
 
 /// Splits a line into a command's arguments.
@@ -71,7 +70,7 @@ pub(super) fn unexpected(reply: &Reply) -> Violation {
 
 impl Connection {
     pub(super) fn ledger(&self) -> RefMut<'_, Ledger> {
-        RefMut::map(self.observed.borrow_mut(), |observed| &mut observed.redis)
+        self.ledger.borrow_mut()
     }
 
     /// Sleeps for the think time, and returns whether the workload should continue.

@@ -15,11 +15,10 @@ use haystack_script::Interpreter;
 use haystack_wire::Instant;
 
 use super::connection::{Connection, Socket, decode};
-use super::{Gateways, workloads};
+use super::{Gateways, Ledger, workloads};
 use crate::check::{Check, Violation, ensure};
+use crate::clock::Clock;
 use crate::coverage::Coverage;
-use crate::host::Clock;
-use crate::operations::Observed;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 
 /// A reply may be this late: the gateway checks some deadlines only every 50 ms.
@@ -48,9 +47,9 @@ struct Link {
 
 pub(crate) struct Driver {
     pub(crate) gateway: Gateway,
-    pub(super) settings: Gateways,
+    pub(crate) settings: Gateways,
     dice: Dice,
-    observed: Rc<RefCell<Observed>>,
+    ledger: Rc<RefCell<Ledger>>,
     links: BTreeMap<ConnectionId, Link>,
     interpreter: Interpreter,
     /// Running scripts, each with its completion time.
@@ -66,42 +65,37 @@ impl std::fmt::Debug for Driver {
 }
 
 impl Driver {
-    pub(super) fn new(
-        gateway: Gateway,
-        settings: Gateways,
-        dice: Dice,
-        observed: Rc<RefCell<Observed>>,
-    ) -> Self {
+    pub(crate) fn new(gateway: Gateway, settings: Gateways, dice: Dice, ledger: Rc<RefCell<Ledger>>) -> Self {
         let interpreter = Interpreter::new(1).expect("there is memory");
         let (links, scripts) = (BTreeMap::new(), Vec::new());
-        Self { gateway, settings, dice, observed, links, interpreter, scripts, alarm: None }
+        Self { gateway, settings, dice, ledger, links, interpreter, scripts, alarm: None }
     }
 
     /// Opens a connection, whose task starts in the next loop iteration.
-    pub(super) fn connect<F: Future<Output = Check> + 'static>(
+    pub(crate) fn connect<F: Future<Output = Check> + 'static>(
         &mut self,
         task: impl FnOnce(Connection) -> F,
     ) {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 6379));
         let id = self.gateway.handle_connect(Port::Standalone, address, address).expect("there is room");
-        let (socket, observed) = (Rc::default(), Rc::clone(&self.observed));
+        let (socket, ledger) = (Rc::default(), Rc::clone(&self.ledger));
         let connection = Connection {
             dice: self.dice.fork(),
             settings: self.settings,
             socket: Rc::clone(&socket),
-            observed,
+            ledger,
         };
         let task: Task = Box::pin(task(connection));
         self.links
             .insert(id, Link { task: Some(task), socket, sends_at: 0, received: Vec::new(), turn: None });
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.links.values().all(|link| link.task.is_none())
     }
 
     /// One iteration of the daemon's loop. Returns whether a pipeline has begun.
-    pub(super) fn turn(&mut self, now: u64, clock: Clock, is_active: bool) -> Result<bool, Violation> {
+    pub(crate) fn turn(&mut self, now: u64, clock: Clock, is_active: bool) -> Result<bool, Violation> {
         let local = clock.at(now);
         if self.alarm.is_some_and(|alarm| alarm + OVERSLEEP < local) {
             self.links.values_mut().for_each(|link| link.turn = None);
@@ -194,7 +188,7 @@ impl Driver {
     }
 
     /// The time of the next loop iteration. The gateway must not sleep past a reply's deadline.
-    pub(super) fn sleep(&mut self, now: u64, clock: Clock) -> Result<Option<u64>, Violation> {
+    pub(crate) fn sleep(&mut self, now: u64, clock: Clock) -> Result<Option<u64>, Violation> {
         let local = clock.at(now);
         let due = self.gateway.poll_timeout(local).map(|due| due.max(local));
         let mut wakes = due.map_or(u64::MAX, |due| clock.when(due));
@@ -222,7 +216,7 @@ impl Driver {
     }
 
     /// Closes the idle connections, and checks that their memory was within its limit and is freed.
-    pub(super) fn close(&mut self) -> Check {
+    pub(crate) fn close(&mut self) -> Check {
         let [connections, bytes, _] = self.gateway.stats().gauges().map(|gauge| gauge.count);
         ensure!(
             bytes <= connections * IDLE_BYTES,

@@ -70,7 +70,7 @@ async fn read(io: &mut Connection, keys: &str) -> Result<Option<Vec<i64>>, Viola
     numbers(&io.ask(commands).await?)
 }
 
-pub(super) async fn work(mut io: Connection) -> Check {
+pub(crate) async fn work(mut io: Connection) -> Check {
     let own = io.ledger().sequences.len();
     io.ledger().sequences.push(Vec::new());
     while io.think().await {
@@ -275,7 +275,7 @@ async fn continue_scan(io: &mut Connection) -> Result<bool, Violation> {
 }
 
 /// Writes to a healed cluster, and checks its final state.
-pub(super) async fn audit(mut io: Connection) -> Check {
+pub(crate) async fn audit(mut io: Connection) -> Check {
     while fate(&io.insist(command(&format!("DEL {GROUP}"))).await?)? != Fate::Applied {
         io.think().await;
     }

@@ -217,7 +217,7 @@ impl ViewSim {
         let (mut moment, mut count) = (0, 0);
         while let Some(event) = self.queue.pop(until) {
             let now = self.queue.now();
-            crate::run::note_time(now);
+            crate::clock::note_time(now);
             if now / MS != moment {
                 (moment, count) = (now / MS, 0);
             }

@@ -1,0 +1,227 @@
+//! Starts daemons, clients, administrators and gateways.
+
+use std::rc::Rc;
+
+use haystack_core::config::Config;
+use haystack_core::directory::life::Intent;
+use haystack_core::node::Node;
+use haystack_core::storage;
+use haystack_resp::Gateway;
+use haystack_wire::link::Features;
+use haystack_wire::rng::Rng;
+
+use super::Cluster;
+use crate::actor::Actor;
+use crate::admin::Administrator;
+use crate::check::{Check, Property, Violation};
+use crate::disk::Files;
+use crate::monitor::media::{check_notices, replay_medium};
+use crate::operations::{User, spawn_workloads};
+use crate::redis::{self, Driver};
+use crate::scenario::gateways::Gateways;
+use crate::scenario::shape::Provisioning;
+use crate::scenario::{Contacts, MILLIS};
+use crate::world::World;
+use crate::world::daemon::Daemon;
+use crate::world::host::Process;
+use crate::world::setup::{client_config, daemon_config, new_client};
+
+/// Starts the kind of process that belongs on a host.
+pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
+    let now = sim.world.now();
+    let rng = Rng::from_u64(sim.world.dice.u64());
+    let clock = sim.world.hosts[host].clock;
+    sim.world.coverage.add("fault", "drift", u64::from(clock.drifts()));
+    let process = if sim.world.daemons().contains(&host) {
+        let joins = sim.world.hosts[host].boot == 0 && sim.world.scenario.joiner(host).is_some();
+        sim.world.coverage.add("fault", "joiners", u64::from(joins));
+        copy_state_directory(sim, host);
+        let mut config = daemon_config(&sim.world, host);
+        let later = sim.world.dice.chance(sim.world.scenario.later);
+        config.links.versions.max += u8::from(later);
+        if sim.world.scenario.later > 0 && !later {
+            // In a mixed-version cluster, the older release has no optional link features.
+            config.links.features = Features::NONE;
+        }
+        let converts = sim.world.dice.chance(sim.world.scenario.storage().conversion);
+        sim.world.disks[host].is_durable |= converts;
+        let mut node = if sim.world.disks[host].is_durable {
+            let Some(node) = open(sim, host, config, rng)? else { return Ok(()) };
+            node
+        } else {
+            let identity = sim.world.disks[host].begin(&config.name, &mut sim.world.dice);
+            Node::new(config, identity, clock.at(now), rng, sim.world.setup.log.clone())
+        };
+        node.set_fault_rates(sim.injector.buggify(&sim.world));
+        Process::Daemon(Box::new(Daemon::new(node, later)))
+    } else if sim.world.administrators().contains(&host) {
+        Process::Admin(Box::new(new_administrator(sim, host, now, rng)))
+    } else if let Some(settings) =
+        sim.world.scenario.redis.filter(|_| sim.world.gateway_hosts().contains(&host))
+    {
+        Process::Gateway(Box::new(new_gateway(&mut sim.world, host, settings, rng)))
+    } else {
+        Process::Client(Box::new(new_actor(sim, host, now, rng)))
+    };
+    let this = &mut sim.world.hosts[host];
+    this.boot += 1;
+    this.addr = this.home;
+    this.process = process;
+    this.timer_at = u64::MAX;
+    this.turn_scheduled = false;
+    this.free_at = now;
+    this.disk_free_at = now;
+    let name = this.name.split('.').next().unwrap_or_default().to_owned();
+    this.name = if this.boot == 1 { name.into() } else { format!("{name}.{}", this.boot).into() };
+    sim.world.schedule_turn(host);
+    Ok(())
+}
+
+/// Before a joiner's first start, gives it a copy of another node's state directory if the scenario says so.
+fn copy_state_directory(sim: &mut Cluster, host: usize) {
+    let Cluster { world, injector, .. } = sim;
+    let provisioning = world.scenario.joiner(host).map(|joiner| joiner.provisioning);
+    // Skip this after healing, because the copy could displace a node that the liveness checks count on.
+    let comes = world.hosts[host].boot == 0 && !injector.calm;
+    let Some(Provisioning::CopiedState(from)) = provisioning.filter(|_| comes) else { return };
+    if world.disks[host].life().is_some() || world.disks[from].life().is_none() {
+        return;
+    }
+    // A copy can displace only a node in memory mode.
+    world
+        .roster
+        .copied
+        .extend(world.hosts[from].daemon().map(|daemon| daemon.node.id()).filter(|node| !node.is_durable()));
+    if world.disks[from].ledger.as_ref().is_none_or(|ledger| !ledger.is_damaged) {
+        world.disks[host].files = world.disks[from].files.copy();
+        world.disks[host].is_durable = world.disks[from].is_durable;
+    }
+}
+
+fn new_administrator(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Administrator {
+    let Cluster { world, injector, .. } = sim;
+    let contacts: Vec<_> = world.daemons().map(|at| world.hosts[at].home).collect();
+    let core = new_client(world, contacts, world.hosts[host].clock.at(now), rng);
+    let mut admin = Administrator::new(core, world.scenario.admins.clone(), world.dice.fork(), now);
+    admin.active = !injector.calm;
+    admin
+}
+
+fn new_actor(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Actor {
+    let Cluster { world, injector, .. } = sim;
+    let mut contacts: Vec<_> = world.founders().map(|at| world.hosts[at].home).collect();
+    let number = host - world.clients().start;
+    match world.scenario.load.contacts {
+        // Under churn, all initial members may have left.
+        _ if world.scenario.churn => contacts = world.daemons().map(|at| world.hosts[at].home).collect(),
+        _ if host == world.auditor() => world.dice.shuffle(&mut contacts),
+        Contacts::Some => {
+            world.dice.shuffle(&mut contacts);
+            contacts.truncate(world.dice.range(1, contacts.len() as u64) as usize);
+        }
+        Contacts::All => {}
+        Contacts::Own => contacts = vec![contacts[number]],
+    }
+    let core = new_client(world, contacts, world.hosts[host].clock.at(now), rng);
+    let dice = world.dice.fork();
+    let mut load = world.scenario.load.clone();
+    if host == world.auditor() {
+        // The auditor may have to resolve over a thousand unknown writes, each taking a consensus round.
+        (load.depth, load.think) = ((64, 64), 1);
+    }
+    let mut actor = Actor::new(core, load, dice, &mut world.record.history, now);
+    if let Some(mix) = world.scenario.operations {
+        let user = actor.user.insert(User::new(world.dice.fork(), mix, Rc::clone(&world.record.observed)));
+        if host != world.auditor() {
+            spawn_workloads(user, mix, host, number == 0);
+        }
+    }
+    actor.active = host != world.auditor() && !injector.calm;
+    actor
+}
+
+/// Opens a host's state directory. Returns `None` if that fails, and schedules another attempt.
+fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option<Node>, Violation> {
+    let Cluster { world, injector, .. } = sim;
+    if world.roster.copies.contains(&at) {
+        return Ok(open_copy(world, at, config, rng));
+    }
+    let (now, who) = (world.now(), config.name.clone());
+    let unix_millis = if world.scenario.storage().has_clock { now / MILLIS } else { 0 };
+    injector.aim_at_start(world, at);
+    let dir = &mut world.disks[at];
+    let opened =
+        storage::open(&mut Files(&mut dir.files), &config, unix_millis, Rng::from_u64(world.dice.u64()));
+    let was_cut = dir.files.fuse.take_if(|fuse| *fuse == 0).is_some();
+    let opened = match opened {
+        Ok(opened) => opened,
+        Err(storage::Error::Relocated { .. }) => {
+            // The claim fails only under an injected fault, and the next start repeats it.
+            let _ = storage::claim(&mut Files(&mut dir.files), storage::Claim::Copy);
+            world.coverage.add("storage", "copy_claimed", 1);
+            world.start_at(at, now + MILLIS);
+            return Ok(None);
+        }
+        Err(storage::Error::Io { .. }) => {
+            if was_cut && world.dice.coin() {
+                dir.files.cut_power();
+            }
+            world.coverage.add("storage", "start_failed", 1);
+            let delay = world.dice.magnitude(MILLIS, 200 * MILLIS);
+            world.start_at(at, now + delay);
+            return Ok(None);
+        }
+        Err(storage::Error::Damaged { .. })
+            if dir.ledger.as_ref().is_some_and(|ledger| ledger.is_damaged) =>
+        {
+            // The cluster ID is lost from both the identity file and the log. Wipe the directory, as the error
+            // advises.
+            injector.wipe(world, at);
+            world.coverage.add("storage", "wiped_by_operator", 1);
+            world.start_at(at, now + MILLIS);
+            return Ok(None);
+        }
+        Err(error) => {
+            return Err(Violation::new(Property::Durable, format!("{who} cannot start: {error}")));
+        }
+    };
+    check_notices(world, at, opened.node, &opened.notices)?;
+    // A rejoining node waits for a member or an operator, like one that was wiped.
+    world.roster.wiped |= opened.stored.intent == Intent::Rejoin;
+    let (boot, lost) = (opened.boot, opened.stored.lost.clone());
+    let retired = opened.stored.metadata().retired.clone();
+    let node = Node::durable(config, opened, world.hosts[at].clock.at(now), rng, world.setup.log.clone());
+    world.disks[at].touch();
+    replay_medium(world, at)?;
+    let gave_up = |group, view| {
+        retired.get(&group).and_then(|retired| retired.voted).is_some_and(|voted| voted.view >= view)
+            || lost.iter().any(|lost| lost.group == group && lost.view >= view)
+    };
+    let is_rolled_back = world.roster.rolled_back.contains(&node.id());
+    if let Some(ledger) = world.disks[at].ledger.as_mut().filter(|_| !is_rolled_back) {
+        ledger.handle_start(&who, &node, boot, gave_up)?;
+    }
+    Ok(Some(node))
+}
+
+/// Starts a node that the checkers ignore. One that is refused as a copy stays down.
+fn open_copy(world: &mut World, at: usize, config: Config, rng: Rng) -> Option<Node> {
+    let (now, files) = (world.now(), &mut world.disks[at].files);
+    let opened = storage::open(&mut Files(files), &config, now / MILLIS, Rng::from_u64(world.dice.u64()));
+    if files.fuse.take_if(|fuse| *fuse == 0).is_some() {
+        files.cut_power();
+        world.start_at(at, now + MILLIS);
+        return None;
+    }
+    Some(Node::durable(config, opened.ok()?, world.hosts[at].clock.at(now), rng, world.setup.log.clone()))
+}
+
+fn new_gateway(world: &mut World, host: usize, settings: Gateways, rng: Rng) -> Driver {
+    let client = client_config(world, world.daemons().map(|at| world.hosts[at].home).collect());
+    let config = haystack_resp::Config { timeout: settings.timeout, ..Default::default() };
+    let local = world.hosts[host].clock.at(world.now());
+    let gateway = Gateway::new(config, client, local, rng).expect("there are addresses");
+    let mut driver = Driver::new(gateway, settings, world.dice.fork(), Rc::clone(&world.record.redis));
+    (0..settings.connections).for_each(|_| driver.connect(redis::workloads::work));
+    driver
+}

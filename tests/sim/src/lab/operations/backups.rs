@@ -1,0 +1,277 @@
+//! Directed schedules for backups. The first client transfers money, and the second takes the backup.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use haystack_core::mutation::Mutations;
+use haystack_kit::LinkFault;
+use haystack_wire::message::backup::{BackupRequest, Step};
+use haystack_wire::slot::slot_of;
+
+use super::{Transfer, await_idle, decisions, has_locks, scenario, spawn, step_until};
+use crate::check::{Check, Violation, ensure};
+use crate::cluster::Cluster;
+use crate::operations::backups::{self, Gate};
+use crate::phases::workloads::check_operations;
+use crate::scenario::{MILLIS, SECONDS};
+
+/// Positions in [`Transfer::accounts`].
+const PARTICIPANT: usize = 0;
+const HOME: usize = 1;
+/// Each page has one key.
+const PAGE_BYTES: u32 = 1;
+const FIRST_PAGE: Step = Step::Read { after: None, limit: PAGE_BYTES };
+
+impl Transfer {
+    fn start(mutations: Mutations) -> Result<Self, Violation> {
+        Self::new(0, scenario(3, mutations), mutations)
+    }
+
+    fn complete(&mut self) -> Check {
+        self.begin(0);
+        await_idle(&mut self.sim, 0)
+    }
+
+    /// A gate that stops one step in one account's partition.
+    fn gate(&self, step: Step, account: usize) -> Gate {
+        let slot = slot_of(&self.accounts[account]);
+        let filter = move |request: &BackupRequest| {
+            request.step == step && (request.slots.first..=request.slots.last).contains(&slot)
+        };
+        Gate { filter: Some(Box::new(filter)), ..Gate::default() }
+    }
+
+    /// Begins a backup, and lets it run up to the gate.
+    fn stop_at(&mut self, gate: Gate) -> Result<Rc<RefCell<Gate>>, Violation> {
+        let gate = Rc::new(RefCell::new(gate));
+        begin_backup(&mut self.sim, Rc::clone(&gate));
+        step_until(&mut self.sim, "the backup reaches its gate", |_| !gate.borrow().waiting.is_empty())?;
+        // The other partitions get their requests.
+        self.sim.pass(10 * MILLIS)?;
+        Ok(gate)
+    }
+
+    /// Takes a backup that waits at the gate for `act`, and checks it.
+    fn back_up_around(&mut self, gate: Gate, act: impl FnOnce(&mut Self) -> Check) -> Check {
+        let gate = self.stop_at(gate)?;
+        act(self)?;
+        gate.borrow_mut().filter = None;
+        await_idle(&mut self.sim, 1)?;
+        check_operations(&self.sim.world)
+    }
+}
+
+fn begin_backup(sim: &mut Cluster, gate: Rc<RefCell<Gate>>) {
+    spawn(sim, 1, |mut io| async move {
+        let result = backups::take(&mut io, PAGE_BYTES, 0, gate).await?;
+        ensure!(result.is_ok(), Live, "the backup fails: {result:?}");
+        Ok(())
+    });
+}
+
+fn back_up(sim: &mut Cluster) -> Check {
+    begin_backup(sim, Rc::default());
+    await_idle(sim, 1)?;
+    check_operations(&sim.world)
+}
+
+/// A transfer begins when the backup has paused writes in only one of its two partitions.
+pub(crate) fn a_transfer_between_two_holds(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(transfer.gate(Step::Hold, HOME), |transfer| {
+        transfer.begin(0);
+        transfer.sim.pass(60 * MILLIS)
+    })
+}
+
+/// The backup's write pause expires in one partition, and a transfer completes before it starts in the other.
+pub(crate) fn a_hold_that_runs_out(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(transfer.gate(Step::Hold, HOME), Transfer::complete)
+}
+
+/// A leader that has paused writes for a backup is isolated, and its successor takes part in a transfer.
+pub(crate) fn a_hold_at_a_deposed_leader(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(transfer.gate(Step::Hold, HOME), |transfer| {
+        let sim = &mut transfer.sim;
+        let leader = sim.world.leader_of(transfer.participant);
+        sim.world.daemons().filter(|at| *at != leader).for_each(|at| sim.world.net.cut_both(leader, at));
+        transfer.complete()
+    })
+}
+
+/// The transfer's client stalls at the commit point, so only the home knows of the participant's new balance.
+pub(crate) fn a_backup_between_commit_and_finish(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    let before = decisions(&transfer.sim.world);
+    transfer.begin(0);
+    step_until(&mut transfer.sim, "the home has decided", |world| decisions(world) > before)?;
+    let client = transfer.sim.world.clients().start;
+    transfer.sim.world.hosts[client].pauses = 1;
+    // By the time that the locked key is read, the lock is gone and the home has forgotten the decision.
+    transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
+        transfer.sim.world.hosts[client].pauses = 0;
+        transfer.sim.world.schedule_turn(client);
+        await_idle(&mut transfer.sim, 0)?;
+        transfer.complete()
+    })
+}
+
+/// A late copy of a Prepare has locked a key again, which another transfer has changed since.
+pub(crate) fn a_backup_of_a_duplicate_lock(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    let (client, leader) =
+        (transfer.sim.world.clients().start, transfer.sim.world.leader_of(transfer.participant));
+    let until = transfer.sim.world.now() + 2 * SECONDS;
+    transfer.sim.world.net.inject(client, leader, LinkFault::Clogged(until));
+    transfer.complete()?;
+    transfer.begin(1);
+    transfer.sim.run(until)?;
+    step_until(&mut transfer.sim, "the duplicate has locked the key", has_locks)?;
+    back_up(&mut transfer.sim)
+}
+
+/// A page is lost, and its key changes before it is requested again.
+pub(crate) fn a_backup_page_that_is_lost(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(
+        Gate { loses_answers: true, ..transfer.gate(FIRST_PAGE, PARTICIPANT) },
+        Transfer::complete,
+    )
+}
+
+/// After a transfer, one partition's frozen state dies with its node.
+pub(crate) fn a_backup_source_that_dies(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
+        transfer.complete()?;
+        transfer.sim.world.kill(transfer.sim.world.leader_of(transfer.participant));
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use haystack_core::group::Group;
+    use haystack_core::store::Store;
+    use haystack_wire::message::backup::IDLE_MAX;
+    use haystack_wire::message::plan::Order;
+
+    use super::*;
+    use crate::lab::operations::transact;
+    use crate::lab::submit_order;
+    use crate::operations::calls::{self, op};
+    use crate::phases::workloads::has_backups;
+    use crate::quorum::has_leaders;
+    use crate::scenario::operations::Workload;
+    use crate::world::World;
+
+    const IDLE: u64 = IDLE_MAX.as_nanos() as u64;
+
+    fn is_held(world: &World) -> bool {
+        world.nodes().any(|(_, node)| node.groups().any(|group| group.broadcast().is_holding()))
+    }
+
+    fn attempts(world: &World) -> u32 {
+        world.record.observed.borrow().backups[0].attempts
+    }
+
+    #[test]
+    fn killed_backup_client_delays_writes_under_200_ms_and_its_memory_is_freed() -> Check {
+        let mut transfer = Transfer::start(Mutations::none())?;
+        let start = transfer.sim.world.now();
+        transfer.stop_at(transfer.gate(Step::Hold, HOME))?;
+        transfer.sim.world.kill(transfer.sim.world.clients().start + 1);
+        assert!(is_held(&transfer.sim.world));
+        transfer.complete()?;
+        let sim = &mut transfer.sim;
+        let end = sim.world.record.observed.borrow().calls.last().map(|call| call.end - start);
+        assert!(end.is_some_and(|end| (100 * MILLIS..200 * MILLIS).contains(&end)), "{end:?}");
+        assert!(!is_held(&sim.world) && sim.world.stores().any(|store| store.backup_bytes() > 0));
+        sim.pass(IDLE)?;
+        assert!(!has_backups(&sim.world));
+        Ok(())
+    }
+
+    #[test]
+    fn values_retained_for_a_backup_stay_within_the_memory_budget() -> Check {
+        const LIMIT: u64 = 256 << 10;
+        let mut scenario = scenario(3, Mutations::none());
+        scenario.memory_limit = Some(LIMIT);
+        let mut transfer = Transfer::new(0, scenario, Mutations::none())?;
+        let tag = String::from_utf8_lossy(&transfer.accounts[PARTICIPANT]).into_owned();
+        let overwrite = |transfer: &mut Transfer| {
+            for number in 0..40 {
+                let key = Bytes::from(format!("{{{tag}}}{number}"));
+                transact(
+                    &mut transfer.sim,
+                    0,
+                    Workload::Mixed,
+                    calls::all([op(&key, calls::put(vec![0; 4096]))]),
+                )?;
+                for (at, node) in transfer.sim.world.nodes() {
+                    let bytes: u64 = node.groups().filter_map(Group::store).map(Store::backup_bytes).sum();
+                    // The hosts' limits differ.
+                    assert!(bytes <= (LIMIT << (at % 3)) / 8, "{bytes}");
+                }
+            }
+            Ok(())
+        };
+        overwrite(&mut transfer)?;
+        transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), overwrite)?;
+        assert_eq!(attempts(&transfer.sim.world), 2);
+        Ok(())
+    }
+
+    #[test]
+    fn a_slow_backup_outlasts_the_idle_limit_and_a_change_of_leader() -> Check {
+        let mut transfer = Transfer::start(Mutations::none())?;
+        transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
+            let (group, sim) = (transfer.participant, &mut transfer.sim);
+            let old = sim.world.leader_of(group);
+            let node = sim
+                .world
+                .nodes()
+                .find(|(at, _)| *at != old)
+                .map(|(_, node)| node.id())
+                .expect("there are three");
+            submit_order(sim, &Order::Lead { group, node })?;
+            sim.await_state("another node leads", |world| {
+                has_leaders(world) && world.leader_of(group) != old
+            })?;
+            transfer.complete()?;
+            transfer.sim.pass(IDLE + 5 * SECONDS)
+        })?;
+        assert_eq!((attempts(&transfer.sim.world), has_backups(&transfer.sim.world)), (1, false));
+        Ok(())
+    }
+
+    #[test]
+    fn a_split_restarts_the_backup() -> Check {
+        let mut transfer = Transfer::start(Mutations::none())?;
+        transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
+            submit_order(&mut transfer.sim, &Order::Split { group: transfer.participant })?;
+            transfer.sim.await_state("the split is done", |world| {
+                world.record.canons.map().is_some_and(|map| map.partitions.len() == 4)
+            })?;
+            transfer.complete()
+        })?;
+        assert_eq!((attempts(&transfer.sim.world), has_backups(&transfer.sim.world)), (2, false));
+        Ok(())
+    }
+
+    #[test]
+    fn simultaneous_and_consecutive_backups_succeed_without_touching_the_logs() -> Check {
+        let sim = &mut Transfer::start(Mutations::none())?.sim;
+        let entries = |world: &World| world.record.canons.iter().map(|(_, canon)| canon.len()).sum::<u64>();
+        let before = entries(&sim.world);
+        for _ in 0..10 {
+            (0..3).for_each(|_| begin_backup(sim, Rc::default()));
+            back_up(sim)?;
+        }
+        assert_eq!((entries(&sim.world), has_backups(&sim.world)), (before, false));
+        Ok(())
+    }
+}

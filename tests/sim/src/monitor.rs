@@ -1,0 +1,218 @@
+//! Checks safety properties during every turn of a daemon.
+
+pub(crate) mod media;
+
+use haystack_core::directory::machine::News as PlanNews;
+use haystack_core::node::{Event as NodeEvent, Node};
+use haystack_core::storage::Exit;
+use haystack_wire::ids::{GroupId, NodeId, ViewId};
+use haystack_wire::message::admin::ClusterEvent;
+use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::membership::MemberState;
+use haystack_wire::storage::Revocation;
+
+use crate::check::canon::Applied;
+use crate::check::canons::News;
+use crate::check::replica::Clusters;
+use crate::check::views::Tally;
+use crate::check::{Check, ensure};
+use crate::faults::Injector;
+use crate::world::counters::count_plan;
+use crate::world::daemon::Daemon;
+use crate::world::{LiveNodes, World};
+use media::{check_sent, majority_holds};
+
+/// The state of the checks that span daemons.
+#[derive(Debug, Default)]
+pub(crate) struct Monitor {
+    pub(crate) clusters: Clusters,
+    /// The group that started a view in the current turn.
+    pub(crate) begun: Option<GroupId>,
+    /// Set before a forced recovery, after which the reference logs no longer apply.
+    pub(crate) is_disabled: bool,
+}
+
+impl Monitor {
+    pub(crate) fn handle_events(
+        &mut self,
+        world: &mut World,
+        injector: &mut Injector,
+        at: usize,
+        who: &str,
+        daemon: &mut Daemon,
+    ) -> Check {
+        while let Some(event) = daemon.node.poll_event() {
+            match event {
+                _ if world.roster.copies.contains(&at) => {
+                    daemon.stopped |= matches!(event, NodeEvent::Exit(_))
+                }
+                NodeEvent::Stopped { .. } => {
+                    daemon.stopped = true;
+                    on_stopped(world, &daemon.node);
+                }
+                NodeEvent::Exit(exit) => {
+                    daemon.stopped = true;
+                    self.on_exit(world, who, daemon.node.id(), &exit)?;
+                }
+                NodeEvent::Sent(message) => check_sent(world, at, &daemon.node, &message)?,
+                _ if self.is_disabled => {}
+                NodeEvent::Applied { group, index, kind, chain, digest, body } => {
+                    world.trace.mix(chain ^ index.0);
+                    let entry = Applied { index, kind, chain, digest, body };
+                    world.record.canons.applied(who, group, &entry)?;
+                    if group == GroupId::DIRECTORY {
+                        check_directory(world, injector, who)?;
+                    }
+                }
+                NodeEvent::Ready => world.coverage.add("node", "ready", 1),
+                NodeEvent::NotReady(_) => world.coverage.add("node", "not_ready", 1),
+                NodeEvent::AwaitingRepair => world.coverage.add("node", "stop_awaits_repair", 1),
+                NodeEvent::HandingOver => {}
+                NodeEvent::Leader { .. } => world.coverage.add("node", "leader_changes_seen", 1),
+                NodeEvent::Standing { .. } => world.coverage.add("node", "standing_changes", 1),
+                NodeEvent::Cluster(event) => {
+                    check_event(world, who, daemon.node.id(), &event)?;
+                    world.coverage.add("cluster", event.name(), 1);
+                }
+                // Record the view now: a directory replica on this node may refer to it before the turn's replica
+                // check.
+                NodeEvent::View(start) => world.record.canons.began(who, &start)?,
+                NodeEvent::Peer { .. } | NodeEvent::Leaves(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a daemon's replicas and map after its turn, and reports new leaders and views to the injector.
+    pub(crate) fn check_replicas(
+        &mut self,
+        world: &mut World,
+        injector: &mut Injector,
+        at: usize,
+        who: &str,
+        daemon: &mut Daemon,
+    ) -> Check {
+        if !self.is_disabled && !world.roster.copies.contains(&at) {
+            let seen = daemon.watch.look(who, daemon.node.groups(), &mut world.record.canons)?;
+            if seen.leads {
+                injector.on_leader(world, at);
+            }
+            self.begun = seen.begins;
+            injector.on_view_change(world, at, seen);
+            daemon.maps.look(who, &daemon.node, &world.record.canons)?;
+            self.clusters.look(who, &daemon.node)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a durable daemon's replicas against its ledger, and samples whether a majority has stored decided
+    /// entries.
+    pub(crate) fn watch_disk(&mut self, world: &mut World, at: usize, node: &Node) -> Check {
+        let local = world.hosts[at].clock.at(world.now());
+        let Some(ledger) = world.disks[at].ledger.as_mut().filter(|_| !self.is_disabled) else {
+            return Ok(());
+        };
+        ledger.look(&world.hosts[at].name, local, node, &world.record.canons)?;
+        if world.dice.chance(world.scenario.storage().replays) {
+            for group in node.groups().filter(|group| group.leads()) {
+                let decided = group.broadcast().decided();
+                if decided > group.broadcast().view_start() {
+                    majority_holds(world, at, group.replicas(), (group.id(), group.view()), decided)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn on_exit(&mut self, world: &mut World, who: &str, node: NodeId, exit: &Exit) -> Check {
+        let has_image = world.roster.rolled_back.contains(&node);
+        let (name, is_expected) = match exit {
+            Exit::Failed(_) => ("exit_failed", true),
+            Exit::Stalled(_) => ("exit_stalled", true),
+            Exit::Revoked(Revocation::Removed) => {
+                ("exit_removed", world.roster.is_lost(node) || self.is_disabled)
+            }
+            Exit::Revoked(_) => ("exit_rolled_back", has_image),
+            Exit::Copy(_) => ("exit_copy", false),
+            Exit::Superseded => ("exit_superseded", has_image),
+        };
+        ensure!(is_expected, Durable, "{who} exits without a reason: {exit:?}");
+        world.coverage.add("storage", name, 1);
+        Ok(())
+    }
+}
+
+/// Checks that the directory removes only lost nodes and admits no duplicate names. Reports new plans to the
+/// injector.
+fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Check {
+    let News { gone, released, namesakes, plans } = world.record.canons.news();
+    // A drained node that stops responding may be removed even if it is alive.
+    world.roster.released.extend(released);
+    for news in &plans {
+        count_plan(&mut world.coverage, news);
+        if let PlanNews::Opened(plan) = news {
+            injector.on_plan(world, plan);
+        }
+    }
+    for node in gone {
+        ensure!(
+            world.roster.is_lost(node),
+            Membership,
+            "the directory declared {node:?} gone, which runs; {who} applied that first"
+        );
+    }
+    ensure!(
+        namesakes.is_empty(),
+        Membership,
+        "the directory admitted nodes with duplicate names, as {who} first applied: {namesakes:?}"
+    );
+    Ok(())
+}
+
+/// Checks that a cluster event reported by a daemon is true.
+fn check_event(world: &World, who: &str, me: NodeId, event: &ClusterEvent) -> Check {
+    match event {
+        ClusterEvent::Left { node } => {
+            ensure!(world.roster.is_lost(*node), Membership, "{who} says that {node:?} has left, which runs");
+        }
+        ClusterEvent::Decided { node, state: NodeState::Gone } => {
+            ensure!(world.roster.is_lost(*node), Membership, "{who} says that {node:?} is gone, which runs");
+        }
+        ClusterEvent::Conflict(word) => {
+            let copied = word.contains("copy of the state directory") && !world.roster.copied.is_empty();
+            // A drained node that was removed while unreachable may come back and report its removal.
+            let lost = word.contains("was removed from the cluster") && world.roster.is_lost(me);
+            let named = word.contains("are called");
+            ensure!(named || copied || lost, Membership, "{who} reports a false conflict: {word}");
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Checks that a majority of a new view holds the log of the earlier views. Dead replicas count as holders.
+pub(crate) fn check_view_start(world: &World, group: GroupId) -> Check {
+    let newest = world.record.canons.views(group).and_then(Tally::newest);
+    let Some(start) = newest.filter(|start| start.view > ViewId(0)) else { return Ok(()) };
+    let hosts: LiveNodes = world.nodes().map(|(at, node)| (node.id(), at)).collect();
+    let holds = |node: &&NodeId| match hosts.get(node) {
+        Some(at) => world.replica(*at, group).is_some_and(|own| own.broadcast().len() >= start.start),
+        None => true,
+    };
+    let holders = start.replicas.iter().filter(holds).count();
+    ensure!(
+        holders * 2 > start.replicas.len(),
+        Log,
+        "view {} of group {group} begins with {holders} of {} replicas that have the log below it",
+        start.view,
+        start.replicas.len()
+    );
+    Ok(())
+}
+
+/// Marks a durable node as removed if it stopped after being drained.
+fn on_stopped(world: &mut World, node: &Node) {
+    if node.id().is_durable() && node.members().next().is_some_and(|me| me.state == MemberState::Left) {
+        world.roster.released.insert(node.id());
+    }
+}

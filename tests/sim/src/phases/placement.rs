@@ -1,0 +1,161 @@
+//! Checks that a healed cluster completes all repairs and admin requests, and places every replica as its map says.
+
+use std::collections::BTreeSet;
+
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
+
+use super::SETTLED_WITHIN;
+use crate::check::{Check, ensure};
+use crate::cluster::Cluster;
+use crate::quorum::{are_all_live, is_answered};
+use crate::scenario::{MILLIS, SECONDS};
+use crate::world::{LiveNodes, World};
+
+/// The deadline after healing. It covers failure detection (60 s), the timeout of a stuck plan (30 s), the back-off
+/// before a failed target is retried (300 s), and the delay before a group without spare nodes shrinks (60 s).
+const PLACED_WITHIN: u64 = 460 * SECONDS;
+/// The polling interval.
+const STEP: u64 = 100 * MILLIS;
+/// The minimum number of directory replicas, given enough nodes.
+const DIRECTORY_MIN: usize = 3;
+
+/// Waits until replica placement has converged, and then writes to every partition.
+pub(crate) fn await_placement(sim: &mut Cluster) -> Check {
+    let healed_at = sim.world.now();
+    if !are_all_live(&sim.world) {
+        return Ok(());
+    }
+    while let Some(wrong) = placement_problem(&sim.world) {
+        if sim.world.now() >= healed_at + PLACED_WITHIN && looks_cut_off(&sim.world) {
+            return Ok(());
+        }
+        ensure!(
+            sim.world.now() < healed_at + PLACED_WITHIN,
+            Live,
+            "{} s after all healed {wrong}: {}",
+            PLACED_WITHIN / SECONDS,
+            sim.world
+        );
+        restart_released(&mut sim.world);
+        sim.pass(STEP)?;
+    }
+    sim.world.coverage.add("live", "order_after_ms", (sim.world.now() - healed_at) / MILLIS);
+    write_everywhere(sim)
+}
+
+/// Describes the first deviation from the intended placement, if any.
+fn placement_problem(world: &World) -> Option<String> {
+    let directory = world.record.canons.directory();
+    let map = directory.map()?;
+    if let Some(plan) = directory.plans().values().next() {
+        return Some(format!("there is still a plan: {plan:?}"));
+    }
+    let alive = running(world);
+    // While repairs are paused, a down node keeps its replicas, and its groups are not reconfigured for a drain
+    // either.
+    let spared = |state| state == NodeState::Down && map.settings.pause_repairs;
+    let is_spared = |node: &NodeId| map.record(*node).is_some_and(|row| spared(row.state));
+    let up = |row: &NodeRecord| row.state == NodeState::Up && alive.contains_key(&row.info.node);
+    let fit: BTreeSet<NodeId> =
+        map.nodes.iter().filter(|row| up(row) || spared(row.state)).map(|row| row.info.node).collect();
+    let ordered = |group: GroupId, degree: usize, replicas: &[NodeId]| {
+        let fits = replicas.iter().filter(|node| fit.contains(node)).count();
+        let whole = fits >= degree.min(fit.len());
+        let spare = fit.len() >= degree && replicas.len() > degree.max(fits);
+        ((!whole || spare) && !replicas.iter().any(is_spared))
+            .then(|| format!("group {group} has {replicas:?}, where {fit:?} are to have {degree}"))
+    };
+    let least = DIRECTORY_MIN.min(map.nodes.len());
+    let partitions = map.partitions.iter();
+    partitions
+        .map(|part| ordered(part.group, map.degree as usize, &part.replicas))
+        .chain([ordered(GroupId::DIRECTORY, least, &map.directory.replicas)])
+        .find_map(|wrong| wrong)
+        .or_else(|| surplus_replica(world, map))
+        .or_else(|| stale_replica(world, map))
+}
+
+/// Describes a replica that a node holds although the map does not assign it.
+fn surplus_replica(world: &World, map: &PartitionMap) -> Option<String> {
+    world.nodes().find_map(|(at, node)| {
+        let named = |group| map.replicas_of(group).is_some_and(|replicas| replicas.contains(&node.id()));
+        let extra = node.groups().find(|group| !named(group.id()))?;
+        Some(format!("{} still has group {}", world.hosts[at].name, extra.id()))
+    })
+}
+
+/// Describes a replica that is missing, in the wrong view, not voting, or behind.
+fn stale_replica(world: &World, map: &PartitionMap) -> Option<String> {
+    let directory = (GroupId::DIRECTORY, map.directory.view, &map.directory.replicas);
+    let partitions = map.partitions.iter().map(|part| (part.group, part.view, &part.replicas));
+    let alive = running(world);
+    std::iter::once(directory).chain(partitions).find_map(|(group, view, replicas)| {
+        let len = world.record.canons.get(group).map_or(0, |canon| canon.len());
+        let wrong = replicas.iter().filter_map(|node| alive.get(node)).find(|at| {
+            world.replica(**at, group).is_none_or(|replica| {
+                replica.view() != view || !replica.votes() || replica.broadcast().applied().0 != len
+            })
+        })?;
+        Some(format!("{} is not up to date in group {group}", world.hosts[*wrong].name))
+    })
+}
+
+/// Restarts memory-mode daemons that were removed while running, as an operator would. Durable ones exit by
+/// themselves.
+pub(super) fn restart_released(world: &mut World) {
+    let now = world.now();
+    let gone = |node| world.roster.released.contains(&node) || world.record.canons.directory().is_gone(node);
+    let released = |at: &usize| {
+        world.hosts[*at]
+            .daemon()
+            .is_some_and(|daemon| gone(daemon.node.id()) && !daemon.node.id().is_durable())
+    };
+    for at in world.daemons().filter(released).collect::<Vec<_>>() {
+        world.coverage.add("churn", "let_go_of_alive", 1);
+        world.kill(at);
+        world.start_at(at, now);
+    }
+}
+
+/// Whether at least half of the nodes are missing without proof of their death. That looks like a network
+/// partition, so the coordinator repairs nothing until an administrator removes them.
+fn looks_cut_off(world: &World) -> bool {
+    let Some(map) = world.record.canons.map() else { return false };
+    let alive = running(world);
+    let named: BTreeSet<&NodeId> =
+        map.partitions.iter().flat_map(|part| &part.replicas).chain(&map.directory.replicas).collect();
+    let is_missed = |row: &&NodeRecord| {
+        let given_up = matches!(row.state, NodeState::Gone | NodeState::Draining);
+        !alive.contains_key(&row.info.node) && named.contains(&row.info.node) && !given_up
+    };
+    let missed = map.nodes.iter().filter(is_missed).count();
+    missed >= map.nodes.iter().filter(|row| alive.contains_key(&row.info.node)).count()
+}
+
+/// Writes one key in every partition, and requires that no write is refused or unanswered.
+fn write_everywhere(sim: &mut Cluster) -> Check {
+    let mut served: BTreeSet<GroupId> = BTreeSet::new();
+    let of_key = |key: &u32| sim.world.record.group_of(*key);
+    let keys: Vec<u32> = (0..sim.world.record.keys.len() as u32)
+        .filter(|key| of_key(key).is_some_and(|group| served.insert(group)))
+        .collect();
+    let auditor = sim.world.auditor();
+    let until = sim.world.now() + SETTLED_WITHIN;
+    let before = sim.world.record.history.ops.len();
+    if let Some(actor) = sim.world.hosts[auditor].actor_mut() {
+        actor.deadline = Some(until);
+        actor.write_all(keys.into_iter());
+    }
+    sim.world.schedule_turn(auditor);
+    sim.require(SETTLED_WITHIN, "the final writes are answered", is_answered)?;
+    let failed = sim.world.record.history.ops[before..].iter().find(|op| op.is_refused());
+    ensure!(failed.is_none(), Live, "a healed cluster refuses {failed:?}: {}", sim.world);
+    Ok(())
+}
+
+/// The running members. Unlike [`World::alive`], this includes copied and expendable nodes.
+fn running(world: &World) -> LiveNodes {
+    let runs = |node: &NodeId| !world.roster.dead.contains(node) && !world.roster.released.contains(node);
+    world.nodes().map(|(at, node)| (node.id(), at)).filter(|(node, _)| runs(node)).collect()
+}

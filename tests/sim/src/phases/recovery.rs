@@ -1,0 +1,236 @@
+//! Forced recovery of the groups that have permanently lost their majority.
+//!
+//! Recovery starts a new history, so the usual checks are disabled. Instead, a group must contain exactly the data of
+//! its best survivor, and sessions of the old history must not write to the new one.
+
+use bytes::Bytes;
+use haystack_client::Error;
+use haystack_client::core::{AdminTarget, Answer, Client, Completion, OpId, Operation};
+use haystack_core::group::{Group, Machine};
+use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{GroupId, HistoryId, LogIndex, NodeId};
+use haystack_wire::message::admin::{AdminReply, AdminRequest};
+use haystack_wire::message::client::{Command, Write};
+use haystack_wire::rng::Rng;
+
+use crate::check::linear::Action;
+use crate::check::{Check, Property, Violation, ensure};
+use crate::cluster::Cluster;
+use crate::history::Status;
+use crate::quorum::{live_groups, replica_sets};
+use crate::scenario::{MILLIS, SECONDS};
+use crate::value;
+use crate::world::World;
+use crate::world::setup::new_client;
+
+/// The timeout of each request.
+const PATIENCE: u64 = 10 * SECONDS;
+/// The number of attempts to recover each group.
+const TRIES: u32 = 5;
+/// The polling interval.
+const STEP: u64 = 20 * MILLIS;
+/// Log indexes of a recovered history start above this one.
+const FORKED: LogIndex = LogIndex(1 << 40);
+
+/// A group that lost its majority. `heir` is its most up-to-date survivor.
+#[derive(Debug)]
+struct Lost {
+    group: GroupId,
+    history: HistoryId,
+    heir: NodeId,
+    /// The values that each key may have after recovery. Unapplied and pending writes add alternatives.
+    left: Vec<(Bytes, Vec<Option<Bytes>>)>,
+}
+
+/// The groups without a majority, each with its best survivor, in the order of recovery.
+fn lost_groups(world: &World) -> Vec<Lost> {
+    let live = live_groups(world);
+    let parts = replica_sets(world).into_iter().filter(|part| !live.contains_key(&part.group));
+    let lost = parts.filter_map(|part| {
+        let survivors = world.nodes().filter_map(|(at, node)| {
+            let group = world.replica(at, part.group)?;
+            let is_fit = group.votes() && part.replicas.contains(&node.id()) && will_stay(world, node.id());
+            is_fit.then_some((group, node.id()))
+        });
+        let (best, heir) = survivors.max_by_key(|(group, _)| {
+            let log = group.broadcast();
+            (group.history(), group.view(), log.accepted_round(), log.len())
+        })?;
+        let keys = (0..).zip(&world.record.keys);
+        let own = keys.filter(|(_, key)| world.record.canons.group_of(key.as_bytes()) == Some(part.group));
+        let left = own.map(|(number, key)| {
+            let key = Bytes::copy_from_slice(key.as_bytes());
+            let left = contents(best, &key).into_iter().chain(pending_values(world, number)).collect();
+            (key, left)
+        });
+        let left = left.collect();
+        Some(Lost { group: part.group, history: best.history(), heir, left })
+    });
+    lost.chain(lost_directory(world)).collect()
+}
+
+/// The values of pending writes to a key, which may apply as soon as the group is recovered.
+fn pending_values(world: &World, key: u32) -> impl Iterator<Item = Option<Bytes>> {
+    let open =
+        world.record.history.ops.iter().filter(move |op| op.key == key && op.status == Status::Pending);
+    open.filter_map(|op| match op.action {
+        Action::Get => None,
+        Action::Delete => Some(None),
+        Action::Put(new) | Action::Cas { new, .. } => Some(Some(value::encode(new, op.length))),
+    })
+}
+
+fn check_contents(sim: &mut Cluster, lost: &Lost) -> Check {
+    for (key, left) in &lost.left {
+        let told = ask(sim, sim.world.auditor(), |core, now, due| {
+            core.submit(now, Operation::get(key.clone()), due)
+        })?;
+        let Ok(Answer::Read { found, .. }) = &told.outcome else {
+            ensure!(false, Live, "group {} was recovered, and a read returned {told:?}", lost.group);
+            continue;
+        };
+        let found = found.as_ref().map(|found| found.value.clone());
+        ensure!(
+            left.contains(&found),
+            Linearizable,
+            "group {} was recovered with {left:?} under {key:?}, and has {found:?}",
+            lost.group
+        );
+    }
+    Ok(())
+}
+
+/// Recovers every lost group, and checks its contents and sessions.
+pub(crate) fn recover_lost(sim: &mut Cluster) -> Check {
+    let lost = lost_groups(&sim.world);
+    if lost.is_empty() {
+        return Ok(());
+    }
+    sim.monitor.is_disabled = true;
+    let (auditor, now) = (sim.world.auditor(), sim.world.now());
+    let contacts = sim.world.daemons().map(|at| sim.world.hosts[at].home).collect();
+    let rng = Rng::from_u64(sim.world.dice.u64());
+    let core = new_client(&sim.world, contacts, sim.world.hosts[auditor].clock.at(now), rng);
+    let Some(actor) = sim.world.hosts[auditor].actor_mut() else { return Ok(()) };
+    actor.core = core;
+    let mut recovered = Vec::new();
+    for lost in lost {
+        let mut done = false;
+        for _ in 0..TRIES {
+            let request = AdminRequest::Recover { group: lost.group, history: lost.history };
+            let told = ask(sim, auditor, |core, now, due| {
+                core.submit_admin(now, AdminTarget::Node(lost.heir), request, due)
+            })?;
+            done =
+                matches!(&told.outcome, Ok(Answer::Admin(reply)) if matches!(**reply, AdminReply::Done(_)));
+            if done {
+                break;
+            }
+            // The survivor may not have detected the latest failures yet.
+            sim.pass(SECONDS)?;
+        }
+        sim.world.coverage.add("recovery", if done { "done" } else { "refused" }, 1);
+        if done && lost.group != GroupId::DIRECTORY {
+            recovered.push(lost);
+        }
+    }
+    // Check only now: clients learn of new histories from the directory, which may be recovered last.
+    for lost in recovered {
+        check_contents(sim, &lost)?;
+        begins_new_sessions(sim, &lost)?;
+    }
+    Ok(())
+}
+
+/// Whether a running node is neither stopping nor removed from the cluster.
+fn will_stay(world: &World, node: NodeId) -> bool {
+    let is_given_up = world.roster.released.contains(&node) || world.record.canons.directory().is_gone(node);
+    !world.roster.dead.contains(&node) && !is_given_up
+}
+
+/// If no directory replica is left, picks a member from whose cached map to recover the directory.
+fn lost_directory(world: &World) -> Option<Lost> {
+    let group = GroupId::DIRECTORY;
+    let is_left = world.nodes().any(|(at, _)| world.replica(at, group).is_some_and(Group::votes));
+    let admitted = world.nodes().filter_map(|(_, node)| {
+        let map = node.map()?;
+        let is_member = map.record(node.id()).is_some() && will_stay(world, node.id());
+        is_member.then_some((node.id(), map.history))
+    });
+    let (heir, history) = admitted.min().filter(|_| !is_left)?;
+    Some(Lost { group, history, heir, left: Vec::new() })
+}
+
+/// Submits a request through the client on host `at`, and runs until it completes.
+pub(crate) fn ask(
+    sim: &mut Cluster,
+    at: usize,
+    ask: impl FnOnce(&mut Client, Instant, Instant) -> Result<OpId, Error>,
+) -> Result<Completion, Violation> {
+    let (now, clock) = (sim.world.now(), sim.world.hosts[at].clock);
+    let asked = sim.world.hosts[at]
+        .client_mut()
+        .and_then(|core| ask(core, clock.at(now), clock.at(now + PATIENCE)).ok());
+    sim.world.schedule_turn(at);
+    while sim.world.now() <= now + PATIENCE + SECONDS {
+        sim.pass(STEP)?;
+        let Some(core) = sim.world.hosts[at].client_mut() else { continue };
+        while let Some(told) = core.poll_completion() {
+            if Some(told.op) == asked {
+                return Ok(told);
+            }
+        }
+    }
+    Err(Violation::new(Property::Live, format!("a request never completes: {}", sim.world)))
+}
+
+/// Checks that every client can write to the recovered group, and uses a new session for that.
+fn begins_new_sessions(sim: &mut Cluster, lost: &Lost) -> Check {
+    let Some((key, _)) = lost.left.first() else { return Ok(()) };
+    let clients: Vec<usize> =
+        sim.world.clients().filter(|at| sim.world.hosts[*at].actor().is_some()).collect();
+    for at in clients {
+        let value = value::encode(sim.world.record.history.next_value(), 8);
+        let write = || Operation::put(key.clone(), value.clone());
+        let mut told = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+        if matches!(told.outcome, Err(Error::HistoryForked { .. })) {
+            sim.world.coverage.add("recovery", "told_forked", 1);
+            told = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+        }
+        // The client may have opened a new session for an earlier write, and let it expire since.
+        let is_new = told.session.is_some_and(|(session, _)| session.index >= FORKED);
+        if is_new && matches!(told.outcome, Err(Error::SessionExpired { maybe_applied: false, .. })) {
+            told = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+        }
+        let session = told.session.map(|(session, _)| session.index);
+        ensure!(
+            matches!(told.outcome, Ok(Answer::Applied { .. })) && session >= Some(FORKED),
+            Definite,
+            "{} wrote to the recovered group {} and got {told:?}",
+            sim.world.hosts[at].name,
+            lost.group
+        );
+    }
+    Ok(())
+}
+
+/// The values that a key may have once a replica's whole log counts as decided.
+fn contents(group: &Group, key: &Bytes) -> Vec<Option<Bytes>> {
+    let Machine::Data(store) = group.machine() else { return Vec::new() };
+    let log = group.broadcast();
+    let mut contents = vec![store.get(key).map(|found| found.value)];
+    for entry in (log.applied().0..log.len().0).filter_map(|index| log.entry(LogIndex(index))) {
+        match decode_whole::<Command>(&entry.copied().body, "command") {
+            Ok(Command::Write { write: Write::Delete { key: written }, .. }) if written == *key => {
+                contents.push(None);
+            }
+            Ok(Command::Write {
+                write: Write::Put { key: written, value } | Write::Cas { key: written, value, .. },
+                ..
+            }) if written == *key => contents.push(Some(value)),
+            _ => {}
+        }
+    }
+    contents
+}

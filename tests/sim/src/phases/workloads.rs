@@ -1,0 +1,117 @@
+//! The final phases of `--operations` and `--redis` runs.
+
+use std::rc::Rc;
+
+use haystack_wire::message::backup::IDLE_MAX;
+use haystack_wire::message::data::PATIENCE_MAX_MS;
+
+use crate::check::{Check, ensure};
+use crate::cluster::Cluster;
+use crate::operations::{User, appends, backups, bank, counters, expiry, listings, watches};
+use crate::quorum::are_all_live;
+use crate::redis::{self, Driver};
+use crate::scenario::operations::Workload;
+use crate::scenario::{MILLIS, SECONDS};
+use crate::world::World;
+use crate::world::host::Process;
+
+/// In a healed cluster, tasks end and watchers catch up within this time.
+const IDLE_WITHIN: u64 = 60 * SECONDS;
+
+/// Extra time allowed for recovering a timed-out lock or freeing an expired key. It far exceeds a tick period.
+const SLACK: u64 = 20 * SECONDS;
+
+pub(crate) fn user_at(sim: &mut Cluster, at: usize) -> &mut User {
+    sim.world.schedule_turn(at);
+    sim.world.hosts[at].actor_mut().and_then(|actor| actor.user.as_mut()).expect("the client runs")
+}
+
+pub(crate) fn are_users_idle(world: &World) -> bool {
+    world.clients().filter_map(|at| world.hosts[at].actor()?.user.as_ref()).all(User::is_idle)
+}
+
+pub(crate) fn has_backups(world: &World) -> bool {
+    world.stores().any(|store| store.backups().next().is_some())
+}
+
+fn await_unlocked(sim: &mut Cluster) -> Check {
+    let patience = u64::from(PATIENCE_MAX_MS) * MILLIS;
+    let is_unlocked =
+        sim.run_until(patience + SLACK, |world| world.stores().all(|store| store.locks() == 0))?;
+    ensure!(is_unlocked, Unlocked, "keys stay locked in a healed cluster: {}", sim.world);
+    Ok(())
+}
+
+/// After everything has healed: locks and expired keys disappear unaided, and the final state is read.
+pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
+    if sim.world.scenario.operations.is_none() || !are_all_live(&sim.world) {
+        return Ok(());
+    }
+    sim.require(IDLE_WITHIN, "all tasks end", are_users_idle)?;
+    await_unlocked(sim)?;
+    let ttl = expiry::TTL_MAX_MS * MILLIS;
+    let is_freed = sim.run_until(ttl + SLACK, |world| world.stores().all(|store| store.expiring() == 0))?;
+    ensure!(is_freed, Expiry, "expired keys are not freed: {}", sim.world);
+    let is_thawed = sim.run_until(IDLE_MAX.as_nanos() as u64 + SLACK, |world| !has_backups(world))?;
+    ensure!(is_thawed, Memory, "the states of abandoned backups are not freed: {}", sim.world);
+
+    user_at(sim, sim.world.auditor()).spawn(false, |mut io| async move {
+        let appends = io.observed().appends;
+        io.mix.patience = (10 * SECONDS, 10 * SECONDS);
+        io.insist(Workload::Counters, counters::audit()).await?;
+        io.insist(Workload::Bank, bank::audit()).await?;
+        io.insist(Workload::Appends, appends::audit(appends)).await?;
+        let backup = backups::take(&mut io, 16 << 10, 0, Rc::default()).await?;
+        ensure!(backup.is_ok(), Live, "a backup of the healed cluster fails: {backup:?}");
+        listings::list(&mut io, listings::PREFIX.into(), 0).await
+    });
+    sim.require(IDLE_WITHIN, "the audit ends", are_users_idle)?;
+
+    let check_watches =
+        |world: &World| watches::check(&world.record.observed.borrow().watches, &world.record.canons, true);
+    let until = sim.world.now() + IDLE_WITHIN;
+    while check_watches(&sim.world).is_err() && sim.world.now() < until {
+        sim.pass(SECONDS)?;
+    }
+    sim.world.coverage.add("operations", "settled", 1);
+    check_watches(&sim.world)
+}
+
+/// Checks what the workloads have seen so far.
+pub(crate) fn check_operations(world: &World) -> Check {
+    world.record.observed.borrow().check(&world.scenario, &world.record.canons)
+}
+
+fn await_gateways(sim: &mut Cluster, what: &str) -> Check {
+    let is_idle =
+        |world: &World, at: usize| matches!(&world.hosts[at].process, Process::Gateway(it) if it.is_idle());
+    sim.require(IDLE_WITHIN, &format!("{what} end"), |world| {
+        world.gateway_hosts().all(|at| is_idle(world, at))
+    })
+}
+
+fn for_each_gateway(sim: &mut Cluster, visit: impl Fn(&mut Driver) -> Check) -> Check {
+    for at in sim.world.gateway_hosts() {
+        sim.world.schedule_turn(at);
+        if let Process::Gateway(driver) = &mut sim.world.hosts[at].process {
+            visit(driver)?;
+        }
+    }
+    Ok(())
+}
+
+/// After everything has healed: every gateway serves, reads the final state, and frees its buffers.
+pub(super) fn settle_gateways(sim: &mut Cluster) -> Check {
+    if sim.world.scenario.redis.is_none() || !are_all_live(&sim.world) {
+        return Ok(());
+    }
+    await_gateways(sim, "Redis commands")?;
+    await_unlocked(sim)?;
+    for_each_gateway(sim, |driver| {
+        driver.connect(redis::workloads::audit);
+        Ok(())
+    })?;
+    await_gateways(sim, "the gateways' audits")?;
+    sim.world.coverage.add("redis", "settled", 1);
+    for_each_gateway(sim, Driver::close)
+}

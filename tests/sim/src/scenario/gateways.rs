@@ -1,0 +1,43 @@
+//! Adds Redis gateways to any scenario.
+
+use std::time::Duration;
+
+use haystack_kit::{Dice, Ppm};
+
+use super::operations::prepare_cluster;
+use super::{SECONDS, Scenario};
+
+/// The gateway parameters of one run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Gateways {
+    /// Connections per gateway.
+    pub(crate) connections: u64,
+    pub(crate) timeout: Duration,
+    /// A connection's mean think time, in nanoseconds.
+    pub(crate) think: u64,
+    /// The relative frequency of each workload.
+    pub(crate) weights: [u32; 5],
+    /// The share of pipelines during which the gateway crashes, stalls or is cut off.
+    pub(crate) interrupts: Ppm,
+}
+
+/// The first client stays a native one, and the others become gateways.
+pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
+    let dice = &mut Dice::new(seed, "redis");
+    let (gateways, connections) = (dice.range(2, 3), dice.range(2, 6));
+    (scenario.load.clients, scenario.load.think) = (1 + gateways as usize, 4 * scenario.load.think);
+    // A transaction locks its partitions one after the other, and must be able to succeed.
+    let least = 40 * scenario.network.link_delay.1;
+    scenario.redis = Some(Gateways {
+        connections,
+        timeout: least.max(Duration::from_millis(dice.pick(&[300, 1_500, 1_500]).unwrap_or(1_500))),
+        think: gateways * connections * SECONDS / dice.magnitude(30, 200),
+        weights: [0; 5].map(|_| dice.magnitude(1, 16) as u32),
+        interrupts: if dice.coin() & enabled("interrupts") {
+            dice.magnitude(1_000, 10_000) as Ppm
+        } else {
+            0
+        },
+    });
+    prepare_cluster(dice, scenario, enabled);
+}

@@ -1,0 +1,127 @@
+//! Adds the workloads of feature level 3 to any scenario.
+
+use std::time::Duration;
+
+use haystack_core::broadcast::Limits;
+use haystack_kit::{Dice, Ppm};
+use haystack_wire::link;
+
+use super::admins::AdminAction;
+use super::{Losses, MILLIS, SECONDS, Scenario};
+
+/// A group of keys with its own tasks and checker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    Counters,
+    Bank,
+    Appends,
+    Expiry,
+    Listings,
+    Locks,
+    Mixed,
+    Watches,
+    Backups,
+}
+
+impl Workload {
+    /// All workloads, with the names that `--without` takes.
+    pub(crate) const ALL: [(Self, &str); 9] = [
+        (Self::Counters, "counters"),
+        (Self::Bank, "bank"),
+        (Self::Appends, "appends"),
+        (Self::Expiry, "expiry"),
+        (Self::Listings, "listings"),
+        (Self::Locks, "locks"),
+        (Self::Mixed, "mixed"),
+        (Self::Watches, "watches"),
+        (Self::Backups, "backups"),
+    ];
+}
+
+/// The names of the workloads.
+pub fn workloads() -> impl Iterator<Item = &'static str> {
+    Workload::ALL.into_iter().map(|(_, name)| name)
+}
+
+/// The parameters of the workloads of feature level 3.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Mix {
+    /// Which of [`Workload::ALL`] every client runs.
+    pub(crate) workloads: [bool; Workload::ALL.len()],
+    /// A task's mean think time, in nanoseconds.
+    pub(crate) think: u64,
+    /// The range of request timeouts.
+    pub(crate) patience: (u64, u64),
+    /// The share of transactions that are sent as plain operations, of those that can be.
+    pub(crate) plain: Ppm,
+    /// The share of unknown outcomes that are resolved.
+    pub(crate) resolve: Ppm,
+    /// The share of transactions across partitions during which the client crashes, stalls or is cut off.
+    pub(crate) interrupts: Ppm,
+    /// Whether large values overflow the history of changes.
+    pub(crate) has_bulk: bool,
+    /// Whether answers are compared with the reference log. Without that, only each workload's own checker is left.
+    pub(crate) has_reference: bool,
+}
+
+/// Uses a separate random stream, so that a seed has the same faults with and without these workloads.
+pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
+    let dice = &mut Dice::new(seed, "operations");
+    let is_drawn = Workload::ALL.map(|(_, name)| (dice.chance(600_000), enabled(name)));
+    let is_idle = !is_drawn.contains(&(true, true));
+    let workloads = is_drawn.map(|(is_drawn, is_enabled)| (is_drawn || is_idle) && is_enabled);
+    let load = &mut scenario.load;
+    (load.clients, load.think) = (load.clients.clamp(2, 4), 4 * load.think);
+    let tasks = (load.clients * workloads.iter().filter(|is_on| **is_on).count()) as u64;
+    let mix = Mix {
+        workloads,
+        think: tasks.max(1) * SECONDS / dice.magnitude(20, 120),
+        patience: (load.patience.0, load.patience.1 * dice.range(1, 2)),
+        plain: dice.pick(&[0, 500_000, 900_000]).unwrap_or(0),
+        resolve: dice.pick(&[0, 500_000, 1_000_000]).unwrap_or(0),
+        interrupts: if dice.chance(750_000) & enabled("interrupts") {
+            dice.magnitude(3_000, 60_000) as Ppm
+        } else {
+            0
+        },
+        has_bulk: dice.chance(80_000) && enabled("bulk") && workloads[Workload::Watches as usize],
+        has_reference: enabled("reference"),
+    };
+    scenario.operations = Some(mix);
+    if !mix.has_reference {
+        // Scans compare the keys of all workloads with the reference log.
+        load.mix[5] = 0;
+    }
+    if mix.has_bulk {
+        // With 16 partitions, each partition's change history has its minimum size.
+        (scenario.shape.partitions, load.large) = (16, (1, 100 << 10));
+        (scenario.limits, scenario.network.bandwidth) = (Limits::default(), 1_000_000_000);
+        // A full page of changes does not fit in the small windows that some seeds have.
+        scenario.links.classes = link::Limits::default().classes;
+    }
+    prepare_cluster(dice, scenario, enabled);
+}
+
+/// Keeps the cluster within what feature level 3 guarantees, and adds splits and short sessions.
+pub(crate) fn prepare_cluster(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
+    // A forced recovery voids the guarantees.
+    scenario.losses = Losses::Minority;
+    // A cluster starts below feature level 3 if an initial member is unreachable when it bootstraps.
+    scenario.bootstrap_in_storm = false;
+    scenario.storm = scenario.storm.min(dice.range(12, 30) * SECONDS);
+    if dice.chance(300_000) {
+        scenario.session_ttl = Duration::from_millis(dice.range(1_500, 6_000));
+    }
+    if dice.chance(700_000) & enabled("orders") {
+        let admins = &mut scenario.admins;
+        (admins.administrators, admins.think) =
+            (admins.administrators.max(1), dice.range(500, 5_000) * MILLIS);
+        for (action, weight) in AdminAction::ALL.iter().zip(&mut admins.actions) {
+            *weight += match action {
+                AdminAction::Split => 6,
+                AdminAction::Lead | AdminAction::Rebalance => 2,
+                _ => 0,
+            };
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The steady profile: five daemons, no faults, and 100 operations per second. It measures the simulator's speed and
+//! the cost of a lightly loaded cluster.
+
+use std::time::Duration;
+
+use haystack_core::broadcast::Limits;
+use haystack_core::faults::FaultRates;
+use haystack_wire::link;
+
+use super::shape::Shape;
+use super::{Load, Losses, MILLIS, SECONDS, Scenario};
+
+/// The duration of the workload.
+const LASTS: u64 = 60 * SECONDS;
+/// Each client waits `THINK` nanoseconds between operations, on average.
+const CLIENTS: usize = 4;
+const THINK: u64 = 40 * MILLIS;
+
+/// Applies the steady profile to a scenario.
+pub(crate) fn calm(scenario: &mut Scenario) {
+    scenario.shape =
+        Shape { founders: 5, joiners: Vec::new(), partitions: 4, degree: 3, zones: 0, ..scenario.shape };
+    scenario.bootstrap_in_storm = false;
+    scenario.limits = Limits::default();
+    scenario.links = link::Limits::default();
+    scenario.buggify = FaultRates::default();
+    scenario.network = scenario.network.healthy();
+    scenario.network.link_delay = (Duration::from_micros(50), Duration::from_micros(100));
+    scenario.network.jitter = Duration::from_micros(20);
+    scenario.faults.fill(0);
+    scenario.losses = Losses::Minority;
+    (scenario.later, scenario.early_wakeups) = (0, 0);
+    scenario.timer_grid = MILLIS;
+    scenario.storm = LASTS;
+    scenario.load = Load {
+        clients: CLIENTS,
+        depth: (1, 1),
+        keys: 100,
+        mix: [5, 4, 0, 1, 0, 0],
+        think: THINK,
+        small: (8, 100),
+        patience: (SECONDS, SECONDS),
+        ..Load::default()
+    };
+}

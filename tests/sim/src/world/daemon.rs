@@ -1,0 +1,64 @@
+//! A daemon's process.
+
+use std::collections::VecDeque;
+
+use haystack_core::directory::life::{Grant, Life};
+use haystack_core::node::{Lsn, Node, Record};
+use haystack_core::storage::{Completion, Job};
+use haystack_wire::message::directory::FoundingList;
+
+use crate::check::maps::MapWatch;
+use crate::check::replica::Watch;
+
+/// A daemon's process.
+#[derive(Debug)]
+pub(crate) struct Daemon {
+    pub(crate) node: Node,
+    pub(crate) watch: Watch,
+    pub(crate) maps: MapWatch,
+    /// Pending writes of the identity file, oldest first.
+    pub(crate) writing: VecDeque<(Lsn, Vec<u8>)>,
+    /// The disk job in progress on each lane.
+    pub(crate) jobs: [Option<Job>; 2],
+    /// Finished disk jobs that have yet to be delivered to the node.
+    pub(crate) completions: Vec<Completion>,
+    /// The bootstrap proposals that this process has granted, and may therefore vote in.
+    pub(crate) granted: Vec<FoundingList>,
+    /// Whether the daemon simulates a newer release.
+    pub(crate) later: bool,
+    /// Whether a graceful stop was requested.
+    pub(crate) stopping: bool,
+    /// Whether the daemon has exited.
+    pub(crate) stopped: bool,
+}
+
+impl Daemon {
+    pub(crate) fn new(node: Node, later: bool) -> Self {
+        Self {
+            node,
+            later,
+            watch: Watch::default(),
+            maps: MapWatch::default(),
+            writing: VecDeque::new(),
+            jobs: [None, None],
+            completions: Vec::new(),
+            granted: Vec::new(),
+            stopping: false,
+            stopped: false,
+        }
+    }
+
+    /// Queues a write of the identity file.
+    pub(crate) fn write(&mut self, record: Record) -> Lsn {
+        let Record::Life { lsn, bytes, .. } = record;
+        let grant = Life::decode(&bytes).expect("a node writes what it can read").grant;
+        if let Grant::Granted { list, by } = grant
+            && by == self.node.id()
+            && !self.granted.contains(&list)
+        {
+            self.granted.push(list);
+        }
+        self.writing.push_back((lsn, bytes));
+        lsn
+    }
+}

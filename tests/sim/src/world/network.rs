@@ -1,0 +1,114 @@
+//! Moves datagrams between the sockets of hosts.
+
+use haystack_kit::Damage;
+
+use super::host::{Process, resident};
+use super::packets::Sent;
+use super::{Event, TURN_DATAGRAMS, World};
+use crate::scenario::faults::Fault;
+
+impl World {
+    pub(crate) fn arrive(&mut self, packet: u32, to: usize) {
+        let bytes = self.packets.len(packet);
+        let host = &mut self.hosts[to];
+        if matches!(host.process, Process::None) || host.inbox_bytes + bytes > host.buffer {
+            host.impact.overflows += u64::from(host.inbox_bytes + bytes > host.buffer);
+            let name =
+                if matches!(host.process, Process::None) { "arrived_nowhere" } else { "socket_overflow" };
+            self.coverage.add("net", name, 1);
+            self.packets.drop(packet);
+            return;
+        }
+        host.inbox.push_back(packet);
+        host.inbox_bytes += bytes;
+        self.schedule_turn(to);
+    }
+
+    /// Routes a datagram through the faulty network and schedules its arrival.
+    fn send(&mut self, when: u64, from: usize, to: usize, bytes: &[u8]) {
+        let fate = self.net.route(when, from, to, bytes.len());
+        if let Some(tap) = &mut self.packets.tap {
+            let lost = fate[0].is_none() || matches!(self.hosts[to].process, Process::None);
+            tap.push(Sent { at: when, from, to, bytes: bytes.to_vec(), lost });
+        }
+        for arrival in fate.into_iter().flatten() {
+            let packet = self.packets.put(from, bytes, arrival.damage);
+            self.queue.push(arrival.at, Event::Arrive { packet, to: to as u16 });
+        }
+    }
+
+    /// Resolves an address to a host. Returns `None` if the host has moved, and the unused host for unknown addresses.
+    fn host_at(&mut self, addr: std::net::SocketAddr) -> Option<usize> {
+        let (at, ghost) = (resident(addr), self.unused_host());
+        match self.hosts.get_mut(at) {
+            Some(host) if host.addr == addr => Some(at),
+            Some(host) if at != ghost => {
+                host.impact.missed += 1;
+                None
+            }
+            _ => Some(ghost),
+        }
+    }
+
+    /// Passes the datagrams in a host's socket buffer to `take`, and returns their number.
+    pub(crate) fn read(&mut self, at: usize, mut take: impl FnMut(std::net::SocketAddr, &mut [u8])) -> u64 {
+        let ghost = self.hosts[self.unused_host()].addr;
+        let mut count = 0;
+        while count < TURN_DATAGRAMS {
+            let Some(number) = self.hosts[at].inbox.pop_front() else { break };
+            let packet = self.packets.get_mut(number);
+            let (from, len) = (usize::from(packet.from), packet.bytes.len() as u64);
+            let from = self.hosts[from].addr;
+
+            self.trace.mix(self.queue.now() ^ (len << 40) ^ ((at as u64) << 56));
+            self.trace
+                .mix(packet.bytes.last_chunk::<4>().map_or(0, |tail| u64::from(u32::from_be_bytes(*tail))));
+            take(from, &mut packet.bytes);
+            if let Some(fault) = packet.foreign {
+                self.count_fault(fault);
+                self.packets.spoofed_credit += if from == ghost { len as i64 } else { 0 };
+            }
+            self.hosts[at].inbox_bytes -= len;
+            self.packets.drop(number);
+            count += 1;
+        }
+        count
+    }
+
+    /// Sends the datagrams that `give` produces at the time `when`, and returns their number.
+    pub(crate) fn write(
+        &mut self,
+        at: usize,
+        when: u64,
+        mut give: impl FnMut(&mut Vec<u8>) -> Option<std::net::SocketAddr>,
+    ) -> u64 {
+        let mut buf = std::mem::take(&mut self.packets.buf);
+        let mut count = 0;
+        while count < TURN_DATAGRAMS
+            && let Some(addr) = give(&mut buf)
+        {
+            match self.host_at(addr) {
+                Some(to) if to == self.unused_host() => {
+                    self.coverage.add("net", "answers_to_spoofed_calls", 1);
+                    self.packets.spoofed_credit -= buf.len() as i64;
+                    self.packets.amplified = self.packets.amplified.max(-self.packets.spoofed_credit);
+                }
+                Some(to) => {
+                    self.packets.keep(at, to, &buf);
+                    self.send(when, at, to, &buf);
+                }
+                None => {}
+            }
+            count += 1;
+        }
+        self.packets.buf = buf;
+        count
+    }
+
+    /// Schedules the arrival of a forged or replayed datagram.
+    pub(crate) fn inject(&mut self, at: u64, (from, to): (usize, usize), bytes: &[u8], fault: Fault) {
+        let packet = self.packets.put(from, bytes, Damage::None);
+        self.packets.get_mut(packet).foreign = Some(fault);
+        self.queue.push(at, Event::Arrive { packet, to: to as u16 });
+    }
+}

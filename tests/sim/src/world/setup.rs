@@ -1,0 +1,90 @@
+//! The configuration of daemons and clients.
+
+use std::net::SocketAddr;
+
+use haystack_client::core::Client;
+use haystack_core::config::Config;
+use haystack_core::mutation::Mutations;
+use haystack_kit::Dice;
+use haystack_wire::Instant;
+use haystack_wire::ids::NetworkId;
+use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
+use haystack_wire::message::maintenance::LEVEL_MIN;
+use haystack_wire::rng::Rng;
+use slog::Logger;
+
+use super::World;
+use crate::scenario::Scenario;
+
+/// The settings that all processes of a run share.
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub(super) cluster_keys: KeyRing,
+    pub(super) client_keys: KeyRing,
+    pub(super) mutations: Mutations,
+    pub(crate) log: Logger,
+}
+
+/// Generates the key rings of daemons and of clients. Both are empty without encryption.
+pub(crate) fn keys(scenario: &Scenario, dice: &mut Dice) -> (KeyRing, KeyRing) {
+    if !scenario.sealed {
+        return (KeyRing::empty(), KeyRing::empty());
+    }
+    let mut random = [0; 32];
+    random.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&dice.u64().to_be_bytes()));
+    let read = |text: &str| KeyRing::from_file_text(text).expect("a key file that was just written");
+    let cluster = read(&new_cluster_key(random));
+    let client = cluster.client_key(Rights::ALL).expect("a cluster key gives client keys");
+    let client = read(&client);
+    (cluster, client)
+}
+
+pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
+    let addrs = |hosts: &[usize]| hosts.iter().map(|at| world.hosts[*at].home).collect::<Vec<_>>();
+    let shape = &world.scenario.shape;
+    let (founders, seeds) = match world.scenario.joiner(host) {
+        Some(joiner) if joiner.seeds.is_empty() => {
+            (addrs(&Vec::from_iter(world.roster.copies.clone())), Vec::new())
+        }
+        Some(joiner) => (Vec::new(), addrs(&joiner.seeds)),
+        None => (addrs(&world.founders().collect::<Vec<_>>()), addrs(&world.scenario.founder_seeds)),
+    };
+    let mut config = Config::new(&world.scenario.name(host), world.hosts[host].home, founders);
+    config.seed_names = seeds.iter().map(ToString::to_string).collect();
+    config.seeds = seeds;
+    config.bootstrap_delay = world.scenario.bootstrap_delay;
+    if shape.zones > 0 {
+        config.zone = format!("z{}", host % shape.zones);
+    }
+    config.repair_after = shape.repair_after;
+    config.repair_after_durable = shape.repair_after;
+    config.storage = world.scenario.storage().limits;
+    config.network = NetworkId::of_cluster("sim");
+    config.keys = world.setup.cluster_keys.clone();
+    config.partitions = shape.partitions;
+    config.replicas = shape.degree;
+    config.limits = world.scenario.limits;
+    config.links = world.scenario.links;
+    config.read_lease = world.scenario.lease;
+    config.session_ttl = world.scenario.session_ttl;
+    if let Some(limit) = world.scenario.memory_limit {
+        config.memory_limit = limit << (host % 3);
+    }
+    if world.scenario.first_release.contains(&host) {
+        config.feature_level = LEVEL_MIN;
+    }
+    config.observe = true;
+    config.mutations = world.setup.mutations;
+    config
+}
+
+pub(crate) fn client_config(world: &World, contacts: Vec<SocketAddr>) -> haystack_client::core::Config {
+    let mut config = haystack_client::core::Config::new(contacts);
+    config.keys = world.setup.client_keys.clone();
+    config.network = NetworkId::of_cluster("sim");
+    config
+}
+
+pub(crate) fn new_client(world: &World, contacts: Vec<SocketAddr>, now: Instant, rng: Rng) -> Client {
+    Client::new(client_config(world, contacts), now, rng).expect("there are addresses")
+}

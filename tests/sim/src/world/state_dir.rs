@@ -1,0 +1,83 @@
+//! A host's state directory.
+
+use std::collections::VecDeque;
+
+use haystack_core::directory::life::Life;
+use haystack_core::node::{Identity, Lsn};
+use haystack_core::storage::{DATA, IDENTITY};
+use haystack_kit::{Dice, Disk};
+use haystack_wire::ids::{Boot, ClusterId, NodeId};
+
+use crate::check::medium::Ledger;
+
+/// The state of a host that survives a restart.
+#[derive(Debug)]
+pub(crate) struct StateDir {
+    pub(crate) files: Disk,
+    /// Whether the host is configured as durable. A converted host stays so.
+    pub(crate) is_durable: bool,
+    /// The durable node that ran here last, with the promises and acknowledgements that it has sent.
+    pub(crate) ledger: Option<Ledger>,
+}
+
+impl StateDir {
+    pub(crate) const fn new(dice: Dice) -> Self {
+        Self { files: Disk::new(dice), is_durable: false, ledger: None }
+    }
+
+    /// The paths of the files in the data directory.
+    pub(crate) fn data_files(&self) -> Vec<String> {
+        self.files.list(DATA).unwrap_or_default().iter().map(|name| format!("{DATA}/{name}")).collect()
+    }
+
+    /// Notes that the files have changed since the ledger last replayed them.
+    pub(crate) fn touch(&mut self) {
+        self.ledger.iter_mut().for_each(|ledger| ledger.is_stale = true);
+    }
+
+    /// The identity file, if it is intact.
+    pub(crate) fn life(&self) -> Option<Life> {
+        Life::decode(self.files.contents(IDENTITY).ok()?).ok()
+    }
+
+    /// The cluster ID in the identity file.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.life()?.grant.cluster()
+    }
+
+    /// Replaces the identity file. A running daemon repeats that until it succeeds, so no fault applies.
+    pub(crate) fn write_identity(&mut self, bytes: &[u8]) {
+        let files = &mut self.files;
+        let faults = (files.capacity, files.fails_sync, files.fuse.take());
+        (files.capacity, files.fails_sync) = (u64::MAX / 2, false);
+        files
+            .create(IDENTITY)
+            .and_then(|()| files.write(IDENTITY, 0, bytes))
+            .and_then(|()| files.sync(IDENTITY))
+            .and_then(|()| files.sync_dir(""))
+            .expect("no fault is armed");
+        (files.capacity, files.fails_sync, files.fuse) = faults;
+    }
+
+    /// Creates a new memory-mode identity, and stores it before the node starts, as the daemon does.
+    pub(crate) fn begin(&mut self, name: &str, dice: &mut Dice) -> Identity {
+        let mut life = self.life().unwrap_or_else(|| Life::fresh(name));
+        let mut id = [0; 16];
+        id[..8].copy_from_slice(&dice.u64().to_be_bytes());
+        id[8..].copy_from_slice(&dice.u64().to_be_bytes());
+        let node = NodeId::new(id, false);
+        life.begin(node);
+        self.write_identity(&life.encode());
+        Identity { node, boot: Boot(0), life }
+    }
+
+    /// Applies a random prefix of the identity file writes that were pending at a crash.
+    pub(crate) fn crash(&mut self, writing: VecDeque<(Lsn, Vec<u8>)>, dice: &mut Dice) {
+        for (_, bytes) in writing {
+            if dice.coin() {
+                return;
+            }
+            self.write_identity(&bytes);
+        }
+    }
+}
