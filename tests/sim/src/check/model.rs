@@ -1,6 +1,7 @@
 //! A deliberately simple model of a partition's state machine, against which the store is checked.
 
 mod calls;
+pub(crate) mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -10,6 +10,7 @@ use haystack_wire::message::data::{Item, OpResult, Query, Response, Transaction,
 
 use super::calls::{self, Call, Outcome};
 use crate::check::canons::Canons;
+use crate::check::model::transaction::evaluate;
 use crate::check::{Check, ensure};
 
 pub(super) fn check_plain(who: &str, canons: &mut Canons, asked: &Operation, told: &Completion) -> Check {
@@ -50,7 +51,7 @@ pub(super) fn check_data(
                 Once,
                 "{who} was told {verdict:?} at {at}, where it is not logged"
             );
-            let (expected, _) = transaction.evaluate(|key, _| {
+            let (expected, _) = evaluate(transaction, |key| {
                 let found = model.get(key, at.index.0)?;
                 Some(Item { value: found.value, version: found.version, ttl_ms: None })
             });

@@ -9,6 +9,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::slot::slot_of;
 
+use super::transaction::evaluate;
 use super::{Model, Wants};
 
 impl Model {
@@ -62,7 +63,7 @@ impl Model {
     pub(super) fn execute(&mut self, index: u64, transaction: &Transaction, remote: &[Remote]) -> Outcome {
         let locked =
             |key: &Bytes| remote.iter().find(|remote| remote.key == key).map(|remote| &remote.locked);
-        let (verdict, changes) = transaction.evaluate(|key, _| match locked(key) {
+        let (verdict, changes) = evaluate(transaction, |key| match locked(key) {
             Some(locked) => locked.item.clone(),
             None => self.get(key, index + 1).map(|found| Item {
                 value: found.value,
