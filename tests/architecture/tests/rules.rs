@@ -256,7 +256,7 @@ fn what_the_simulators_document_names_exists() {
             let counts = path.ends_with("mutation.rs") || path.ends_with("faults/enabled.rs");
             for (_, line) in code(&path) {
                 let line = line.trim();
-                let function = line.strip_prefix("fn ").and_then(|line| line.split(['(', '<']).next());
+                let function = line.split("fn ").nth(1).and_then(|line| line.split(['(', '<']).next());
                 let quoted = line.split('"').skip(1).step_by(2);
                 let variant = line.strip_suffix(',').filter(|_| counts);
                 known.extend(function.into_iter().chain(quoted).chain(variant).map(str::to_owned));

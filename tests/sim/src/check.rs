@@ -7,9 +7,9 @@ pub(crate) mod linear;
 pub(crate) mod maps;
 pub(crate) mod medium;
 pub(crate) mod model;
-#[cfg(test)]
-mod planted;
 pub(crate) mod replica;
+#[cfg(test)]
+mod tests;
 pub(crate) mod views;
 pub(crate) mod witness;
 

@@ -15,6 +15,7 @@ mod coverage;
 mod directed;
 mod disk;
 mod faults;
+mod harness;
 mod history;
 mod lab;
 pub mod loss;

@@ -8,8 +8,8 @@
 mod condition;
 mod gossip;
 mod harness;
+mod outcome;
 mod table;
-mod tally;
 mod watch;
 
 use std::time::Duration;
@@ -19,14 +19,14 @@ use structopt::StructOpt;
 pub use condition::Condition;
 use gossip::{Gossiper, Registry};
 use harness::{cluster, measure};
+pub use outcome::{Outcome, Samples};
 use table::Pair;
-pub use tally::{Outcome, Samples};
 use watch::Watcher;
 
 use crate::scenario::{MILLIS, SECONDS};
 
 /// The maximum time for all nodes to discover each other before the measurement, in seconds.
-const ACQUAINTANCE: u64 = 600;
+const DISCOVERY_MAX: u64 = 600;
 /// Time for detectors to estimate the loss rate and for initial gossip to spread, in seconds.
 const WARM_UP: u64 = 60;
 /// The cluster sizes in the traffic table.
@@ -79,7 +79,7 @@ pub fn gossip(plan: &Plan) -> Outcome {
     let spread = 50 * MILLIS * plan.nodes as u64;
     let mut sim = cluster::<Gossiper>(plan, spread, Registry::new(plan.seed, plan.nodes));
     sim.shared.outcome.converged = f64::INFINITY;
-    while sim.now.as_nanos() < ACQUAINTANCE * SECONDS {
+    while sim.now.as_nanos() < DISCOVERY_MAX * SECONDS {
         sim.run(Duration::from_millis(100));
         let known = sim.nodes.iter().map(|node| node.protocol.living()).min();
         if sim.nodes.len() == plan.nodes && known >= Some(plan.nodes - 1) {
@@ -129,7 +129,7 @@ pub fn tables(options: &Options) -> Result<(), String> {
                 println!("{}", table::row(network, watched.as_ref(), gossiped.as_ref()));
             }
         }
-        println!("\n{}", table::TO_BEAT);
+        println!("\n{}", table::REFERENCE);
     }
     if has("day") {
         println!("\n24 hours without a crash at 30 % loss\n{}", table::heading(5));

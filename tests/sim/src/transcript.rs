@@ -4,7 +4,7 @@
 //! preceding step, with the elapsed milliseconds. Lost datagrams appear only under the topic `links`. Replaying a
 //! transcript reproduces its text, so protocol changes show up in review.
 
-mod words;
+mod format;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,19 +18,19 @@ use crate::quorum::is_serving;
 use crate::scenario::MILLIS;
 use crate::world::World;
 use crate::world::packets::Sent;
-use words::{Shows, TOPICS, Topic, say};
+use format::{Filter, TOPICS, Topic, format_datagram};
 
 /// The delay of every datagram, in nanoseconds. It is fixed to keep the timestamps readable.
 const DELAY: u64 = MILLIS / 2;
 /// The time limit of the `serve` step, in milliseconds.
-const PATIENCE: u64 = 10_000;
+const SERVE_TIMEOUT_MS: u64 = 10_000;
 
 /// Replays a transcript's steps and returns the regenerated text.
 ///
 /// # Errors
 /// Describes the first step that failed, with its line number.
 pub fn play(transcript: &str) -> Result<String, String> {
-    let mut stage = Stage { sim: None, shows: Shows::default(), between: None, names: BTreeMap::new() };
+    let mut player = Player { sim: None, shows: Filter::default(), between: None, names: BTreeMap::new() };
     let mut text = String::new();
     for (at, line) in transcript.lines().enumerate() {
         let step = line.strip_prefix("> ");
@@ -39,23 +39,23 @@ pub fn play(transcript: &str) -> Result<String, String> {
             text.push('\n');
         }
         if let Some(step) = step {
-            let heard = stage.step(step).map_err(|problem| format!("line {}: {problem}", at + 1))?;
+            let heard = player.step(step).map_err(|problem| format!("line {}: {problem}", at + 1))?;
             heard.iter().for_each(|line| text += &format!("{line}\n"));
         }
     }
     Ok(text)
 }
 
-struct Stage {
+struct Player {
     sim: Option<Cluster>,
-    shows: Shows,
+    shows: Filter,
     /// If set, only messages between these two hosts are shown.
     between: Option<[usize; 2]>,
     /// The host name of every node ID seen so far.
     names: BTreeMap<NodeId, String>,
 }
 
-impl Stage {
+impl Player {
     fn step(&mut self, step: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = step.split_whitespace().collect();
         let number = |word: &str| word.parse::<u64>().map_err(|_| format!("{word} is no number"));
@@ -68,7 +68,7 @@ impl Stage {
             ["between", one, other] => self.between = Some([self.host(one)?.1, self.host(other)?.1]),
             ["run", millis] => return self.run(number(millis)?, |_| false),
             ["serve"] => {
-                let heard = self.run(PATIENCE, is_serving)?;
+                let heard = self.run(SERVE_TIMEOUT_MS, is_serving)?;
                 return if is_serving(&self.sim()?.world) {
                     Ok(heard)
                 } else {
@@ -136,7 +136,7 @@ impl Stage {
         };
         for Sent { at, from, to, bytes, lost } in sent.iter().filter(wanted) {
             let between_daemons = daemons.contains(from) && daemons.contains(to);
-            for said in say(bytes, between_daemons, shows, &self.names) {
+            for said in format_datagram(bytes, between_daemons, shows, &self.names) {
                 let (from, to, arrow) = (&hosts[*from], &hosts[*to], if *lost { "-x" } else { "->" });
                 let millis = at.saturating_sub(since) as f64 / MILLIS as f64;
                 lines.push(format!("{millis:>9.2}  {from} {arrow} {to}  {said}"));

@@ -1,13 +1,11 @@
-//! Random changes of one group's views: bare replicas, without links and nodes, so that a run takes milliseconds.
+//! Random view changes of one group. The replicas run without links and nodes, so a run takes milliseconds.
 //!
-//! A run mistreats replicas, messages and processes in every way that its seed enables, while clients work and
-//! coordinators want the group changed, then heals everything and demands that the last wish comes true, and that nobody
-//! keeps what is of no use any more.
+//! A run injects the faults that its seed enables while clients work and coordinators propose reconfigurations. It then
+//! heals the network, and checks that a final reconfiguration completes and all obsolete replicas are dropped.
 
 mod clients;
-mod course;
-mod harness;
-mod host;
+mod events;
+mod phases;
 mod plan;
 
 use std::sync::Mutex;
@@ -17,48 +15,49 @@ use haystack_core::mutation::Mutations;
 
 use crate::check::Violation;
 use crate::coverage::Coverage;
-use harness::ViewSim;
+use events::ViewSim;
 use plan::Plan;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Views {
     /// The seed.
     pub seed: u64,
-    /// What did not hold.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
     /// Simulated nanoseconds.
     pub simulated: u64,
-    /// Views that began.
+    /// The number of views that started.
     pub views: u64,
     /// Operations that were answered.
     pub answered: u64,
-    /// What was reached.
+    /// The coverage counters.
     pub coverage: Coverage,
 }
 
-/// Runs a seed, and tells what happens if `verbose`.
+/// Runs one seed, and prints its events if `verbose`.
 pub fn views(seed: u64, mutations: Mutations, verbose: bool) -> Views {
     let plan = Plan::draw(seed);
     if verbose {
         println!("{plan:#?}");
     }
     let mut sim = ViewSim::new(seed, plan, mutations, verbose);
-    let violation = crate::run::guarded_views(seed, || sim.course());
+    let violation = crate::run::guarded_views(seed, || sim.run_phases());
     if verbose && violation.is_some() {
         sim.describe();
     }
     sim.end(seed, violation)
 }
 
-/// Runs `count` seeds from `from` on, on `jobs` threads, and tells each violation. With `stop`, no seed begins after one.
+/// Runs `count` seeds starting at `from` on `jobs` threads, and reports each violation. With `stop`, no seed starts
+/// after a violation. Returns the numbers of runs and violations, and the coverage.
 pub fn views_soak(
     from: u64,
     count: u64,
     jobs: usize,
     stop: bool,
     mutations: Mutations,
-    tell: impl Fn(&Views) + Sync,
+    report: impl Fn(&Views) + Sync,
 ) -> (u64, u64, Coverage) {
     let next = AtomicU64::new(from);
     let stopped = AtomicBool::new(false);
@@ -74,7 +73,7 @@ pub fn views_soak(
                     let run = views(seed, mutations, false);
                     if run.violation.is_some() {
                         stopped.fetch_or(stop, Ordering::Relaxed);
-                        tell(&run);
+                        report(&run);
                     }
                     let mut sums = sums.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                     sums.0 += 1;

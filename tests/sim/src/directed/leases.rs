@@ -1,72 +1,72 @@
-//! Schedules about leases: in each another leader writes while the old one, cut off, still answers reads.
+//! Lease schedules: in each, a new leader writes and then the isolated old leader receives a read.
 
 use haystack_core::mutation::Mutations;
 
-use super::schedules::{hold_if, is_answer, lose_if};
-use super::stage::Stage;
+use super::consensus::{hold_if, is_heartbeat_reply, lose_if};
+use super::script::Script;
 use crate::check::{Check, ensure};
 
-/// Replica 1 leads, without 0 hearing of it, and has written; then 0 is asked.
-fn written_elsewhere(stage: &mut Stage) -> Check {
-    stage.elect(1)?;
-    stage.write(1, 1)?;
-    ensure!(stage.is_answered(), Live, "a majority does not decide");
+/// Elects replica 1 and completes a write there, unnoticed by replica 0.
+fn write_at_new_leader(script: &mut Script) -> Check {
+    script.elect(1)?;
+    script.write(1, 1)?;
+    ensure!(script.is_answered(), Live, "a majority does not decide");
     Ok(())
 }
 
-/// Whoever has lent its promise gives no other.
+/// A follower must not promise to another candidate while a lease that it granted is valid.
 pub(super) fn a_promise_that_is_lent(mutations: Mutations) -> Check {
-    let mut stage = Stage::leased(mutations, 0)?;
-    stage.write(0, 1)?;
-    stage.link_only(&[1, 2]);
-    stage.name_heir(1)?;
-    written_elsewhere(&mut stage)?;
-    stage.read(0)?;
-    stage.end()
+    let mut script = Script::leased(mutations, 0)?;
+    script.write(0, 1)?;
+    script.link_only(&[1, 2]);
+    script.name_successor(1)?;
+    write_at_new_leader(&mut script)?;
+    script.read(0)?;
+    script.end()
 }
 
-/// An answer on its way for longer than the lease takes is worth nothing.
+/// A heartbeat reply that is delayed beyond the lease duration must not extend the lease.
 pub(super) fn a_lease_that_comes_late(mutations: Mutations) -> Check {
-    let mut stage = Stage::leased(mutations, 0)?;
-    stage.write(0, 1)?;
-    stage.rule(|mail| hold_if(mail.to == 0 && is_answer(mail)));
-    stage.run_until(|stage| stage.held() >= 2)?;
-    stage.link_only(&[1, 2]);
-    written_elsewhere(&mut stage)?;
-    stage.release()?;
-    stage.read(0)?;
-    stage.end()
+    let mut script = Script::leased(mutations, 0)?;
+    script.write(0, 1)?;
+    script.filter(|packet| hold_if(packet.to == 0 && is_heartbeat_reply(packet)));
+    script.run_until(|script| script.held() >= 2)?;
+    script.link_only(&[1, 2]);
+    write_at_new_leader(&mut script)?;
+    script.release()?;
+    script.read(0)?;
+    script.end()
 }
 
-/// The second of a follower is over sooner than the leader's.
+/// The leader must allow for a lease expiring earlier on a follower's faster clock.
 pub(super) fn a_lease_by_a_slow_clock(mutations: Mutations) -> Check {
-    let mut stage = Stage::leased(mutations, 30)?;
-    stage.write(0, 1)?;
-    stage.link_only(&[1, 2]);
-    written_elsewhere(&mut stage)?;
-    stage.read(0)?;
-    stage.end()
+    let mut script = Script::leased(mutations, 30)?;
+    script.write(0, 1)?;
+    script.link_only(&[1, 2]);
+    write_at_new_leader(&mut script)?;
+    script.read(0)?;
+    script.end()
 }
 
-/// Who hands over frees the others at once, and does not hear that it is done.
+/// A leader that hands over must stop using its lease at once, even if it never hears from its successor.
 pub(super) fn a_lease_given_back(mutations: Mutations) -> Check {
-    let mut stage = Stage::leased(mutations, 0)?;
-    stage.write(0, 1)?;
-    stage.rule(|mail| lose_if(mail.to == 0));
-    stage.hand_over(0, 1)?;
-    ensure!(stage.group(1).leads(), Live, "a leader that hands over is not followed at once");
-    written_elsewhere(&mut stage)?;
-    stage.read(0)?;
-    stage.end()
+    let mut script = Script::leased(mutations, 0)?;
+    script.write(0, 1)?;
+    script.filter(|packet| lose_if(packet.to == 0));
+    script.hand_over(0, 1)?;
+    ensure!(script.group(1).leads(), Live, "a leader that hands over is not followed at once");
+    write_at_new_leader(&mut script)?;
+    script.read(0)?;
+    script.end()
 }
 
-/// What the clock showed before a request came says nothing of the time since.
+/// A lease must be checked against a clock reading taken after the request arrived.
 pub(super) fn a_read_after_standing_still(mutations: Mutations) -> Check {
-    let mut stage = Stage::leased(mutations, 0)?;
-    stage.write(0, 1)?;
-    let shown = stage.now();
-    stage.link_only(&[1, 2]);
-    written_elsewhere(&mut stage)?;
-    stage.read_after_a_pause(shown)?;
-    stage.end()
+    let mut script = Script::leased(mutations, 0)?;
+    script.write(0, 1)?;
+    let before_pause = script.now();
+    script.link_only(&[1, 2]);
+    write_at_new_leader(&mut script)?;
+    script.read_with_clock(0, before_pause)?;
+    script.end()
 }

@@ -12,12 +12,12 @@ use haystack_wire::ids::{Boot, ClusterId, NodeId};
 use haystack_wire::message::membership::{Gossip, MemberState, Meta};
 use haystack_wire::rng::Rng;
 
-use super::harness::{Act, Protocol, What};
+use super::harness::{Act, Protocol, Status};
 
 /// The number of hosts that every node has as seeds.
 const SEEDS: usize = 3;
 /// Bytes of overhead per gossip message: IPv4 and UDP headers, a long header and the checksum.
-const AROUND: usize = 28 + LONG_HEADER_BYTES + CRC_BYTES;
+const OVERHEAD_BYTES: usize = 28 + LONG_HEADER_BYTES + CRC_BYTES;
 
 fn addr(host: usize) -> SocketAddr {
     let [high, low] = (host as u16).to_be_bytes();
@@ -58,13 +58,13 @@ impl Gossiper {
 impl Protocol for Gossiper {
     type Message = Box<Gossip>;
     type Setup = Registry;
-    const SAME: bool = false;
+    const KEEPS_ID: bool = false;
 
-    fn start(registry: &mut Registry, host: usize, life: u32, now: Instant) -> Self {
+    fn start(registry: &mut Registry, host: usize, restarts: u32, now: Instant) -> Self {
         let mut rng = Rng::from_u64(registry.dice.u64());
         let node = NodeId(rng.bytes());
-        registry.nodes.insert(node, (host, life));
-        registry.ids.insert((host, life), node);
+        registry.nodes.insert(node, (host, restarts));
+        registry.ids.insert((host, restarts), node);
         let config = Config {
             node,
             boot: Boot(0),
@@ -98,17 +98,17 @@ impl Protocol for Gossiper {
     }
 
     fn poll_act(&mut self, registry: &Registry) -> Option<Act<Box<Gossip>>> {
-        let tell = |node: NodeId, what| match registry.nodes.get(&node) {
-            Some(about) => Act::Tell { about: *about, what },
+        let report = |node: NodeId, status| match registry.nodes.get(&node) {
+            Some(about) => Act::Report { about: *about, status },
             None => Act::Nothing,
         };
         Some(match self.0.poll_output()? {
             Output::Send { to, gossip, reliable, .. } => {
-                let bytes = AROUND + gossip.encoded_len();
+                let bytes = OVERHEAD_BYTES + gossip.encoded_len();
                 Act::Send { to: host(to), message: Box::new(gossip), bytes, reliable }
             }
-            Output::Suspect(node) => tell(node, What::Suspect),
-            Output::Dead(node) => tell(node, What::Dead),
+            Output::Suspect(node) => report(node, Status::Suspect),
+            Output::Dead(node) => report(node, Status::Dead),
             Output::Conflict(_) => Act::Conflict,
             _ => Act::Nothing,
         })

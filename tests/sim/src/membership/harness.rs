@@ -6,7 +6,7 @@ use std::time::Duration;
 use haystack_kit::{Dice, Network, Process, Sim};
 use haystack_wire::Instant;
 
-use super::tally::Outcome;
+use super::outcome::Outcome;
 use super::{Condition, Plan};
 use crate::scenario::{MILLIS, SECONDS};
 
@@ -25,7 +25,7 @@ const CUTS_PER: usize = 8;
 /// The mean interval between a host's pauses.
 const PAUSE_EVERY: u64 = 120 * SECONDS;
 /// Suspicions within this time after a cut or a restart do not count as false.
-const AFTERMATH: u64 = 2 * SECONDS;
+const GRACE: u64 = 2 * SECONDS;
 /// The initial and maximum retransmission delay of a reliable message. It doubles with each attempt.
 const RETRY: (u64, u64) = (20 * MILLIS, SECONDS);
 /// A reliable message to a process that is gone is forgotten after this many attempts: about a minute.
@@ -42,9 +42,9 @@ pub(super) enum Act<M> {
         reliable: bool,
     },
     /// A report about a peer, which is identified by its host and restart count.
-    Tell {
+    Report {
         about: (usize, u32),
-        what: What,
+        status: Status,
     },
     /// Two nodes claim the same name or ID.
     Conflict,
@@ -54,7 +54,7 @@ pub(super) enum Act<M> {
 
 /// The reported status of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum Status {
     /// The peer may have crashed.
     Suspect,
     /// The peer is declared dead.
@@ -69,9 +69,9 @@ pub(super) trait Protocol: Sized + 'static {
     /// State shared by all nodes of a run.
     type Setup;
     /// Whether a restarted process keeps its node ID.
-    const SAME: bool;
+    const KEEPS_ID: bool;
 
-    fn start(setup: &mut Self::Setup, host: usize, life: u32, now: Instant) -> Self;
+    fn start(setup: &mut Self::Setup, host: usize, restarts: u32, now: Instant) -> Self;
     fn handle(&mut self, now: Instant, from: usize, message: Self::Message);
     fn handle_timeout(&mut self, now: Instant);
     fn poll_timeout(&self) -> Option<Instant>;
@@ -91,7 +91,7 @@ pub(super) struct Node<P> {
 /// The true history of a host.
 #[derive(Default)]
 struct Host {
-    life: u32,
+    restarts: u32,
     /// When it crashed, while it is down.
     crashed: Option<u64>,
     /// When it last restarted.
@@ -142,12 +142,12 @@ impl<P: Protocol> Process for Node<P> {
                         sim.shared.hosts[host].sent += 1;
                     }
                     if reliable {
-                        send_reliably(sim, host, (to, sim.shared.hosts[to].life), message, 0);
+                        send_reliably(sim, host, (to, sim.shared.hosts[to].restarts), message, 0);
                     } else {
                         sim.send(host, to, message);
                     }
                 }
-                Act::Tell { about, what } => sim.shared.score(sim.now.as_nanos(), host, about, what),
+                Act::Report { about, status } => sim.shared.score(sim.now.as_nanos(), host, about, status),
                 Act::Conflict => sim.shared.outcome.conflicts += 1,
                 Act::Nothing => {}
             }
@@ -215,17 +215,18 @@ fn crash<P: Protocol>(sim: &mut Sim<Node<P>>) {
 }
 
 fn restart<P: Protocol>(sim: &mut Sim<Node<P>>, host: usize) {
-    let (now, life, offset) = (sim.now.as_nanos(), sim.shared.hosts[host].life, sim.nodes[host].offset);
+    let (now, restarts, offset) =
+        (sim.now.as_nanos(), sim.shared.hosts[host].restarts, sim.nodes[host].offset);
     for other in (0..sim.nodes.len()).filter(|other| *other != host) {
-        let knows = sim.nodes[other].protocol.knows(&sim.shared.setup, (host, life));
+        let knows = sim.nodes[other].protocol.knows(&sim.shared.setup, (host, restarts));
         sim.shared.outcome.missed += u64::from(!knows);
         if let Some(greeting) = P::greeting() {
             sim.network.deliver_at(now, host, other, greeting);
         }
     }
     let truth = &mut sim.shared.hosts[host];
-    (truth.crashed, truth.returned, truth.life) = (None, now, life + u32::from(!P::SAME));
-    let protocol = P::start(&mut sim.shared.setup, host, truth.life, sim.now + offset);
+    (truth.crashed, truth.returned, truth.restarts) = (None, now, restarts + u32::from(!P::KEEPS_ID));
+    let protocol = P::start(&mut sim.shared.setup, host, truth.restarts, sim.now + offset);
     sim.restart(host, Node { protocol, offset });
     sim.flush(host);
 }
@@ -246,18 +247,18 @@ fn cut<P: Protocol>(sim: &mut Sim<Node<P>>) {
 fn send_reliably<P: Protocol>(
     sim: &mut Sim<Node<P>>,
     from: usize,
-    (to, life): (usize, u32),
+    (to, restarts): (usize, u32),
     message: P::Message,
     tries: u32,
 ) {
-    if sim.shared.hosts[to].life != life || tries >= RETRIES {
+    if sim.shared.hosts[to].restarts != restarts || tries >= RETRIES {
         return;
     }
     if sim.network.transmit(sim.now.as_nanos(), from, to, 0) && sim.is_running(to) {
         sim.network.deliver(sim.now.as_nanos(), from, to, message);
     } else {
         let wait = Duration::from_nanos((RETRY.0 << tries.min(10)).min(RETRY.1));
-        sim.schedule(wait, move |sim| send_reliably(sim, from, (to, life), message, tries + 1));
+        sim.schedule(wait, move |sim| send_reliably(sim, from, (to, restarts), message, tries + 1));
     }
 }
 
@@ -271,44 +272,44 @@ impl<P: Protocol> Shared<P> {
     fn alone(&self, now: u64, by: usize, about: usize) -> bool {
         let there =
             |host: &&Host| host.crashed.is_none() && (host.returned == 0 || host.returned + CUT < now);
-        let cut = |by| now < self.cut_until(by, about).max(self.cut_until(about, by)) + AFTERMATH;
+        let cut = |by| now < self.cut_until(by, about).max(self.cut_until(about, by)) + GRACE;
         let heard = self.hosts[about].doubted.is_some_and(|(at, by)| now < at + CUT || cut(by));
         heard || self.hosts.iter().filter(there).count() <= 2 && cut(by)
     }
 
-    fn score(&mut self, now: u64, by: usize, (about, life): (usize, u32), what: What) {
+    fn score(&mut self, now: u64, by: usize, (about, restarts): (usize, u32), status: Status) {
         let host = &self.hosts[about];
-        let crashed = host.crashed.filter(|_| host.life == life);
-        if life < host.life || !self.measuring {
+        let crashed = host.crashed.filter(|_| host.restarts == restarts);
+        if restarts < host.restarts || !self.measuring {
             return;
         }
         let alone = crashed.is_none() && self.alone(now, by, about);
         let host = &mut self.hosts[about];
-        match (what, crashed) {
-            (What::Suspect, Some(at)) => {
+        match (status, crashed) {
+            (Status::Suspect, Some(at)) => {
                 self.outcome.suspected.add(now - at);
                 if !std::mem::replace(&mut host.noticed, true) {
                     self.outcome.first.add(now - at);
                 }
             }
-            (What::Suspect, None) => {
-                let returned = P::SAME && now < host.returned + AFTERMATH && host.returned > 0;
-                let cut = P::SAME && now < self.cut_until(about, by) + AFTERMATH;
+            (Status::Suspect, None) => {
+                let returned = P::KEEPS_ID && now < host.returned + GRACE && host.returned > 0;
+                let cut = P::KEEPS_ID && now < self.cut_until(about, by) + GRACE;
                 let wrong = u64::from(!returned && !cut);
                 self.outcome.false_suspicions += wrong;
                 self.outcome.late_suspicions += if now >= self.late { wrong } else { 0 };
             }
-            (What::Dead, Some(at)) => self.outcome.dead.add(now - at),
-            (What::Dead, None) if alone => self.hosts[about].doubted = Some((now, by)),
-            (What::Dead, None) => {
+            (Status::Dead, Some(at)) => self.outcome.dead.add(now - at),
+            (Status::Dead, None) if alone => self.hosts[about].doubted = Some((now, by)),
+            (Status::Dead, None) => {
                 self.outcome.false_deaths += 1;
                 if self.outcome.deaths.len() < DEATHS_SHOWN {
                     self.outcome.deaths.push((now as f64 / 1e9, by, about));
                 }
             }
-            (What::Deaf, _) => {
+            (Status::Deaf, _) => {
                 let until = self.cut_until(by, about);
-                if now < until + AFTERMATH {
+                if now < until + GRACE {
                     let began = until - CUT;
                     if crashed.is_none()
                         && self.hosts[about].returned < began

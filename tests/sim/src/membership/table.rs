@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::condition::Condition;
-use super::tally::{Outcome, Samples};
+use super::outcome::{Outcome, Samples};
 
 /// Formats the median and the 95th percentile.
 fn percentiles(samples: &Samples) -> String {
@@ -121,7 +121,6 @@ pub(super) fn traffic(outcome: &Outcome) -> String {
 }
 
 /// Reference figures for other implementations (docs/performance.md#failover-and-repair).
-pub(super) const TO_BEAT: &str = "\
-To beat, at N = 5: memberlist 0.5: first detection p50 5.0 s at 0 % loss, 6.0 s at 30 %; false deaths at 30 %: 14 to \
-27 per node-hour.
-Goals: EPFD within 0.7 s at 0 % and 1.8 s at 30 %; no false death in 24 simulated hours at 30 %, N = 5.";
+pub(super) const REFERENCE: &str = "\
+For comparison, at N = 5: memberlist 0.5: first detection p50 5.0 s at 0 % loss, 6.0 s at 30 %; false deaths at 30 %: 14 to \
+27 per node-hour.";

@@ -10,7 +10,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::membership::Beat;
 
-use super::harness::{Act, Protocol, What};
+use super::harness::{Act, Protocol, Status};
 
 /// The largest cluster in which every node monitors every other.
 const ALL_PAIRS: usize = 16;
@@ -20,7 +20,7 @@ const PEERS: usize = 16;
 /// The round-trip time and its variation, as the link would report them.
 const PATH: (Duration, Duration) = (Duration::from_micros(1_200), Duration::from_micros(400));
 /// Bytes of overhead per heartbeat: IPv4 and UDP headers, a short header, a frame header and the checksum.
-const AROUND: usize = 28 + SHORT_HEADER_BYTES + 3 + CRC_BYTES;
+const OVERHEAD_BYTES: usize = 28 + SHORT_HEADER_BYTES + 3 + CRC_BYTES;
 
 /// The peers that `host` monitors in a cluster of `hosts` nodes.
 pub(super) fn peers(host: usize, hosts: usize) -> impl Iterator<Item = usize> {
@@ -42,7 +42,7 @@ fn host(node: NodeId) -> usize {
 
 /// A detector's input from a peer.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Heard {
+pub(super) enum Input {
     /// A heartbeat.
     Beat(Beat),
     /// The link reports that the peer restarted with the same node ID.
@@ -53,9 +53,9 @@ pub(super) enum Heard {
 pub(super) struct Watcher(pub(super) Detector);
 
 impl Protocol for Watcher {
-    type Message = Heard;
+    type Message = Input;
     type Setup = usize;
-    const SAME: bool = true;
+    const KEEPS_ID: bool = true;
 
     fn start(hosts: &mut usize, host: usize, _: u32, now: Instant) -> Self {
         let mut detector = Detector::new(DetectorTiming::default(), now);
@@ -64,15 +64,15 @@ impl Protocol for Watcher {
         Self(detector)
     }
 
-    fn handle(&mut self, now: Instant, from: usize, heard: Heard) {
+    fn handle(&mut self, now: Instant, from: usize, heard: Input) {
         match heard {
-            Heard::Beat(beat) => self.0.handle(now, id(from), beat),
-            Heard::Restarted => self.0.restarted(now, id(from)),
+            Input::Beat(beat) => self.0.handle(now, id(from), beat),
+            Input::Restarted => self.0.restarted(now, id(from)),
         }
     }
 
-    fn greeting() -> Option<Heard> {
-        Some(Heard::Restarted)
+    fn greeting() -> Option<Input> {
+        Some(Input::Restarted)
     }
 
     fn handle_timeout(&mut self, now: Instant) {
@@ -83,14 +83,16 @@ impl Protocol for Watcher {
         self.0.poll_timeout()
     }
 
-    fn poll_act(&mut self, _: &usize) -> Option<Act<Heard>> {
+    fn poll_act(&mut self, _: &usize) -> Option<Act<Input>> {
         Some(match self.0.poll_output()? {
             Output::Send { to, beat } => {
-                let bytes = AROUND + PeerMessage::Beat(beat).encoded_len();
-                Act::Send { to: host(to), message: Heard::Beat(beat), bytes, reliable: false }
+                let bytes = OVERHEAD_BYTES + PeerMessage::Beat(beat).encoded_len();
+                Act::Send { to: host(to), message: Input::Beat(beat), bytes, reliable: false }
             }
-            Output::Suspect(node) => Act::Tell { about: (host(node), 0), what: What::Suspect },
-            Output::OneWay { node, deaf: true } => Act::Tell { about: (host(node), 0), what: What::Deaf },
+            Output::Suspect(node) => Act::Report { about: (host(node), 0), status: Status::Suspect },
+            Output::OneWay { node, deaf: true } => {
+                Act::Report { about: (host(node), 0), status: Status::Deaf }
+            }
             Output::Restore(_) | Output::OneWay { .. } => Act::Nothing,
         })
     }

@@ -1,18 +1,18 @@
-//! Clients that write and read under sessions, ask again under the same number, and check what they are told against the
-//! log: an answer's position in it is its place in the order of all operations.
+//! Clients that read and write in sessions, retry with the same sequence number, and check each reply against the
+//! reference log. A reply's log position is its linearization point.
 
 use bytes::Bytes;
 use haystack_kit::Dice;
 use haystack_wire::ids::{HistoryId, LogIndex, SessionId};
 use haystack_wire::message::client::{Command, Expect, Outcome, Refusal, Reply, Request, RequestBody, Write};
 
-use super::harness::GROUP;
 use crate::check::canons::Canons;
 use crate::check::{Check, ensure};
+use crate::harness::GROUP;
 use crate::value;
 
 #[derive(Clone, Debug)]
-enum Doing {
+enum Operation {
     Open,
     Write { seq: u64, write: Write },
     Read { key: Bytes },
@@ -25,14 +25,14 @@ pub(super) struct Client {
     dice: Dice,
     session: Option<SessionId>,
     seq: u64,
-    doing: Option<Doing>,
-    /// The mark of the operation: answers to earlier ones say nothing.
-    mark: u64,
-    /// Everything below had taken effect when the operation began.
+    operation: Option<Operation>,
+    /// Identifies the current operation, so that replies to earlier ones are ignored.
+    op_id: u64,
+    /// The lowest log position that real-time order allows for the current operation.
     floor: u64,
-    /// Whom it asks.
+    /// The host that receives the next request.
     pub(super) at: usize,
-    /// Somebody has told whom.
+    /// Whether `at` comes from a leader hint.
     pub(super) hinted: bool,
     pub(super) answered: u64,
     pub(super) writes: u64,
@@ -52,8 +52,8 @@ impl Client {
             dice: dice.fork(),
             session: None,
             seq: 0,
-            doing: None,
-            mark: 0,
+            operation: None,
+            op_id: 0,
             floor: 0,
             at: number,
             hinted: false,
@@ -74,11 +74,11 @@ impl Client {
         value::encode(self.made * 8 + self.number as u64, self.value)
     }
 
-    /// Begins an operation, where all that is over happened below `floor`.
+    /// Starts an operation. All completed operations are below the log position `floor`.
     pub(super) fn begin(&mut self, floor: u64) {
-        let doing = match (self.session, self.dice.below(4)) {
-            (None, _) => Doing::Open,
-            (Some(_), 0) => Doing::Read { key: self.key() },
+        let operation = match (self.session, self.dice.below(4)) {
+            (None, _) => Operation::Open,
+            (Some(_), 0) => Operation::Read { key: self.key() },
             (Some(_), draw) => {
                 self.seq += 1;
                 let (key, value) = (self.key(), self.value());
@@ -86,27 +86,27 @@ impl Client {
                     1 => Write::Cas { key, expect: Expect::Absent, value },
                     _ => Write::Put { key, value },
                 };
-                Doing::Write { seq: self.seq, write }
+                Operation::Write { seq: self.seq, write }
             }
         };
-        self.doing = Some(doing);
-        self.mark += 1;
+        self.operation = Some(operation);
+        self.op_id += 1;
         self.floor = floor;
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        self.doing.is_none()
+        self.operation.is_none()
     }
 
-    pub(super) const fn mark(&self) -> u64 {
-        self.mark
+    pub(super) const fn op_id(&self) -> u64 {
+        self.op_id
     }
 
     /// The request of the operation, if there is one.
     pub(super) fn request(&self) -> Option<Request> {
-        let body = match (self.doing.as_ref()?, self.session) {
-            (Doing::Read { key }, _) => RequestBody::Get { key: key.clone(), stale: false },
-            (Doing::Write { seq, write }, Some(session)) => {
+        let body = match (self.operation.as_ref()?, self.session) {
+            (Operation::Read { key }, _) => RequestBody::Get { key: key.clone(), stale: false },
+            (Operation::Write { seq, write }, Some(session)) => {
                 let (seq, write) = (*seq, write.clone());
                 RequestBody::Command(RequestBody::command(&Command::Write {
                     session,
@@ -117,23 +117,23 @@ impl Client {
             }
             _ => RequestBody::Command(RequestBody::command(&Command::OpenSession)),
         };
-        let id = ((self.number as u64) << 40) | self.mark;
+        let id = ((self.number as u64) << 40) | self.op_id;
         Some(Request { id, group: GROUP, history: HistoryId(0), body })
     }
 
-    /// Takes an answer, and gives the position below which everything has happened now, if the operation is over.
+    /// Checks a reply. If it completes the operation, returns the lowest log position that later operations may have.
     pub(super) fn answer(
         &mut self,
         canons: &mut Canons,
         reply: &Reply,
     ) -> Result<Option<u64>, crate::check::Violation> {
-        if reply.id & ((1 << 40) - 1) != self.mark {
+        if reply.id & ((1 << 40) - 1) != self.op_id {
             return Ok(None);
         }
-        let Some(doing) = self.doing.clone() else { return Ok(None) };
+        let Some(operation) = self.operation.clone() else { return Ok(None) };
         let who = format!("client {}", self.number);
         let canon = canons.group(GROUP);
-        let (position, end) = match (&doing, &reply.outcome) {
+        let (position, end) = match (&operation, &reply.outcome) {
             (_, Outcome::Refused(refusal)) => {
                 let fine = matches!(
                     refusal,
@@ -145,39 +145,39 @@ impl Client {
                 ensure!(fine, Once, "{who} was refused: {refusal:?}");
                 return Ok(None);
             }
-            (Doing::Open, Outcome::Opened { session }) => {
+            (Operation::Open, Outcome::Opened { session }) => {
                 self.session = Some(*session);
                 (session.index.0, session.index.0 + 1)
             }
-            (Doing::Write { seq, .. }, Outcome::Applied { at, effect }) => {
+            (Operation::Write { seq, .. }, Outcome::Applied { at, effect }) => {
                 let Some(session) = self.session else { return Ok(None) };
                 canon.answered(&who, (session, *seq), *at, effect)?;
                 self.writes += 1;
                 (at.index.0, at.index.0 + 1)
             }
-            (Doing::Read { key }, Outcome::Read { at, found }) => {
+            (Operation::Read { key }, Outcome::Read { at, found }) => {
                 canon.read(&who, key, *at, found.as_ref())?;
                 self.reads += 1;
                 (at.0, at.0)
             }
-            (doing, outcome) => {
-                ensure!(false, Once, "{who} was told {outcome:?} of {doing:?}");
+            (operation, outcome) => {
+                ensure!(false, Once, "{who} received {outcome:?} for {operation:?}");
                 return Ok(None);
             }
         };
-        self.over(&who, LogIndex(position))?;
+        self.complete(&who, LogIndex(position))?;
         Ok(Some(end))
     }
 
-    fn over(&mut self, who: &str, position: LogIndex) -> Check {
+    fn complete(&mut self, who: &str, position: LogIndex) -> Check {
         ensure!(
             position.0 >= self.floor,
             Linearizable,
             "{who}: {:?} took place at {position}, but operations up to {} were over before it began",
-            self.doing,
+            self.operation,
             self.floor
         );
-        self.doing = None;
+        self.operation = None;
         self.answered += 1;
         Ok(())
     }

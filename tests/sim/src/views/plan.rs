@@ -1,4 +1,4 @@
-//! What a seed enables: every run has faults and wishes of its own kinds and rates.
+//! The kinds and rates of faults and reconfigurations that a seed selects.
 
 use std::time::Duration;
 
@@ -6,48 +6,47 @@ use haystack_core::broadcast::Limits;
 use haystack_kit::{Dice, Faults, Ppm};
 
 pub(super) const MS: u64 = 1_000_000;
-/// Most processes at once, the crashed ones not counted.
-pub(super) const HOSTS_MOST: usize = 9;
+/// The maximum number of live hosts.
+pub(super) const HOSTS_MAX: usize = 9;
 
-/// What one run is like.
+/// The parameters of one run. Times are in nanoseconds.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    /// Processes at first.
+    /// The initial number of hosts.
     pub(super) hosts: usize,
     /// Replicas of the first view.
     pub(super) replicas: usize,
     pub(super) clients: usize,
-    /// How long everything goes wrong.
-    pub(super) trouble: u64,
+    /// The duration of the fault phase.
+    pub(super) fault_phase: u64,
     pub(super) limits: Limits,
     pub(super) loss: Ppm,
     pub(super) repeat: Ppm,
-    /// Messages that come seconds later, or once more then.
+    /// The share of messages that arrive, or are duplicated, seconds late.
     pub(super) late: Ppm,
-    /// How often something happens to whoever has just written a stop-sign, or ended a view.
+    /// The probability that a fault hits a replica right after it appends a stop-sign or ends a view.
     pub(super) critical: Ppm,
     /// Messages between two processes keep their order.
     pub(super) fifo: bool,
     pub(super) delay: (u64, u64),
     /// Mean time between two faults.
     pub(super) faults: u64,
-    /// Weights of the faults, in the order of [`super::course::Fault::ALL`].
+    /// Weights of the faults, in the order of [`super::phases::Fault::ALL`].
     pub(super) weights: Vec<u32>,
-    /// Mean time between two wishes of a coordinator.
-    pub(super) wishes: u64,
-    /// Coordinators at work.
+    /// Mean time between two proposals of a coordinator.
+    pub(super) proposal_interval: u64,
     pub(super) coordinators: usize,
-    /// How often a wish is given up before it came true.
-    pub(super) gives_up: Ppm,
-    /// How often a wish names any processes, and not a few others than now.
-    pub(super) anybody: Ppm,
-    /// How often a map reaches a process.
+    /// The probability that a coordinator abandons an incomplete proposal.
+    pub(super) abandon: Ppm,
+    /// The probability that a proposal names arbitrary hosts, instead of changing one or two replicas.
+    pub(super) arbitrary: Ppm,
+    /// The probability that a host receives the map in each round of distribution.
     pub(super) maps: Ppm,
     pub(super) writers: u32,
-    /// For how long leaders read by themselves.
+    /// The duration of read leases.
     pub(super) lease: Duration,
     /// Mean time between two operations of a client.
-    pub(super) thinks: u64,
+    pub(super) think_time: u64,
     pub(super) value: usize,
 }
 
@@ -83,12 +82,12 @@ impl Plan {
         let some = |dice: &mut Dice, most: u64| if dice.coin() { dice.below(most) as Ppm } else { 0 };
         let slow = dice.range(1, 40) * MS;
         let weights =
-            super::course::Fault::ALL.map(|_| if dice.coin() { dice.range(1, 9) as u32 } else { 0 });
+            super::phases::Fault::ALL.map(|_| if dice.coin() { dice.range(1, 9) as u32 } else { 0 });
         Self {
             hosts,
             replicas: dice.pick(&[1, 2, 3, 3, 3, 4]).unwrap_or(3),
             clients: dice.range(1, 3) as usize,
-            trouble: dice.range(3_000, 20_000) * MS,
+            fault_phase: dice.range(3_000, 20_000) * MS,
             limits: if dice.below(5) == 0 { Limits::default() } else { tiny(&mut dice) },
             loss: some(&mut dice, 150_000),
             repeat: some(&mut dice, 150_000),
@@ -98,14 +97,14 @@ impl Plan {
             delay: (MS / 10, MS / 5 + dice.below(slow)),
             faults: dice.magnitude(50, 3_000) * MS,
             weights: weights.to_vec(),
-            wishes: dice.magnitude(200, 4_000) * MS,
+            proposal_interval: dice.magnitude(200, 4_000) * MS,
             coordinators: if dice.below(4) == 0 { 2 } else { 1 },
-            gives_up: some(&mut dice, 300_000),
-            anybody: some(&mut dice, 600_000),
+            abandon: some(&mut dice, 300_000),
+            arbitrary: some(&mut dice, 600_000),
             maps: dice.pick(&[0, 200_000, 900_000]).unwrap_or(0),
             writers: if dice.below(4) == 0 { dice.range(2, 3) as u32 } else { 1 },
             lease: crate::scenario::lease(seed, &|_| true),
-            thinks: dice.magnitude(2, 200) * MS,
+            think_time: dice.magnitude(2, 200) * MS,
             value: dice.pick(&[10, 40, 400]).unwrap_or(40),
         }
     }

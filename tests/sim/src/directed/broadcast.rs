@@ -1,5 +1,5 @@
-//! Schedules over bare broadcasts, for rules that groups cannot come to break: the election never draws a used ballot,
-//! and nothing proposes a stop-sign before views change.
+//! Schedules that drive `Broadcast` directly, for rules that a scripted group cannot break: its election never reuses a
+//! ballot, and it proposes no stop-sign.
 
 use bytes::Bytes;
 use haystack_core::broadcast::{Broadcast, Config, Output, ProposeError};
@@ -9,17 +9,17 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 
-use super::stage::id;
-use crate::check::{Check, ensure};
+use crate::check::{Check, Violation, ensure};
+use crate::harness::id;
 
 const NOW: Instant = Instant::from_nanos(1_000_000_000);
 
-/// Replicas without elections and state: the schedule says who leads in which ballot.
-struct Bare {
+/// Replicas without elections or a state machine. The schedule chooses leaders and ballots.
+struct Replicas {
     replicas: Vec<Broadcast>,
     network: Network<BroadcastMessage>,
-    /// What was applied, by whoever did it first.
-    canon: Vec<Entry>,
+    /// Each entry as it was first applied by any replica.
+    reference: Vec<Entry>,
 }
 
 fn ballot(n: u64, replica: usize) -> Ballot {
@@ -30,35 +30,31 @@ fn entry(word: &'static str) -> Entry {
     Entry { kind: EntryKind::Command, body: Bytes::from_static(word.as_bytes()) }
 }
 
-impl Bare {
+impl Replicas {
     fn new(mutations: Mutations) -> Self {
         let replicas: Vec<NodeId> = (0..3).map(id).collect();
         let config = |me: &NodeId| Config { mutations, ..Config::new(*me, replicas.clone()) };
-        let bare = |me: &NodeId| Broadcast::new(config(me), NOW);
-        let replicas = replicas.iter().map(bare).collect();
-        Self { replicas, network: Network::new(0, Faults::NONE), canon: Vec::new() }
+        let group = |me: &NodeId| Broadcast::new(config(me), NOW);
+        let replicas = replicas.iter().map(group).collect();
+        Self { replicas, network: Network::new(0, Faults::NONE), reference: Vec::new() }
     }
 
     fn link_only(&mut self, linked: &[usize]) {
         self.network.connect(3, |a, b| linked.contains(&a) && linked.contains(&b));
     }
 
-    /// A turn of one replica, and all that comes of it among those that are linked.
-    fn with<T>(
-        &mut self,
-        replica: usize,
-        call: impl FnOnce(&mut Broadcast) -> T,
-    ) -> Result<T, crate::check::Violation> {
+    /// Calls one replica, then delivers messages until none is in flight.
+    fn with<T>(&mut self, replica: usize, call: impl FnOnce(&mut Broadcast) -> T) -> Result<T, Violation> {
         let result = call(&mut self.replicas[replica]);
-        self.turn(replica)?;
+        self.drain(replica)?;
         while let Some(Envelope { from, to, message }) = self.network.receive(NOW.as_nanos()) {
             self.replicas[to].handle_message(NOW, id(from), message);
-            self.turn(to)?;
+            self.drain(to)?;
         }
         Ok(result)
     }
 
-    fn turn(&mut self, replica: usize) -> Check {
+    fn drain(&mut self, replica: usize) -> Check {
         self.replicas[replica].flush(NOW);
         while let Some(output) = self.replicas[replica].poll_output() {
             match output {
@@ -79,7 +75,7 @@ impl Bare {
         for index in core.applied().0..upto.0 {
             let applied = core.entry(LogIndex(index)).map(Entry::copied);
             let Some(applied) = applied else { continue };
-            match self.canon.get(index as usize) {
+            match self.reference.get(index as usize) {
                 Some(first) => {
                     ensure!(
                         *first == applied,
@@ -88,9 +84,9 @@ impl Bare {
                     );
                 }
                 None => {
-                    let ended = self.canon.last().is_some_and(|last| last.kind == EntryKind::StopSign);
+                    let ended = self.reference.last().is_some_and(|last| last.kind == EntryKind::StopSign);
                     ensure!(!ended, Log, "replica {replica} applied {applied:?} behind a stop-sign");
-                    self.canon.push(applied);
+                    self.reference.push(applied);
                 }
             }
         }
@@ -102,74 +98,71 @@ impl Bare {
         self.with(replica, |core| core.lead(NOW, ballot(n, replica)))
     }
 
-    fn propose(
-        &mut self,
-        replica: usize,
-        entry: Entry,
-    ) -> Result<Result<LogIndex, ProposeError>, crate::check::Violation> {
+    fn propose(&mut self, replica: usize, entry: Entry) -> Result<Result<LogIndex, ProposeError>, Violation> {
         self.with(replica, |core| core.propose(entry))
     }
 }
 
-/// Rule 8: who has promised a higher ballot must not lead in one that it has used: its promise is counted elsewhere.
+/// Rule 8: a replica that has promised a higher ballot must not lead in its old one, because the new leader relies on
+/// that promise.
 pub(super) fn a_ballot_led_twice(mutations: Mutations) -> Check {
-    let mut bare = Bare::new(mutations);
-    bare.link_only(&[0, 1]);
-    bare.lead(0, 3)?;
-    ensure!(bare.propose(0, entry("a"))?.is_ok(), Live, "a leader does not take an entry");
-    // Replica 1 leads by the promise of 0, which gets no more than that.
+    let mut group = Replicas::new(mutations);
+    group.link_only(&[0, 1]);
+    group.lead(0, 3)?;
+    ensure!(group.propose(0, entry("a"))?.is_ok(), Live, "a leader does not take an entry");
+    // Replica 1 becomes the leader with the promise of replica 0, which receives only the Prepare.
     let prepare = BroadcastMessage::Prepare {
         ballot: ballot(4, 1),
         decided: LogIndex::ZERO,
         accepted_round: ballot(3, 0),
-        len: bare.replicas[1].len(),
+        len: group.replicas[1].len(),
     };
-    bare.link_only(&[]);
-    bare.lead(1, 4)?;
-    bare.replicas[0].handle_message(NOW, id(1), prepare);
-    bare.replicas[0].flush(NOW);
+    group.link_only(&[]);
+    group.lead(1, 4)?;
+    group.replicas[0].handle_message(NOW, id(1), prepare);
+    group.replicas[0].flush(NOW);
     let mut promises = Vec::new();
-    while let Some(output) = bare.replicas[0].poll_output() {
+    while let Some(output) = group.replicas[0].poll_output() {
         if let Output::Send { message: message @ BroadcastMessage::Promise { .. }, .. } = output {
             promises.push(message);
         }
     }
     for promise in promises {
-        bare.with(1, |core| core.handle_message(NOW, id(0), promise))?;
+        group.with(1, |core| core.handle_message(NOW, id(0), promise))?;
     }
-    // Replica 0 tries to lead once more in its own old ballot, among those who do not know of the higher one.
-    bare.link_only(&[0, 2]);
-    bare.lead(0, 3)?;
-    // Refused, if it does not lead.
-    let _ = bare.propose(0, entry("b"))?;
-    bare.link_only(&[1, 2]);
+    // Replica 0 reuses its old ballot with replica 2, which has not seen the higher one.
+    group.link_only(&[0, 2]);
+    group.lead(0, 3)?;
+    // Without the mutation, replica 0 is not the leader and refuses this.
+    let _ = group.propose(0, entry("b"))?;
+    group.link_only(&[1, 2]);
     let prepare = BroadcastMessage::Prepare {
         ballot: ballot(4, 1),
-        decided: bare.replicas[1].decided(),
+        decided: group.replicas[1].decided(),
         accepted_round: ballot(4, 1),
-        len: bare.replicas[1].len(),
+        len: group.replicas[1].len(),
     };
-    bare.with(2, |core| core.handle_message(NOW, id(1), prepare))?;
-    ensure!(bare.propose(1, entry("c"))?.is_ok(), Live, "a leader does not take an entry");
-    ensure!(bare.canon.len() == 2, Live, "a majority does not decide");
+    group.with(2, |core| core.handle_message(NOW, id(1), prepare))?;
+    ensure!(group.propose(1, entry("c"))?.is_ok(), Live, "a leader does not take an entry");
+    ensure!(group.reference.len() == 2, Live, "a majority does not decide");
     Ok(())
 }
 
 /// Rule 9: a leader that has adopted a log that ends in a stop-sign appends nothing.
 pub(super) fn an_entry_behind_a_stop_sign(mutations: Mutations) -> Check {
-    let mut bare = Bare::new(mutations);
-    bare.lead(0, 1)?;
+    let mut group = Replicas::new(mutations);
+    group.lead(0, 1)?;
     let stop = Entry { kind: EntryKind::StopSign, body: Bytes::new() };
-    bare.link_only(&[0, 1]);
-    ensure!(bare.propose(0, stop)?.is_ok(), Live, "a leader does not take a stop-sign");
-    bare.link_only(&[1, 2]);
-    bare.lead(2, 2)?;
-    ensure!(bare.replicas[2].stopped(), Live, "the stop-sign is not adopted");
-    let told = bare.propose(2, entry("a"))?;
+    group.link_only(&[0, 1]);
+    ensure!(group.propose(0, stop)?.is_ok(), Live, "a leader does not take a stop-sign");
+    group.link_only(&[1, 2]);
+    group.lead(2, 2)?;
+    ensure!(group.replicas[2].stopped(), Live, "the stop-sign is not adopted");
+    let result = group.propose(2, entry("a"))?;
     ensure!(
-        told == Err(ProposeError::Stopped),
+        result == Err(ProposeError::Stopped),
         Definite,
-        "an entry behind the stop-sign was taken: {told:?}"
+        "an entry behind the stop-sign was taken: {result:?}"
     );
     Ok(())
 }

@@ -41,55 +41,58 @@ fn delete(start: u64, end: u64, saw: Option<u64>) -> Call {
     call(start, end, Action::Delete, Answer::Done(saw))
 }
 
-fn fine(calls: &[Call]) {
+fn assert_linearizable(calls: &[Call]) {
     assert_eq!(search(calls, BUDGET), Verdict::Linearizable, "{calls:?}");
 }
 
-fn broken(calls: &[Call]) {
+fn assert_violation(calls: &[Call]) {
     assert!(matches!(search(calls, BUDGET), Verdict::Violation(_)), "{calls:?}");
 }
 
 #[test]
 fn search_finds_a_stale_read() {
-    fine(&[put(0, 1, 1), put(2, 3, 2), get(4, 5, Some(2))]);
-    broken(&[put(0, 1, 1), put(2, 3, 2), get(4, 5, Some(1))]);
-    fine(&[put(0, 1, 1), put(2, 9, 2), get(4, 5, Some(1)), get(6, 7, Some(2))]);
-    broken(&[put(0, 1, 1), put(2, 9, 2), get(4, 5, Some(2)), get(6, 7, Some(1))]);
+    assert_linearizable(&[put(0, 1, 1), put(2, 3, 2), get(4, 5, Some(2))]);
+    assert_violation(&[put(0, 1, 1), put(2, 3, 2), get(4, 5, Some(1))]);
+    assert_linearizable(&[put(0, 1, 1), put(2, 9, 2), get(4, 5, Some(1)), get(6, 7, Some(2))]);
+    assert_violation(&[put(0, 1, 1), put(2, 9, 2), get(4, 5, Some(2)), get(6, 7, Some(1))]);
 }
 
 #[test]
 fn search_finds_a_lost_write() {
-    broken(&[put(0, 1, 1), get(2, 3, None)]);
-    broken(&[put(0, 1, 1), cas(2, 3, Some(1), 2, Answer::Done(None)), get(4, 5, Some(1))]);
-    fine(&[put(0, 1, 1), open(2, Action::Delete), get(4, 5, None)]);
-    broken(&[put(0, 1, 1), open(6, Action::Delete), get(4, 5, None)]);
+    assert_violation(&[put(0, 1, 1), get(2, 3, None)]);
+    assert_violation(&[put(0, 1, 1), cas(2, 3, Some(1), 2, Answer::Done(None)), get(4, 5, Some(1))]);
+    assert_linearizable(&[put(0, 1, 1), open(2, Action::Delete), get(4, 5, None)]);
+    assert_violation(&[put(0, 1, 1), open(6, Action::Delete), get(4, 5, None)]);
 }
 
 #[test]
 fn search_finds_a_write_that_is_applied_twice() {
     // Value 1 comes back after value 2 had replaced it.
-    broken(&[put(0, 1, 1), put(2, 3, 2), get(4, 5, Some(2)), get(6, 7, Some(1))]);
+    assert_violation(&[put(0, 1, 1), put(2, 3, 2), get(4, 5, Some(2)), get(6, 7, Some(1))]);
     // A delete that is applied twice removes a later value.
-    broken(&[put(0, 1, 1), delete(2, 3, Some(1)), put(4, 5, 2), get(6, 7, None)]);
+    assert_violation(&[put(0, 1, 1), delete(2, 3, Some(1)), put(4, 5, 2), get(6, 7, None)]);
     // A write of unknown outcome may apply at any time, but only once.
-    fine(&[open(0, Action::Put(1)), put(2, 3, 2), get(4, 5, Some(1))]);
-    broken(&[open(0, Action::Put(1)), get(1, 2, Some(1)), put(3, 4, 2), get(5, 6, Some(1))]);
+    assert_linearizable(&[open(0, Action::Put(1)), put(2, 3, 2), get(4, 5, Some(1))]);
+    assert_violation(&[open(0, Action::Put(1)), get(1, 2, Some(1)), put(3, 4, 2), get(5, 6, Some(1))]);
 }
 
 #[test]
 fn search_finds_reordered_cas() {
-    fine(&[
+    assert_linearizable(&[
         cas(0, 1, None, 1, Answer::Done(None)),
         cas(2, 9, Some(1), 2, Answer::Done(None)),
         cas(2, 9, Some(1), 3, Answer::Mismatch(Some(2))),
     ]);
-    broken(&[
+    assert_violation(&[
         cas(0, 1, None, 1, Answer::Done(None)),
         cas(2, 9, Some(1), 2, Answer::Done(None)),
         cas(2, 9, Some(1), 3, Answer::Done(None)),
     ]);
-    broken(&[cas(0, 1, None, 1, Answer::Done(None)), cas(2, 3, Some(1), 2, Answer::Mismatch(Some(1)))]);
-    broken(&[
+    assert_violation(&[
+        cas(0, 1, None, 1, Answer::Done(None)),
+        cas(2, 3, Some(1), 2, Answer::Mismatch(Some(1))),
+    ]);
+    assert_violation(&[
         cas(0, 1, None, 1, Answer::Done(None)),
         cas(2, 3, Some(1), 2, Answer::Done(None)),
         cas(4, 5, Some(1), 3, Answer::Mismatch(Some(1))),
@@ -99,15 +102,15 @@ fn search_finds_reordered_cas() {
 #[test]
 fn search_finds_a_write_that_applies_after_its_fence() {
     let settled = |end| Call { end: Some(end), ..open(0, Action::Put(1)) };
-    fine(&[settled(3), get(2, 5, Some(1)), get(6, 7, Some(1))]);
-    fine(&[settled(3), get(4, 5, None), get(6, 7, None)]);
-    broken(&[settled(3), get(4, 5, None), get(6, 7, Some(1))]);
+    assert_linearizable(&[settled(3), get(2, 5, Some(1)), get(6, 7, Some(1))]);
+    assert_linearizable(&[settled(3), get(4, 5, None), get(6, 7, None)]);
+    assert_violation(&[settled(3), get(4, 5, None), get(6, 7, Some(1))]);
 }
 
 #[test]
 fn search_finds_a_write_visible_before_its_invocation() {
-    broken(&[get(0, 1, Some(1)), put(2, 3, 1)]);
-    broken(&[get(0, 1, Some(1)), open(2, Action::Put(1))]);
+    assert_violation(&[get(0, 1, Some(1)), put(2, 3, 1)]);
+    assert_violation(&[get(0, 1, Some(1)), open(2, Action::Put(1))]);
 }
 
 #[test]
@@ -127,7 +130,7 @@ fn search_handles_many_unknown_outcomes() {
         calls.push(get(at + 4, at + 5, if n % 7 == 0 { None } else { Some(n + 1) }));
     }
     // 100 pending deletes fit within `PENDING_MOST`; all 200 would not.
-    fine(&calls[..400]);
+    assert_linearizable(&calls[..400]);
 }
 
 #[test]
@@ -136,10 +139,10 @@ fn search_agrees_with_brute_force() {
     let mut verdicts = [0; 2];
     for _ in 0..3_000 {
         let calls: Vec<Call> = (0..dice.range(2, 6)).map(|n| draw(&mut dice, n)).collect();
-        let dumb = any_order(&calls, &mut vec![false; calls.len()], None, 0);
-        verdicts[usize::from(dumb)] += 1;
-        let clever = search(&calls, BUDGET);
-        assert_eq!(clever == Verdict::Linearizable, dumb, "{calls:?}");
+        let expected = any_order(&calls, &mut vec![false; calls.len()], None, 0);
+        verdicts[usize::from(expected)] += 1;
+        let verdict = search(&calls, BUDGET);
+        assert_eq!(verdict == Verdict::Linearizable, expected, "{calls:?}");
     }
     assert!(verdicts.iter().all(|count| *count > 300), "{verdicts:?}");
 }
@@ -178,7 +181,6 @@ fn any_order(calls: &[Call], done: &mut Vec<bool>, held: Option<u64>, now: u64) 
         if done[at] || late {
             continue;
         }
-        let unknown = call.answer == Answer::Unknown;
         let after = match (call.action, call.answer) {
             (Action::Get, Answer::Done(saw)) if saw == held => Some(held),
             (Action::Put(value), _) => Some(Some(value)),
@@ -202,9 +204,6 @@ fn any_order(calls: &[Call], done: &mut Vec<bool>, held: Option<u64>, now: u64) 
                 && call_before.answer != Answer::Unknown
                 && call_before.end.is_some_and(|end| end < call.start)
         });
-        if overtakes && !unknown {
-            continue;
-        }
         if overtakes {
             continue;
         }
@@ -222,7 +221,7 @@ fn placed(op: usize, start: u64, end: u64, position: u64, action: Action, answer
     Placed { op, start, end: Some(end), position, key: 0, action, answer }
 }
 
-fn judge(mut history: Vec<Placed>) -> Result<(), Property> {
+fn check_positions(mut history: Vec<Placed>) -> Result<(), Property> {
     witness::check(&mut history).map_err(|Violation { property, .. }| property)
 }
 
@@ -235,9 +234,13 @@ fn position_check_finds_a_stale_read() {
             placed(2, 4, 5, of_read(at), Action::Get, Answer::Done(saw)),
         ]
     };
-    assert_eq!(judge(history(2, Some(2))), Ok(()));
-    assert_eq!(judge(history(1, Some(1))), Err(Property::Linearizable), "an old position");
-    assert_eq!(judge(history(2, Some(1))), Err(Property::Linearizable), "a new position, an old value");
+    assert_eq!(check_positions(history(2, Some(2))), Ok(()));
+    assert_eq!(check_positions(history(1, Some(1))), Err(Property::Linearizable), "an old position");
+    assert_eq!(
+        check_positions(history(2, Some(1))),
+        Err(Property::Linearizable),
+        "a new position, an old value"
+    );
 }
 
 #[test]
@@ -246,7 +249,7 @@ fn position_check_finds_a_lost_write() {
         placed(0, 0, 1, of_write(0), Action::Put(1), Answer::Done(None)),
         placed(1, 2, 3, of_read(1), Action::Get, Answer::Done(None)),
     ];
-    assert_eq!(judge(history), Err(Property::Linearizable));
+    assert_eq!(check_positions(history), Err(Property::Linearizable));
 }
 
 #[test]
@@ -255,7 +258,7 @@ fn position_check_finds_two_writes_at_one_index() {
         placed(0, 0, 1, of_write(0), Action::Put(1), Answer::Done(None)),
         placed(1, 2, 3, of_write(0), Action::Put(2), Answer::Done(None)),
     ];
-    assert_eq!(judge(history), Err(Property::Once));
+    assert_eq!(check_positions(history), Err(Property::Once));
 }
 
 #[test]
@@ -264,14 +267,14 @@ fn position_check_finds_a_real_time_order_violation() {
         placed(0, 0, 1, of_write(5), Action::Put(1), Answer::Done(None)),
         placed(1, 2, 3, of_write(4), Action::Put(2), Answer::Done(None)),
     ];
-    assert_eq!(judge(history), Err(Property::Linearizable));
+    assert_eq!(check_positions(history), Err(Property::Linearizable));
 }
 
 #[test]
 fn position_check_finds_an_unanswered_write_ordered_before_its_invocation() {
     let late = Placed { end: None, ..placed(1, 9, 0, of_write(0), Action::Put(2), Answer::Unknown) };
     let history = vec![placed(0, 0, 1, of_write(5), Action::Put(1), Answer::Done(None)), late];
-    assert_eq!(judge(history), Err(Property::Linearizable));
+    assert_eq!(check_positions(history), Err(Property::Linearizable));
 }
 
 #[test]
@@ -284,9 +287,9 @@ fn position_check_finds_reordered_cas() {
             placed(2, 2, 9, of_write(2), cas(Some(1), 3), answer),
         ]
     };
-    assert_eq!(judge(history(Answer::Mismatch(Some(2)))), Ok(()));
-    assert_eq!(judge(history(Answer::Done(None))), Err(Property::Linearizable));
-    assert_eq!(judge(history(Answer::Mismatch(Some(1)))), Err(Property::Linearizable));
+    assert_eq!(check_positions(history(Answer::Mismatch(Some(2)))), Ok(()));
+    assert_eq!(check_positions(history(Answer::Done(None))), Err(Property::Linearizable));
+    assert_eq!(check_positions(history(Answer::Mismatch(Some(1)))), Err(Property::Linearizable));
 }
 
 /// Applies one entry with a fixed state digest.

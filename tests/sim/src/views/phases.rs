@@ -1,4 +1,4 @@
-//! What goes wrong and what is wanted, until everything is healed.
+//! The phases of a run: random faults and reconfigurations, then healing and the liveness checks.
 
 use std::time::Duration;
 
@@ -8,26 +8,25 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::view::{Change, ViewMessage};
 
-use super::harness::{Event, GROUP, ViewSim, id, index};
-use super::host::What;
-use super::plan::{HOSTS_MOST, MS};
+use super::events::{Event, ViewSim};
+use super::plan::{HOSTS_MAX, MS};
 use crate::check::{Check, ensure};
+use crate::harness::{GROUP, Harness, Message, id, index};
 
-/// How soon the last wish must have come true after everything was healed.
-const PROGRESS: u64 = 20_000 * MS;
-/// How long others may keep a replica after that.
-const FORGET: u64 = 45_000 * MS;
-/// How often a coordinator asks.
-const ASKS: u64 = 200 * MS;
+/// The time limit for the final reconfiguration after healing.
+const PROGRESS_TIMEOUT: u64 = 20_000 * MS;
+/// The time limit for dropping obsolete replicas after the final reconfiguration.
+const CLEANUP_TIMEOUT: u64 = 45_000 * MS;
+/// The interval at which a coordinator resends its proposal.
+const RESEND_INTERVAL: u64 = 200 * MS;
 
-/// What goes wrong.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     CutOneWay,
     CutBothWays,
-    Divide,
+    Partition,
     Isolate,
-    Mend,
+    Heal,
     Pause,
     Crash,
     CrashLeader,
@@ -39,9 +38,9 @@ impl Fault {
     pub(super) const ALL: [Self; 10] = [
         Self::CutOneWay,
         Self::CutBothWays,
-        Self::Divide,
+        Self::Partition,
         Self::Isolate,
-        Self::Mend,
+        Self::Heal,
         Self::Pause,
         Self::Crash,
         Self::CrashLeader,
@@ -50,28 +49,28 @@ impl Fault {
     ];
 }
 
-/// Who wants the group changed.
+/// Proposes reconfigurations. A run may have two that compete.
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
-    wish: Option<(PlanId, Vec<NodeId>)>,
+    proposal: Option<(PlanId, Vec<NodeId>)>,
 }
 
 impl ViewSim {
-    /// Trouble, then peace.
-    pub(super) fn course(&mut self) -> Check {
+    /// Runs the fault phase and then the healing phase.
+    pub(super) fn run_phases(&mut self) -> Check {
         for client in 0..self.clients.len() {
-            self.queue.push(client as u64 * MS, Event::Client { client, mark: 0 });
+            self.queue.push(client as u64 * MS, Event::Client { client, op_id: 0 });
         }
         self.queue.push(500 * MS, Event::Fault);
         (0..self.coordinators.len())
-            .for_each(|coordinator| self.queue.push(300 * MS, Event::Wish(coordinator)));
-        self.queue.push(ASKS, Event::Ask);
+            .for_each(|coordinator| self.queue.push(300 * MS, Event::Propose(coordinator)));
+        self.queue.push(RESEND_INTERVAL, Event::Resend);
         self.queue.push(500 * MS, Event::Maps);
-        self.run(self.plan.trouble, |_| false)?;
-        self.peace()
+        self.run(self.plan.fault_phase, |_| false)?;
+        self.heal()
     }
 
-    fn peace(&mut self) -> Check {
+    fn heal(&mut self) -> Check {
         self.healed = true;
         self.net.heal();
         self.net.faults = Faults { delay: Duration::from_micros(500), fifo: true, ..Faults::NONE };
@@ -79,8 +78,8 @@ impl ViewSim {
         for host in &mut self.hosts {
             host.paused = host.paused.min(now);
         }
-        self.say(|| "all is healed".to_owned());
-        if self.doomed {
+        self.trace(|| "all is healed".to_owned());
+        if self.has_lost_majority {
             return Ok(());
         }
         self.coordinators.truncate(1);
@@ -89,48 +88,48 @@ impl ViewSim {
         live.truncate(self.dice.range(1, 5) as usize);
         let newest: Vec<usize> = self.newest().into_iter().map(index).collect();
         if self.dice.below(4) == 0 && newest.iter().all(|host| !self.hosts[*host].crashed) {
-            // All is well as it is.
+            // Sometimes keep the current replicas.
             live = newest;
         }
         let target: Vec<NodeId> = live.iter().copied().map(id).collect();
-        self.coordinators[0].wish = Some((self.new_plan(), target.clone()));
-        self.say(|| format!("{live:?} are wanted at last"));
-        let until = now + PROGRESS;
+        self.coordinators[0].proposal = Some((self.new_plan(), target.clone()));
+        self.trace(|| format!("final proposal: {live:?}"));
+        let until = now + PROGRESS_TIMEOUT;
         let before: Vec<u64> = self.clients.iter().map(|client| client.writes).collect();
         let served =
             |sim: &Self| sim.clients.iter().zip(&before).all(|(client, before)| client.writes > *before);
-        let done = self.run(until, |sim| sim.is_whole(&target) && served(sim))?;
-        if self.doomed {
+        let done = self.run(until, |sim| sim.has_converged(&target) && served(sim))?;
+        if self.has_lost_majority {
             return Ok(());
         }
-        ensure!(self.newest() == target, Live, "{live:?} do not get the group");
-        ensure!(done, Live, "{live:?} have the group, and do not serve it");
+        ensure!(self.newest() == target, Live, "the group was not moved to {live:?}");
+        ensure!(done, Live, "the group moved to {live:?}, but does not serve");
         self.quiet = true;
         let alone = |sim: &Self| {
             sim.hosts.iter().all(|host| host.group.is_none() || target.contains(&host.me))
-                && sim.is_whole(&target)
+                && sim.has_converged(&target)
         };
         let took = self.queue.now() - now;
         self.coverage.add("views", "healed (ms, sum)", took / MS);
-        let done = self.run(self.queue.now() + FORGET, alone)?;
-        // A view may end only now for processes that died before all was healed.
-        ensure!(done || self.doomed, Live, "others than {live:?} keep replicas, or these fall apart");
+        let done = self.run(self.queue.now() + CLEANUP_TIMEOUT, alone)?;
+        // A stop-sign that names crashed replicas may be decided even this late.
+        ensure!(done || self.has_lost_majority, Live, "obsolete replicas remain, or {live:?} diverge");
         Ok(())
     }
 
     fn newest(&self) -> Vec<NodeId> {
-        self.tally.newest().map(|start| start.replicas.clone()).unwrap_or_default()
+        self.views.newest().map(|start| start.replicas.clone()).unwrap_or_default()
     }
 
-    /// Whether these replicas, and they alone, are the group, and all are equal.
-    fn is_whole(&self, target: &[NodeId]) -> bool {
-        if self.tally.newest().is_none_or(|newest| newest.replicas != target) {
+    /// Whether exactly these replicas vote in the newest view, agree on a leader and have applied its whole log.
+    fn has_converged(&self, target: &[NodeId]) -> bool {
+        if self.views.newest().is_none_or(|newest| newest.replicas != target) {
             return false;
         }
         let groups: Vec<&Group> =
             target.iter().filter_map(|node| self.hosts[index(*node)].group.as_ref()).collect();
         let Some(leader) = groups.iter().find(|group| group.leads()) else { return false };
-        let newest = self.tally.newest().map(|newest| newest.view);
+        let newest = self.views.newest().map(|newest| newest.view);
         groups.len() == target.len()
             && groups.iter().all(|group| {
                 Some(group.view()) == newest
@@ -145,25 +144,28 @@ impl ViewSim {
     }
 
     fn new_plan(&mut self) -> PlanId {
-        // Above 2^7, so that no stop-sign reads like a command.
+        // Above 2^7, so that no stop-sign decodes as a command.
         PlanId(1_000_255 + self.dice.below(1_000) * 128)
     }
 
-    pub(super) fn on_wish(&mut self, coordinator: usize) {
+    pub(super) fn propose(&mut self, coordinator: usize) {
         if self.healed {
             return;
         }
         let now = self.queue.now();
-        let wait = self.dice.wait(self.plan.wishes);
-        self.queue.push(now + wait, Event::Wish(coordinator));
+        let wait = self.dice.wait(self.plan.proposal_interval);
+        self.queue.push(now + wait, Event::Propose(coordinator));
         let current = self.map.partitions[0].replicas.clone();
-        let busy = self.coordinators[coordinator].wish.as_ref().is_some_and(|(_, wish)| *wish != current);
-        if busy && !self.dice.chance(self.plan.gives_up) {
+        let busy = self.coordinators[coordinator]
+            .proposal
+            .as_ref()
+            .is_some_and(|(_, proposal)| *proposal != current);
+        if busy && !self.dice.chance(self.plan.abandon) {
             return;
         }
         if busy && self.dice.coin() {
-            // Nothing is wanted for a while.
-            self.coordinators[coordinator].wish = None;
+            // Abandon the proposal without replacing it.
+            self.coordinators[coordinator].proposal = None;
             return;
         }
         let mut others: Vec<NodeId> = (0..self.hosts.len())
@@ -171,7 +173,7 @@ impl ViewSim {
             .map(id)
             .collect();
         let mut next = current.clone();
-        if self.dice.chance(self.plan.anybody) {
+        if self.dice.chance(self.plan.arbitrary) {
             self.dice.shuffle(&mut others);
             others.truncate(self.dice.range(1, 5) as usize);
             next = others;
@@ -193,64 +195,65 @@ impl ViewSim {
             }
         }
         if next != current && !next.is_empty() {
-            self.say(|| format!("{:?} are wanted", next.iter().map(|node| index(*node)).collect::<Vec<_>>()));
-            self.coordinators[coordinator].wish = Some((self.new_plan(), next));
+            self.trace(|| {
+                format!("proposal: {:?}", next.iter().map(|node| index(*node)).collect::<Vec<_>>())
+            });
+            self.coordinators[coordinator].proposal = Some((self.new_plan(), next));
         }
     }
 
-    /// Coordinators ask all replicas that they know of.
-    pub(super) fn on_ask(&mut self) -> Check {
-        self.queue.push(self.queue.now() + ASKS, Event::Ask);
+    /// Sends each pending proposal to all replicas in the partition map.
+    pub(super) fn resend_proposals(&mut self) {
+        self.queue.push(self.queue.now() + RESEND_INTERVAL, Event::Resend);
         let part = self.map.partitions[0].clone();
         for coordinator in 0..self.coordinators.len() {
-            let Some((plan, replicas)) = self.coordinators[coordinator].wish.clone() else { continue };
+            let Some((plan, replicas)) = self.coordinators[coordinator].proposal.clone() else { continue };
             if replicas == part.replicas {
                 continue;
             }
             let change = Change { plan, group: GROUP, view: part.view, replicas, division: None };
             for node in &part.replicas {
-                // From nobody in particular: it comes through as other messages do.
+                // A random sender exposes the proposal to the same network faults as other messages.
                 let from = self.dice.index(self.hosts.len());
-                self.post(
+                self.send(
                     from,
                     *node,
-                    What::View(ViewMessage::Change { change: change.clone(), relayed: false }),
+                    Message::View(ViewMessage::Change { change: change.clone(), relayed: false }),
                 );
             }
         }
-        Ok(())
     }
 
-    pub(super) fn on_fault(&mut self) -> Check {
+    pub(super) fn on_fault(&mut self) {
         if self.healed {
-            return Ok(());
+            return;
         }
         let now = self.queue.now();
         let wait = self.dice.wait(self.plan.faults);
         self.queue.push(now + wait, Event::Fault);
         let live = self.live();
         let wanted = if live.len() < 4 { 1 } else { self.dice.below(30) };
-        if wanted == 1 && live.len() < HOSTS_MOST && self.hosts.len() < 60 {
+        if wanted == 1 && live.len() < HOSTS_MAX && self.hosts.len() < 60 {
             self.add_host();
         }
-        let Some(fault) = self.dice.weighted(&self.plan.weights) else { return Ok(()) };
-        let (Some(one), Some(other)) = (self.dice.pick(&live), self.dice.pick(&live)) else { return Ok(()) };
+        let Some(fault) = self.dice.weighted(&self.plan.weights) else { return };
+        let (Some(one), Some(other)) = (self.dice.pick(&live), self.dice.pick(&live)) else { return };
         let of = |sim: &Self, is: fn(&Group) -> bool| {
             live.iter().copied().find(|host| sim.hosts[*host].group.as_ref().is_some_and(is))
         };
         let fault = Fault::ALL[fault];
-        self.say(|| format!("{fault:?} {one} {other}"));
+        self.trace(|| format!("{fault:?} {one} {other}"));
         match fault {
             Fault::CutOneWay => self.net.cut(one, other),
             Fault::CutBothWays => self.net.cut_both(one, other),
-            Fault::Divide => {
+            Fault::Partition => {
                 let (left, right): (Vec<_>, Vec<_>) = live.iter().copied().partition(|_| self.dice.coin());
                 for a in left {
                     right.iter().for_each(|b| self.net.cut_both(a, *b));
                 }
             }
             Fault::Isolate => self.isolate(one),
-            Fault::Mend => self.net.heal(),
+            Fault::Heal => self.net.heal(),
             Fault::Pause => self.pause(one),
             Fault::Crash => self.crash(one),
             Fault::CrashLeader => self.crash(of(self, Group::leads).unwrap_or(one)),
@@ -259,12 +262,15 @@ impl ViewSim {
                 if let Some(leader) = of(self, Group::leads) {
                     let replicas = self.hosts[leader].group.as_ref().map(|group| group.replicas().to_vec());
                     if let Some(node) = self.dice.pick(&replicas.unwrap_or_default()) {
-                        self.post(leader, id(leader), What::View(ViewMessage::Lead { group: GROUP, node }));
+                        self.send(
+                            leader,
+                            id(leader),
+                            Message::View(ViewMessage::Lead { group: GROUP, node }),
+                        );
                     }
                 }
             }
         }
-        Ok(())
     }
 
     pub(super) fn isolate(&mut self, one: usize) {
@@ -273,12 +279,12 @@ impl ViewSim {
         }
     }
 
-    /// Ends a process for ever, if the group is to survive that.
+    /// Crashes a host permanently, unless the group would lose a majority.
     pub(super) fn crash(&mut self, host: usize) {
         if self.hosts[host].crashed || !self.survives_without(host) {
             return;
         }
-        self.say(|| format!("{host} crashes"));
+        self.trace(|| format!("{host} crashes"));
         self.coverage.add("views", "crashes", 1);
         self.count_broadcast(host);
         self.deaths[host] = Some(self.queue.now());
@@ -286,17 +292,17 @@ impl ViewSim {
         self.hosts[host].group = None;
     }
 
-    /// The promise holds while a majority lives of every view that matters: of the newest in which a majority takes part,
-    /// of those that began since, and of the one that may follow by a stop-sign in somebody's log.
+    /// Whether every relevant view keeps a live majority without `host`: the newest view that a majority has entered,
+    /// all later ones, and those named by a stop-sign in any log.
     fn survives_without(&self, host: usize) -> bool {
         let lives = |node: &NodeId| index(*node) != host && !self.hosts[index(*node)].crashed;
-        let most =
+        let has_majority =
             |replicas: &[NodeId]| replicas.iter().filter(|node| lives(node)).count() * 2 > replicas.len();
-        let Some(newest) = self.tally.newest() else { return true };
+        let Some(newest) = self.views.newest() else { return true };
         let mut view = newest.view;
         loop {
-            let Some(start) = self.tally.view(view) else { return true };
-            if !most(&start.replicas) {
+            let Some(start) = self.views.view(view) else { return true };
+            if !has_majority(&start.replicas) {
                 return false;
             }
             let inside = start.replicas.iter().filter(|node| {
@@ -309,6 +315,6 @@ impl ViewSim {
             }
             view.0 -= 1;
         }
-        self.tally.endings.keys().filter(|(ends, ..)| *ends >= view).all(|(.., next)| most(next))
+        self.views.endings.keys().filter(|(ends, ..)| *ends >= view).all(|(.., next)| has_majority(next))
     }
 }

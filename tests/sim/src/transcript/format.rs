@@ -39,24 +39,24 @@ pub(super) const TOPICS: [(&str, Topic); 6] = [
 
 /// Selects the messages that a transcript shows.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shows {
+pub(super) struct Filter {
     pub(super) topics: Vec<Topic>,
     /// If set, election, broadcast and view messages are shown only for this group.
     pub(super) group: Option<GroupId>,
 }
 
-impl Shows {
+impl Filter {
     fn has(&self, topic: Topic) -> bool {
         self.topics.contains(&topic)
     }
 
-    fn wants(&self, said: &Said) -> bool {
-        self.has(said.topic) && (said.group.is_none() || self.group.is_none() || said.group == self.group)
+    fn wants(&self, line: &Line) -> bool {
+        self.has(line.topic) && (line.group.is_none() || self.group.is_none() || line.group == self.group)
     }
 }
 
 /// A formatted message.
-struct Said {
+struct Line {
     topic: Topic,
     group: Option<GroupId>,
     words: String,
@@ -65,7 +65,12 @@ struct Said {
 type Names = BTreeMap<NodeId, String>;
 
 /// Formats the selected messages of an unencrypted datagram.
-pub(super) fn say(bytes: &[u8], between_daemons: bool, shows: &Shows, names: &Names) -> Vec<String> {
+pub(super) fn format_datagram(
+    bytes: &[u8],
+    between_daemons: bool,
+    shows: &Filter,
+    names: &Names,
+) -> Vec<String> {
     match peek(bytes) {
         Ok(Peeked::Short { packet_number, .. }) if bytes.len() > SHORT_HEADER_BYTES + CRC_BYTES => {
             let frames = &bytes[SHORT_HEADER_BYTES..bytes.len() - CRC_BYTES];
@@ -80,8 +85,8 @@ pub(super) fn say(bytes: &[u8], between_daemons: bool, shows: &Shows, names: &Na
                 }
                 _ => None,
             });
-            let said = messages.flat_map(|payload| message(payload, between_daemons, names));
-            said.filter(|said| shows.wants(said)).map(|said| said.words).collect()
+            let line = messages.flat_map(|payload| message(payload, between_daemons, names));
+            line.filter(|line| shows.wants(line)).map(|line| line.words).collect()
         }
         Ok(Peeked::Long { kind, .. }) if shows.has(Topic::Links) => {
             let known = [LongKind::Hello, LongKind::Retry, LongKind::Welcome, LongKind::VerNeg];
@@ -125,10 +130,10 @@ fn each<T: Clone + Decode>(payload: &[u8], words: fn(T) -> String) -> Option<Vec
     batch::messages(&Bytes::copy_from_slice(payload)).map(|message| message.ok().map(words)).collect()
 }
 
-fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Said> {
-    let one = |topic, group, words| vec![Said { topic, group, words }];
+fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Line> {
+    let one = |topic, group, words| vec![Line { topic, group, words }];
     if !between_daemons {
-        let words = each(payload, asked).or_else(|| each(payload, answered));
+        let words = each(payload, client_message).or_else(|| each(payload, server_message));
         return words.into_iter().flatten().flat_map(|words| one(Topic::Clients, None, words)).collect();
     }
     let of_group = |topic, group, words: String| one(topic, Some(group), words);
@@ -137,11 +142,11 @@ fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Said> {
             of_group(Topic::Broadcast, group, format!("{group}.{view} {}", broadcast(&message, names)))
         }
         Some(PeerMessage::Heartbeats(heartbeats)) => {
-            let said = heartbeats.iter().map(|said| {
-                let (group, words) = (Some(said.group), heartbeat(said, names));
-                Said { topic: Topic::Election, group, words }
+            let line = heartbeats.iter().map(|line| {
+                let (group, words) = (Some(line.group), heartbeat(line, names));
+                Line { topic: Topic::Election, group, words }
             });
-            said.collect()
+            line.collect()
         }
         Some(PeerMessage::SnapshotPull { group, snapshot, .. }) => {
             of_group(Topic::Broadcast, group, format!("{group} SnapshotPull at {}", snapshot.index))
@@ -167,7 +172,7 @@ fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Said> {
     }
 }
 
-fn asked(message: ClientMessage) -> String {
+fn client_message(message: ClientMessage) -> String {
     match message {
         ClientMessage::Request(request) => {
             let what = match request.body {
@@ -184,7 +189,7 @@ fn asked(message: ClientMessage) -> String {
     }
 }
 
-fn answered(message: ServerMessage) -> String {
+fn server_message(message: ServerMessage) -> String {
     match message {
         ServerMessage::Reply(reply) => format!("Reply {}", reply.id),
         ServerMessage::Map { .. } => "Map".to_owned(),

@@ -1,0 +1,103 @@
+//! Runs and checks the replicas of one group, without links and nodes. Directed schedules drive this harness from a
+//! script, and `--views` from a seed.
+
+mod host;
+
+use std::time::Duration;
+
+use haystack_core::broadcast::Limits;
+use haystack_core::config::Config;
+use haystack_core::group::{Handled, Out, ReplyTo, Sink};
+use haystack_core::mutation::Mutations;
+use haystack_kit::Envelope;
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId, Slot};
+use haystack_wire::keys::Rights;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::Request;
+
+use crate::check::canon::Applied;
+use crate::check::canons::Canons;
+use crate::check::{Check, Violation};
+pub(crate) use host::{Host, Message};
+
+pub(crate) const GROUP: GroupId = GroupId(1);
+pub(crate) const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
+
+pub(crate) type Packet = Envelope<Message>;
+
+pub(crate) fn id(host: usize) -> NodeId {
+    NodeId([host as u8 + 1; 16])
+}
+
+pub(crate) fn index(node: NodeId) -> usize {
+    usize::from(node.0[0]) - 1
+}
+
+pub(crate) fn config(limits: Limits, read_lease: Duration, mutations: Mutations) -> Config {
+    let addr = std::net::SocketAddr::from(([10, 0, 0, 1], 7600));
+    Config { limits, read_lease, mutations, observe: true, ..Config::new("n", addr, vec![addr]) }
+}
+
+/// The hosts' event loop. An implementation supplies the clocks, the network and the clients.
+pub(crate) trait Harness {
+    /// Snapshot bytes that a host sends per iteration.
+    const PIECE_BYTES: usize;
+
+    /// A host, and the reference logs against which it is checked.
+    fn host(&mut self, at: usize) -> (&mut Host, &mut Canons);
+    fn clock(&self, at: usize) -> Instant;
+    fn send(&mut self, from: usize, to: NodeId, message: Message);
+    /// Handles outputs such as replies and view changes. Clearing `sink` discards the host's remaining outputs.
+    fn handle_output(&mut self, who: &str, at: usize, out: Out, sink: &mut Sink) -> Check;
+    fn after_iteration(&mut self, who: &str, at: usize) -> Check;
+
+    /// Runs one loop iteration of a host, and checks its replica.
+    fn iterate(&mut self, at: usize, input: impl FnOnce(&mut Host, Instant, &mut Sink)) -> Check {
+        let (who, now, mut sink) = (format!("host {at}"), self.clock(at), Sink::new());
+        input(self.host(at).0, now, &mut sink);
+        self.drain(&who, at, &mut sink)?;
+        if let Some(group) = &mut self.host(at).0.group {
+            group.give_piece(now, Self::PIECE_BYTES, &mut sink);
+            group.take_piece(now, &mut sink);
+            group.flush(now, &mut sink);
+        }
+        self.drain(&who, at, &mut sink)?;
+        let (host, canons) = self.host(at);
+        host.checker.look(&who, host.group.iter(), canons)?;
+        self.after_iteration(&who, at)
+    }
+
+    fn drain(&mut self, who: &str, at: usize, sink: &mut Sink) -> Check {
+        while let Some(out) = sink.pop_front() {
+            match out {
+                Out::Broadcast { to, message } => {
+                    to.into_iter().for_each(|to| self.send(at, to, Message::Broadcast(message.clone())));
+                }
+                Out::Bulk { to, message } => self.send(at, to, Message::Bulk(message)),
+                Out::Heartbeat { to, heartbeat, .. } => self.send(at, to, Message::Heartbeat(heartbeat)),
+                Out::Applied { group, index, kind, chain, digest, body } => {
+                    self.host(at).1.applied(who, group, &Applied { index, kind, chain, digest, body })?;
+                }
+                out => self.handle_output(who, at, out, sink)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, Packet { from, to, message }: Packet) -> Check {
+        self.iterate(to, |host, now, sink| host.handle_message(now, id(from), message, sink))
+    }
+
+    /// Submits a request, which the replica sees arriving at `now`. Bits 40 and up of its ID identify the client.
+    fn submit(&mut self, at: usize, now: Instant, request: &Request) -> Result<Handled, Violation> {
+        let origin = ReplyTo { handle: [request.id >> 40, 0], forwarded: false, received: Instant::ZERO };
+        let mut handled = Handled::NotLeader(None);
+        self.iterate(at, |host, _, sink| {
+            if let Some(group) = &mut host.group {
+                handled = group.on_request(now, origin, Rights::ALL, request, sink);
+            }
+        })?;
+        Ok(handled)
+    }
+}
