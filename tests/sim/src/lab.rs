@@ -9,7 +9,7 @@ pub(crate) mod wipe;
 use std::time::Duration;
 
 use haystack_client::Error;
-use haystack_client::core::{AdminTarget, Answer, Client, Completion, OpId};
+use haystack_client::core::{AdminTarget, Answer, Client, OpId};
 use haystack_core::config::StorageLimits;
 use haystack_core::mutation::Mutations;
 use haystack_wire::Instant;
@@ -22,7 +22,7 @@ use crate::cluster::Cluster;
 use crate::phases::placement::await_placement;
 use crate::phases::recovery::ask;
 use crate::phases::restore_power;
-use crate::quorum::{has_leaders, have_converged, is_answered, is_serving, live_groups, replica_sets};
+use crate::quorum::{are_all_live, has_leaders, have_converged, is_answered, is_serving};
 use crate::scenario::options::{Options, faults};
 use crate::scenario::storage::Storage;
 use crate::scenario::{Contacts, Load, MICROS, MILLIS, SECONDS, Scenario};
@@ -72,9 +72,7 @@ fn administer(
     submit: impl Fn(&mut Client, Instant, Instant) -> Result<OpId, Error>,
 ) -> Result<bool, Violation> {
     for _ in 0..20 {
-        if let Completion { outcome: Ok(Answer::Admin(reply)), .. } =
-            ask(sim, sim.world.administrators().start, &submit)?
-        {
+        if let Ok(Answer::Admin(reply)) = ask(sim, sim.world.administrators().start, &submit)?.outcome {
             match *reply {
                 AdminReply::Done(_) => return Ok(true),
                 AdminReply::Refused(_) => break,
@@ -90,9 +88,7 @@ fn administer(
 fn finish(sim: &mut Cluster) -> Check {
     restore_power(sim)?;
     sim.heal(|_| true);
-    sim.await_state("all groups have leaders", |world| {
-        live_groups(world).len() == replica_sets(world).len() && has_leaders(world)
-    })?;
+    sim.await_state("all groups have leaders", |world| are_all_live(world) && has_leaders(world))?;
     sim.world.stop_clients();
     let (auditor, keys) = (sim.world.auditor(), 0..sim.world.record.keys.len() as u32);
     sim.world.hosts[auditor].actor_mut().into_iter().for_each(|actor| actor.read_all(keys.clone()));

@@ -67,7 +67,6 @@ impl Monitor {
                 NodeEvent::Ready => world.coverage.add("node", "ready", 1),
                 NodeEvent::NotReady(_) => world.coverage.add("node", "not_ready", 1),
                 NodeEvent::AwaitingRepair => world.coverage.add("node", "stop_awaits_repair", 1),
-                NodeEvent::HandingOver => {}
                 NodeEvent::Leader { .. } => world.coverage.add("node", "leader_changes_seen", 1),
                 NodeEvent::Standing { .. } => world.coverage.add("node", "standing_changes", 1),
                 NodeEvent::Cluster(event) => {
@@ -77,7 +76,7 @@ impl Monitor {
                 // Record the view now: a directory replica on this node may refer to it before the turn's replica
                 // check.
                 NodeEvent::View(start) => world.record.canons.began(who, &start)?,
-                NodeEvent::Peer { .. } | NodeEvent::Leaves(_) => {}
+                NodeEvent::HandingOver | NodeEvent::Peer { .. } | NodeEvent::Leaves(_) => {}
             }
         }
         Ok(())
@@ -158,14 +157,10 @@ fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Che
         ensure!(
             world.roster.is_lost(node),
             Membership,
-            "the directory declared {node:?} gone, which runs; {who} applied that first"
+            "{who} applied the removal of the live node {node:?}"
         );
     }
-    ensure!(
-        namesakes.is_empty(),
-        Membership,
-        "the directory admitted nodes with duplicate names, as {who} first applied: {namesakes:?}"
-    );
+    ensure!(namesakes.is_empty(), Membership, "{who} admitted nodes with duplicate names: {namesakes:?}");
     Ok(())
 }
 
@@ -173,10 +168,10 @@ fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Che
 fn check_event(world: &World, who: &str, me: NodeId, event: &ClusterEvent) -> Check {
     match event {
         ClusterEvent::Left { node } => {
-            ensure!(world.roster.is_lost(*node), Membership, "{who} says that {node:?} has left, which runs");
+            ensure!(world.roster.is_lost(*node), Membership, "{who} reports the live node {node:?} as left");
         }
         ClusterEvent::Decided { node, state: NodeState::Gone } => {
-            ensure!(world.roster.is_lost(*node), Membership, "{who} says that {node:?} is gone, which runs");
+            ensure!(world.roster.is_lost(*node), Membership, "{who} reports the live node {node:?} as gone");
         }
         ClusterEvent::Conflict(word) => {
             let copied = word.contains("copy of the state directory") && !world.roster.copied.is_empty();

@@ -78,11 +78,7 @@ pub(crate) fn check(record: &Record, searches: &mut SearchCounts) -> Check {
                 op.key == key && op.action == Action::Delete && op.is_open() && op.session.is_none()
             });
             let open = open.count() as u64;
-            ensure!(
-                count <= open,
-                Integrity,
-                "{count} deletes of key {key} that at most {open} clients asked for"
-            );
+            ensure!(count <= open, Integrity, "key {key} has {count} deletes for {open} requests");
         }
     }
     for (group, _) in record.canons.iter() {

@@ -112,11 +112,8 @@ pub(crate) fn a_recovery_that_loses_power(seed: u64, mutations: Mutations) -> Ch
         sim.world
     );
     let has_saved = |world: &World, at: usize| {
-        world.disks[at]
-            .files
-            .synced()
-            .list("")
-            .is_ok_and(|names| names.iter().any(|name| name.starts_with("quarantine")))
+        let names = world.disks[at].files.synced().list("");
+        names.is_ok_and(|names| names.iter().any(|name| name.starts_with("quarantine")))
     };
     sim.await_state("the overruled replicas are in quarantine", |world| {
         has_saved(world, 1) && has_saved(world, 2)
@@ -260,10 +257,6 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
 }
 
 fn key_count(world: &World, at: usize) -> u64 {
-    world.hosts[at]
-        .daemon()
-        .iter()
-        .flat_map(|daemon| daemon.node.groups())
-        .filter_map(|own| Some(own.store()?.len()))
-        .sum()
+    let groups = world.hosts[at].daemon().into_iter().flat_map(|daemon| daemon.node.groups());
+    groups.filter_map(|own| Some(own.store()?.len())).sum()
 }

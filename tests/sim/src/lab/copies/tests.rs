@@ -54,9 +54,8 @@ fn await_records(sim: &mut Cluster, hosts: &Range<usize>) -> Records {
                 .find(|own| is_whole && own.leads() && own.broadcast().unapplied_bytes() == 0)?
                 .store()?;
             assert_eq!(store.slots(), part.slots());
-            records.extend(
-                store.scan(None, usize::MAX).0.iter().map(|pair| (pair.key.to_vec(), pair.value.to_vec())),
-            );
+            let pairs = store.scan(None, usize::MAX).0;
+            records.extend(pairs.iter().map(|pair| (pair.key.to_vec(), pair.value.to_vec())));
         }
         Some(records)
     };
