@@ -1,92 +1,9 @@
-//! `haystackd`: the daemon of stormy-haystack.
-//!
-//! All that decides anything is in `haystack-core`, which does no I/O. Here are the clock, the socket, the disk, the
-//! signals, and the words for people.
+//! The `haystackd` executable.
 
-mod advice;
-mod background;
-mod backlog;
-mod busy_poll;
-mod cli;
-mod clock;
-mod config;
-mod dev;
-mod error;
-mod event_loop;
-mod footprint;
-mod inflow;
-mod life;
-mod logging;
-mod metrics;
-mod outlook;
-mod random;
-mod report;
-mod resolver;
-mod resp;
-mod run;
-mod stopped;
-mod storage;
-mod users;
-
-use std::io::Write as _;
-use std::process::ExitCode;
-
-use cli::{Asked, Cli};
-use error::Failure;
-use mimalloc::MiMalloc;
-use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-use signal_hook::consts::{SIGUSR1, SIGUSR2};
-
-/// A million small records take a tenth less memory than with the C library's, which leaves pieces between them that are of
-/// no use (docs/performance.md).
+/// Stores a million small records in a tenth less memory than glibc's allocator, which fragments more.
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn main() -> ExitCode {
-    disable_core_dumps();
-    match cli::parse().and_then(start) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            if matches!(failure, Failure::Logged(_)) {
-                return ExitCode::from(&failure);
-            }
-            // Not `eprintln!`, which would turn a closed standard error into a crash.
-            let line = format!("haystackd: {failure}\n");
-            background::with_timeout(move || drop(std::io::stderr().write_all(line.as_bytes())));
-            ExitCode::from(&failure)
-        }
-    }
-}
-
-/// Keeps keys and data out of core dumps. `RLIMIT_CORE` cannot: the kernel ignores it when dumps are piped to a
-/// program such as systemd-coredump (core(5)).
-fn disable_core_dumps() {
-    if std::env::var_os("HAYSTACK_DUMPABLE").is_none_or(|value| value != "1")
-        && let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable)
-    {
-        let _ = writeln!(std::io::stderr(), "haystackd: cannot disable core dumps: {error}");
-    }
-}
-
-fn start(asked: Asked) -> Result<(), Failure> {
-    let Asked::Command(command) = asked else { return Ok(()) };
-    haystack_signals::emulate_defaults().map_err(Failure::system("install signal handlers"))?;
-    if matches!(command, Cli::Run(_) | Cli::Dev(_)) {
-        // Log rotation scripts send these on all hosts at once, and their default action would erase a memory cluster.
-        haystack_signals::discard(&[SIGUSR1, SIGUSR2]).map_err(Failure::system("install signal handlers"))?;
-    }
-    match command {
-        Cli::Run(options) => run::run(*options),
-        Cli::Dev(options) => dev::dev(&options),
-        Cli::Storage(command) => storage::offline::run(command),
-        Cli::User(command) => users::run(command),
-        Cli::Completions { shell } => cli::print_completions(shell),
-        Cli::ScriptWorker => {
-            // Otherwise `ps` would call it `exe`.
-            let _ = rustix::thread::set_name(c"haystackd-lua");
-            haystack_script::serve(i32::from_ne_bytes(random::bytes()?))
-                .map_err(Failure::system("run scripts"))
-        }
-        Cli::CheckConfig { file } => run::check_config(&file),
-    }
+fn main() -> std::process::ExitCode {
+    haystackd::main()
 }

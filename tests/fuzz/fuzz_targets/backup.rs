@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| haystack_fuzz::backup_file::backup(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| haystack_fuzz_checks::ctl::backup(data));

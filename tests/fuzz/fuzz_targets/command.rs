@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| haystack_fuzz::wire::command(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| haystack_fuzz_checks::wire::command(data));

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| haystack_fuzz::state_dir::manifest(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| haystack_fuzz_checks::state_dir::manifest(data));

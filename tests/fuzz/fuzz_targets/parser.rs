@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| haystack_fuzz::redis::parser(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| haystack_fuzz_checks::redis::parser(data));

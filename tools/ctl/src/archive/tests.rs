@@ -3,11 +3,8 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use target::{read, with_checksums};
+use crate::fuzz::{self, read, with_checksums};
 
-#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
-#[path = "../../../../tests/fuzz/src/backup_file.rs"]
-mod target;
 
 /// A file of format 1, which every later release must read. It is also the seed of the fuzz target.
 const GOLDEN: &[u8] = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1");
@@ -77,11 +74,6 @@ fn a_consistent_backup_differs_only_by_an_empty_block_of_records() {
     assert_eq!(read(&file).unwrap(), (golden_records(), summary));
     assert!(!read(GOLDEN).unwrap().1.is_consistent);
     assert!(!read(&with_mark_at(TRAILER_AT)).unwrap().1.is_consistent);
-}
-
-#[test]
-fn seeds_of_the_fuzz_target_survive() {
-    crate::seeds::run("backup", target::backup);
 }
 
 #[test]
@@ -156,6 +148,6 @@ proptest! {
     fn no_input_with_valid_checksums_panics(edits in prop::collection::vec((0..GOLDEN.len(), any::<u8>()), 1..4)) {
         let mut file = GOLDEN.to_vec();
         edits.into_iter().for_each(|(offset, byte)| file[offset] = byte);
-        target::backup(&file);
+        fuzz::backup(&file);
     }
 }

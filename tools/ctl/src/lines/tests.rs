@@ -2,11 +2,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::seeds;
-
-#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
-#[path = "../../../../tests/fuzz/src/load_file.rs"]
-mod target;
+use crate::fuzz;
 
 fn record(key: &[u8], value: &[u8]) -> Record {
     Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value), ttl_ms: None }
@@ -200,16 +196,11 @@ proptest! {
         let feeds = text.iter().filter(|byte| **byte == b'\n').count();
         let open = usize::from(text.last().is_some_and(|byte| *byte != b'\n'));
         prop_assert_eq!(count, feeds + open);
-        target::lines(&text);
+        fuzz::lines(&text);
     }
 
     #[test]
     fn a_parsed_line_round_trips_through_dump(text in prop::collection::vec(bytes(), 0..9)) {
-        target::lines(&text.concat());
+        fuzz::lines(&text.concat());
     }
-}
-
-#[test]
-fn the_fuzz_seeds_pass_the_fuzz_checks() {
-    seeds::run("lines", target::lines);
 }

@@ -5,12 +5,6 @@ use proptest::test_runner::RngSeed;
 
 use super::KEYS;
 
-#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
-#[path = "../../../../../tests/fuzz/src/config_file.rs"]
-mod config;
-#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
-#[path = "../../../../../tests/fuzz/src/seeds.rs"]
-mod seeds;
 
 /// Keys with values that are right by themselves, and mostly together.
 const RIGHT: &[(&str, &[&str])] = &[
@@ -58,12 +52,7 @@ proptest! {
 
     #[test]
     fn a_file_is_shown_as_one_that_says_the_same_or_its_mistakes_are_told(file in files(), noise in "\\PC*") {
-        config::config(file.as_bytes());
-        config::config(noise.as_bytes());
+        crate::fuzz::config(file.as_bytes());
+        crate::fuzz::config(noise.as_bytes());
     }
-}
-
-#[test]
-fn seeds_of_the_fuzz_target_survive() {
-    seeds::run("config", config::config);
 }

@@ -1,25 +1,18 @@
-//! The files of a durable node: a golden state directory, and the seeds of the fuzz targets that change it.
+//! Checks the contents of the golden state directory, which the storage targets mutate.
 //!
-//! Every later release must open `golden/format-1`, so never regenerate it; a new format gets a new directory. It is the disk
+//! Every later release must open `daemon/core/tests/golden/format-1`, so never regenerate it; a new format gets a new
+//! directory. It is the disk
 //! of one of three nodes. The cluster had two partitions and wrote `key-0` to `key-39`. The node was killed twice; then the
 //! changes in [`expected`] were made, and partition 1 was split. Those changes and the split are only in the log.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
-#[path = "../../../tests/fuzz/src/disk.rs"]
-mod disk;
-#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
-#[path = "../../../tests/fuzz/src/seeds.rs"]
-mod seeds;
-#[allow(unreachable_pub, reason = "a library for the fuzz targets")]
-#[path = "../../../tests/fuzz/src/state_dir.rs"]
-mod targets;
 
 use std::collections::BTreeMap;
 
-use disk::MemoryDisk;
 use haystack_core::directory::life::Life;
 use haystack_core::storage::IDENTITY;
+
+use crate::disk::MemoryDisk;
+use crate::state_dir::open;
 
 fn expected() -> BTreeMap<String, String> {
     let value = |number| match number {
@@ -36,7 +29,7 @@ fn the_golden_directory_opens_whole() {
     let life = Life::decode(&disk.files[IDENTITY]).unwrap();
     // The second time, the directory is as this release has left it.
     for seed in 0..2 {
-        let opened = targets::open(&mut disk, seed).unwrap();
+        let opened = open(&mut disk, seed).unwrap();
         assert_eq!(opened.notices, []);
         assert_eq!((Some(opened.node), &opened.life), (life.durable_node(), &life));
         let metadata = opened.stored.metadata();
@@ -68,24 +61,4 @@ fn the_golden_directory_opens_whole() {
         ];
         assert_eq!(replicas, golden);
     }
-}
-
-#[test]
-fn manifests_survive() {
-    seeds::run("manifest", targets::manifest);
-}
-
-#[test]
-fn checkpoints_survive() {
-    seeds::run("checkpoint", targets::checkpoint);
-}
-
-#[test]
-fn logs_survive() {
-    seeds::run("log", targets::log);
-}
-
-#[test]
-fn directories_survive() {
-    seeds::run("directory", targets::directory);
 }

@@ -1,12 +1,15 @@
-//! The target of backup files. `crate` is `haystackctl` here: its tests, or the modules that this library includes.
+//! The bodies of the `backup` and `lines` targets of `tests/fuzz`. They panic if a property is violated.
 
-use haystack_client::SlotRange;
+use haystack_client::{GroupId, LogIndex, SlotRange, Version};
 use haystack_wire::ids::Slot;
 use haystack_wire::slot::SLOTS;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::archive::{Defect, Item, Reader, Summary, Writer};
-use crate::lines::Record;
+use crate::lines::{Found, Lines, Record, parse, write, write_json};
+
+/// The read size in bytes; small, so that lines span several reads.
+const PIECE: usize = 7;
 
 /// Reads the input as it is, and again with valid checksums, which a fuzzer cannot guess. An accepted backup can be
 /// written again with the same contents.
@@ -50,4 +53,32 @@ pub(crate) fn with_checksums(data: &[u8]) -> Vec<u8> {
         end = start + 5 + u32::from_le_bytes([a, b, c, d]) as usize;
     }
     file
+}
+
+/// Parses input for `load`. Each line is a record, blank or an error, and each record survives a dump and a load.
+pub fn lines(data: &[u8]) {
+    let mut lines = Lines::new(data, PIECE);
+    let mut line = Vec::new();
+    while lines.next(&mut line).expect("memory can be read") != Found::End {
+        match parse(&line) {
+            Ok(None) => {}
+            Ok(Some(record)) => assert_round_trip(&record),
+            Err(bad) => assert!(!bad.to_string().is_empty()),
+        }
+    }
+    assert_eq!(lines.read, data.len() as u64, "a part was not read");
+}
+
+fn assert_round_trip(record: &Record) {
+    let mut text = Vec::new();
+    write(record, &mut text);
+    let version = Version { group: GroupId(1), index: LogIndex(2) };
+    write_json(record, version, &mut text);
+    let mut lines = Lines::new(&text[..], PIECE);
+    let mut line = Vec::new();
+    for _ in 0..2 {
+        assert_eq!(lines.next(&mut line).expect("memory can be read"), Found::Line);
+        assert_eq!(parse(&line).as_ref(), Ok(&Some(record.clone())));
+    }
+    assert_eq!(lines.next(&mut line).expect("memory can be read"), Found::End);
 }

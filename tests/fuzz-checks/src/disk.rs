@@ -20,11 +20,8 @@ impl MemoryDisk {
     /// The golden state directory of the first file format.
     pub fn golden() -> Self {
         static GOLDEN: LazyLock<MemoryDisk> = LazyLock::new(|| {
-            let parents = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-            let found =
-                parents.map(|dir| dir.join("daemon/core/tests/golden/format-1")).find(|dir| dir.is_dir());
+            let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../daemon/core/tests/golden/format-1");
             let mut disk = MemoryDisk { files: BTreeMap::new(), dirs: [DATA.to_owned()].into() };
-            let root = found.expect("the repository has a golden directory");
             disk.load(&root).expect("the golden directory is readable");
             disk
         });

@@ -1,5 +1,4 @@
-//! The target of the daemon's configuration file. It takes any bytes, and panics only if a rule is broken. `crate` is
-//! `haystackd` here: its tests, or what of it the library of the fuzz targets includes.
+//! The body of the `config` target of `tests/fuzz`. It accepts any bytes, and panics if a property is violated.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -1,0 +1,70 @@
+//! `haystackctl`: reads and writes a stormy-haystack cluster, and administers it.
+//!
+//! Data goes to standard output, words for people to standard error. The commands, the JSON shapes and the exit
+//! statuses are described in `docs/reference/json.md` and `docs/reference/errors.md`.
+
+mod archive;
+mod cli;
+mod clock;
+mod commands;
+mod context;
+mod failure;
+#[cfg(test)]
+#[path = "../../status/src/fixtures.rs"]
+mod fixtures;
+pub mod fuzz;
+mod lines;
+mod output;
+mod platform;
+mod signals;
+
+use std::process::ExitCode;
+
+use cli::Asked;
+use context::{Context, say};
+use failure::{Exit, Failure};
+use haystack_status::units;
+
+/// Runs the command that the process arguments name.
+pub fn main() -> ExitCode {
+    if let Some(exit) = commands::run_if_helper() {
+        return exit;
+    }
+    if let Err(error) = haystack_signals::emulate_defaults() {
+        say(&format!("cannot install signal handlers: {error}"));
+    }
+    disable_core_dumps();
+    let (ended, json) = match cli::parse(std::env::args_os()) {
+        Ok(Asked::Text(text)) => (output::line(&text).map(|()| Exit::Done), false),
+        Ok(Asked::Command(command, options)) => {
+            let json = options.json;
+            let options = if command.is_local() {
+                Ok(options)
+            } else {
+                cli::Options::of_environment().map(|outer| options.over(outer))
+            };
+            let context = options.and_then(Context::new);
+            (context.and_then(|context| commands::run(&command, &context)), json)
+        }
+        Err(failure) => (Err(failure), false),
+    };
+    ended.unwrap_or_else(|failure| tell(&failure, json)).into()
+}
+
+/// Keeps keys and data out of core dumps.
+fn disable_core_dumps() {
+    if std::env::var_os("HAYSTACK_DUMPABLE").is_none_or(|value| value != "1")
+        && let Err(error) = platform::disable_core_dumps()
+    {
+        say(&format!("cannot disable core dumps: {error}"));
+    }
+}
+
+fn tell(failure: &Failure, json: bool) -> Exit {
+    say(&failure.message);
+    if json {
+        // That it cannot be written changes nothing about how the command ended.
+        drop(output::json(&failure.to_json()));
+    }
+    failure.exit
+}
