@@ -53,6 +53,7 @@ use bytes::BufMut;
 use thiserror::Error;
 
 use crate::codec::{DecodeError, Reader, VARINT_MAX};
+pub use crate::ids::ConnectionId;
 use crate::ids::{Boot, LinkEnd, NetworkId, NodeId};
 use crate::keys::{KeyId, Rights, Role};
 
@@ -99,10 +100,6 @@ const VERSION_SHARED: u8 = 0;
 const LONG_SHARED_BYTES: usize = 23;
 const VERNEG_BYTES: usize = LONG_SHARED_BYTES + 2 + CRC_BYTES;
 const RESET_HEADER_BYTES: usize = 15;
-
-/// Identifies a connection at its receiver. Random for every handshake, so old packets never match.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConnectionId(pub u64);
 
 /// The type of a long datagram. Values are append-only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -222,3 +222,8 @@ impl fmt::Display for Version {
         write!(f, "{}.{}", self.group, self.index)
     }
 }
+
+/// Identifies a connection to its receiver, which picks it at random for each handshake, so that packets of an earlier
+/// association cannot match.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u64);

@@ -19,8 +19,7 @@ use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk};
 use thiserror::Error;
 
-use crate::datagram::ConnectionId;
-use crate::ids::NetworkId;
+use crate::ids::{ConnectionId, NetworkId};
 
 const CLUSTER_WORD: &str = "haystack-cluster-key-1";
 const CLIENT_WORD: &str = "haystack-client-key-1";

@@ -4,15 +4,13 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use crate::message::broadcast::Entries;
+pub use crate::message::copies::BOOTS_MAX;
 use crate::message::directory::{NODES_LIMIT, PartitionMap};
 use crate::message::format::{Blob, Boxed, Counter, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use crate::message::maintenance::{ClusterMode, SyncMark};
 use crate::message::snapshot::Part;
 use crate::message::view::ViewStart;
 use crate::message::{PIECE_LIMIT, SnapshotId};
-
-/// Boots that a manifest remembers.
-pub const BOOTS_MAX: usize = 64;
 
 /// The root of a data directory: its owner, and where the log is.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,14 @@
-//! Boundaries between the components of the daemon.
+//! Boundaries between modules.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+/// The only permitted cycle: these modules of `daemon/resp` import each other.
+const REDIS_CYCLE: &[&str] = &["backend", "command", "executor", "gateway", "op", "scan", "script", "topology", "users"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -17,10 +20,11 @@ fn modules(dir: &Path, parent: &[String]) -> Vec<(Vec<String>, String)> {
     for entry in fs::read_dir(dir).unwrap() {
         let file = entry.unwrap().path();
         let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
-        if name == "tests" {
+        if name == "tests" || file.extension().is_some_and(|extension| extension != "rs") {
             continue;
         }
-        let path = [parent, &[name]].concat();
+        let is_parent = name == "mod" || parent.is_empty() && ["lib", "main"].contains(&&*name);
+        let path = if is_parent { parent.to_vec() } else { [parent, &[name]].concat() };
         if file.is_dir() {
             found.extend(modules(&file, &path));
         } else {
@@ -35,44 +39,61 @@ fn modules(dir: &Path, parent: &[String]) -> Vec<(Vec<String>, String)> {
     found
 }
 
-/// The absolute paths that a module's code names through `crate::` and `super::`.
-fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
-    let mut found = Vec::new();
-    for (at, _) in code.match_indices("crate::").chain(code.match_indices("super::")) {
-        if code[..at].ends_with("::") {
-            continue;
-        }
-        let len = code[at..].find(|c: char| !(c.is_alphanumeric() || "_:".contains(c))).unwrap();
-        let mut path = module.to_vec();
-        for segment in code[at..at + len].split_terminator("::") {
+/// Expands the path or use tree at the start of `code`, relative to `module`, into absolute paths with their local names.
+fn expand(module: &[String], code: &str) -> Vec<(String, Vec<String>)> {
+    let (mut path, mut groups, mut found) = (module.to_vec(), Vec::new(), Vec::new());
+    let mut rest = code;
+    loop {
+        let end = rest.find(|c: char| !(c.is_alphanumeric() || "_:*".contains(c))).unwrap();
+        for segment in rest[..end].split(':') {
             match segment {
+                "" | "self" => {}
                 "crate" => path.clear(),
                 "super" => drop(path.pop()),
                 name => path.push(name.to_owned()),
             }
         }
-        let list = code[at + len..].strip_prefix('{').map_or("", |rest| rest.split('}').next().unwrap());
-        let names = list.split(',').map(|item| item.trim().split([':', ' ']).next().unwrap().to_owned());
-        found.extend(names.map(|name| [&path[..], &[name]].concat()));
+        rest = &rest[end..];
+        if rest.starts_with('{') {
+            groups.push(path.clone());
+        } else {
+            let alias = rest.strip_prefix(" as ").and_then(|rest| rest.split([',', ';', '}']).next());
+            let name = alias.map(str::to_owned).or(path.last().cloned()).filter(|_| end > 0);
+            found.extend(name.map(|name| (name, path.clone())));
+            let Some(prefix) = groups.last() else { return found };
+            path.clone_from(prefix);
+            rest = &rest[rest.find([',', '}']).unwrap()..];
+            groups.pop_if(|_| rest.starts_with('}'));
+        }
+        rest = rest[1..].trim_start();
     }
-    found
 }
 
-/// The imports between the children of `scope` that form or connect cycles.
-fn cycles(modules: &[(Vec<String>, String)], scope: &[&str]) -> BTreeMap<String, BTreeSet<String>> {
+/// The imports between the children of `scope` that form or connect cycles, with one imported item each.
+fn cycles(modules: &[(Vec<String>, String)], scope: &[&str]) -> BTreeMap<String, BTreeMap<String, String>> {
+    let roots = modules.iter().filter(|(module, _)| module.is_empty());
+    let uses = roots.flat_map(|(_, code)| code.split("use ").skip(1));
+    let exports: BTreeMap<_, _> = uses.flat_map(|tree| expand(&[], tree)).collect();
+    assert!(!exports.contains_key("*"), "a glob import in a crate root can hide cycles; list the names");
     let child = |path: &[String]| path.get(scope.len()).filter(|_| path[..scope.len()] == *scope).cloned();
-    let mut graph: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut graph: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     for (module, code) in modules {
         let Some(from) = child(module) else { continue };
-        let targets = imports(module, code).into_iter().filter_map(|path| child(&path));
-        graph.entry(from.clone()).or_default().extend(targets.filter(|to| *to != from));
+        let targets = graph.entry(from.clone()).or_default();
+        let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+        for (at, _) in starts.filter(|(at, _)| !code[..*at].ends_with("::")) {
+            for (name, path) in expand(module, &code[at..]) {
+                let to = child(exports.get(&path[0]).unwrap_or(&path));
+                targets.extend(to.filter(|to| *to != from).map(|to| (to, name)));
+            }
+        }
     }
-    assert!(!graph.is_empty(), "no modules in {scope:?}");
+    assert!(scope.is_empty() || !graph.is_empty(), "no modules in {scope:?}");
     loop {
         let before = graph.clone();
         graph.retain(|name, targets| {
-            targets.retain(|target| before.contains_key(target));
-            !targets.is_empty() && before.values().any(|targets| targets.contains(name))
+            targets.retain(|target, _| before.contains_key(target));
+            !targets.is_empty() && before.values().any(|targets| targets.contains_key(name))
         });
         if graph == before {
             return graph;
@@ -83,23 +104,32 @@ fn cycles(modules: &[(Vec<String>, String)], scope: &[&str]) -> BTreeMap<String,
 #[test]
 fn a_cycle_is_found_in_every_form_of_import() {
     let modules = [
-        ("a", "use crate::{b, d};"),
+        ("", "pub use e::{E as Renamed, F};"),
+        ("a", "use crate::{d::{X, Y}, b};"),
         ("b/inner", "use super::super::c::C;"),
-        ("c", "crate::a::f();"),
+        ("c", "use crate::Renamed;"),
         ("d", ""),
+        ("e", "crate::a::f();"),
     ]
-    .map(|(path, code)| (path.split('/').map(str::to_owned).collect(), code.to_owned()));
-    assert_eq!(cycles(&modules, &[]).into_keys().collect::<Vec<_>>(), ["a", "b", "c"]);
+    .map(|(path, code)| (path.split_terminator('/').map(str::to_owned).collect(), code.to_owned()));
+    assert_eq!(cycles(&modules, &[]).into_keys().collect::<Vec<_>>(), ["a", "b", "c", "e"]);
 }
 
 #[test]
-fn components_have_no_import_cycles() {
-    let core = modules(&root().join("daemon/core/src"), &[]);
-    let daemon = modules(&root().join("daemon/haystackd/src"), &[]);
-    let scopes = [&[][..], &["node"], &["node", "control"], &["directory"]];
-    let found: Vec<_> =
-        scopes.iter().map(|scope| cycles(&core, scope)).chain([cycles(&daemon, &[])]).collect();
-    assert!(found.iter().all(BTreeMap::is_empty), "move what they share into its own module: {found:?}");
+fn modules_have_no_import_cycles() {
+    let manifest: toml::Table = fs::read_to_string(root().join("Cargo.toml")).unwrap().parse().unwrap();
+    let members = manifest["workspace"]["members"].as_array().unwrap();
+    let crates = members.iter().map(|dir| (dir.as_str().unwrap(), &[][..]));
+    let nested = [&["node"][..], &["node", "control"], &["directory"]].map(|scope| ("daemon/core", scope));
+    let mut found = Vec::new();
+    for (dir, scope) in crates.chain(nested) {
+        let graph = cycles(&modules(&root().join(dir).join("src"), &[]), scope);
+        let expected = if dir == "daemon/resp" { REDIS_CYCLE } else { &[] };
+        if !graph.keys().eq(expected) {
+            found.push(format!("{dir} {scope:?}: {graph:?}"));
+        }
+    }
+    assert!(found.is_empty(), "move what these modules share into its own module:\n{}", found.join("\n"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Chooses a kernel with netem: the host's, or that of a User Mode Linux guest.
 
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use haystack_e2e::root;
@@ -61,7 +62,7 @@ fn has_guest() -> bool {
 /// # Returns
 /// The error message, if `exec` fails.
 pub(crate) fn run_in_guest() -> String {
-    let output = crate::suite::output();
+    let output = output();
     let this = std::env::current_exe().unwrap();
     let error = Command::new(root().join("tests/netem/uml"))
         .arg(output)
@@ -70,4 +71,12 @@ pub(crate) fn run_in_guest() -> String {
         .args(std::env::args_os().skip(1))
         .exec();
     format!("tests/netem/uml: {error}")
+}
+
+/// Where the logs of failed scenarios are kept: a directory that the guest may write to.
+pub(crate) fn output() -> PathBuf {
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from);
+    let output = target.join("netem");
+    std::fs::create_dir_all(&output).unwrap();
+    output
 }

@@ -2,13 +2,11 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
-use haystack_e2e::root;
-
 use crate::goodput;
-use crate::kernel::namespaces;
+use crate::kernel::{namespaces, output};
 use crate::network::CLIENTS;
 use crate::report::{Row, table};
 use crate::scenarios::{ALL, Scenario};
@@ -17,14 +15,6 @@ use crate::scenarios::{ALL, Scenario};
 const LIMIT: &str = "300";
 /// The pseudo-scenario that measures goodput.
 const GOODPUT: &str = "goodput";
-
-/// Where the logs of failed scenarios are kept: a directory that the guest may write to.
-pub(crate) fn output() -> PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from);
-    let output = target.join("netem");
-    fs::create_dir_all(&output).unwrap();
-    output
-}
 
 /// Runs each scenario with these seeds, and prints the results.
 pub(crate) fn run(scenarios: &[&Scenario], seeds: &[u64]) -> ExitCode {

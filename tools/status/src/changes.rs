@@ -3,10 +3,9 @@
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
-use crate::health::who;
 use crate::plans::{in_short, sum};
 use crate::text::count;
-use crate::view::View;
+use crate::view::{View, who};
 
 /// One line each for draining nodes, joining nodes, the open plans, and the reason why further plans are blocked.
 pub(crate) fn lines(view: &View) -> Vec<String> {

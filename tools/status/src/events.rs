@@ -9,7 +9,7 @@ use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 
-use crate::health::group_name;
+use crate::view::group_name;
 use crate::plans::purpose as purpose_word;
 use crate::show::state_word;
 

@@ -14,7 +14,7 @@ use crate::plans::learners;
 use crate::roster::{Row, rows};
 use crate::storage;
 use crate::text::count;
-use crate::view::{View, counter};
+use crate::view::{View, counter, founding, group_name, is_restoring, who};
 
 /// Most runs of partition numbers that a message lists in full.
 const RUNS_MAX: usize = 6;
@@ -88,7 +88,7 @@ pub fn missing(view: &View) -> Vec<String> {
 }
 
 fn restore(view: &View) -> Option<String> {
-    (storage::is_restoring(view) == Some(true)).then(|| storage::RESTORING.to_owned())
+    (is_restoring(view) == Some(true)).then(|| storage::RESTORING.to_owned())
 }
 
 /// Whether a group lacks a replica that a running node can take, or has lost so many that it cannot lose another.
@@ -145,25 +145,6 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     let open = plans.plans.len() as u64;
     missing.extend((open > 0).then(|| format!("{} open", count(open, "plan"))));
     missing
-}
-
-/// Explains what the bootstrap is waiting for, or returns `None` if the cluster is bootstrapped.
-pub(crate) fn founding(view: &View) -> Option<String> {
-    let why = no_cluster(view)?;
-    let waits_for = &view.base.waits_for;
-    Some(if waits_for.is_empty() { why.to_owned() } else { format!("{why}: {waits_for}") })
-}
-
-fn no_cluster(view: &View) -> Option<&'static str> {
-    match view.base.standing {
-        Standing::Founding if view.base.founders.is_empty() => {
-            Some("this daemon has not joined a cluster yet")
-        }
-        Standing::Founding => Some("the cluster is not bootstrapped yet"),
-        Standing::Standby => Some("no member of the cluster answers"),
-        Standing::Member if view.partitions().next().is_none() => Some("the cluster has no partitions yet"),
-        Standing::Member => None,
-    }
 }
 
 /// The initial members that have not joined or do not answer. Those configured by IP address are matched by address;
@@ -332,16 +313,6 @@ fn to_settle(view: &View) -> impl Iterator<Item = String> {
     let members = view.answers.iter().map(|(_, status)| status);
     let said = members.filter(|status| status.standing == Standing::Member && !status.waits_for.is_empty());
     said.map(|status| format!("{} reports: {}", status.name, status.waits_for))
-}
-
-/// Formats a node's name and address.
-pub fn who(node: &NodeStatus) -> String {
-    if node.name.is_empty() { node.addr.to_string() } else { format!("{} ({})", node.name, node.addr) }
-}
-
-/// Formats a group's name.
-pub fn group_name(group: GroupId) -> String {
-    if group == GroupId::DIRECTORY { "the directory".to_owned() } else { format!("partition {group}") }
 }
 
 /// Formats groups as `the directory, partitions 1, 2, 5`. Returns `None` if there are none.

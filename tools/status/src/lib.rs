@@ -24,8 +24,8 @@ pub mod units;
 mod view;
 
 pub use facts::{Facts, lag};
-pub use health::{Health, Report, before_restart, group_name, judge, missing, names, names_of, who};
+pub use health::{Health, Report, before_restart, judge, missing, names, names_of};
 pub use level::Levels;
 pub use overview::Overview;
-pub use storage::{can_return, is_restoring};
-pub use view::{Coordinator, NotBootstrapped, Survey, View, counter};
+pub use storage::can_return;
+pub use view::{Coordinator, NotBootstrapped, Survey, View, counter, group_name, is_restoring, who};

@@ -4,10 +4,9 @@ use haystack_client::{NodeId, NodeStatus};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use serde_json::{Value, json};
 
-use crate::health::{group_name, who};
 use crate::plans::learners;
 use crate::units;
-use crate::view::View;
+use crate::view::{View, group_name, who};
 
 const REMEDY: &str = "delete keys, add nodes, or raise `memory_limit` (a restart is safe only when `haystackctl rolling-check` allows it)";
 

@@ -15,10 +15,10 @@ use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
-use crate::health::{Health, Report, group_name, judge};
+use crate::health::{Health, Report, judge};
 use crate::roster::{Row, rows};
 use crate::show::{self, Load};
-use crate::view::{View, counter};
+use crate::view::{View, counter, group_name};
 use crate::{events, level, plans, storage};
 use links::{Inbound, Matrix};
 use traffic::Traffic;

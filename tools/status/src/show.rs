@@ -12,7 +12,7 @@ use crate::facts::{Deficit, lag};
 use crate::health::{Health, Report, cause, names};
 use crate::roster::{Row, rows};
 use crate::text::{self, Column};
-use crate::view::View;
+use crate::view::{View, is_restoring};
 use crate::{changes, level, memory, redis, storage};
 
 /// Most unhealthy groups that get a row each.
@@ -342,7 +342,7 @@ pub fn json(view: &View, report: &Report) -> Value {
         "degree": base.degree,
         "storage": storage::json(view),
         "feature_level": level::json(view),
-        "restoring": storage::is_restoring(view),
+        "restoring": is_restoring(view),
         "coordinator": coordinator_json(view),
         "plans": changes::json(view),
         "deficit": deficit_json(&Deficit::of(&view.groups, base.degree)),

@@ -7,9 +7,8 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{Condition, DiskState};
 use serde_json::{Value, json};
 
-use crate::health::who;
 use crate::text::count;
-use crate::view::{View, counter};
+use crate::view::{View, counter, is_restoring, who};
 
 /// The problem while a restore is unfinished.
 pub(crate) const RESTORING: &str = "a restore is unfinished, so other clients are refused: wait for it, or resume it with \
@@ -120,11 +119,6 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
         )
     });
     quarantines.chain(memory)
-}
-
-/// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
-pub fn is_restoring(view: &View) -> Option<bool> {
-    counter(&view.base, "cluster.restoring").map(|restoring| restoring > 0)
 }
 
 /// Whether a node that does not answer still has its replicas, and votes again once it is started.

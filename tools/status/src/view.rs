@@ -9,8 +9,6 @@ use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{PlanStatus, Plans};
 
 use crate::facts::Facts;
-use crate::health::founding;
-use crate::storage::is_restoring;
 
 /// The results of asking daemons for their status.
 #[derive(Clone, Debug, Default)]
@@ -222,4 +220,38 @@ fn completeness(status: &Status) -> (bool, u64, usize, usize, usize) {
     let count = |is_such: fn(&NodeStatus) -> bool| status.nodes.iter().filter(|node| is_such(node)).count();
     let led = status.groups.iter().filter(|group| group.leader.is_some()).count();
     (is_member, status.epoch.0, count(|node| node.reported), led, count(|node| node.up))
+}
+
+/// Why the cluster is not bootstrapped and what it waits for. `None` once it has partitions.
+pub(crate) fn founding(view: &View) -> Option<String> {
+    let why = no_cluster(view)?;
+    let waits_for = &view.base.waits_for;
+    Some(if waits_for.is_empty() { why.to_owned() } else { format!("{why}: {waits_for}") })
+}
+
+fn no_cluster(view: &View) -> Option<&'static str> {
+    match view.base.standing {
+        Standing::Founding if view.base.founders.is_empty() => {
+            Some("this daemon has not joined a cluster yet")
+        }
+        Standing::Founding => Some("the cluster is not bootstrapped yet"),
+        Standing::Standby => Some("no member of the cluster answers"),
+        Standing::Member if view.partitions().next().is_none() => Some("the cluster has no partitions yet"),
+        Standing::Member => None,
+    }
+}
+
+/// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
+pub fn is_restoring(view: &View) -> Option<bool> {
+    counter(&view.base, "cluster.restoring").map(|restoring| restoring > 0)
+}
+
+/// Formats a node's name and address.
+pub fn who(node: &NodeStatus) -> String {
+    if node.name.is_empty() { node.addr.to_string() } else { format!("{} ({})", node.name, node.addr) }
+}
+
+/// Formats a group's name.
+pub fn group_name(group: GroupId) -> String {
+    if group == GroupId::DIRECTORY { "the directory".to_owned() } else { format!("partition {group}") }
 }

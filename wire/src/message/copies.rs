@@ -8,7 +8,9 @@ use super::format::{Addr, Amount, Fixed, Flag, Many, Maybe, Plain, record};
 use super::maintenance::SyncMark;
 use super::membership::{Beacon, Gossip, GossipBody};
 use crate::ids::{Ballot, Boot, ClusterId, GroupId, HistoryId, LogIndex, NodeId, ViewId};
-use crate::storage::BOOTS_MAX;
+
+/// Boots that a manifest remembers.
+pub const BOOTS_MAX: usize = 64;
 
 /// Makes an inquiry longer than any answer, so that a forged source address amplifies nothing.
 const INQUIRY_PADDING: u16 = 700;
