@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The only permitted cycle: these modules of `daemon/resp` import each other.
-const REDIS_CYCLE: &[&str] = &["backend", "command", "executor", "gateway", "op", "scan", "script", "topology", "users"];
+const REDIS_CYCLE: &[&str] =
+    &["backend", "command", "executor", "gateway", "op", "scan", "script", "topology", "users"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

@@ -5,7 +5,6 @@
 //! of one of three nodes. The cluster had two partitions and wrote `key-0` to `key-39`. The node was killed twice; then the
 //! changes in [`expected`] were made, and partition 1 was split. Those changes and the split are only in the log.
 
-
 use std::collections::BTreeMap;
 
 use haystack_core::directory::life::Life;

@@ -9,9 +9,9 @@ use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 
-use crate::view::group_name;
 use crate::plans::purpose as purpose_word;
 use crate::show::state_word;
+use crate::view::group_name;
 
 /// Formats the time `age_ms` before `wall` in UTC, such as `2026-01-31T12:34:56.789Z`.
 pub fn time(wall: SystemTime, age_ms: u64) -> String {

@@ -14,7 +14,7 @@ use crate::plans::learners;
 use crate::roster::{Row, rows};
 use crate::storage;
 use crate::text::count;
-use crate::view::{View, counter, founding, group_name, is_restoring, who};
+use crate::view::{View, counter, founding, group_name, is_restoring, no_cluster, who};
 
 /// Most runs of partition numbers that a message lists in full.
 const RUNS_MAX: usize = 6;

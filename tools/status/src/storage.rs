@@ -8,7 +8,7 @@ use haystack_wire::message::maintenance::{Condition, DiskState};
 use serde_json::{Value, json};
 
 use crate::text::count;
-use crate::view::{View, counter, is_restoring, who};
+use crate::view::{View, is_restoring, who};
 
 /// The problem while a restore is unfinished.
 pub(crate) const RESTORING: &str = "a restore is unfinished, so other clients are refused: wait for it, or resume it with \

@@ -229,7 +229,7 @@ pub(crate) fn founding(view: &View) -> Option<String> {
     Some(if waits_for.is_empty() { why.to_owned() } else { format!("{why}: {waits_for}") })
 }
 
-fn no_cluster(view: &View) -> Option<&'static str> {
+pub(crate) fn no_cluster(view: &View) -> Option<&'static str> {
     match view.base.standing {
         Standing::Founding if view.base.founders.is_empty() => {
             Some("this daemon has not joined a cluster yet")

@@ -145,7 +145,7 @@ fn meant(name: &str) -> Option<&'static str> {
         "tls_key_file" => Some("resp_tls_key"),
         "maxmemory" => Some("memory_limit"),
         "dir" => Some("state_dir"),
-        name => near_match(name, KEYS),
+        name => near_match(name, KEYS.iter().copied()),
     }
 }
 

@@ -7,6 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use structopt::StructOpt as _;
+
 use super::file::{Places, parse};
 use super::resolve::{Host, resolve_on};
 use super::*;
@@ -281,40 +283,9 @@ fn a_relative_path_is_relative_to_what_names_it() {
 
 #[test]
 fn keys_flags_and_their_places_are_one_list() {
-    let full = Settings {
-        name: Some("x".into()),
-        cluster: Some("x".into()),
-        listen: Some("x".into()),
-        advertise: Some("x".into()),
-        founders: vec!["x".into()],
-        seeds: vec!["x".into()],
-        zone: Some("x".into()),
-        host: Some("x".into()),
-        replicas: Some(1),
-        repair_after: Some(Duration::ZERO),
-        durable: Some(true),
-        leave_on_stop: Some(true),
-        leave_within: Some(Duration::ZERO),
-        partitions: Some(1),
-        key_file: Some("x".into()),
-        state_dir: Some("x".into()),
-        memory_limit: Some(Size(1)),
-        value_limit: Some(Size(1)),
-        congestion: Some("x".into()),
-        read_lease: Some(1),
-        busy_poll: Some(1),
-        metrics: Some("x".into()),
-        resp: Some("x".into()),
-        resp_cluster: Some("x".into()),
-        resp_users: Some("x".into()),
-        resp_tls_cert: Some("x".into()),
-        resp_tls_key: Some("x".into()),
-        resp_timeout: Some(1),
-        insecure_resp_without_tls: Some("x".into()),
-        insecure_listen_without_key: Some("x".into()),
-        log_level: Some("x".into()),
-        log_format: Some("x".into()),
-    };
+    let value = |key| if ["durable", "leave_on_stop"].contains(&key) { "true" } else { "1" };
+    let flags = KEYS.iter().map(|&key| format!("--{}={}", key.replace('_', "-"), value(key)));
+    let full = Settings::from_iter_safe(["run".to_owned()].into_iter().chain(flags)).unwrap();
     assert_eq!(full.given().collect::<Vec<_>>(), KEYS);
     assert_eq!(full.clone().over(Settings::default()), full);
     assert_eq!(Settings::default().over(full.clone()), full);

@@ -5,7 +5,6 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::fuzz::{self, read, with_checksums};
 
-
 /// A file of format 1, which every later release must read. It is also the seed of the fuzz target.
 const GOLDEN: &[u8] = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1");
 const GOLDEN_HEADER: Header =

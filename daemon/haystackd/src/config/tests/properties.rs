@@ -5,7 +5,6 @@ use proptest::test_runner::RngSeed;
 
 use super::KEYS;
 
-
 /// Keys with values that are right by themselves, and mostly together.
 const RIGHT: &[(&str, &[&str])] = &[
     ("founders", &["[\"127.0.0.1\"]", "[\"n1\", \"10.0.0.2:7500\"]"]),

@@ -1,0 +1,152 @@
+//! The config keys. Each is declared once, and is also a flag of `haystackd run`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use haystack_input::units;
+use serde::Deserialize;
+use structopt::StructOpt;
+
+use super::values::{self, Size};
+
+/// Generates [`Settings`] and [`KEYS`]. Each type is an `Option` or a `Vec`, which is empty if the key is not set.
+macro_rules! settings {
+    ($($(#[$($attribute:tt)*])* $key:ident: $container:ident<$value:ident>,)*) => {
+        /// The settings as written: keys of the file and flags of the same names.
+        #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, StructOpt)]
+        #[serde(deny_unknown_fields, default)]
+        pub(crate) struct Settings {
+            $($(#[$($attribute)*])* pub(crate) $key: $container<$value>,)*
+        }
+
+        pub(super) const KEYS: &[&str] = &[$(stringify!($key)),*];
+
+        impl Settings {
+            /// Fills the keys that are not set from `fallback`.
+            pub(super) fn over(self, fallback: Self) -> Self {
+                Self { $($key: if self.$key.as_slice().is_empty() { fallback.$key } else { self.$key },)* }
+            }
+
+            /// The keys that are set.
+            pub(super) fn given(&self) -> impl Iterator<Item = &'static str> {
+                [$((!self.$key.as_slice().is_empty()).then_some(stringify!($key))),*].into_iter().flatten()
+            }
+        }
+    };
+}
+
+settings! {
+    /// Node name, unique in the cluster [default: the hostname]
+    #[structopt(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Cluster name; nodes and clients that use another name are ignored [default: haystack]
+    #[structopt(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// UDP address to listen on; `[::]:7400` is every address of the host [default: 127.0.0.1:7400]
+    #[structopt(long, value_name = "IP[:PORT]")]
+    listen: Option<String>,
+    /// Address at which peers reach this node [default: `listen`, or this host's entry in `founders`]
+    #[structopt(long, value_name = "HOST[:PORT]")]
+    advertise: Option<String>,
+    /// Initial members that bootstrap the cluster; the list must be identical on all of them
+    #[structopt(long, value_name = "HOST[:PORT],...", use_delimiter = true, require_delimiter = true)]
+    founders: Vec<String>,
+    /// Members of an existing cluster to join; names are resolved again if none responds
+    #[structopt(long, value_name = "HOST[:PORT],...", use_delimiter = true, require_delimiter = true)]
+    seeds: Vec<String>,
+    /// Failure domain, such as a rack or site; replicas of a partition are spread across zones
+    #[structopt(long, value_name = "NAME")]
+    zone: Option<String>,
+    /// Physical host, if the address does not identify it; replicas are spread across hosts
+    #[structopt(long, value_name = "NAME")]
+    host: Option<String>,
+    /// Replicas per partition at bootstrap, 1 to 9 [default: 3]
+    #[structopt(long, value_name = "COUNT")]
+    replicas: Option<u32>,
+    /// How long a node may be unreachable before its replicas are replaced, 1s to 1d [default: 10s, or 5min
+    /// for a durable node]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = units::seconds))]
+    #[serde(deserialize_with = "values::de_seconds")]
+    repair_after: Option<Duration>,
+    /// Move all replicas to other nodes before stopping: true or false [default: false]
+    #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
+    #[serde(deserialize_with = "values::de_boolean")]
+    leave_on_stop: Option<bool>,
+    /// Time limit for --leave-on-stop, 1s to 1h [default: 10min]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = units::seconds))]
+    #[serde(deserialize_with = "values::de_seconds")]
+    leave_within: Option<Duration>,
+    /// Number of partitions at bootstrap [default: 64]
+    #[structopt(long, value_name = "COUNT")]
+    partitions: Option<u32>,
+    /// Cluster key file, created by `haystackctl key new`
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    key_file: Option<PathBuf>,
+    /// Sync writes to `state_dir` before acknowledging them, so that they survive a restart of all nodes: true or false
+    /// [default: false]. To convert a running cluster, restart one node at a time
+    #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
+    #[serde(deserialize_with = "values::de_boolean")]
+    durable: Option<bool>,
+    /// Directory for the node's identity file and, if it is durable, its data [default: /var/lib/haystack]
+    #[structopt(long, value_name = "DIR", parse(from_os_str))]
+    state_dir: Option<PathBuf>,
+    /// Memory for the keys, values and sessions of all partitions on this node; beyond it, writes that add data are
+    /// refused [default: about half of the RAM or cgroup limit, at most 4GiB]
+    #[structopt(long, value_name = "SIZE")]
+    memory_limit: Option<Size>,
+    /// Maximum value size [default: 1MiB]
+    #[structopt(long, value_name = "SIZE")]
+    value_limit: Option<Size>,
+    /// Congestion control between nodes: `cubic` (loss-based, like TCP) or `model` (tolerates random loss) [default:
+    /// cubic]
+    #[structopt(long, value_name = "NAME")]
+    congestion: Option<String>,
+    /// Lease that lets a leader serve reads locally, 200ms to 1s; 0 disables it. A bare number is milliseconds
+    /// [default: 0]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
+    #[serde(deserialize_with = "values::de_millis")]
+    read_lease: Option<u32>,
+    /// How long to poll for packets before sleeping, up to 1ms; lowers latency but may use a full core. A bare number
+    /// is microseconds [default: 0]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::micros))]
+    #[serde(deserialize_with = "values::de_micros")]
+    busy_poll: Option<u32>,
+    /// HTTP address for the status page, /metrics (Prometheus), /healthz and /readyz [default: none]
+    #[structopt(long, value_name = "IP[:PORT]")]
+    metrics: Option<String>,
+    /// TCP address for Redis clients. Beyond loopback it needs --resp-users and TLS [default: none]
+    #[structopt(long, value_name = "IP[:PORT]")]
+    resp: Option<String>,
+    /// TCP address for Redis Cluster clients, which send each command to the daemon that leads its key [default: none]
+    #[structopt(long, value_name = "IP[:PORT]")]
+    resp_cluster: Option<String>,
+    /// Users file, created by `haystackd user add`; Redis clients must then authenticate
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    resp_users: Option<PathBuf>,
+    /// PEM certificate chain; Redis clients must then use TLS
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    resp_tls_cert: Option<PathBuf>,
+    /// PEM private key of that certificate
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    resp_tls_key: Option<PathBuf>,
+    /// Time within which a Redis command is answered, 100ms to 5s; keep it below the clients' own timeout. A bare number is
+    /// milliseconds [default: 1500ms]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
+    #[serde(deserialize_with = "values::de_millis")]
+    resp_timeout: Option<u32>,
+    /// Set to `yes-i-know` to serve Redis clients beyond loopback without TLS. Tokens and data then cross the network in clear
+    /// text
+    #[structopt(long, value_name = "WORDS")]
+    insecure_resp_without_tls: Option<String>,
+    /// Set to `yes-i-know` to listen on a non-loopback address without a key. Anyone who can reach the port can then
+    /// read, change and delete all data
+    #[structopt(long, value_name = "WORDS")]
+    insecure_listen_without_key: Option<String>,
+    /// Log level: error, warning, info, debug or trace (debug builds only), with optional overrides per component, as
+    /// in `info,links=debug` [default: info]
+    #[structopt(long, value_name = "LEVELS")]
+    log_level: Option<String>,
+    /// Log format on standard error: `terminal` or `json` [default: terminal]
+    #[structopt(long, value_name = "FORMAT")]
+    log_format: Option<String>,
+}
