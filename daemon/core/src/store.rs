@@ -364,8 +364,9 @@ impl Store {
 
     /// Discards the store, returning its records so that they can be freed incrementally.
     pub fn into_remains(self) -> Remains {
-        let tables = *self.tables;
-        Remains(tree::Remains::of([self.records].into_iter().chain(tables).flat_map(Records::into_trees)))
+        let live = [self.records].into_iter().chain(*self.tables).flat_map(Records::into_trees);
+        let saved = self.overlays.backups.into_iter().flat_map(backup::Backup::into_trees);
+        Remains(tree::Remains::of(live.chain(saved)))
     }
 
     /// Sessions after `after` in the order of ids, for [`Activity`].

@@ -19,7 +19,7 @@ use super::{Group, Handled, Machine, ReplyTo, Sink};
 use crate::mutation::mutated;
 use crate::store::Store;
 
-/// Most attempts that a replica keeps. Another one replaces an ended attempt, or else the one that has been idle longest.
+/// Most attempts that a replica keeps. Another one replaces an ended attempt, or else is refused.
 const ATTEMPTS_MAX: usize = 16;
 /// A hold is paid off by this many times its length without one, so backups delay writes for at most a fifth of the time.
 const REST_FACTOR: u32 = 4;
@@ -76,6 +76,11 @@ impl Backups {
         self.held_since.map(|since| {
             since + HOLD_MAX.saturating_sub(self.rested_at.saturating_since(since) / REST_FACTOR)
         })
+    }
+
+    fn is_full(&self) -> bool {
+        self.attempts.iter().filter(|attempt| !matches!(attempt.state, State::Ended(_))).count()
+            == ATTEMPTS_MAX
     }
 
     fn find(&mut self, id: u64) -> Option<&mut Attempt> {
@@ -168,8 +173,9 @@ impl Group {
     }
 
     fn probe(&self, now: Instant, slots: SlotRange) -> Action {
-        let is_busy =
-            |backups: &Backups| backups.held_since.is_some() || backups.rested_at > now + REST_OWED_MAX;
+        let is_busy = |backups: &Backups| {
+            backups.is_full() || backups.held_since.is_some() || backups.rested_at > now + REST_OWED_MAX
+        };
         match self.check_current(slots) {
             Err(refusal) => Action::Refuse(refusal),
             Ok(()) if self.backups.as_deref().is_some_and(is_busy) => Action::Refuse(Refusal::Overloaded),
@@ -187,9 +193,12 @@ impl Group {
         if let Some(attempt) = backups.find(id) {
             return Action::Reply(BackupReply::Held(Source { node, index: attempt.index }));
         }
+        if backups.is_full() {
+            return Action::Refuse(Refusal::Overloaded);
+        }
         if backups.attempts.len() == ATTEMPTS_MAX {
             backups.attempts.sort_by_key(|attempt| (!matches!(attempt.state, State::Ended(_)), attempt.used));
-            self.transfer.free_later(store.end_backup(backups.attempts.remove(0).id));
+            backups.attempts.remove(0);
         }
         store.begin_backup(id, index, time);
         // The only partition has no others to agree with: its instant is now.

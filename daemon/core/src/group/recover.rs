@@ -62,6 +62,7 @@ impl Group {
         let end = self.broadcast.len();
         for Division { at, new } in given.iter().copied().chain(sign) {
             let Machine::Data(store) = &mut self.machine else { break };
+            self.transfer.free_later(store.end_backups_for_split(at, new));
             let Some(half) = store.divide(end, at, new) else { continue };
             let replicas = self.replicas().to_vec();
             let slots = Some(half.slots());

@@ -10,6 +10,7 @@ use haystack_wire::slot::slot_of;
 
 use super::*;
 
+mod backups;
 mod division;
 mod leases;
 

@@ -203,6 +203,7 @@ impl Group {
             return;
         };
         let Some(chain) = self.broadcast.chain(stop + 1) else { return };
+        self.transfer.free_later(store.end_backups_for_split(at, new));
         let Some(half) = store.divide(stop, at, new) else { return };
         let start = ViewStart {
             group: new,

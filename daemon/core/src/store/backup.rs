@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use haystack_wire::ids::{GroupId, LogIndex, SessionId};
+use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot};
 use haystack_wire::message::backup::{FrozenPage, KeyLock, LockedKey};
 use haystack_wire::message::data::{Item, Listed, TransactionId, Update};
 
@@ -84,6 +84,10 @@ impl Backup {
                 self.decisions.insert(transaction, decision.clone());
             }
         }
+    }
+
+    pub(super) fn into_trees(self) -> [Tree; 3] {
+        [self.records, self.deadlines, self.locks]
     }
 
     fn bytes(&self) -> u64 {
@@ -242,9 +246,14 @@ impl Store {
 
     /// Ends a backup, and returns its old values, which may be too many to free at once.
     pub fn end_backup(&mut self, id: u64) -> Option<Remains> {
-        let Backup { records, deadlines, locks, .. } = self.overlays.backups.remove(self.find_backup(id)?);
-        let trees = [records, deadlines, locks];
+        let trees = self.overlays.backups.remove(self.find_backup(id)?).into_trees();
         trees.iter().any(|tree| tree.len() > 0).then(|| Remains(tree::Remains::of(trees)))
+    }
+
+    /// Ends the backups that this split would otherwise free all at once, and returns their old values.
+    pub fn end_backups_for_split(&mut self, at: Slot, new: GroupId) -> Option<Remains> {
+        (self.can_split(at, new) && !self.overlays.backups.is_empty())
+            .then(|| Remains(tree::Remains::of(self.overlays.backups.drain(..).flat_map(Backup::into_trees))))
     }
 
     fn find_backup(&self, id: u64) -> Option<usize> {

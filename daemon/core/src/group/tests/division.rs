@@ -9,7 +9,7 @@ use haystack_wire::message::view::GroupReport;
 
 use super::*;
 
-const OLD: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
+pub(super) const OLD: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
 
 pub(super) fn id(at: usize) -> NodeId {
     NodeId([at as u8 + 1; 16])
@@ -177,7 +177,7 @@ fn a_group_that_gave_slots_away_changes_no_more_until_the_map_says_so() {
 }
 
 /// A map with one partition, of one replica.
-fn map(slots: SlotRange) -> PartitionMap {
+pub(super) fn map(slots: SlotRange) -> PartitionMap {
     let partition = Partition {
         group: GroupId(1),
         history: HistoryId(0),
