@@ -1,7 +1,7 @@
-//! A replica of one group: total order broadcast, election and state machine put together.
+//! One replica of a group, with the components that serve clients, change views and transfer snapshots.
 //!
-//! The parts do not know each other: their outputs are routed here. Nothing is sent from here; what is to be
-//! sent, answered or told goes into a [`Sink`], in order.
+//! Each component owns its state and borrows the `Replica` when it needs the log or the state machine. [`Group`] passes
+//! events to them and routes their outputs. It does no I/O: messages and replies go into a [`Sink`], in order.
 
 mod audit;
 mod backups;
@@ -134,23 +134,23 @@ impl Group {
         + size_of::<election::Config>()
         + size_of::<broadcast::Counters>();
 
-    /// Group 0 of a cluster that `list` founds: of those founders that [`directory_replicas`] picks.
+    /// A replica of a new cluster's directory. Its voters are the initial members that [`directory_replicas`] picks.
     pub fn directory(config: &Config, me: NodeId, list: &FoundingList, now: Instant, rng: Rng) -> Self {
         let start = first_view(GroupId::DIRECTORY, directory_replicas(list), None);
         Self::new(config, me, start, Limits::default(), now, rng)
     }
 
-    /// What this replica of the directory proposes if it leads and no map is decided. The first call counts.
+    /// Sets the map that this directory replica proposes if it leads and none is decided. Later calls are ignored.
     pub fn set_initial_map(&mut self, map: PartitionMap, mode: ClusterMode) {
         self.initial_map.get_or_insert_with(|| Box::new((map, mode)));
     }
 
-    /// Replaces or withdraws that proposal.
+    /// Replaces or withdraws the map given to [`Self::set_initial_map`].
     pub fn replace_initial_map(&mut self, initial: Option<(PartitionMap, ClusterMode)>) {
         self.initial_map = initial.map(Box::new);
     }
 
-    /// Group 0 of a cluster whose directory was lost: this process alone.
+    /// The only replica of a directory that is recreated by forced recovery.
     pub fn recovered_directory(
         config: &Config,
         me: NodeId,
@@ -165,8 +165,8 @@ impl Group {
         group
     }
 
-    /// A replica of a view, without log and state: in the first view of all there is none, in later ones the leader
-    /// sends them. Who is not among the replicas learns without a vote. `limits` are those of a partition's store.
+    /// A replica with an empty log and state, which the leader brings up to date. It is a learner if `me` is not among
+    /// the view's voters. `limits` apply to a partition's store.
     pub fn new(
         config: &Config,
         me: NodeId,
@@ -235,22 +235,22 @@ impl Group {
         }
     }
 
-    /// The group's number.
+    /// The group's ID.
     pub const fn id(&self) -> GroupId {
         self.id
     }
 
-    /// Its view.
+    /// The current view.
     pub const fn view(&self) -> ViewId {
         self.began.view
     }
 
-    /// Its history.
+    /// The current history. Forced recovery starts a new one.
     pub const fn history(&self) -> HistoryId {
         self.began.history
     }
 
-    /// Who votes in the view.
+    /// The voters of the current view.
     pub fn replicas(&self) -> &[NodeId] {
         &self.began.replicas
     }
@@ -260,7 +260,7 @@ impl Group {
         self.election.is_some()
     }
 
-    /// The trusted leader's ballot, if it answers.
+    /// The ballot of the current leader, if it is reachable.
     pub const fn leader(&self) -> Option<Ballot> {
         self.leader
     }
@@ -270,17 +270,17 @@ impl Group {
         self.halted
     }
 
-    /// Its broadcast, to look at.
+    /// The replicated log.
     pub const fn broadcast(&self) -> &Broadcast {
         &self.broadcast
     }
 
-    /// Its election, to look at; none for a learner.
+    /// The leader election. `None` for a learner.
     pub const fn election(&self) -> Option<&Election> {
         self.election.as_ref()
     }
 
-    /// Its state machine, to look at.
+    /// The state machine.
     pub const fn machine(&self) -> &Machine {
         &self.machine
     }
@@ -290,7 +290,7 @@ impl Group {
         self.machine.store()
     }
 
-    /// How many replicas answer, this one included.
+    /// The number of reachable voters, including this one.
     pub fn live(&self) -> usize {
         self.election.as_ref().map_or(0, Election::live)
     }
@@ -303,16 +303,15 @@ impl Group {
         }
     }
 
-    /// The directory's state, if this is the directory and this replica is the coordinator in office: it leads, and
-    /// everything that its predecessors may have decided is applied.
+    /// The ballot and directory state, if this replica is the coordinator: it leads the directory and has applied all
+    /// entries of earlier leaders.
     pub fn as_coordinator(&self) -> Option<(Ballot, &DirectoryMachine)> {
         let Machine::Directory { machine, .. } = &self.machine else { return None };
         let Role::Leader { ballot, ready: true } = self.broadcast.role() else { return None };
         (self.is_settled() && machine.map().is_some()).then_some((ballot, machine))
     }
 
-    /// Proposes a command of the directory, and says where in the log. One that is refused for lack of room is proposed
-    /// again by whoever judged it needed.
+    /// Proposes a directory command and returns its log index. If the log is full, the caller must retry.
     pub fn propose_directory(&mut self, command: &DirectoryCommand) -> Option<LogIndex> {
         let body = command.to_bytes();
         // A command that cannot be decoded would halt every replica.
@@ -325,7 +324,7 @@ impl Group {
         matches!(self.broadcast.role(), Role::Leader { ready: true, .. })
     }
 
-    /// Another replica that is trusted to lead. The election may trust this one for a moment longer than it leads.
+    /// The leader, if it is another replica. The election may still name this one just after it has stepped down.
     pub(super) fn leader_elsewhere(&self) -> Option<NodeId> {
         let heir = || self.heir.and_then(|(heir, _)| heir);
         self.leader.map(|ballot| ballot.node).or_else(heir).filter(|leader| *leader != self.me)
@@ -348,7 +347,7 @@ impl Group {
         }
     }
 
-    /// Whether something said in `view` is for this replica.
+    /// Classifies a message by its sender and view.
     fn judge(&self, from: NodeId, view: ViewId) -> Heard {
         match view.cmp(&self.view()) {
             Ordering::Less => Heard::Earlier,
@@ -363,7 +362,7 @@ impl Group {
         self.replicas().contains(&node) || self.broadcast.learners().contains(&node)
     }
 
-    /// A message of the broadcast from another replica.
+    /// Handles a log replication message from another replica.
     pub fn on_broadcast(
         &mut self,
         now: Instant,
@@ -381,7 +380,8 @@ impl Group {
         heard
     }
 
-    /// The node of another replica is silent. True if this replica rested, and looks after it now.
+    /// Ends the election's quiescence because `node` has gone silent. Returns false if it was not quiescent or `node`
+    /// is no voter.
     pub fn doubt(&mut self, now: Instant, node: NodeId, sink: &mut Sink) -> bool {
         if !self.election.as_ref().is_some_and(Election::rests) || !self.replicas().contains(&node) {
             return false;
@@ -392,7 +392,7 @@ impl Group {
         true
     }
 
-    /// This group's part of a heartbeat.
+    /// Handles this group's part of a heartbeat message.
     pub fn on_heartbeat(
         &mut self,
         now: Instant,
@@ -410,20 +410,20 @@ impl Group {
                     self.pump(now, sink);
                 }
             }
-            // Once in a round is enough to learn of another view, and only questions come in every round.
+            // Report a view mismatch only for heartbeat requests, so once per round.
             (_, HeartbeatBody::Ask(_)) => {}
             _ => return Heard::Taken,
         }
         heard
     }
 
-    /// Who leads, for clients.
+    /// The routing hint that points clients to the leader.
     pub fn hint(&self) -> RouteHint {
         let leader = if self.leads() { Some(self.me) } else { self.leader_elsewhere() };
         RouteHint { epoch: self.epoch, group: self.id, leader }
     }
 
-    /// Once per turn of the driver: everything proposed goes out in one Accept, all reads share one round.
+    /// Called once per loop iteration, so that all proposals share one Accept and all reads share one round.
     pub fn flush(&mut self, now: Instant, sink: &mut Sink) {
         self.change_view(now, sink);
         self.broadcast.flush(now);
@@ -443,8 +443,8 @@ impl Group {
         self.wake_watchers(now, sink);
     }
 
-    /// The round trip to the slowest of the fastest majority: rounds take no less than a few of them. And how long what other
-    /// groups sent there takes before anything of this one: a leader is not blamed for that.
+    /// Adapts timeouts to the network. `rtt` is the round trip to the nearest majority. `backlog` is the queueing delay
+    /// caused by other groups, which must not count as a stall of this leader.
     pub fn set_ways(&mut self, rtt: Duration, backlog: Duration) {
         if let Some(election) = &mut self.election {
             election.set_rtt(rtt + self.broadcast.disk_delay() / 2);
@@ -452,7 +452,7 @@ impl Group {
         self.broadcast.set_backlog(backlog);
     }
 
-    /// Time has passed.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant, sink: &mut Sink) {
         self.review_backups(now, sink);
         let state = self.state(now);
@@ -463,7 +463,7 @@ impl Group {
         self.pump(now, sink);
         self.transfer.handle_timeout(now, &mut self.machine, &mut self.broadcast, sink);
         self.pump(now, sink);
-        // Reads are for `flush`, whose time is later than their arrival.
+        // Reads are left to `flush`: `now` may precede their arrival, so it cannot validate a lease for them.
         self.view_timeout(now, sink);
         self.expire_sessions(now);
         self.tick_timeout(now);
@@ -502,7 +502,7 @@ impl Group {
         self.backups.as_ref().map_or(next, |backups| earliest([next, backups.poll_timeout()]))
     }
 
-    /// Stops leading on purpose: asks a replica that answers to take over, another one at every `turn`.
+    /// Gives up leadership permanently and asks a reachable voter to take over. `turn` rotates through the candidates.
     pub fn hand_over(&mut self, now: Instant, turn: usize, sink: &mut Sink) {
         self.may_lead = false;
         let answers = |node: &NodeId| {
@@ -519,7 +519,7 @@ impl Group {
         self.broadcast.lacks(now, node, Duration::MAX).is_some_and(|bytes| bytes <= TRANSFER_LAG_MAX)
     }
 
-    /// Asks another replica to take over, if this one leads and that one answers; tells whether it did.
+    /// Asks `to` to take over, if this replica leads and `to` is reachable. Returns whether it was asked.
     pub fn hand_over_to(&mut self, now: Instant, to: NodeId, sink: &mut Sink) -> bool {
         let state = self.state(now);
         let Some(election) = self.election.as_mut().filter(|election| election.answers(to)) else {
@@ -533,14 +533,14 @@ impl Group {
         true
     }
 
-    /// A link that refused messages to a replica takes them again.
+    /// Resumes replication to `to`, whose link has room again after refusing messages.
     pub fn writable(&mut self, now: Instant, to: NodeId, sink: &mut Sink) {
         self.broadcast.dropped(now, to);
         self.pump(now, sink);
     }
 
-    /// Another node asks for, or sends, a piece of a snapshot. Whoever knows which one is frozen was offered it: only the
-    /// leader knows its learners. False if it has no business here.
+    /// Handles a snapshot transfer message. Returns false if the sender is not in the group. Any node that knows the
+    /// snapshot's ID may pull, because only the leader knows the learners.
     pub fn on_bulk(&mut self, now: Instant, from: NodeId, message: PeerMessage, sink: &mut Sink) -> bool {
         let asks = matches!(message, PeerMessage::SnapshotPull { .. });
         if !asks && !self.takes_part(from) {
@@ -551,12 +551,12 @@ impl Group {
         true
     }
 
-    /// Who waits longest for a piece of a snapshot.
+    /// The node with the oldest pending request for a snapshot piece.
     pub fn next_puller(&self) -> Option<NodeId> {
         self.transfer.next_puller()
     }
 
-    /// Makes one piece of a snapshot, of about `limit` bytes, for whoever waits longest; returns how many it has.
+    /// Sends a snapshot piece of about `limit` bytes to [`Self::next_puller`], and returns its size.
     pub fn give_piece(&mut self, now: Instant, limit: usize, sink: &mut Sink) -> u64 {
         let given = self.transfer.give(now, self.id, limit, &self.machine, &mut self.broadcast, sink);
         self.pump(now, sink);
@@ -568,7 +568,7 @@ impl Group {
         self.transfer.has_work()
     }
 
-    /// Takes one piece of a snapshot in, or frees a part of a state that was replaced: less than a millisecond of work.
+    /// Restores one received snapshot piece, or frees part of a replaced state. Takes less than a millisecond.
     pub fn take_piece(&mut self, now: Instant, sink: &mut Sink) {
         self.transfer.take_in(now, &mut self.broadcast, sink);
         self.pump(now, sink);
@@ -579,7 +579,7 @@ impl Group {
         self.broadcast.propose(Entry { kind: EntryKind::Command, body }).unwrap();
     }
 
-    /// What is left of a replica that is let go of, to be freed little by little.
+    /// Consumes the replica and returns its data, for the caller to free incrementally.
     pub fn into_remains(mut self) -> Vec<Remains> {
         self.transfer.bury(self.machine);
         self.transfer.into_remains()

@@ -21,9 +21,10 @@ use crate::store::Store;
 
 /// Most attempts that a replica keeps. Another one replaces an ended attempt, or else is refused.
 const ATTEMPTS_MAX: usize = 16;
-/// A hold is paid off by this many times its length without one, so backups delay writes for at most a fifth of the time.
+/// After a hold, writes run undisturbed for this many times its length, so backups delay them at most a fifth of the
+/// time.
 const REST_FACTOR: u32 = 4;
-/// Probes are refused while more rest than this is owed, since the hold would be cut short.
+/// Probes are refused while more than this remains of the cool-down, since the hold would be cut short.
 const REST_OWED_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +55,7 @@ pub(super) struct Backups {
     attempts: Vec<Attempt>,
     /// When the current hold began. Overlapping attempts share it.
     held_since: Option<Instant>,
-    /// When the earlier holds are paid off.
+    /// When the cool-down after earlier holds ends.
     rested_at: Instant,
     /// [`Store::backup_bytes`] at the last [`Group::take_backup_growth`].
     last_bytes: u64,
@@ -65,7 +66,7 @@ impl Backups {
         self.attempts.iter().map(|attempt| attempt.used + IDLE_MAX).chain(self.hold_deadline()).min()
     }
 
-    /// A later leadership cannot vouch for what others decided in between.
+    /// Invalidates all attempts: even if this replica leads again, another leader may have decided entries in between.
     pub(super) fn handle_role_change(&mut self) {
         for attempt in self.attempts.iter_mut().filter(|attempt| !matches!(attempt.state, State::Ended(_))) {
             attempt.state = State::Deposed;
@@ -201,7 +202,7 @@ impl Group {
             backups.attempts.remove(0);
         }
         store.begin_backup(id, index, time);
-        // The only partition has no others to agree with: its instant is now.
+        // A cluster's only partition needs no hold, since there is no other partition to be consistent with.
         let is_alone = slots == SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
         let state = if is_alone || mutated!(self, ReleasedEarly) { State::Released } else { State::Holding };
         backups.attempts.push(Attempt { id, index, state, used: now });

@@ -17,7 +17,7 @@ use crate::mutation::mutated;
 
 /// How often the leader repeats its messages to learners and its report to the coordinator.
 const RESEND_PERIOD: Duration = Duration::from_millis(200);
-/// A learner that is silent for this long may have discarded its state, and is taught from the start.
+/// A learner that is silent for this long may have discarded its state, so its synchronization restarts.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Group {

@@ -25,7 +25,7 @@ pub(super) struct Clock {
     at: Instant,
     /// The last stamp that this leader has appended.
     stamped: u64,
-    /// The log is applied up to here once this leader's last tick is.
+    /// The log index after this leader's last tick.
     tick_end: LogIndex,
     next_tick: Instant,
 }
@@ -83,7 +83,7 @@ impl Group {
         Ok(index)
     }
 
-    /// Appends a call of the leader's own. If the log is full, its cause remains and is found again.
+    /// Appends a call that the leader itself originates. If the log is full, a later timeout proposes it again.
     pub(super) fn propose_call(&mut self, now: Instant, call: &Call) -> Option<LogIndex> {
         self.propose_stamped(now, &encode_whole(call)).ok()
     }

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::directory::machine::DirectoryMachine;
 use crate::store::{Chunk, FrozenId, Limits, Remains, Restore, Store};
 
-/// Largest state of a directory: a map of 1,024 groups and nodes takes less than a tenth of it (judgement).
+/// Size limit of a directory snapshot. A map of 1,024 groups and nodes takes less than a tenth of it.
 const DIRECTORY_MAX: usize = 4 << 20;
 
 /// A group's state machine: the directory's or a partition's.
@@ -19,7 +19,7 @@ const DIRECTORY_MAX: usize = 4 << 20;
 pub enum Machine {
     /// Group 0.
     Directory {
-        /// Its state.
+        /// The directory's state.
         machine: DirectoryMachine,
         /// A frozen copy that others may fetch.
         frozen: Option<(FrozenId, Bytes)>,
@@ -28,18 +28,18 @@ pub enum Machine {
     Data(Store),
 }
 
-/// What a fresh machine of the same group is made from, to collect a snapshot into.
+/// The parameters needed to create an empty state machine for a group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) group: GroupId,
     /// None for the directory.
     pub(crate) slots: Option<SlotRange>,
-    /// Of a partition's store.
+    /// The limits of a partition's store.
     pub(crate) limits: Limits,
 }
 
 impl Shape {
-    /// The machine at the start of the group.
+    /// An empty state machine.
     pub(crate) fn machine(&self) -> Machine {
         match self.slots {
             None => Machine::directory(),
@@ -50,12 +50,10 @@ impl Shape {
     }
 }
 
-/// A snapshot that is being collected.
+/// A partly received snapshot.
 #[derive(Debug)]
 pub(crate) enum Collected {
-    /// Of a directory.
     Directory { id: FrozenId, bytes: BytesMut },
-    /// Of a partition.
     Data(Box<Restore>),
 }
 
@@ -77,7 +75,7 @@ impl Machine {
         Self::Directory { machine: DirectoryMachine::default(), frozen: None }
     }
 
-    /// Freezes the state, at which everything below `index` is applied, or names the one that is frozen already.
+    /// Freezes the state at the applied index `index`. If a snapshot is already frozen, returns that one.
     pub(super) fn freeze(&mut self, index: LogIndex) -> FrozenId {
         match self {
             Self::Directory { machine, frozen } => {
@@ -91,7 +89,7 @@ impl Machine {
         }
     }
 
-    /// Lets the frozen state go.
+    /// Releases the frozen snapshot.
     pub(super) fn thaw(&mut self) {
         match self {
             Self::Directory { frozen, .. } => *frozen = None,
@@ -109,7 +107,7 @@ impl Machine {
         }
     }
 
-    /// The beginning of a part of the frozen state.
+    /// Reads about `limit` bytes from the start of `part` of the frozen snapshot.
     pub(super) fn piece(&self, id: FrozenId, part: &Part, limit: usize) -> Chunk {
         match self {
             Self::Directory { frozen: Some((frozen, bytes)), .. } if *frozen == id => {
@@ -144,13 +142,13 @@ impl Machine {
     /// Nothing at or after this position has touched the state.
     pub(super) const fn touched(&self) -> LogIndex {
         match self {
-            // It is small: nobody needs help with it.
+            // The directory is small, so followers never share in serving its snapshot.
             Self::Directory { .. } => LogIndex(u64::MAX),
             Self::Data(store) => store.applied(),
         }
     }
 
-    /// What is to be freed little by little, if it is much.
+    /// A partition's data, to be freed incrementally.
     pub(crate) fn into_remains(self) -> Option<Remains> {
         match self {
             Self::Directory { .. } => None,
@@ -178,7 +176,7 @@ impl Collected {
         }
     }
 
-    /// How many bytes are at hand.
+    /// Bytes received so far.
     pub(super) fn received(&self) -> u64 {
         match self {
             Self::Directory { bytes, .. } => bytes.len() as u64,
@@ -186,7 +184,7 @@ impl Collected {
         }
     }
 
-    /// Takes the beginning of a part, or all of it if nothing is left; returns what there is to ask for then.
+    /// Adds a piece of `part`; `left` says whether more of it follows. Returns further parts to request.
     pub(crate) fn push(&mut self, part: &Part, piece: &[u8], left: bool) -> Result<Vec<Part>, Unusable> {
         match self {
             Self::Directory { bytes, .. } => {
@@ -200,7 +198,7 @@ impl Collected {
         }
     }
 
-    /// What is to be freed little by little, if it is much.
+    /// The partition data received so far, to be freed incrementally.
     pub(crate) fn into_remains(self) -> Option<Remains> {
         match self {
             Self::Directory { .. } => None,
@@ -208,7 +206,7 @@ impl Collected {
         }
     }
 
-    /// The machine, if the snapshot is whole and what was announced.
+    /// Builds the state machine, if the snapshot is complete and matches its digest.
     pub(crate) fn finish(self) -> Result<Machine, Unusable> {
         match self {
             Self::Directory { id, bytes } => {

@@ -1,4 +1,4 @@
-//! What the parts of a group want, routed between them.
+//! Routes the outputs of election and replication to the other components, and applies decided entries.
 
 use bytes::Bytes;
 use haystack_wire::Instant;
@@ -22,7 +22,7 @@ use crate::store::FrozenId;
 use crate::{broadcast, election};
 
 impl Group {
-    /// Routes outputs between the parts until all are quiet.
+    /// Processes election and replication outputs until none is left.
     pub(super) fn pump(&mut self, now: Instant, sink: &mut Sink) {
         loop {
             if let Some(output) = self.election.as_mut().and_then(election::Election::poll_output) {
@@ -100,8 +100,8 @@ impl Group {
                 }
             }
             broadcast::Output::Role(_) => {
-                // Whoever waits here no longer learns from this replica what became of the entry: the
-                // client asks again under the same number. Reads have no effect, so they are refused.
+                // A later leader may still decide the pending proposals, so they must not be reported as failed: their
+                // clients retry with the same sequence number. Reads have no effect and can be refused.
                 for waiting in self.proposals.reset() {
                     if mutated!(self, AppendedToldFailed) {
                         self.refuse(waiting.reply_to, waiting.id, Refusal::NotLeader, sink);
@@ -116,7 +116,7 @@ impl Group {
         }
     }
 
-    /// Fetches a snapshot from whoever offers it, and from all that may have frozen the same.
+    /// Fetches a snapshot from `from`, and from the other voters, which may have frozen the same one.
     fn fetch(&mut self, now: Instant, from: NodeId, snapshot: SnapshotId, sink: &mut Sink) -> bool {
         let partition = self.id != GroupId::DIRECTORY;
         let others = self.replicas().iter().copied().filter(|node| partition && *node != self.me);
@@ -127,7 +127,7 @@ impl Group {
     fn freeze(&mut self, now: Instant, sink: &mut Sink) {
         let index = self.broadcast.freezable();
         let Some(chain) = self.broadcast.chain(index) else { return };
-        // Learners of a leader before this one go on with what they have of its snapshot.
+        // Reuse the previous leader's snapshot, so that learners keep the pieces they already have.
         let known = self.transfer.giving().helps();
         if let Some(snapshot) =
             known.filter(|known| (self.broadcast.compacted()..=index).contains(&known.index))
@@ -142,7 +142,7 @@ impl Group {
         let snapshot = SnapshotId { index, digest, chain };
         self.transfer.giving().frozen(snapshot);
         if self.leads() && self.id != GroupId::DIRECTORY {
-            // Hardly anybody was told yet that anything beyond is decided, so that nearly all come by.
+            // Followers rarely have applied beyond `index` yet, so most can freeze the same state.
             let to = self.replicas().iter().copied().filter(|node| *node != self.me).collect();
             let message = PeerMessage::SnapshotShare { group: self.id, snapshot };
             sink.push_back(Out::Broadcast { to, message });
@@ -150,7 +150,7 @@ impl Group {
         self.broadcast.snapshot_frozen(now, snapshot);
     }
 
-    /// The leader has frozen this state for learners.
+    /// Handles the leader's request to freeze the same snapshot and help serve it. Returns false if `from` is no voter.
     pub fn on_share(&mut self, now: Instant, from: NodeId, snapshot: SnapshotId) -> bool {
         let known = self.replicas().contains(&from);
         if known && !self.leads() {
@@ -200,7 +200,7 @@ impl Group {
                 }
                 (EntryKind::StopSign, _) => {
                     self.show_applied(index, sink);
-                    // The end of an earlier view, which was passed without a part in it.
+                    // This replica is catching up across an earlier view's stop-sign, and must perform its split too.
                     if index < self.broadcast.view_start()
                         && let Ok(sign) = decode_whole(&entry.copied().body, "stop-sign")
                     {
@@ -223,7 +223,7 @@ impl Group {
         sink.push_back(Out::Trouble { group: self.id, index, trouble: Trouble::UnknownCommand });
     }
 
-    /// Shows an observer the entry that was just applied, and what the state is now.
+    /// Reports the entry just applied and the resulting digest, if `Config::observe` is set.
     fn show_applied(&self, index: LogIndex, sink: &mut Sink) {
         if self.observe
             && let Some(Entry { kind, body }) = self.broadcast.entry(index).map(Entry::copied)
@@ -234,7 +234,7 @@ impl Group {
         }
     }
 
-    /// Tells whoever proposed the entry at `index` what came of it.
+    /// Replies to the client whose command was applied at `index`.
     fn answer(&mut self, now: Instant, index: LogIndex, outcome: Outcome, sink: &mut Sink) {
         let Some(Proposal { reply_to, id, .. }) = self.proposals.complete(index) else { return };
         // A key was locked after the command was admitted. The entry had no effect, so the command waits like any other.
@@ -251,7 +251,7 @@ impl Group {
         self.reply(reply_to, id, outcome, sink);
     }
 
-    /// The leader of a directory without a map proposes the first one, once it knows that none is on its way.
+    /// As directory leader, proposes the first map once all inherited entries are decided and none contained a map.
     pub(super) fn propose_initial_map(&mut self) {
         let Some((map, mode)) = self.initial_map.as_deref() else { return };
         if self.map().is_some() {

@@ -1,8 +1,8 @@
 //! Linearizable reads without an entry in the log.
 //!
-//! A read waits for a heartbeat round whose nonce was drawn after the read arrived; if a majority answers it
-//! with this leader's own ballot promised, no other leader can have decided anything before the round began.
-//! Many reads share a round. A leader with a lease needs none: whatever waits is served at the end of the turn.
+//! A read waits for a heartbeat round whose nonce was drawn after the read arrived. If a majority replies that it has
+//! promised this leader's ballot, no newer leader can have decided anything before the round began. Many reads share a
+//! round. A leader with a lease skips it, and serves pending reads at the end of the loop iteration.
 
 use std::collections::VecDeque;
 
@@ -14,22 +14,22 @@ use haystack_wire::message::data::Wanted;
 use super::ReplyTo;
 use crate::store::PAGE_LIMIT;
 
-/// Reads that may wait in one group, the bound of its memory (judgement: 16 rounds of 4,096 clients).
+/// Maximum pending reads per group: 16 each for 4,096 clients.
 const READS_LIMIT: usize = 65_536;
-/// Bytes of keys and pages in the reads that may wait in one group (judgement: the links' window of one busy client). All of
-/// a round are answered at once.
+/// Maximum bytes of keys and requested pages in a group's pending reads. A round's reads are answered together, so this
+/// matches the link window of one busy client.
 const READS_BYTES: usize = 8 << 20;
 /// What a count is charged: it is about as much work as a page of this size.
 const COUNT_BYTES: usize = 16 << 10;
 
-/// What is read.
+/// The data that a read asks for.
 #[derive(Clone, Debug)]
 pub(super) enum What {
     /// One key.
     Get(Bytes),
     /// Several keys.
     Items(Vec<Wanted>),
-    /// The same, with evidence of removals.
+    /// Several keys, with evidence of removals.
     Observe(Vec<Wanted>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
@@ -37,11 +37,11 @@ pub(super) enum What {
     Count(SlotRange),
     /// A page of keys.
     Page {
-        /// The slots that the group is to serve, no more and no less.
+        /// Must equal the group's slot range exactly.
         slots: SlotRange,
         /// After this key.
         after: Option<Bytes>,
-        /// About so many bytes.
+        /// Approximate page size in bytes.
         limit: u32,
         /// The prefix, and whether to return values. `None` for a plain scan.
         list: Option<(Bytes, bool)>,
@@ -65,14 +65,12 @@ impl What {
     }
 }
 
-/// A read that waits.
+/// A pending read.
 #[derive(Clone, Debug)]
 pub(super) struct Read {
-    /// Who asked.
     pub(super) reply_to: ReplyTo,
-    /// The request's mark.
+    /// The client's request ID.
     pub(super) id: u64,
-    /// What is read.
     pub(super) what: What,
 }
 
@@ -81,7 +79,6 @@ pub(super) struct Read {
 pub(super) struct Asked {
     /// The decided index when the round began.
     pub(super) at: LogIndex,
-    /// The reads.
     pub(super) reads: VecDeque<Read>,
 }
 
@@ -98,16 +95,16 @@ pub(super) struct Reads {
     waiting: VecDeque<Read>,
     /// Covered by the current round.
     asked: VecDeque<Read>,
-    /// Bytes of keys in both.
+    /// Bytes charged for `waiting` and `asked` together.
     bytes: usize,
     round: Option<Round>,
 }
 
 impl Reads {
-    /// Takes a read in. The `late` one joins the round that is under way: a mistake, for tests.
+    /// Queues a read. `late` is a mutation: the read wrongly joins the round in progress.
     ///
     /// # Errors
-    /// If too many wait already.
+    /// If the queue is full.
     pub(super) fn push(&mut self, read: Read, late: bool) -> Result<(), Read> {
         let bytes = self.bytes + read.what.bytes();
         if self.waiting.len() + self.asked.len() >= READS_LIMIT || bytes > READS_BYTES {
@@ -132,7 +129,7 @@ impl Reads {
         &self.asked
     }
 
-    /// What waits and needs no round.
+    /// Takes the waiting reads without a round, for a leader that has a lease.
     pub(super) fn take_waiting(&mut self, at: LogIndex) -> Asked {
         let reads = core::mem::take(&mut self.waiting);
         self.taken(at, reads)
@@ -143,13 +140,13 @@ impl Reads {
         Asked { at, reads }
     }
 
-    /// Whether a round should begin now: reads wait, and none is under way. A round whose answers are lost needs no
-    /// other: an answer to any later question of the election confirms it too.
+    /// Whether reads are waiting and no round is in progress. A round with lost replies is not repeated, because
+    /// replies to any later heartbeat confirm it too.
     pub(super) fn wants_round(&self) -> bool {
         self.round.is_none() && !self.waiting.is_empty()
     }
 
-    /// A round has begun, after everything that waits had arrived.
+    /// Starts a round that covers all reads received so far.
     pub(super) fn begin(&mut self, nonce: u64, at: LogIndex) {
         self.asked.append(&mut self.waiting);
         self.round = Some(Round { nonce, at });
@@ -162,7 +159,7 @@ impl Reads {
         Some(self.taken(round.at, reads))
     }
 
-    /// Everything that waits, when this replica leads no more.
+    /// Removes all pending reads, when this replica stops leading.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = Read> + use<> {
         self.round = None;
         self.bytes = 0;
@@ -182,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_covers_what_arrived_before_it_and_only_its_own_nonce_confirms_it() {
+    fn read_round_covers_only_earlier_reads_and_needs_its_own_nonce() {
         let mut reads = Reads::default();
         reads.push(read(1, 1), false).unwrap();
         assert!(reads.wants_round());
@@ -197,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_reads_are_bounded_in_bytes_and_room_comes_back() {
+    fn pending_reads_are_limited_in_bytes_until_served() {
         let mut reads = Reads::default();
         let long = READS_BYTES / 4;
         (0..4).for_each(|id| reads.push(read(id, long), false).unwrap());
@@ -210,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_scans_count_with_the_pages_that_they_will_get() {
+    fn pending_scans_are_charged_their_page_size() {
         let mut reads = Reads::default();
         let slots = SlotRange { first: Slot(0), last: Slot(1) };
         let scan =

@@ -1,5 +1,5 @@
-//! The state of a view change: what the coordinator has proposed, when the learners are close enough for the stop-sign, and
-//! what the coordinator has been told. `changes.rs` applies its decisions to the log.
+//! The leader's steps in a view change: catch up the learners, append the stop-sign, close the view, report to the
+//! coordinator.
 
 use std::time::Duration;
 
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pace_trails_the_decided_index() {
+    fn pace_returns_the_decided_index_of_the_previous_sample() {
         let at = |ms| Instant::ZERO + Duration::from_millis(ms);
         let mut pace = Pace::new(at(0), LogIndex(10));
         assert_eq!(pace.old(at(99), LogIndex(90)), LogIndex(u64::MAX), "nothing is known to be old");
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(progress(0, &[Some(0), Some(0)]), (0, 0));
         assert_eq!(progress(100, &[Some(0), Some(0)]), (0, 200), "nobody has begun");
         assert_eq!(progress(110, &[Some(60), Some(0)]), (60, 200));
-        // The second one gets nothing, however much the first has.
+        // The second learner has received nothing, so progress stays at half while the store grows.
         assert_eq!(progress(120, &[None, Some(0)]), (100, 200));
         assert_eq!(progress(180, &[None, Some(0)]), (100, 200));
         assert_eq!(progress(190, &[None, Some(150)]), (200, 200), "it began later, with more");

@@ -1,9 +1,8 @@
-//! What an administrator does when a majority is lost for good: one replica goes on alone, in another history.
+//! Forced recovery: after the permanent loss of a majority, one replica continues alone in a new history.
 //!
-//! Nothing of this ever happens by itself. The replica takes all that it has for decided, which may be less than what
-//! clients were told, or more. So it begins a new history: its positions are far above all that the old one can have
-//! reached, clients of the old one are told that it is over, and whoever still lives in the old one leaves it when it
-//! hears of the new one, with everything that it has.
+//! Only an administrator starts it. The replica treats its whole log as decided, which may be less or more than clients
+//! saw acknowledged. The new history's log indexes are therefore far above any of the old one. Clients of the old
+//! history are refused, and its surviving replicas retire when they learn of the new one.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use haystack_wire::rng::Rng;
 use super::{Group, Machine, Out, Sink};
 use crate::directory::history;
 
-/// The view in which a process goes on alone after `old`, the newest one that is known.
+/// The first view of a new history, with `me` as the only voter. `old` is the newest known view.
 pub fn alone_after(old: ViewStart, me: NodeId, rng: &mut Rng) -> ViewStart {
     alone_in(history::next(old.history, rng), old, me, rng)
 }
@@ -34,7 +33,7 @@ pub fn alone_in(history: HistoryId, old: ViewStart, me: NodeId, rng: &mut Rng) -
     }
 }
 
-/// The map as a recovered directory begins with it: of a later version than any that was lost.
+/// The initial map of a recovered directory. Its epoch exceeds that of any lost map.
 pub fn recovered_map(mut map: PartitionMap, start: &ViewStart) -> PartitionMap {
     map.history = start.history;
     map.epoch.0 = map.epoch.0.max(history::first_of(start.history));
@@ -44,20 +43,20 @@ pub fn recovered_map(mut map: PartitionMap, start: &ViewStart) -> PartitionMap {
 }
 
 impl Group {
-    /// Does not lead before the longest lease is over: a leader that is cut off may read by what was lent to it before the
-    /// majority was lost.
+    /// Refrains from leading for the maximum lease duration, because an isolated old leader may still serve reads under
+    /// a lease.
     pub fn keep_still(&mut self, now: Instant) {
         self.broadcast.keep_still(now + Duration::from_millis(u64::from(LEASE_MOST)));
     }
 
-    /// Goes on alone in the view `next` with what this replica has. Slots that it was to give away, or that by the map
-    /// others have since, go to their groups: `given` names these, the last slots first. The caller
-    /// [takes](Self::take_half) them.
+    /// Continues alone in the view `next` with this replica's data. First performs the splits in `given`, which the map
+    /// already has (highest slots first), and any split in the log. The caller collects the new groups with
+    /// [`Self::take_half`].
     pub fn recover(&mut self, now: Instant, next: ViewStart, given: &[Division], sink: &mut Sink) {
         self.pump(now, sink);
         self.broadcast.decide_all(now);
         self.pump(now, sink);
-        // The end of this view may be written, and is taken for decided like all else.
+        // A stop-sign in the log now counts as decided, like every other entry.
         let sign = self.stop_sign().and_then(|(_, sign)| sign.division);
         let end = self.broadcast.len();
         for Division { at, new } in given.iter().copied().chain(sign) {
@@ -72,7 +71,7 @@ impl Group {
         let next = ViewStart { start: next.start.max(end + 1), slots: self.slots(), ..next };
         self.broadcast.leap(next.start, next.chain);
         self.keep_still(now);
-        // It may have given its state to somebody, and says that this is over.
+        // Release any snapshot that this replica was serving.
         self.pump(now, sink);
         let others = self.replicas().iter().copied().filter(|node| *node != self.me).collect();
         let message = ViewMessage::Begun { start: next.clone(), leader: Some(self.me) };

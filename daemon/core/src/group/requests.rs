@@ -1,4 +1,4 @@
-//! Requests at a replica: admitted, proposed, read, refused, answered.
+//! Client requests at a replica, from admission to reply.
 
 use bytes::Bytes;
 use haystack_wire::Instant;
@@ -45,7 +45,7 @@ fn returns_values(call: &Bytes) -> bool {
 }
 
 impl Group {
-    /// A request. The caller forwards what this replica does not lead.
+    /// Handles a client request. On [`Handled::NotLeader`], the caller forwards it.
     pub fn on_request(
         &mut self,
         now: Instant,
@@ -77,7 +77,7 @@ impl Group {
         let Machine::Data(store) = &self.machine else {
             return self.refuse(reply_to, id, Refusal::Malformed, sink);
         };
-        // A learner that has not got everything yet would call keys absent that are years old.
+        // A replica that is still catching up would report long-existing keys as absent.
         if let RequestBody::Get { key, stale: true } = &request.body
             && self.broadcast.can_lead()
             && !self.halted
@@ -234,9 +234,10 @@ impl Group {
         }
     }
 
-    /// Serves what waits if this leader has a lease, and else begins a round for it. `now` is later than any of it came.
+    /// Serves pending reads under the lease, or starts a round to confirm them. `now` must be later than their arrival.
     pub(super) fn start_read_round(&mut self, now: Instant, sink: &mut Sink) {
         let Some(floor) = self.broadcast.read_floor() else { return };
+        // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
         let settled = mutated!(self, ReadBeforeFloor) || self.broadcast.decided() >= floor;
         if !settled || self.is_over() || !self.reads.has_waiting() {
             return;
@@ -260,7 +261,7 @@ impl Group {
         self.election.as_mut().is_some_and(|election| election.has_lease(now, &state))
     }
 
-    /// The state machine knows its slots, but not the map.
+    /// Adds the map's epoch, which the store does not know, to a `WrongGroup` refusal.
     pub(super) fn with_epoch(&self, refusal: Refusal) -> Refusal {
         match refusal {
             Refusal::WrongGroup { slot, .. } => Refusal::WrongGroup { slot, epoch: self.epoch },
@@ -274,7 +275,7 @@ impl Group {
     }
 
     pub(super) fn reply(&self, reply_to: ReplyTo, id: u64, outcome: Outcome, sink: &mut Sink) {
-        // Only a forwarded or refused request needs to learn the way.
+        // Only a client that reached the wrong node needs a routing hint.
         let lost = matches!(&outcome, Outcome::Refused(Refusal::NotLeader | Refusal::NotReady));
         let hint = (reply_to.forwarded || lost).then(|| self.hint());
         sink.push_back(Out::Reply { reply_to, reply: Reply { id, hint, outcome } });

@@ -75,7 +75,7 @@ fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outco
                     Outcome::Page { at, pairs: entries.into_iter().map(Pair::from).collect(), more }
                 }
                 (Page::Skipped(key), Some(_)) => Response::Skipped(key).into(),
-                // A scan cannot say so, and is retried until the keys are freed.
+                // A scan reply cannot express skipped keys, so the client retries until the expired keys are freed.
                 (Page::Skipped(_), None) => Outcome::Refused(Refusal::Overloaded),
             }
         }

@@ -1,4 +1,4 @@
-//! A group of one replica, whose parts are put together here and nowhere else.
+//! Tests of a group with a single replica.
 
 use bytes::Bytes;
 use haystack_wire::ids::{SessionId, Slot};
@@ -20,7 +20,7 @@ struct Alone {
     group: Group,
     now: Instant,
     sink: Sink,
-    /// As its client knows it.
+    /// The history that the client sends in its requests.
     history: HistoryId,
 }
 
@@ -85,7 +85,7 @@ impl Alone {
 }
 
 #[test]
-fn a_key_of_another_group_is_never_called_absent() {
+fn get_of_another_groups_key_is_refused_with_wrong_group() {
     let key = Bytes::from_static(b"foo");
     let slot = slot_of(&key);
     assert!(slot.0 > 8191);
@@ -99,7 +99,7 @@ fn a_key_of_another_group_is_never_called_absent() {
 }
 
 #[test]
-fn a_replica_that_has_not_got_everything_yet_answers_no_stale_read() {
+fn learner_without_state_serves_no_stale_read() {
     let (me, other) = (NodeId([1; 16]), NodeId([2; 16]));
     let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 7400));
     let config = Config::new("n1", addr, vec![addr]);
@@ -116,7 +116,7 @@ fn a_replica_that_has_not_got_everything_yet_answers_no_stale_read() {
 }
 
 #[test]
-fn a_page_is_given_only_of_the_very_slots_that_are_served() {
+fn scan_is_refused_unless_its_slots_match_the_groups_exactly() {
     let mut owner = Alone::new(0, 8191);
     let scan = |first, last| {
         let slots = SlotRange { first: Slot(first), last: Slot(last) };
@@ -130,7 +130,7 @@ fn a_page_is_given_only_of_the_very_slots_that_are_served() {
 }
 
 #[test]
-fn the_next_history_has_what_was_stored_and_nothing_of_what_was_counted() {
+fn forced_recovery_keeps_data_and_refuses_clients_of_the_old_history() {
     let mut alone = Alone::new(0, 16_383);
     let session = alone.open();
     let Outcome::Applied { at: old, .. } = alone.put(session, 1) else { panic!("not written") };
@@ -153,12 +153,12 @@ fn the_next_history_has_what_was_stored_and_nothing_of_what_was_counted() {
 }
 
 #[test]
-fn a_leader_that_comes_back_gives_sessions_a_whole_idle_time() {
+fn reelected_leader_restarts_session_idle_timers() {
     let mut alone = Alone::new(0, 16_383);
     alone.open();
     alone.pass(Duration::from_secs(10 * 60));
     assert_eq!(alone.sessions(), 1);
-    // Others lead for a while, and may well serve the session: this replica does not see it.
+    // Another leader could serve the session during this time without this replica noticing.
     alone.group.broadcast.step_down(alone.now);
     let (now, ballot) = (alone.now, alone.group.broadcast.promised());
     alone.group.pump(now, &mut alone.sink);
@@ -174,7 +174,7 @@ fn a_leader_that_comes_back_gives_sessions_a_whole_idle_time() {
 }
 
 #[test]
-fn only_a_change_of_this_view_that_says_something_new_is_begun() {
+fn view_change_needs_the_current_view_and_a_valid_new_voter_set() {
     let mut alone = Alone::new(0, 16_383);
     let (me, other, view) = (alone.group.me, NodeId([2; 16]), alone.group.view());
     let mut begins = |view, replicas: &[NodeId]| {
@@ -189,14 +189,14 @@ fn only_a_change_of_this_view_that_says_something_new_is_begun() {
 }
 
 #[test]
-fn two_that_go_on_alone_after_the_same_view_have_no_log_in_common() {
+fn independent_forced_recoveries_get_different_log_hashes() {
     let alone = Alone::new(0, 16_383);
     let next = |seed| recover::alone_after(alone.group.began(), alone.group.me, &mut Rng::from_u64(seed));
     assert_ne!(next(1).chain, next(2).chain);
 }
 
 #[test]
-fn only_whoever_has_no_part_in_the_view_is_told_that_it_is_needless() {
+fn leader_dismisses_only_nodes_outside_the_view() {
     let alone = Alone::new(0, 16_383);
     let told = |node| matches!(alone.group.needless(node), Some(ViewMessage::Needless { .. }));
     assert!(told(NodeId([2; 16])) && !told(alone.group.me));

@@ -1,12 +1,11 @@
-//! Snapshot transfer: giving parts of a frozen state, and fetching one.
+//! Snapshot transfer: serving a frozen state in pieces, and fetching one.
 //!
-//! The leader freezes its state when somebody needs it, and asks the other replicas to freeze theirs when they come by
-//! the same position, which costs them nothing. So all of them can be asked for different parts at the same time, and
-//! the leader, which has other things to do, gives a share. None of them is needed but the one that offered the
-//! snapshot: whoever has not got it, is slow or ends is left out.
+//! When a replica needs a snapshot, the leader freezes its state and asks the followers to freeze theirs at the same
+//! log index. The receiver then fetches different parts from all of them in parallel, which relieves the leader. Only
+//! the source that offered the snapshot is required; others are skipped if they lack it, are slow or fail.
 //!
-//! Pieces are not made when they are asked for, nor taken in when they arrive, but a few in every turn of the node
-//! ([`Transfer::give`], [`Transfer::take_in`]), so that whatever else it has to do never waits for long.
+//! Only a few pieces are encoded or restored per loop iteration ([`Transfer::give`], [`Transfer::take_in`]), so that a
+//! transfer never delays other work for long.
 
 mod fetch;
 mod give;
@@ -24,7 +23,7 @@ use crate::store::{FrozenId, Remains};
 use fetch::{Fetch, Progress};
 use give::Giving;
 
-/// Records and leaves of a state that nobody needs any more, freed in one turn: some tenths of a millisecond.
+/// Records and leaves of a discarded state that are freed per call: a few tenths of a millisecond.
 const FREED_AT_ONCE: usize = 2_000;
 
 /// The snapshot transfers of one replica. One snapshot is frozen and one is fetched at a time.
@@ -33,12 +32,11 @@ pub(super) struct Transfer {
     giving: Giving,
     fetch: Option<Box<Fetch>>,
     ready: Option<(SnapshotId, Box<Machine>)>,
-    /// States that were replaced or given up.
+    /// Discarded states that are being freed incrementally.
     remains: Vec<Remains>,
 }
 
 impl Transfer {
-    /// Whom to ask for what.
     pub(super) const fn giving(&mut self) -> &mut Giving {
         &mut self.giving
     }
@@ -48,8 +46,8 @@ impl Transfer {
         self.giving.served(node)
     }
 
-    /// Begins to fetch from `source`, and from `others` that may have the same, unless this very snapshot is on its way;
-    /// true if it is at hand.
+    /// Starts fetching from `source` and `others`, unless this snapshot is already being fetched. Returns true if it is
+    /// complete.
     pub(super) fn fetch(
         &mut self,
         now: Instant,
@@ -80,17 +78,17 @@ impl Transfer {
         self.remains.extend(self.fetch.take().and_then(|fetch| fetch.into_remains()));
     }
 
-    /// Frees a state little by little.
+    /// Queues a state machine to be freed incrementally.
     pub(super) fn bury(&mut self, machine: Machine) {
         self.free_later(machine.into_remains());
     }
 
-    /// The same for a part of a state.
+    /// Queues part of a state to be freed incrementally.
     pub(super) fn free_later(&mut self, remains: Option<Remains>) {
         self.remains.extend(remains);
     }
 
-    /// What is left of states, if the replica itself is let go of.
+    /// All data that remains to be freed when the replica is removed.
     pub(super) fn into_remains(mut self) -> Vec<Remains> {
         self.drop_fetch();
         if let Some((_, machine)) = self.ready.take() {
@@ -99,7 +97,7 @@ impl Transfer {
         self.remains
     }
 
-    /// A part was asked for, or came.
+    /// Handles a request for a snapshot piece, or the reply to one.
     pub(super) fn on_message(
         &mut self,
         now: Instant,
@@ -140,12 +138,12 @@ impl Transfer {
         }
     }
 
-    /// Whose question is to be answered next.
+    /// The node whose request is served next.
     pub(super) fn next_puller(&self) -> Option<NodeId> {
         self.giving.next()
     }
 
-    /// Answers the next question with a piece of about `limit` bytes; returns how many there are.
+    /// Serves the next request with a piece of about `limit` bytes, and returns its size.
     pub(super) fn give(
         &mut self,
         now: Instant,
@@ -159,7 +157,7 @@ impl Transfer {
         let bytes = match &message {
             PeerMessage::SnapshotPiece { bytes, .. } => bytes.len() as u64,
             PeerMessage::SnapshotGone { snapshot, .. } => {
-                // Whoever fetches it would be sent to it again and again.
+                // Stop offering the dropped snapshot, or the receiver would request it forever.
                 broadcast.snapshot_dropped(now, *snapshot);
                 0
             }
@@ -169,12 +167,12 @@ impl Transfer {
         bytes
     }
 
-    /// Whether there is something to take in or to free.
+    /// Whether there are pieces to restore or discarded states to free.
     pub(super) fn has_work(&self) -> bool {
         !self.remains.is_empty() || self.fetch.as_deref().is_some_and(Fetch::has_arrived)
     }
 
-    /// Takes the next piece into the state that is being collected, or frees some of an old one.
+    /// Frees part of a discarded state, and restores the next received piece.
     pub(super) fn take_in(&mut self, now: Instant, broadcast: &mut Broadcast, sink: &mut Sink) {
         self.remains.pop_if(|remains| !remains.free(FREED_AT_ONCE));
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.has_arrived()) else { return };
@@ -197,7 +195,7 @@ impl Transfer {
         }
     }
 
-    /// The fetched state, when the broadcast installs it in the place of `old`.
+    /// Replaces `old` with the fetched snapshot.
     ///
     /// # Panics
     /// If it was not fetched: the broadcast installs nothing else.
@@ -210,7 +208,7 @@ impl Transfer {
         self.bury(std::mem::replace(old, *new));
     }
 
-    /// Asks again, or gives silent replicas up; lets a state go that was frozen for others and that nobody asks for.
+    /// Repeats overdue requests, drops silent sources, and releases a shared snapshot that is no longer requested.
     pub(super) fn handle_timeout(
         &mut self,
         now: Instant,
@@ -240,7 +238,7 @@ const fn frozen_id(snapshot: SnapshotId) -> FrozenId {
     FrozenId { index: snapshot.index, digest: snapshot.digest }
 }
 
-/// Whether the state at `snapshot` is the one that `machine` has now, everything below `applied` being in it.
+/// Whether `machine`, applied up to `applied`, has exactly the state of `snapshot`.
 fn is_at(machine: &Machine, applied: LogIndex, snapshot: SnapshotId) -> bool {
     applied >= snapshot.index && machine.touched() <= snapshot.index && machine.digest() == snapshot.digest
 }

@@ -1,4 +1,4 @@
-//! What a group is told, and what it wants done.
+//! Inputs and outputs of a group.
 
 use std::collections::VecDeque;
 
@@ -24,44 +24,44 @@ pub struct ReplyTo {
     pub received: Instant,
 }
 
-/// What a group wants done.
+/// An action or event that a group passes to its node.
 #[derive(Clone, Debug)]
 pub enum Out {
-    /// Send a message of the broadcast, the same to all of these.
+    /// Send a replication message to several nodes.
     Broadcast {
-        /// To whom.
+        /// The recipients.
         to: Vec<NodeId>,
-        /// What.
+        /// The message.
         message: PeerMessage,
     },
-    /// Send a part of the snapshot transfer.
+    /// Send a snapshot transfer message.
     Bulk {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: PeerMessage,
     },
     /// Send a part of a heartbeat message.
     Heartbeat {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// This group's part of the message.
         heartbeat: GroupHeartbeat,
-        /// Whether a client waits for it: it must not be lost.
+        /// Whether a client's read depends on it, so that it must be sent reliably.
         urgent: bool,
     },
     /// Answer a request.
     Reply {
-        /// To whom.
+        /// The requester.
         reply_to: ReplyTo,
-        /// What.
+        /// The reply.
         reply: Reply,
     },
     /// Submit a command again that has waited for a lock. Its rights were checked.
     Retry {
-        /// Who asked.
+        /// The requester.
         reply_to: ReplyTo,
-        /// What.
+        /// The request.
         request: Request,
     },
     /// Send a call to the partition that owns a slot, and pass its answer to [`handle_response`](super::Group::handle_response).
@@ -77,20 +77,20 @@ pub enum Out {
     Leader(GroupId, Option<Ballot>),
     /// The directory has a new map.
     Map,
-    /// Tell something of views, the same to all of these.
+    /// Send a view change message to several nodes.
     View {
-        /// To whom.
+        /// The recipients.
         to: Vec<NodeId>,
-        /// What.
+        /// The message.
         message: ViewMessage,
     },
-    /// Tell the coordinator how the group stands.
+    /// Report the group's view and progress to the coordinator.
     Report(GroupReport),
-    /// This replica takes part in this view from now on.
+    /// This replica has entered a new view.
     Entered(ViewStart),
-    /// The group has given slots to another, of which this node is to have a replica: see [`take_half`](super::Group::take_half).
+    /// The group has split. The node creates the new group's replica from [`take_half`](super::Group::take_half).
     Split {
-        /// The group that did.
+        /// The parent group.
         group: GroupId,
     },
     /// The node has created a replica.
@@ -98,18 +98,18 @@ pub enum Out {
         /// The group.
         group: GroupId,
     },
-    /// This replica is of no use any more: let it go.
+    /// This replica is no longer needed, and the node should remove it.
     Retired {
         /// The group.
         group: GroupId,
-        /// The view in force, of which it is no part, if one is known; and who is to lead it.
+        /// The view that superseded this replica, if known, and its designated leader.
         by: Option<(ViewStart, Option<NodeId>)>,
     },
     /// The replica cannot be trusted to serve.
     Trouble {
         /// The group.
         group: GroupId,
-        /// The log position at which it showed.
+        /// The log index at which the problem was detected.
         index: LogIndex,
         /// What is wrong.
         trouble: Trouble,
@@ -120,18 +120,18 @@ pub enum Out {
         index: LogIndex,
         /// The entry's body.
         body: Bytes,
-        /// What came of it.
+        /// The command's result.
         effect: Effect,
     },
-    /// An entry was applied (only if observed).
+    /// An entry was applied. Emitted only if `Config::observe` is set.
     Applied {
         /// The group.
         group: GroupId,
         /// The entry's position.
         index: LogIndex,
-        /// What it is.
+        /// The entry's kind.
         kind: EntryKind,
-        /// Chained hash of the log up to and with the entry.
+        /// Chained hash of the log up to and including the entry.
         chain: u64,
         /// Digest of the state after it.
         digest: u128,
@@ -153,27 +153,27 @@ pub enum Trouble {
     Contradicted,
 }
 
-/// Takes what groups want done, in order.
+/// The queue of a group's outputs.
 pub type Sink = VecDeque<Out>;
 
-/// What became of a message of another replica.
+/// How a message from another replica was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// It was taken.
+    /// The message was processed.
     Taken,
-    /// It is of an earlier view: the sender does not know this one.
+    /// The sender is in an earlier view.
     Earlier,
-    /// It is of a later view, which this replica does not know.
+    /// The sender is in a later view.
     Later,
-    /// The sender has no part in the group.
+    /// The sender is neither a voter nor a learner.
     Stranger,
 }
 
-/// What became of a request.
+/// How a client request was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handled {
-    /// It is answered, or will be.
+    /// The group has replied, or will.
     Taken,
-    /// This replica does not lead: try there.
+    /// This replica does not lead. Forward the request to the given node, if any.
     NotLeader(Option<NodeId>),
 }

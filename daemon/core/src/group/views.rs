@@ -1,17 +1,16 @@
-//! From view to view (docs/internals/consensus.md#reconfiguration): what the coordinator wants, the stop-sign, and the
-//! next view.
+//! Moves a group's components from one view to the next (docs/internals/consensus.md#reconfiguration).
 //!
-//! The leader lets learners learn the log, and appends the stop-sign once they are near its end. It *closes* the view
-//! when two things are true: the stop-sign is decided, and a majority of the next view's replicas has the whole log.
-//! From then on nothing that this view has decided depends on it, so that everybody who is told may leave it for good:
-//! the replicas of the next view take part in that only, the others let go of everything.
+//! The leader replicates the log to the learners, and appends the stop-sign once they have nearly caught up. It
+//! *closes* the view when the stop-sign is decided and a majority of the next view's voters has the whole log. No
+//! decided entry then depends on the old view, so each replica may enter the next view or discard its state.
 //!
-//! Why both: a view whose stop-sign is merely decided may have left the last entries with those that go, and those that
-//! come could neither lead nor learn without them. So no replica ever takes part in two views, and no state is fetched
-//! across them. Until a view is closed it goes on as ever, with elections and all, but for writes.
+//! A decided stop-sign alone is not enough: the last entries might exist only on departing replicas, and the new voters
+//! could neither lead nor catch up. With both conditions, no replica is ever in two views, and no state is fetched
+//! across views. Until a view is closed, it holds elections as usual but accepts no writes.
 //!
-//! Whoever did not hear of the new view goes on asking in the old one, and is told by those that left it. A leader that
-//! such stragglers elect finds the stop-sign in the log that it adopts, so it neither writes nor reads.
+//! A replica that missed the change keeps sending heartbeats in the old view, and its peers reply with the new one. A
+//! leader elected by such stragglers finds the stop-sign in the log that it adopts, so it serves neither writes nor
+//! reads.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,15 +34,15 @@ use crate::election::{self, Election};
 use crate::mutation::mutated;
 use crate::store::Store;
 
-/// A learner that hears from no leader for so long lets go of what it learned, unless the next view may count on it.
+/// A learner discards its state after this long without a leader, unless its log ends in a stop-sign.
 const LEARNER_PATIENCE: Duration = Duration::from_secs(30);
-/// A learner that the next view may count on asks others of it after so long a silence, and again as often.
+/// How often a learner whose log ends in a stop-sign asks for the next view while the leader is silent.
 const LEARNER_DOUBT: Duration = Duration::from_secs(1);
-/// A view without a leader is told to be so after this time: usually it gets one within a few round trips.
+/// A new view is reported as leaderless after this time. It usually has a leader within a few round trips.
 const HEIR_PATIENCE: Duration = Duration::from_millis(500);
 
-/// The election of a replica that votes, in a view of these `replicas`; all else is as in `before`. The first replicas are
-/// preferred for leading.
+/// Creates the election for a view of `replicas`, with the other settings from `before`. Earlier replicas have higher
+/// priority. Returns `None` for a learner.
 pub(super) fn election(
     before: &election::Config,
     replicas: &[NodeId],
@@ -57,12 +56,12 @@ pub(super) fn election(
 }
 
 impl Group {
-    /// The view that this replica takes part in, as others are to know it.
+    /// The description of the current view that is sent to other nodes.
     pub fn began(&self) -> ViewStart {
         self.began.clone()
     }
 
-    /// Who was named to lead the view, if it has not been led yet.
+    /// The designated leader of a view that has not had a leader yet.
     pub fn heir(&self) -> Option<NodeId> {
         self.heir.and_then(|(heir, _)| heir)
     }
@@ -72,17 +71,17 @@ impl Group {
         self.slots().is_some_and(|slots| slots.first <= slot && slot <= slots.last)
     }
 
-    /// Who learns from this replica.
+    /// The learners that this leader replicates to.
     pub fn learners(&self) -> &[NodeId] {
         self.broadcast.learners()
     }
 
-    /// Whether fewer replicas answer than the settings ask for: how many do, and how many should.
+    /// The numbers of reachable and required voters, if fewer than `min_replicas_for_writes` are reachable.
     pub(super) fn lacks_writers(&self) -> Option<(u32, u32)> {
         let needed = self.writers.min(self.replicas().len() as u32);
         let election = self.election.as_ref()?;
         let answer = election.live() as u32;
-        // Before the first round is over nobody can have answered it.
+        // Reachability is unknown until the first heartbeat round ends.
         (election.has_judged() && answer < needed).then_some((answer, needed))
     }
 
@@ -94,36 +93,36 @@ impl Group {
         }
     }
 
-    /// Whether the view's end is decided: others may write in the next one already.
+    /// Whether the stop-sign is decided, so that the next view may already accept writes.
     pub(super) fn is_over(&self) -> bool {
         let over = self.broadcast.stop_index().is_some_and(|stop| self.broadcast.decided() > stop);
         over && !mutated!(self, ReadAfterStop)
     }
 
-    /// What a process is told that asks for the view without a part in it: it may hold a stop-sign that was lost with the
-    /// leader who wrote it, and wait for a view that never begins.
+    /// The leader's dismissal of a node outside the view. A former learner may hold a stop-sign that was never decided,
+    /// and would otherwise wait forever for the next view.
     pub fn needless(&self, node: NodeId) -> Option<ViewMessage> {
         let Role::Leader { ballot, ready: true } = self.broadcast.role() else { return None };
         let idle = !self.takes_part(node) && !self.broadcast.stopped();
         idle.then(|| ViewMessage::Needless { group: self.id, view: self.view(), ballot })
     }
 
-    /// A leader has no stop-sign in its log, and no use for this learner. An older ballot than that of the own log says
-    /// nothing of the stop-sign there.
+    /// Retires this learner after a leader has dismissed it. Only a ballot above the accepted round proves that a
+    /// stop-sign in the local log was abandoned.
     pub fn on_needless(&mut self, view: ViewId, ballot: Ballot, sink: &mut Sink) {
         if !self.votes() && view == self.view() && ballot > self.broadcast.accepted_round() {
             self.retire(None, sink);
         }
     }
 
-    /// The stop-sign that ends the own log, if there is one.
+    /// The stop-sign at the end of the local log, if any.
     pub(super) fn stop_sign(&self) -> Option<(LogIndex, StopSign)> {
         let stop = self.broadcast.stop_index()?;
         let entry = self.broadcast.entry(stop)?.copied();
         Some((stop, decode_whole(&entry.body, "stop-sign").ok()?))
     }
 
-    /// Who is to vote in the next view, if the present one has ended in the own log and is not closed.
+    /// The next view's voters, if the stop-sign is decided but the view is not closed yet.
     pub fn awaits(&self) -> Vec<NodeId> {
         let ended = self.votes() && self.is_over();
         self.stop_sign().filter(|_| ended).map(|(_, sign)| sign.replicas).unwrap_or_default()
@@ -135,7 +134,7 @@ impl Group {
         !next.is_empty() && 2 * next.iter().filter(|node| responds(**node)).count() <= next.len()
     }
 
-    /// A view has begun, as another replica says.
+    /// Handles another replica's announcement that a view has begun.
     pub fn on_begun(&mut self, now: Instant, start: ViewStart, heir: Option<NodeId>, sink: &mut Sink) {
         if (start.history, start.view) > (self.history(), self.view()) {
             let votes = start.replicas.contains(&self.me);
@@ -143,16 +142,16 @@ impl Group {
         }
     }
 
-    /// This replica is to learn what a view decides.
+    /// Handles a leader's request to become a learner in the view `start`.
     pub fn on_learn(&mut self, now: Instant, start: ViewStart, sink: &mut Sink) {
         let newer = (start.history, start.view) > (self.history(), self.view());
-        // Who votes learns of the end of its view first, and is taught anew.
+        // A voter ignores this until it learns that its own view has ended, and is then recreated as a learner.
         if newer && !self.votes() {
             self.begin(now, start, None, true, sink);
         }
     }
 
-    /// Leaves the present view for good, for a later one if this replica has a part in it.
+    /// Leaves the current view permanently: enters `start` if `takes_part`, and otherwise retires.
     pub(super) fn begin(
         &mut self,
         now: Instant,
@@ -168,7 +167,7 @@ impl Group {
         self.take_part(now, start, heir, sink);
     }
 
-    /// Enters a view that this replica has a part in.
+    /// Enters a view as a voter or learner.
     pub(super) fn take_part(
         &mut self,
         now: Instant,
@@ -177,7 +176,7 @@ impl Group {
         sink: &mut Sink,
     ) {
         self.transfer.giving().stop_helping(&mut self.machine);
-        // What the end of the old view says of slots is done between the views.
+        // A split in the old view's stop-sign takes effect between the two views.
         let passed = self.stop_sign().filter(|(stop, _)| self.broadcast.applied() > *stop);
         self.broadcast.enter(now, &start.replicas, start.start, start.chain);
         self.election = election(&self.elects, &start.replicas, now, &mut self.rng);
@@ -189,15 +188,15 @@ impl Group {
         if let Some((stop, sign)) = passed {
             self.divide(stop, &sign, sink);
         }
-        // Everything that was decided is applied, and whoever waits for it is answered.
+        // Apply the remaining decided entries and reply to their clients before refusing the rest.
         self.pump(now, sink);
         self.refuse_waiting(&Refusal::NotLeader, sink);
         sink.push_back(Out::Entered(self.began()));
         self.succeed(now, heir, sink);
     }
 
-    /// Gives slots to a new group, if the stop-sign at `stop` says so. Every replica that comes by here does it, and a
-    /// majority of the next view has the log up to here: whoever of them dies, the others have both halves.
+    /// Performs the split in the stop-sign at `stop`, if any. Every replica that applies it does so, and a majority of
+    /// the next view has the log up to here, so both groups survive the loss of a minority.
     pub(super) fn divide(&mut self, stop: LogIndex, sign: &StopSign, sink: &mut Sink) {
         let (Some(Division { at, new }), Machine::Data(store)) = (sign.division, &mut self.machine) else {
             return;
@@ -218,12 +217,12 @@ impl Group {
         sink.push_back(Out::Split { group: self.id });
     }
 
-    /// The groups that were split off here and have no replica yet, with their state.
+    /// Takes the first view and state of a group that was split off here and has no local replica yet.
     pub fn take_half(&mut self) -> Option<(ViewStart, Store)> {
         self.halves.pop_front()
     }
 
-    /// A replica that has everything below the view: of a group that was split off, or that goes on alone.
+    /// A replica that starts with the complete state of its view, after a split or forced recovery.
     pub fn half(config: &Config, me: NodeId, began: ViewStart, state: Store, now: Instant, rng: Rng) -> Self {
         let (start, chain) = (began.start, began.chain);
         let mut group = Self::new(config, me, began, *state.limits(), now, rng);
@@ -233,13 +232,13 @@ impl Group {
         group
     }
 
-    /// Whoever ended the view before has named who is to lead this one: if it is this replica, it does so at once.
+    /// Records the leader that the previous view designated. If it is this replica, it claims leadership at once.
     pub fn succeed(&mut self, now: Instant, heir: Option<NodeId>, sink: &mut Sink) {
         self.heir = Some((heir, now));
         if heir != Some(self.me) {
             return;
         }
-        // The word of the view goes before what is said in it.
+        // Announce the view first, so that peers do not drop the messages sent in it.
         let to = self.replicas().iter().copied().filter(|node| *node != self.me).collect();
         let message = ViewMessage::Begun { start: self.began(), leader: heir };
         sink.push_back(Out::View { to, message });
@@ -270,8 +269,8 @@ impl Group {
         }
     }
 
-    /// What the map says of this group. A replica that the view in force does not name is of no use: that view began,
-    /// so that it has everything.
+    /// Handles a new map, and retires this replica if a later view excludes it. That is safe because a view begins only
+    /// once a majority of it has the whole log.
     pub fn on_map(&mut self, map: &PartitionMap, sink: &mut Sink) {
         self.epoch = map.epoch;
         self.writers = map.settings.min_replicas_for_writes;
@@ -283,7 +282,7 @@ impl Group {
                 let slots = SlotRange { first: part.first, last: part.last };
                 (part.history, part.view, Some(slots), &part.replicas)
             }
-            // The map does not know of a split yet, or is of a directory that has forgotten it.
+            // The map predates the split that created this group, or a recovered directory has lost that split.
             None => {
                 self.reconfiguration.set_mapped(None);
                 return;
@@ -295,7 +294,7 @@ impl Group {
         }
     }
 
-    /// What is due when nothing happened for a while.
+    /// Runs the timers of view changes.
     pub(super) fn view_timeout(&mut self, now: Instant, sink: &mut Sink) {
         if let Some((_, since)) = self.heir
             && self.leader.is_none()
@@ -310,7 +309,7 @@ impl Group {
         self.reconfiguration_timeout(now, sink);
     }
 
-    /// When a learner that hears nothing is to do something about it.
+    /// When a learner acts on its leader's silence.
     pub(super) fn learner_deadline(&self) -> Option<Instant> {
         match (self.votes(), self.broadcast.stopped()) {
             (true, _) => None,
@@ -319,9 +318,8 @@ impl Group {
         }
     }
 
-    /// A learner that nobody teaches any more lets go of what it has. If the log ends in a stop-sign, the next view may
-    /// have begun by what is here, and whoever knows of it may have ended, or think that everybody was told: the learner
-    /// asks.
+    /// Retires an abandoned learner. If its log ends in a stop-sign, the next view may depend on this copy and the
+    /// announcement may have been lost, so the learner asks the voters instead.
     fn learner_timeout(&mut self, now: Instant, sink: &mut Sink) {
         if self.learner_deadline().is_none_or(|at| at > now) {
             return;

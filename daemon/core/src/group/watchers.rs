@@ -12,7 +12,7 @@ use haystack_wire::message::data::{Call, Pattern, Response, WATCH_WAIT_MAX_MS, W
 use super::{Group, ReplyTo, Sink};
 use crate::store::{ByPattern, Coverage, Store};
 
-/// Requests are answered up to this much early, so that all are looked through only this often.
+/// Requests time out up to this much early, which limits how often all of them are scanned.
 const SWEEP_PERIOD: Duration = Duration::from_millis(250);
 /// Most changes that one flush looks at or copies for waiting requests. The other watchers are told to ask again, which spreads
 /// their cost over many loop iterations.
@@ -125,7 +125,7 @@ impl Group {
         };
         let response = match self.changes(&pattern, from, from) {
             Response::Changes { next, events } if events.is_empty() && next == applied && wait_ms > 0 => {
-                // A watcher that has begun is not ended by newcomers: it retries.
+                // An established watcher gets a retryable refusal, so that new watchers cannot displace it.
                 if is_full {
                     return self.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded), sink);
                 }

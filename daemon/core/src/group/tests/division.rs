@@ -1,4 +1,4 @@
-//! What is given to a new group is safe there before the old one may change again.
+//! Splits: a majority of the new group must have its state before the parent group changes again.
 
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::{GroupView, Partition};
@@ -20,13 +20,13 @@ fn config(at: usize) -> Config {
     Config::new(&format!("n{at}"), addr, vec![addr])
 }
 
-/// The replicas of one group, which hear each other at once. States are copied only when told to.
+/// Three replicas with instant message delivery. Snapshots are transferred only while `copies` is set.
 pub(super) struct Three {
     pub(super) groups: Vec<Group>,
     pub(super) now: Instant,
     pub(super) copies: bool,
     reports: Vec<GroupReport>,
-    /// How often a replica was told of a state that the leader froze.
+    /// The number of `SnapshotShare` messages delivered.
     shares: usize,
 }
 
@@ -36,7 +36,7 @@ impl Three {
         Self::with_leases(Duration::ZERO)
     }
 
-    /// The same, whose leaders have leases.
+    /// Like [`Self::begun`], with read leases.
     pub(super) fn with_leases(read_lease: Duration) -> Self {
         let config = |at| Config { read_lease, ..config(at) };
         let now = Instant::ZERO;
@@ -89,7 +89,7 @@ impl Three {
         }
     }
 
-    /// Ends a replica's turn, and posts what came of it.
+    /// Flushes a replica and queues its messages.
     fn rest(&mut self, at: usize, mut sink: Sink, mail: &mut VecDeque<(usize, usize, Out)>) {
         let group = &mut self.groups[at];
         group.flush(self.now, &mut sink);
@@ -118,7 +118,7 @@ impl Three {
 fn a_group_that_was_split_off_reports_once_a_majority_has_its_state() {
     let mut three = Three::begun();
     three.pass(Duration::from_secs(3));
-    // It is elected by a majority that has nothing to lose: all that there is would go with it.
+    // The leader has the only copy of the state, so the split must not be reported as complete.
     assert!(three.groups[0].leads());
     assert!(three.reports.is_empty());
     three.copies = true;
@@ -127,7 +127,7 @@ fn a_group_that_was_split_off_reports_once_a_majority_has_its_state() {
 }
 
 #[test]
-fn nobody_else_is_to_lead_while_the_state_is_copied_to_those_whose_votes_are_missing() {
+fn leader_stays_while_followers_wait_for_its_snapshot() {
     let mut three = Three::begun();
     three.pass(Duration::from_secs(1));
     let body = RequestBody::command(&Command::OpenSession);
@@ -137,7 +137,7 @@ fn nobody_else_is_to_lead_while_the_state_is_copied_to_those_whose_votes_are_mis
 }
 
 #[test]
-fn a_state_that_is_frozen_for_newcomers_is_named_to_all_replicas() {
+fn leader_announces_a_frozen_snapshot_to_all_voters() {
     let mut three = Three::begun();
     three.copies = true;
     three.pass(Duration::from_secs(3));
@@ -145,7 +145,7 @@ fn a_state_that_is_frozen_for_newcomers_is_named_to_all_replicas() {
 }
 
 #[test]
-fn a_group_that_gave_slots_away_changes_no_more_until_the_map_says_so() {
+fn second_split_waits_until_the_map_has_the_first() {
     let mut alone = Alone::new(0, 8191);
     let now = alone.now;
     let change = |view| Change {
@@ -156,7 +156,7 @@ fn a_group_that_gave_slots_away_changes_no_more_until_the_map_says_so() {
         division: Some(Division { at: Slot(100), new: GroupId(2) }),
     };
     let view = |alone: &Alone| alone.group.view();
-    // Nor does one of which the map does not know yet.
+    // A group that is not in the map yet does not split either.
     alone.group.on_change(now, change(ViewId(0)), &mut alone.sink);
     alone.pass(Duration::from_secs(1));
     assert_eq!(view(&alone), ViewId(0));
@@ -199,7 +199,7 @@ pub(super) fn map(slots: SlotRange) -> PartitionMap {
 }
 
 #[test]
-fn a_group_that_a_recovered_map_forgot_reports_again() {
+fn group_missing_from_a_recovered_map_reports_again() {
     let mut alone = Alone::new(8192, 16_383);
     let slots = SlotRange { first: Slot(8192), last: Slot(16_383) };
     let reports = |alone: &Alone| alone.sink.iter().filter(|out| matches!(out, Out::Report(_))).count();
@@ -217,7 +217,7 @@ fn a_group_that_a_recovered_map_forgot_reports_again() {
 }
 
 #[test]
-fn a_leader_that_gives_its_state_can_go_on_alone() {
+fn leader_recovered_during_a_snapshot_transfer_accepts_writes() {
     let mut three = Three::begun();
     three.pass(Duration::from_secs(3));
     // The two others die.

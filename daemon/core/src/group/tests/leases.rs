@@ -1,4 +1,4 @@
-//! Reads by a lease.
+//! Reads under a leader lease.
 
 use bytes::Bytes;
 use haystack_wire::time::Duration;
@@ -14,7 +14,7 @@ fn leased() -> Three {
     three
 }
 
-/// Asks the leader for a key. Gives what came of it so far.
+/// Submits a GET to the leader without flushing, and returns the outputs.
 fn ask(three: &mut Three) -> Sink {
     let body = RequestBody::Get { key: Bytes::from_static(b"foo"), stale: false };
     let request = Request { id: 9, group: GroupId(1), history: HistoryId(0), body };
@@ -24,7 +24,7 @@ fn ask(three: &mut Three) -> Sink {
     sink
 }
 
-/// Asks the leader for a key in a turn of its own. Gives what came of it.
+/// Submits a GET to the leader, flushes, and returns the outputs.
 fn read(three: &mut Three) -> Sink {
     let mut sink = ask(three);
     three.groups[0].flush(three.now, &mut sink);
@@ -37,7 +37,7 @@ fn is_answered(sink: &Sink) -> bool {
 }
 
 #[test]
-fn a_leader_with_a_lease_answers_reads_without_a_message_to_anybody() {
+fn leader_with_a_lease_serves_reads_without_contacting_followers() {
     let mut three = leased();
     let stats = |three: &Three| *three.groups[0].election().expect("a replica that votes").stats();
     let before = stats(&three);
@@ -48,16 +48,16 @@ fn a_leader_with_a_lease_answers_reads_without_a_message_to_anybody() {
     let after = stats(&three);
     assert_eq!(after.reads_leased - before.reads_leased, 1_000);
     assert_eq!((after.reads_confirmed, after.rounds), (before.reads_confirmed, before.rounds));
-    // Nobody renews it.
+    // Let the lease expire.
     three.now += Duration::from_millis(300);
     let sink = read(&mut three);
     assert!(!is_answered(&sink) && sink.len() == 2, "a question to each follower: {sink:?}");
 }
 
 #[test]
-fn a_timer_that_is_older_than_a_read_does_not_answer_it() {
+fn timeout_with_a_stale_timestamp_serves_no_lease_read() {
     let mut three = leased();
-    // The process reads its clock, stands still for a second, and then reads its socket.
+    // The process reads its clock, stalls for a second, and then reads its socket.
     let (before, now) = (three.now, three.now + Duration::from_secs(1));
     let mut sink = ask(&mut three);
     let leader = &mut three.groups[0];
@@ -67,17 +67,17 @@ fn a_timer_that_is_older_than_a_read_does_not_answer_it() {
 }
 
 #[test]
-fn a_leader_that_stays_after_a_hand_over_has_a_lease_again() {
+fn leader_regains_its_lease_after_a_failed_leader_transfer() {
     let mut three = leased();
     let now = three.now;
-    // Whoever was asked never hears of it.
+    // The transfer request is lost.
     assert!(three.groups[0].hand_over_to(now, id(1), &mut Sink::new()));
     three.pass(Duration::from_secs(1));
     assert!(is_answered(&read(&mut three)));
 }
 
 #[test]
-fn a_leader_that_hands_over_asks_again() {
+fn leader_transfer_suspends_lease_reads() {
     let mut three = leased();
     let now = three.now;
     assert!(three.groups[0].hand_over_to(now, id(1), &mut Sink::new()));
