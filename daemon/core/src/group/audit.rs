@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use haystack_wire::ids::{LogIndex, NodeId, ViewId};
 use haystack_wire::message::PeerMessage;
 
-use super::{Group, Out, Sink, Trouble};
+use super::replica::Replica;
+use super::{Out, Sink, Trouble};
 
-/// The latest comparison in the current view.
+/// The latest comparison in the current view. Its methods return true if this replica has diverged and must retire.
 #[derive(Debug, Default)]
 pub(super) struct Audit {
     index: LogIndex,
@@ -19,77 +20,80 @@ pub(super) struct Audit {
     digests: BTreeMap<NodeId, u128>,
 }
 
-impl Group {
-    /// As leader, starts a comparison. Unless `repeat` is set, an idle group whose voters have all responded is left alone.
-    pub fn begin_audit(&mut self, repeat: bool, sink: &mut Sink) {
-        let index = self.broadcast.len();
-        let is_done = self.audit.index == index && self.audit.digests.len() == self.replicas().len();
-        if self.leads() && !self.broadcast.stopped() && index > LogIndex::ZERO && (repeat || !is_done) {
-            self.send_audit(index, None, sink);
-            self.on_audit(self.me, self.view(), index, None, sink);
+impl Audit {
+    pub(super) fn begin_audit(&mut self, replica: &Replica, repeat: bool, sink: &mut Sink) -> bool {
+        let index = replica.broadcast.len();
+        let is_done = self.index == index && self.digests.len() == replica.replicas().len();
+        if replica.leads() && !replica.broadcast.stopped() && index > LogIndex::ZERO && (repeat || !is_done) {
+            send_audit(replica, index, None, sink);
+            return self.on_audit(replica, replica.me, replica.view(), index, None, sink);
         }
+        false
     }
 
-    /// Handles the leader's request, or a voter's digest. The latter may arrive first.
-    pub fn on_audit(
+    pub(super) fn on_audit(
         &mut self,
+        replica: &Replica,
         from: NodeId,
         view: ViewId,
         index: LogIndex,
         digest: Option<u128>,
         sink: &mut Sink,
-    ) {
-        if view != self.view() || !self.votes() || !self.replicas().contains(&from) {
-            return;
+    ) -> bool {
+        if view != replica.view() || !replica.votes() || !replica.replicas().contains(&from) {
+            return false;
         }
-        if index > self.audit.index || index < self.audit.index && digest.is_none() {
-            self.audit = Audit { index, ..Audit::default() };
+        if index > self.index || index < self.index && digest.is_none() {
+            *self = Audit { index, ..Audit::default() };
         }
         match digest {
             None => {
-                self.audit.pending = true;
-                self.audit_at(self.broadcast.applied(), sink);
+                self.pending = true;
+                self.audit_at(replica, replica.broadcast.applied(), sink)
             }
-            Some(digest) if index == self.audit.index => self.compare(from, digest, sink),
-            Some(_) => {}
+            Some(digest) if index == self.index => self.compare(replica, from, digest, sink),
+            Some(_) => false,
         }
     }
 
-    /// Exactly the entries below `applied` are in the state.
-    pub(super) fn audit_at(&mut self, applied: LogIndex, sink: &mut Sink) {
-        if self.audit.pending && self.audit.index == applied {
-            self.audit.pending = false;
-            let digest = self.machine.digest();
-            self.send_audit(applied, Some(digest), sink);
-            self.compare(self.me, digest, sink);
+    /// Sends and compares the digest if `applied`, the current applied index, is the one under audit.
+    #[inline]
+    pub(super) fn audit_at(&mut self, replica: &Replica, applied: LogIndex, sink: &mut Sink) -> bool {
+        if self.pending && self.index == applied {
+            self.pending = false;
+            let digest = replica.machine.digest();
+            send_audit(replica, applied, Some(digest), sink);
+            return self.compare(replica, replica.me, digest, sink);
         }
+        false
     }
 
-    fn send_audit(&self, index: LogIndex, digest: Option<u128>, sink: &mut Sink) {
-        let to = self.replicas().iter().copied().filter(|node| *node != self.me).collect();
-        sink.push_back(Out::Broadcast {
-            to,
-            message: PeerMessage::Audit { group: self.id, view: self.view(), index, digest },
-        });
-    }
-
-    fn compare(&mut self, from: NodeId, digest: u128, sink: &mut Sink) {
-        let (group, index, voters) = (self.id, self.audit.index, self.replicas().len());
-        let digests = &mut self.audit.digests;
+    fn compare(&mut self, replica: &Replica, from: NodeId, digest: u128, sink: &mut Sink) -> bool {
+        let (group, index, voters) = (replica.id(), self.index, replica.replicas().len());
+        let digests = &mut self.digests;
         let is_new = digests.insert(from, digest) != Some(digest);
-        let Some(own) = digests.get(&self.me).filter(|_| is_new) else { return };
+        let Some(own) = digests.get(&replica.me).filter(|_| is_new) else { return false };
         match digests
             .values()
             .find(|digest| 2 * digests.values().filter(|other| other == digest).count() > voters)
         {
             Some(agreed) if agreed != own => {
                 sink.push_back(Out::Trouble { group, index, trouble: Trouble::Diverged });
-                self.retire(Some((self.began(), None)), sink);
+                return true;
             }
             None if digests.len() == voters => {
                 sink.push_back(Out::Trouble { group, index, trouble: Trouble::Disagreement })
             }
             _ => {}
         }
+        false
     }
+}
+
+fn send_audit(replica: &Replica, index: LogIndex, digest: Option<u128>, sink: &mut Sink) {
+    let to = replica.peers();
+    sink.push_back(Out::Broadcast {
+        to,
+        message: PeerMessage::Audit { group: replica.id(), view: replica.view(), index, digest },
+    });
 }

@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, NodeId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::backup::{BackupReply, BackupRequest, HOLD_MAX, IDLE_MAX, Loss, Source, Step};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::slot::SLOTS;
 
-use super::reads::What;
-use super::{Group, Handled, Machine, ReplyTo, Sink};
+use super::Machine;
+use super::context::Context;
+use super::replica::Replica;
+use super::transfer::Transfer;
 use crate::mutation::mutated;
 use crate::store::Store;
 
@@ -57,7 +57,7 @@ pub(super) struct Backups {
     held_since: Option<Instant>,
     /// When the cool-down after earlier holds ends.
     rested_at: Instant,
-    /// [`Store::backup_bytes`] at the last [`Group::take_backup_growth`].
+    /// [`Store::backup_bytes`] at the last [`Self::take_growth`].
     last_bytes: u64,
 }
 
@@ -89,7 +89,7 @@ impl Backups {
     }
 
     /// Ends the hold if it has run out or nobody needs it, and returns whether it did.
-    fn end_hold(&mut self, now: Instant) -> bool {
+    pub(super) fn end_hold(&mut self, now: Instant) -> bool {
         let is_over = self.hold_deadline().is_some_and(|at| at <= now);
         let mut holders =
             self.attempts.iter_mut().filter(|attempt| attempt.state == State::Holding).peekable();
@@ -101,143 +101,105 @@ impl Backups {
         self.rested_at = now + owed.min(HOLD_MAX * REST_FACTOR);
         true
     }
-}
 
-/// What to do about a request.
-enum Action {
-    Reply(BackupReply),
-    /// Answer `Done` once a read round has confirmed this leader.
-    Confirm,
-    Refuse(Refusal),
-    Forward(Option<NodeId>),
-}
-
-const SOURCE_LOST: Action = Action::Reply(BackupReply::Lost(Loss::Source));
-
-impl Group {
-    /// Handles the bytes of a [`BackupRequest`], in any role.
-    #[cold]
-    pub(super) fn on_backup(
+    pub(super) fn step(
         &mut self,
-        now: Instant,
-        reply_to: ReplyTo,
-        id: u64,
-        request: &Bytes,
-        sink: &mut Sink,
-    ) -> Handled {
-        let action = match decode_whole(request, "backup request") {
-            Ok(request) => self.backup_step(now, &request),
-            Err(_) => Action::Refuse(Refusal::Malformed),
-        };
-        let handled = match action {
-            Action::Reply(reply) => {
-                self.reply(reply_to, id, reply.into(), sink);
-                Handled::Taken
-            }
-            Action::Confirm => self.on_read(now, reply_to, id, What::Leadership, sink),
-            Action::Refuse(refusal) => self.refuse(reply_to, id, self.with_epoch(refusal), sink),
-            Action::Forward(to) => return Handled::NotLeader(to),
-        };
-        self.review_backups(now, sink);
-        handled
-    }
-
-    fn backup_step(&mut self, now: Instant, request: &BackupRequest) -> Action {
-        let responds = |node| self.election.as_ref().is_some_and(|election| election.answers(node));
+        cx: &mut Context<'_>,
+        transfer: &mut Transfer,
+        request: &BackupRequest,
+    ) -> Action {
         match (request.source, &request.step) {
-            (Some(source), _) if source.node == self.me => self.serve_frozen(now, request, source.index),
-            _ if !self.leads() => Action::Forward(self.leader_elsewhere()),
-            (Some(source), _) if responds(source.node) => Action::Forward(Some(source.node)),
-            (Some(source), Step::Read { .. }) if mutated!(self, OnePartitionRetried) => {
-                self.hold(now, request.backup, request.slots);
-                let attempt = self.backups.as_mut().and_then(|backups| backups.find(request.backup));
-                let index = attempt.map_or(source.index, |attempt| attempt.index);
-                self.serve_frozen(now, request, index)
+            (Some(source), _) if source.node == cx.replica.me => {
+                self.serve_frozen(cx, transfer, request, source.index)
+            }
+            _ if !cx.replica.leads() => Action::Forward(cx.replica.leader_elsewhere()),
+            (Some(source), _) if cx.replica.responds(source.node) => Action::Forward(Some(source.node)),
+            (Some(source), Step::Read { .. }) if mutated!(cx.replica, OnePartitionRetried) => {
+                self.hold(cx, request.backup, request.slots);
+                let index = self.find(request.backup).map_or(source.index, |attempt| attempt.index);
+                self.serve_frozen(cx, transfer, request, index)
             }
             (Some(_), _) => SOURCE_LOST,
-            (None, Step::Probe) => self.probe(now, request.slots),
-            (None, Step::Hold) => self.hold(now, request.backup, request.slots),
+            (None, Step::Probe) => self.probe(cx, request.slots),
+            (None, Step::Hold) => self.hold(cx, request.backup, request.slots),
             (None, Step::End) => {
-                self.end_backup(request.backup, Loss::Source);
+                self.end(cx.replica, transfer, request.backup, Loss::Source);
                 Action::Reply(BackupReply::Done)
             }
             (None, _) => Action::Refuse(Refusal::Malformed),
         }
     }
 
-    /// Checks that the applied state has everything that was decided for exactly these slots, unless there is a newer leader.
-    fn check_current(&self, slots: SlotRange) -> Result<(), Refusal> {
-        self.store()
-            .filter(|_| self.is_settled() && !self.is_over())
-            .ok_or(Refusal::NotReady)?
-            .has_slots(slots)
-    }
-
-    fn probe(&self, now: Instant, slots: SlotRange) -> Action {
-        let is_busy = |backups: &Backups| {
-            backups.is_full() || backups.held_since.is_some() || backups.rested_at > now + REST_OWED_MAX
-        };
-        match self.check_current(slots) {
+    fn probe(&self, cx: &mut Context<'_>, slots: SlotRange) -> Action {
+        let is_busy = self.is_full() || self.held_since.is_some() || self.rested_at > cx.now + REST_OWED_MAX;
+        match check_current(cx.replica, slots) {
             Err(refusal) => Action::Refuse(refusal),
-            Ok(()) if self.backups.as_deref().is_some_and(is_busy) => Action::Refuse(Refusal::Overloaded),
+            Ok(()) if is_busy => Action::Refuse(Refusal::Overloaded),
             Ok(()) => Action::Confirm,
         }
     }
 
-    fn hold(&mut self, now: Instant, id: u64, slots: SlotRange) -> Action {
-        if let Err(refusal) = self.check_current(slots) {
+    fn hold(&mut self, cx: &mut Context<'_>, id: u64, slots: SlotRange) -> Action {
+        if let Err(refusal) = check_current(cx.replica, slots) {
             return Action::Refuse(refusal);
         }
-        let (node, index, time) = (self.me, self.broadcast.applied(), self.time(now));
-        let Machine::Data(store) = &mut self.machine else { return Action::Refuse(Refusal::Malformed) };
-        let backups = self.backups.get_or_insert_default();
-        if let Some(attempt) = backups.find(id) {
+        let (node, index, time) =
+            (cx.replica.me, cx.replica.broadcast.applied(), cx.clock.time(cx.now, cx.replica));
+        let Machine::Data(store) = &mut cx.replica.machine else { return Action::Refuse(Refusal::Malformed) };
+        if let Some(attempt) = self.find(id) {
             return Action::Reply(BackupReply::Held(Source { node, index: attempt.index }));
         }
-        if backups.is_full() {
+        if self.is_full() {
             return Action::Refuse(Refusal::Overloaded);
         }
-        if backups.attempts.len() == ATTEMPTS_MAX {
-            backups.attempts.sort_by_key(|attempt| (!matches!(attempt.state, State::Ended(_)), attempt.used));
-            backups.attempts.remove(0);
+        if self.attempts.len() == ATTEMPTS_MAX {
+            self.attempts.sort_by_key(|attempt| (!matches!(attempt.state, State::Ended(_)), attempt.used));
+            self.attempts.remove(0);
         }
         store.begin_backup(id, index, time);
         // A cluster's only partition needs no hold, since there is no other partition to be consistent with.
         let is_alone = slots == SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
-        let state = if is_alone || mutated!(self, ReleasedEarly) { State::Released } else { State::Holding };
-        backups.attempts.push(Attempt { id, index, state, used: now });
+        let state =
+            if is_alone || mutated!(cx.replica, ReleasedEarly) { State::Released } else { State::Holding };
+        self.attempts.push(Attempt { id, index, state, used: cx.now });
         if state == State::Holding {
-            backups.held_since.get_or_insert(now);
-            self.broadcast.hold_decisions(now, true);
+            self.held_since.get_or_insert(cx.now);
+            cx.replica.broadcast.hold_decisions(cx.now, true);
         }
         Action::Reply(BackupReply::Held(Source { node, index }))
     }
 
     /// Serves a request for the state that this replica froze at `index`.
-    fn serve_frozen(&mut self, now: Instant, request: &BackupRequest, index: LogIndex) -> Action {
+    fn serve_frozen(
+        &mut self,
+        cx: &mut Context<'_>,
+        transfer: &mut Transfer,
+        request: &BackupRequest,
+        index: LogIndex,
+    ) -> Action {
         let id = request.backup;
         // After a restart, a late copy of the `Hold` may have frozen another state under the same number.
-        let attempt = self
-            .backups
-            .as_mut()
-            .and_then(|backups| backups.find(id))
-            .filter(|attempt| attempt.index == index);
-        let (Some(attempt), Machine::Data(store)) = (attempt, &mut self.machine) else { return SOURCE_LOST };
-        attempt.used = now;
+        let attempt = self.find(id).filter(|attempt| attempt.index == index);
+        let (Some(attempt), Machine::Data(store)) = (attempt, &mut cx.replica.machine) else {
+            return SOURCE_LOST;
+        };
+        attempt.used = cx.now;
         let reply = match (&request.step, attempt.state) {
             (Step::End, _) => {
-                self.end_backup(id, Loss::Source);
+                self.end(cx.replica, transfer, id, Loss::Source);
                 Some(BackupReply::Done)
             }
             (_, State::Ended(loss)) => Some(BackupReply::Lost(loss)),
-            (Step::Release, _) if self.broadcast.decided() == index && mutated!(self, ReleaseUnconfirmed) => {
+            (Step::Release, _)
+                if cx.replica.broadcast.decided() == index && mutated!(cx.replica, ReleaseUnconfirmed) =>
+            {
                 Some(BackupReply::Done)
             }
             (Step::Release, State::Deposed) => None,
             (Step::Release, state) => {
                 if state == State::Released
-                    || self.broadcast.decided() == index
-                    || mutated!(self, HoldExpiryIgnored)
+                    || cx.replica.broadcast.decided() == index
+                    || mutated!(cx.replica, HoldExpiryIgnored)
                 {
                     attempt.state = State::Released;
                     return Action::Confirm;
@@ -261,33 +223,46 @@ impl Group {
         reply.map_or(SOURCE_LOST, Action::Reply)
     }
 
-    /// Drops a backup's frozen state. Its client is told `loss`.
-    pub fn end_backup(&mut self, id: u64, loss: Loss) {
-        let attempt = self.backups.as_mut().and_then(|backups| backups.find(id));
-        if let (Some(attempt), Machine::Data(store)) = (attempt, &mut self.machine) {
+    pub(super) fn end(&mut self, replica: &mut Replica, transfer: &mut Transfer, id: u64, loss: Loss) {
+        if let (Some(attempt), Machine::Data(store)) = (self.find(id), &mut replica.machine) {
             attempt.state = State::Ended(loss);
-            self.transfer.free_later(store.end_backup(id));
+            transfer.free_later(store.end_backup(id));
         }
     }
 
-    /// Forgets idle attempts, and resumes decisions unless a hold is in force.
-    pub(super) fn review_backups(&mut self, now: Instant, sink: &mut Sink) {
-        let (Some(backups), Machine::Data(store)) = (&mut self.backups, &mut self.machine) else { return };
-        for idle in backups.attempts.extract_if(.., |attempt| attempt.used + IDLE_MAX <= now) {
-            self.transfer.free_later(store.end_backup(idle.id));
+    /// Drops the attempts whose clients have been silent for [`IDLE_MAX`].
+    pub(super) fn expire(&mut self, now: Instant, store: &mut Store, transfer: &mut Transfer) {
+        for idle in self.attempts.extract_if(.., |attempt| attempt.used + IDLE_MAX <= now) {
+            transfer.free_later(store.end_backup(idle.id));
         }
-        if backups.end_hold(now) {
-            self.broadcast.hold_decisions(now, false);
-            self.pump(now, sink);
-        }
-        self.backups.take_if(|backups| backups.attempts.is_empty());
     }
 
-    /// By how much the frozen states of backups have grown since the previous call.
-    #[inline]
-    pub fn take_backup_growth(&mut self) -> u64 {
-        let Some(backups) = &mut self.backups else { return 0 };
-        let bytes = self.machine.store().map_or(0, Store::backup_bytes);
-        bytes.saturating_sub(std::mem::replace(&mut backups.last_bytes, bytes))
+    pub(super) const fn is_empty(&self) -> bool {
+        self.attempts.is_empty()
     }
+
+    pub(super) fn take_growth(&mut self, store: Option<&Store>) -> u64 {
+        let bytes = store.map_or(0, Store::backup_bytes);
+        bytes.saturating_sub(std::mem::replace(&mut self.last_bytes, bytes))
+    }
+}
+
+/// What to do about a request.
+pub(super) enum Action {
+    Reply(BackupReply),
+    /// Answer `Done` once a read round has confirmed this leader.
+    Confirm,
+    Refuse(Refusal),
+    Forward(Option<NodeId>),
+}
+
+const SOURCE_LOST: Action = Action::Reply(BackupReply::Lost(Loss::Source));
+
+/// Checks that the applied state has everything that was decided for exactly these slots, unless there is a newer leader.
+fn check_current(replica: &Replica, slots: SlotRange) -> Result<(), Refusal> {
+    replica
+        .store()
+        .filter(|_| replica.is_settled() && !replica.is_over())
+        .ok_or(Refusal::NotReady)?
+        .has_slots(slots)
 }

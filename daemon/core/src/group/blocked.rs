@@ -9,8 +9,10 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
 use haystack_wire::message::data::Call;
 
+use super::context::Context;
 use super::reads::{Read, What};
-use super::{Group, Out, ReplyTo, Sink};
+use super::serve::{Unserved, evaluate};
+use super::{Out, ReplyTo};
 use crate::store::Obstacle;
 
 /// How long after its arrival a read may wait for a tick. A retry would need a later tick, and might never be served.
@@ -77,33 +79,29 @@ impl Blocked {
         (self.bytes, self.deadline) = (0, None);
         std::mem::take(&mut self.waiters)
     }
-}
 
-impl Group {
     /// Lets a request wait, or refuses it if too many do.
-    pub(super) fn block(&mut self, now: Instant, waiter: Waiter, sink: &mut Sink) {
-        let is_full =
-            self.blocked.waiters.len() >= WAITERS_MAX || self.blocked.bytes + waiter.bytes() > BYTES_MAX;
-        let lacks_tick =
-            matches!(waiter.obstacle, Some(Obstacle::Clock(time)) if !self.advance_clock_to(now, time));
+    pub(super) fn block(&mut self, cx: &mut Context<'_>, waiter: Waiter) {
+        let is_full = self.waiters.len() >= WAITERS_MAX || self.bytes + waiter.bytes() > BYTES_MAX;
+        let lacks_tick = matches!(waiter.obstacle, Some(Obstacle::Clock(time)) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
         if is_full || lacks_tick {
-            self.refuse(waiter.reply_to, waiter.id, Refusal::Overloaded, sink);
+            cx.refuse(waiter.reply_to, waiter.id, Refusal::Overloaded);
         } else {
-            self.blocked.push(waiter);
+            self.push(waiter);
         }
     }
 
     /// Resumes the requests whose obstacle is gone, in the order of their arrival, and refuses those that have waited too long.
-    pub(super) fn unblock(&mut self, now: Instant, sink: &mut Sink) {
-        let applied = self.broadcast.applied();
-        if self.blocked.deadline.is_none_or(|at| now < at && self.blocked.checked == applied) {
+    pub(super) fn unblock(&mut self, cx: &mut Context<'_>) {
+        let applied = cx.replica.broadcast.applied();
+        if self.deadline.is_none_or(|at| cx.now < at && self.checked == applied) {
             return;
         }
-        self.blocked.checked = applied;
+        self.checked = applied;
         // Keys that a resumed transaction is about to lock again. More writes of them would only fill the log.
         let mut claimed = BTreeSet::new();
-        for waiter in self.blocked.take() {
-            let Some(store) = self.store() else { return };
+        for waiter in self.take() {
+            let Some(store) = cx.replica.store() else { return };
             let is_blocked = match (&waiter.obstacle, &waiter.work) {
                 (Some(Obstacle::Lock(key)), Work::Command(_)) => {
                     store.is_locked(key) || claimed.contains(key)
@@ -114,18 +112,38 @@ impl Group {
             };
             let Waiter { reply_to, id, .. } = waiter;
             match waiter.work {
-                _ if is_blocked && now < waiter.deadline() => self.blocked.push(waiter),
-                _ if is_blocked => self.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded), sink),
-                Work::Read(what, time) => self.serve_read(now, Read { reply_to, id, what }, time, sink),
+                _ if is_blocked && cx.now < waiter.deadline() => self.push(waiter),
+                _ if is_blocked => cx.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded)),
+                Work::Read(what, time) => self.serve_read(cx, Read { reply_to, id, what }, time),
                 Work::Command(command) => {
                     if let Some(Obstacle::Lock(key)) = waiter.obstacle.filter(|_| Call::is_prepare(&command))
                     {
                         claimed.insert(key);
                     }
                     let body = RequestBody::Command(command);
-                    let request = Request { id, group: self.id, history: self.history(), body };
-                    sink.push_back(Out::Retry { reply_to, request });
+                    let request = Request { id, group: cx.replica.id(), history: cx.replica.history(), body };
+                    cx.sink.push_back(Out::Retry { reply_to, request });
                 }
+            }
+        }
+    }
+
+    /// Serves a confirmed read, or queues it. One that had to wait needs no new round, since any later decided state is as linearizable.
+    pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
+        let Read { reply_to, id, what } = read;
+        // Once the view is over, others may write in the next one.
+        let store =
+            cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
+        match store.and_then(|store| evaluate(store, &what, cx.replica.broadcast.applied(), time)) {
+            Ok(outcome) => cx.reply(reply_to, id, outcome),
+            Err(Unserved::Refused(refusal)) => {
+                cx.reply(reply_to, id, Outcome::Refused(cx.replica.with_epoch(refusal)))
+            }
+            Err(Unserved::Blocked(obstacle)) => {
+                self.block(
+                    cx,
+                    Waiter { reply_to, id, work: Work::Read(what, time), obstacle: Some(obstacle) },
+                );
             }
         }
     }

@@ -8,7 +8,7 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::data::{Call, stamp};
 
-use super::Group;
+use super::replica::Replica;
 use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
 use crate::store::Store;
@@ -42,7 +42,7 @@ impl Clock {
         (self.stamped, self.tick_end) = (0, LogIndex::ZERO);
     }
 
-    fn time(&self, now: Instant) -> u64 {
+    fn estimate(&self, now: Instant) -> u64 {
         let elapsed = now.saturating_since(self.at).as_micros() as u64;
         (self.base + elapsed - elapsed.div_ceil(DRIFT_DIVISOR)).max(1)
     }
@@ -52,89 +52,86 @@ impl Clock {
         let ahead = time.saturating_sub(self.base);
         self.at + Duration::from_micros(ahead.saturating_add(ahead / (DRIFT_DIVISOR - 1) + 2))
     }
-}
-
-impl Group {
-    /// Whether this replica leads, and has applied every entry of its predecessors. Only then does it know the last stamp.
-    pub(super) fn is_settled(&self) -> bool {
-        self.broadcast.read_floor().is_some_and(|floor| self.broadcast.applied() >= floor)
-    }
 
     /// The partition's clock, in microseconds, as a settled leader knows it.
-    pub(super) fn time(&self, now: Instant) -> u64 {
-        if mutated!(self, ClockFromUptime) { now.as_nanos() / 1000 + 1 } else { self.clock.time(now) }
+    pub(super) fn time(&self, now: Instant, replica: &Replica) -> u64 {
+        if mutated!(replica, ClockFromUptime) { now.as_nanos() / 1000 + 1 } else { self.estimate(now) }
     }
 
     /// The stamped entry at `index` was applied. A leader's own stamps are skipped: each would cost its clock a round trip.
-    pub(super) fn handle_stamp_applied(&mut self, now: Instant, index: LogIndex) {
-        if self.broadcast.read_floor().is_none_or(|floor| index < floor) {
-            self.clock = Clock::new(now, self.store());
+    pub(super) fn handle_stamp_applied(&mut self, now: Instant, replica: &Replica, index: LogIndex) {
+        if replica.broadcast.read_floor().is_none_or(|floor| index < floor) {
+            *self = Self::new(now, replica.store());
         }
     }
 
     /// Appends a call or a write with the current time.
-    pub(super) fn propose_stamped(&mut self, now: Instant, command: &[u8]) -> Result<LogIndex, ProposeError> {
-        if !self.is_settled() {
+    pub(super) fn propose_stamped(
+        &mut self,
+        now: Instant,
+        replica: &mut Replica,
+        command: &[u8],
+    ) -> Result<LogIndex, ProposeError> {
+        if !replica.is_settled() {
             return Err(ProposeError::NotLeader);
         }
-        let time = self.time(now);
-        let index = self.broadcast.propose(Entry { kind: EntryKind::Command, body: stamp(time, command) })?;
-        (self.clock.stamped, self.clock.next_tick) = (time, now + TICK_PERIOD);
+        let time = self.time(now, replica);
+        let index =
+            replica.broadcast.propose(Entry { kind: EntryKind::Command, body: stamp(time, command) })?;
+        (self.stamped, self.next_tick) = (time, now + TICK_PERIOD);
         Ok(index)
     }
 
     /// Appends a call that the leader itself originates. If the log is full, a later timeout proposes it again.
-    pub(super) fn propose_call(&mut self, now: Instant, call: &Call) -> Option<LogIndex> {
-        self.propose_stamped(now, &encode_whole(call)).ok()
+    pub(super) fn propose_call(
+        &mut self,
+        now: Instant,
+        replica: &mut Replica,
+        call: &Call,
+    ) -> Option<LogIndex> {
+        self.propose_stamped(now, replica, &encode_whole(call)).ok()
     }
 
     /// Makes sure that a stamp of at least `time` is on its way. Returns false if the log has no room for it.
-    pub(super) fn advance_clock_to(&mut self, now: Instant, time: u64) -> bool {
-        self.clock.stamped >= time || self.propose_call(now, &Call::Tick { free: 0 }).is_some()
+    pub(super) fn advance_clock_to(&mut self, now: Instant, replica: &mut Replica, time: u64) -> bool {
+        self.stamped >= time || self.propose_call(now, replica, &Call::Tick { free: 0 }).is_some()
     }
 
     /// Frees watch history for data, when memory is short. Returns whether some is about to be freed.
-    pub(super) fn trim_history(&mut self, now: Instant) -> bool {
-        if !self.timed_store().is_some_and(Store::can_trim_history) {
+    pub(super) fn trim_history(&mut self, now: Instant, replica: &mut Replica) -> bool {
+        if !replica.timed_store().is_some_and(Store::can_trim_history) {
             return false;
         }
-        if self.broadcast.applied() >= self.clock.tick_end
-            && let Some(index) = self.propose_call(now, &Call::TrimHistory)
+        if replica.broadcast.applied() >= self.tick_end
+            && let Some(index) = self.propose_call(now, replica, &Call::TrimHistory)
         {
-            self.clock.tick_end = index + 1;
+            self.tick_end = index + 1;
         }
         true
     }
 
-    /// The store, if this replica must keep its clock going.
-    pub(super) fn timed_store(&self) -> Option<&Store> {
-        self.store().filter(|store| store.is_timed() && self.is_settled() && !self.broadcast.stopped())
+    pub(super) fn poll_timeout(&self, replica: &Replica) -> Option<Instant> {
+        replica.timed_store().map(|_| self.next_tick)
     }
 
-    pub(super) fn tick_deadline(&self) -> Option<Instant> {
-        self.timed_store().map(|_| self.clock.next_tick)
-    }
-
-    pub(super) fn tick_timeout(&mut self, now: Instant) {
-        if self.tick_deadline().is_some_and(|at| at <= now) {
-            self.clock.next_tick = now + TICK_PERIOD;
-            self.propose_call(now, &Call::Tick { free: 0 });
+    pub(super) fn handle_timeout(&mut self, now: Instant, replica: &mut Replica) {
+        if self.poll_timeout(replica).is_some_and(|at| at <= now) {
+            self.next_tick = now + TICK_PERIOD;
+            self.propose_call(now, replica, &Call::Tick { free: 0 });
         }
     }
 
-    /// When [`Self::reclaim`] has something to free.
-    pub fn reclaim_deadline(&self) -> Option<Instant> {
-        let store = self.timed_store().filter(|_| self.broadcast.applied() >= self.clock.tick_end)?;
-        store.next_due().map(|time| self.clock.instant_of(time))
+    pub(super) fn reclaim_deadline(&self, replica: &Replica) -> Option<Instant> {
+        let store = replica.timed_store().filter(|_| replica.broadcast.applied() >= self.tick_end)?;
+        store.next_due().map(|time| self.instant_of(time))
     }
 
-    /// Proposes to free up to `budget` expired keys and outdated changes, and returns how many.
-    pub fn reclaim(&mut self, now: Instant, budget: usize) -> usize {
-        let due = self.timed_store().map_or(0, |store| store.due(self.time(now), budget));
+    pub(super) fn reclaim(&mut self, now: Instant, replica: &mut Replica, budget: usize) -> usize {
+        let due = replica.timed_store().map_or(0, |store| store.due(self.time(now, replica), budget));
         if due > 0
-            && let Some(index) = self.propose_call(now, &Call::Tick { free: due as u32 })
+            && let Some(index) = self.propose_call(now, replica, &Call::Tick { free: due as u32 })
         {
-            self.clock.tick_end = index + 1;
+            self.tick_end = index + 1;
         }
         due
     }
@@ -150,7 +147,7 @@ mod tests {
         let clock = Clock { base: 777, ..Clock::new(start, None) };
         for ahead in [0, 1, 1998, 1999, 2000, 1_000_000, 86_400_000_000, 315_360_000_000_000] {
             let at = clock.instant_of(777 + ahead);
-            assert!((ahead..=ahead + 2).contains(&(clock.time(at) - 777)), "{ahead}");
+            assert!((ahead..=ahead + 2).contains(&(clock.estimate(at) - 777)), "{ahead}");
             assert!(at - start >= Duration::from_micros(ahead + ahead / DRIFT_DIVISOR));
         }
     }

@@ -1,16 +1,35 @@
 //! The leader's steps in a view change: catch up the learners, append the stop-sign, close the view, report to the
 //! coordinator.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::view::{Change, Division, Progress, StopSign};
+use haystack_wire::message::broadcast::{Entry, EntryKind};
+use haystack_wire::message::plan::PlanId;
+use haystack_wire::message::view::{
+    Change, Division, GroupReport, Progress, StopSign, ViewMessage, ViewStart,
+};
+use haystack_wire::time::earliest;
 
-use super::machine::Machine;
+use super::replica::Replica;
+use super::transfer::Transfer;
+use super::{Machine, Out, Sink};
 use crate::broadcast::Broadcast;
+use crate::mutation::mutated;
+use crate::store::Store;
 
+/// How often the leader repeats its messages to learners and its report to the coordinator.
+const RESEND_PERIOD: Duration = Duration::from_millis(200);
+/// A learner that is silent for this long may have discarded its state, so its synchronization restarts.
+const LEARNER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A learner discards its state after this long without a leader, unless its log ends in a stop-sign.
+const LEARNER_PATIENCE: Duration = Duration::from_secs(30);
+/// How often a learner whose log ends in a stop-sign asks for the next view while the leader is silent.
+const LEARNER_DOUBT: Duration = Duration::from_secs(1);
 /// A proposal expires unless the coordinator repeats it within this time. It does so five times a second, and electing a new
 /// coordinator takes less than this.
 const PROPOSAL_TTL: Duration = Duration::from_secs(5);
@@ -40,6 +59,8 @@ pub(super) struct Reconfiguration {
     mapped: Option<Placement>,
     /// What this replica, as leader, last reported to the coordinator.
     reported: Option<Placement>,
+    /// When a leader repeats its messages, or a learner its request for the next view.
+    next_resend: Instant,
 }
 
 #[derive(Debug)]
@@ -52,8 +73,12 @@ struct Proposed {
 }
 
 impl Reconfiguration {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { next_resend: now, ..Self::default() }
+    }
+
     /// Accepts or renews the coordinator's proposal, and returns whether it is new.
-    pub(super) fn propose(&mut self, now: Instant, change: Change, decided: LogIndex) -> bool {
+    fn propose(&mut self, now: Instant, change: Change, decided: LogIndex) -> bool {
         if let Some(proposed) = self.proposed.as_mut().filter(|proposed| proposed.change == change) {
             proposed.renewed = now;
             return false;
@@ -62,9 +87,23 @@ impl Reconfiguration {
         true
     }
 
-    /// Drops the proposal if it has expired or this replica no longer leads.
-    pub(super) fn expire(&mut self, now: Instant, leads: bool) {
+    /// Drops the proposal if it has expired or this replica no longer leads. Returns whether a leader's resend is due.
+    pub(super) fn poll_resend(&mut self, now: Instant, leads: bool) -> bool {
         self.proposed.take_if(|proposed| !leads || now.saturating_since(proposed.renewed) >= PROPOSAL_TTL);
+        let is_due = leads && now >= self.next_resend;
+        if is_due {
+            self.next_resend = now + RESEND_PERIOD;
+        }
+        is_due
+    }
+
+    #[inline]
+    pub(super) fn poll_timeout(&self, replica: &Replica) -> Option<Instant> {
+        earliest([
+            (replica.leads() && self.is_reconfiguring(replica)).then_some(self.next_resend),
+            self.learner_deadline(replica),
+            self.split.map(|_| replica.last_heard()),
+        ])
     }
 
     pub(super) fn handle_new_view(&mut self) {
@@ -72,31 +111,23 @@ impl Reconfiguration {
     }
 
     /// The voters of the proposed view.
-    pub(super) fn proposed_voters(&self) -> Option<&[NodeId]> {
+    fn proposed_voters(&self) -> Option<&[NodeId]> {
         self.proposed.as_ref().map(|proposed| proposed.change.replicas.as_slice())
     }
 
-    pub(super) const fn set_split(&mut self, split: Option<Division>) {
-        self.split = split;
-    }
-
     /// Does a bounded part of the work that precedes a split.
-    pub(super) fn prepare_split(&mut self, machine: &mut Machine) {
+    fn prepare_split(&mut self, machine: &mut Machine) {
         self.split.take_if(|Division { at, new }| match machine {
             Machine::Data(store) => store.prepare_split(*at, *new),
             Machine::Directory { .. } => true,
         });
     }
 
-    pub(super) const fn is_preparing_split(&self) -> bool {
-        self.split.is_some()
-    }
-
     /// The stop-sign, once all learners and a majority of the next view are close to the end of the log.
     ///
     /// It waits until the map has the previous split, which means that a majority of the new group has its state. A replica
     /// that missed that split may hold the state only in a log that a later view removes.
-    pub(super) fn poll_stop_sign(
+    fn poll_stop_sign(
         &mut self,
         now: Instant,
         current: Placement,
@@ -125,13 +156,9 @@ impl Reconfiguration {
         self.mapped = mapped;
     }
 
-    pub(super) fn has_reported(&self, current: Placement) -> bool {
-        self.reported == Some(current)
-    }
-
     /// The placement to report to the coordinator, if any. Until a majority holds the current one (`is_held`), progress is
     /// reported under the placement that the map already has.
-    pub(super) fn poll_report(&mut self, current: Placement, is_held: bool) -> Option<Placement> {
+    fn poll_report(&mut self, current: Placement, is_held: bool) -> Option<Placement> {
         if !is_held {
             return self.mapped.filter(|_| self.proposed.is_some());
         }
@@ -140,7 +167,7 @@ impl Reconfiguration {
     }
 
     /// The progress of the copies, from the bytes sent to each learner. `None` stands for a complete copy.
-    pub(super) fn progress(&mut self, stored: u64, sent: &[Option<u64>]) -> Option<Progress> {
+    fn progress(&mut self, stored: u64, sent: &[Option<u64>]) -> Option<Progress> {
         let Proposed { change, size, .. } = self.proposed.as_mut()?;
         let copied = sent.iter().map(|bytes| bytes.map_or(*size, |bytes| bytes.min(*size))).sum();
         if copied == 0 {
@@ -148,6 +175,168 @@ impl Reconfiguration {
         }
         Some(Progress { plan: change.plan, copied, total: *size * sent.len() as u64 })
     }
+
+    pub(super) fn on_change(&mut self, now: Instant, replica: &mut Replica, change: Change, sink: &mut Sink) {
+        if change.view != replica.view() {
+            return;
+        }
+        self.split = change.division;
+        self.prepare_split(&mut replica.machine);
+        let differs = change.replicas != replica.replicas() || change.division.is_some();
+        let distinct = change.replicas.iter().collect::<BTreeSet<_>>().len() == change.replicas.len();
+        let is_valid = differs && distinct && !change.replicas.is_empty();
+        if is_valid
+            && replica.leads()
+            && !replica.broadcast.stopped()
+            && self.propose(now, change, replica.broadcast.decided())
+        {
+            self.teach(now, replica, sink);
+        }
+    }
+
+    pub(super) fn renew_view(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
+        if replica.leads() && !self.is_reconfiguring(replica) {
+            let change = Change {
+                plan: PlanId(0),
+                group: replica.id(),
+                view: replica.view(),
+                replicas: replica.replicas().to_vec(),
+                division: None,
+            };
+            self.propose(now, change, replica.broadcast.decided());
+            self.teach(now, replica, sink);
+        }
+    }
+
+    pub(super) fn is_reconfiguring(&self, replica: &Replica) -> bool {
+        self.proposed_voters().is_some() || replica.broadcast.stopped()
+    }
+
+    /// Takes the next step of a view change, if one is due. Returns true if the log has a stop-sign, so that [`close`] is next.
+    pub(super) fn change_view(
+        &mut self,
+        now: Instant,
+        replica: &mut Replica,
+        transfer: &Transfer,
+        sink: &mut Sink,
+    ) -> bool {
+        self.prepare_split(&mut replica.machine);
+        if !replica.leads() {
+            return false;
+        }
+        let current = placement(replica);
+        // Report at once: clients of split slots wait for the map.
+        if self.reported != Some(current) && is_held(replica) {
+            self.report(now, replica, transfer, sink);
+        }
+        if replica.broadcast.stopped() {
+            return true;
+        }
+        if let Some(sign) = self.poll_stop_sign(now, current, replica.replicas(), &replica.broadcast) {
+            // A leader can always append its first stop-sign, even to a full log.
+            let _ = replica.broadcast.propose(Entry { kind: EntryKind::StopSign, body: encode_whole(&sign) });
+        }
+        false
+    }
+
+    /// Replicates the log to the next view's new voters, and tells them which view it belongs to.
+    pub(super) fn teach(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
+        let next = match replica.stop_sign() {
+            Some((_, sign)) => sign.replicas,
+            None => self.proposed_voters().unwrap_or_default().to_vec(),
+        };
+        let mut learners = next.clone();
+        learners.retain(|node| !replica.replicas().contains(node));
+        replica.broadcast.set_learners(now, &learners);
+        for node in next {
+            replica.broadcast.ask_after(now, node, LEARNER_TIMEOUT);
+        }
+        learners.retain(|node| replica.broadcast.accepted_by(*node).is_none());
+        if !learners.is_empty() {
+            sink.push_back(Out::View { to: learners, message: ViewMessage::Learn(replica.began()) });
+        }
+    }
+
+    pub(super) fn report(&mut self, now: Instant, replica: &Replica, transfer: &Transfer, sink: &mut Sink) {
+        let Some(Placement { history, view, slots }) = self.poll_report(placement(replica), is_held(replica))
+        else {
+            return;
+        };
+        let sent = |node: &NodeId| {
+            let needs_snapshot = replica.broadcast.lacks(now, *node, LEARNER_TIMEOUT).is_none();
+            needs_snapshot.then(|| transfer.served(*node))
+        };
+        let sent: Vec<_> = replica.broadcast.learners().iter().map(sent).collect();
+        let progress = self.progress(replica.store().map_or(0, Store::bytes), &sent);
+        let replicas = replica.replicas().to_vec();
+        sink.push_back(Out::Report(GroupReport {
+            group: replica.id(),
+            history,
+            view,
+            replicas,
+            slots,
+            progress,
+        }));
+    }
+
+    /// When a learner acts on its leader's silence.
+    fn learner_deadline(&self, replica: &Replica) -> Option<Instant> {
+        match (replica.votes(), replica.broadcast.stopped()) {
+            (true, _) => None,
+            (false, true) => Some(self.next_resend.max(replica.last_heard() + LEARNER_DOUBT)),
+            (false, false) => Some(replica.last_heard() + LEARNER_PATIENCE),
+        }
+    }
+
+    /// Returns true if this learner is abandoned and must retire.
+    ///
+    /// If its log ends in a stop-sign, the next view may depend on this copy and the
+    /// announcement may have been lost, so the learner asks the voters instead.
+    pub(super) fn learner_timeout(&mut self, now: Instant, replica: &Replica, sink: &mut Sink) -> bool {
+        if self.learner_deadline(replica).is_none_or(|at| at > now) {
+            return false;
+        }
+        let Some((_, sign)) = replica.stop_sign() else { return true };
+        self.next_resend = now + LEARNER_DOUBT;
+        let to = replica.peers_with(&sign.replicas);
+        sink.push_back(Out::View { to, message: ViewMessage::Ask { group: replica.id() } });
+        false
+    }
+}
+
+/// Ends the view once the stop-sign is decided and a majority of the next view has the whole log. Returns the
+/// next view and its designated leader.
+pub(super) fn close(replica: &Replica, sink: &mut Sink) -> Option<(ViewStart, Option<NodeId>)> {
+    let (stop, sign) = replica.stop_sign()?;
+    if replica.broadcast.decided() <= stop && !mutated!(replica, ClosedUndecided) {
+        return None;
+    }
+    let has_all = |node: &NodeId| replica.broadcast.accepted_by(*node).is_some_and(|len| len > stop);
+    let holders = sign.replicas.iter().filter(|node| has_all(node)).count();
+    let safe = holders * 2 > sign.replicas.len() || mutated!(replica, ClosedTooEarly);
+    if !safe && !mutated!(replica, LeadWithoutState) {
+        return None;
+    }
+    let chain = replica.broadcast.chain(stop + 1)?;
+    let stays = sign.replicas.contains(&replica.me) && replica.may_lead();
+    let other = |node: &NodeId| *node != replica.me && has_all(node);
+    let heir = if stays { Some(replica.me) } else { sign.replicas.iter().copied().find(other) };
+    let next =
+        ViewStart { view: sign.view, replicas: sign.replicas, start: stop + 1, chain, ..replica.began() };
+    let to = replica.peers_with(&next.replicas);
+    sink.push_back(Out::View { to, message: ViewMessage::Begun { start: next.clone(), leader: heir } });
+    Some((next, heir))
+}
+
+fn placement(replica: &Replica) -> Placement {
+    Placement { history: replica.history(), view: replica.view(), slots: replica.slots() }
+}
+
+/// Whether a majority has the state that the view began with. Closing a view guarantees that, but a split does not.
+fn is_held(replica: &Replica) -> bool {
+    let start = replica.broadcast.view_start();
+    let holds = |node: &&NodeId| replica.broadcast.accepted_by(**node).is_some_and(|len| len >= start);
+    replica.replicas().iter().filter(holds).count() * 2 > replica.replicas().len()
 }
 
 /// Samples of the decided index.

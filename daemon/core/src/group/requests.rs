@@ -1,25 +1,33 @@
 //! Client requests at a replica, from admission to reply.
 
+use std::collections::VecDeque;
+use std::time::Duration;
+
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::LogIndex;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{
-    BorrowedChange, BorrowedWrite, Outcome, Refusal, Reply, Request, RequestBody,
+    BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, Request, RequestBody,
 };
-use haystack_wire::message::data::{Call, Kind, Query, Response};
+use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
+use haystack_wire::time::earliest;
 
-use super::blocked::{Waiter, Work};
-use super::machine::Machine;
-use super::proposals::Proposal;
-use super::reads::{self, Read};
-use super::watchers::Watch;
-use super::{Group, Handled, Out, ReplyTo, Sink};
-use crate::broadcast::{ProposeError, Role};
+use super::blocked::{Blocked, Waiter, Work};
+use super::context::Context;
+use super::prefetch::prefetch_reads;
+use super::proposals::{Proposal, Proposals};
+use super::reads::{Asked, Read, Reads, What};
+use super::replica::Replica;
+use super::resolver::Resolver;
+use super::watchers::{Watch, Watchers};
+use super::{Handled, Machine, ReplyTo, Sink};
+use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
-use crate::store::{Admission, Admitted, Obstacle};
+use crate::store::{Admission, Admitted, Limits, Obstacle};
 
 /// Whether a key with these rights may make the request.
 pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
@@ -44,240 +52,287 @@ fn returns_values(call: &Bytes) -> bool {
     }
 }
 
-impl Group {
-    /// Handles a client request. On [`Handled::NotLeader`], the caller forwards it.
-    pub fn on_request(
-        &mut self,
-        now: Instant,
-        reply_to: ReplyTo,
-        rights: Rights,
-        request: &Request,
-        sink: &mut Sink,
-    ) -> Handled {
-        self.submit(now, reply_to, rights, request, || false, sink)
+/// Bytes by which a partition may grow. Negative if a node is over its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Headroom {
+    /// Ignoring writes in flight. A larger write is refused as `Full`.
+    pub total: i64,
+    /// Allowing for writes in flight. A larger write is refused as `Overloaded`, which clients retry.
+    pub available: i64,
+}
+
+/// The client requests that a leader has accepted and not yet answered.
+#[derive(Debug)]
+pub(super) struct Requests {
+    proposals: Proposals,
+    reads: Reads,
+    blocked: Blocked,
+    watchers: Watchers,
+    headroom: Option<Headroom>,
+}
+
+impl Requests {
+    pub(super) fn new(now: Instant, session_ttl: Duration) -> Self {
+        let (reads, blocked, watchers) = Default::default();
+        Self { proposals: Proposals::new(now, session_ttl), reads, blocked, watchers, headroom: None }
     }
 
-    /// [`Self::on_request`] with a fault hook: if `forgets_reply`, a retry is appended although its reply is known.
-    pub(crate) fn submit(
-        &mut self,
-        now: Instant,
-        reply_to: ReplyTo,
-        rights: Rights,
-        request: &Request,
-        forgets_reply: impl FnMut() -> bool,
-        sink: &mut Sink,
-    ) -> Handled {
-        let id = request.id;
-        if request.history != self.history() {
-            return self.refuse(reply_to, id, Refusal::HistoryForked { history: self.history() }, sink);
-        }
-        if !is_permitted(rights, request) {
-            return self.refuse(reply_to, id, Refusal::Forbidden, sink);
-        }
-        let Machine::Data(store) = &self.machine else {
-            return self.refuse(reply_to, id, Refusal::Malformed, sink);
-        };
-        // A replica that is still catching up would report long-existing keys as absent.
-        if let RequestBody::Get { key, stale: true } = &request.body
-            && self.broadcast.can_lead()
-            && !self.halted
-        {
-            if let Err(refusal) = store.owned_slot(key) {
-                return self.refuse(reply_to, id, self.with_epoch(refusal), sink);
-            }
-            let outcome = Outcome::Stale {
-                view: self.view(),
-                at: self.broadcast.applied(),
-                age_ms: now.saturating_since(self.leader_heard).as_millis() as u64,
-                found: store.get(key),
-            };
-            self.reply(reply_to, id, outcome, sink);
-            return Handled::Taken;
-        }
-        match (self.broadcast.role(), &request.body) {
-            (Role::Leader { ready: true, .. }, _) => {}
-            // A frozen state outlasts the leadership.
-            (_, RequestBody::Command(bytes)) if BackupRequest::matches(bytes) => {
-                return self.on_backup(now, reply_to, id, bytes, sink);
-            }
-            (Role::Follower { .. }, _) => return Handled::NotLeader(self.leader_elsewhere()),
-            (Role::Leader { .. }, _) => return self.refuse(reply_to, id, Refusal::NotReady, sink),
-        }
-        match &request.body {
-            RequestBody::Command(query) if Kind::of(query) == Kind::Query => {
-                self.on_query(now, reply_to, id, query, sink)
-            }
-            RequestBody::Command(command) => self.on_command(now, reply_to, id, command, forgets_reply, sink),
-            RequestBody::Get { key, .. } => {
-                self.on_read(now, reply_to, id, reads::What::Get(key.clone()), sink)
-            }
-            RequestBody::Scan { slots, after, limit } => {
-                let what =
-                    reads::What::Page { slots: *slots, after: after.clone(), limit: *limit, list: None };
-                self.on_read(now, reply_to, id, what, sink)
-            }
-        }
+    pub(super) const fn reserved_bytes(&self) -> u64 {
+        self.proposals.reserved_bytes()
     }
 
-    fn on_query(
+    pub(super) const fn watchers(&self) -> usize {
+        self.watchers.len()
+    }
+
+    pub(super) const fn reads_in_round(&self) -> &VecDeque<Read> {
+        self.reads.asked()
+    }
+
+    pub(super) const fn set_headroom(&mut self, headroom: Option<Headroom>) {
+        self.headroom = headroom;
+    }
+
+    pub(super) fn on_query(
         &mut self,
-        now: Instant,
+        cx: &mut Context<'_>,
         reply_to: ReplyTo,
         id: u64,
         query: &Bytes,
-        sink: &mut Sink,
     ) -> Handled {
-        if BackupRequest::matches(query) {
-            return self.on_backup(now, reply_to, id, query, sink);
-        }
         match decode_whole(query, "query") {
             Ok(Query::Read { keys }) => {
-                return self.on_read(now, reply_to, id, reads::What::Items(keys), sink);
+                return self.on_read(cx, reply_to, id, What::Items(keys));
             }
             Ok(Query::Observe { keys }) => {
-                return self.on_read(now, reply_to, id, reads::What::Observe(keys), sink);
+                return self.on_read(cx, reply_to, id, What::Observe(keys));
             }
             Ok(Query::Count { slots }) => {
-                return self.on_read(now, reply_to, id, reads::What::Count(slots), sink);
+                return self.on_read(cx, reply_to, id, What::Count(slots));
             }
             Ok(Query::List { slots, prefix, after, limit, values }) => {
-                let what = reads::What::Page { slots, after, limit, list: Some((prefix, values)) };
-                return self.on_read(now, reply_to, id, what, sink);
+                let what = What::Page { slots, after, limit, list: Some((prefix, values)) };
+                return self.on_read(cx, reply_to, id, what);
             }
-            Ok(Query::Watch { history, .. }) if history != self.history() => {
-                self.reply(reply_to, id, Response::HistoryLost.into(), sink);
+            Ok(Query::Watch { history, .. }) if history != cx.replica.history() => {
+                cx.reply(reply_to, id, Response::HistoryLost.into());
             }
             Ok(Query::Watch { slots, pattern, from, wait_ms, .. }) => {
-                self.on_watch(now, reply_to, id, Watch { slots, pattern, from, wait_ms }, sink);
+                if let Some(subscribe) =
+                    self.watchers.on_watch(cx, reply_to, id, Watch { slots, pattern, from, wait_ms })
+                {
+                    self.on_command(cx, reply_to, id, &subscribe, || false);
+                }
             }
-            Err(_) => return self.refuse(reply_to, id, Refusal::Malformed, sink),
+            Err(_) => return cx.refuse(reply_to, id, Refusal::Malformed),
         }
         Handled::Taken
     }
 
     pub(super) fn on_command(
         &mut self,
-        now: Instant,
+        cx: &mut Context<'_>,
         reply_to: ReplyTo,
         id: u64,
         command: &Bytes,
         mut forgets_reply: impl FnMut() -> bool,
-        sink: &mut Sink,
     ) -> Handled {
         if self.headroom.is_some_and(|headroom| headroom.total < 0) {
-            self.trim_history(now);
+            cx.clock.trim_history(cx.now, cx.replica);
         }
-        let admission = match self.admit(command) {
-            Err(Refusal::Full) if self.trim_history(now) => {
-                return self.refuse(reply_to, id, Refusal::Overloaded, sink);
+        let admission = match self.admit(cx, command) {
+            Err(Refusal::Full) if cx.clock.trim_history(cx.now, cx.replica) => {
+                return cx.refuse(reply_to, id, Refusal::Overloaded);
             }
             Ok(Admitted::Append(admission)) => admission,
             Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if forgets_reply() => Admission::default(),
             Ok(Admitted::Answer(outcome)) => {
-                self.reply(reply_to, id, outcome, sink);
+                cx.reply(reply_to, id, outcome);
                 return Handled::Taken;
             }
             Ok(Admitted::Wait(key)) => {
                 let (work, obstacle) = (Work::Command(command.clone()), Some(Obstacle::Lock(key)));
-                self.block(now, Waiter { reply_to, id, work, obstacle }, sink);
+                self.blocked.block(cx, Waiter { reply_to, id, work, obstacle });
                 return Handled::Taken;
             }
-            Err(refusal) => return self.refuse(reply_to, id, self.with_epoch(refusal), sink),
+            Err(refusal) => return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal)),
         };
-        if let Some((answer, needed)) = self.lacks_writers() {
-            return self.refuse(reply_to, id, Refusal::TooFewReplicas { answer, needed }, sink);
+        if let Some((answer, needed)) = cx.replica.lacks_writers() {
+            return cx.refuse(reply_to, id, Refusal::TooFewReplicas { answer, needed });
         }
-        let proposed = if self.needs_stamp(command) {
-            self.propose_stamped(now, command)
+        let proposed = if needs_stamp(cx.replica, command) {
+            cx.clock.propose_stamped(cx.now, cx.replica, command)
         } else {
-            self.broadcast.propose(Entry { kind: EntryKind::Command, body: command })
+            cx.replica.broadcast.propose(Entry { kind: EntryKind::Command, body: command })
         };
         match proposed {
             Ok(index) => {
-                self.proposals.push(now, Proposal { index, reply_to, id }, admission);
+                self.proposals.push(cx.now, Proposal { index, reply_to, id }, admission);
                 Handled::Taken
             }
-            Err(ProposeError::Overloaded) => self.refuse(reply_to, id, Refusal::Overloaded, sink),
+            Err(ProposeError::Overloaded) => cx.refuse(reply_to, id, Refusal::Overloaded),
             Err(ProposeError::NotLeader | ProposeError::Stopped) => {
-                self.refuse(reply_to, id, Refusal::NotReady, sink)
+                cx.refuse(reply_to, id, Refusal::NotReady)
             }
         }
     }
 
-    /// Whether a command's result may depend on the time. That of a plain PUT never does.
-    fn needs_stamp(&self, command: &Bytes) -> bool {
-        let is_conditional = || {
-            BorrowedWrite::of(command)
-                .is_some_and(|write| !matches!(write.change, BorrowedChange::Put { .. }))
+    /// Decides whether a client's command may be appended.
+    fn admit(&mut self, cx: &mut Context<'_>, command: &Bytes) -> Result<Admitted, Refusal> {
+        let Machine::Data(store) = &mut cx.replica.machine else { return Err(Refusal::Malformed) };
+        let Some(Headroom { total, available }) = self.headroom else {
+            return store.admit(command, self.proposals.reservations());
         };
-        Kind::of(command) == Kind::Call
-            || self.store().is_some_and(|store| store.expiring() > 0) && is_conditional()
+        let (limits, size) = (*store.limits(), store.bytes() + self.proposals.reserved_bytes());
+        let mut admit_within = |headroom| {
+            store.set_limits(Limits { memory: size.saturating_add_signed(headroom), ..limits });
+            store.admit(command, self.proposals.reservations())
+        };
+        let verdict = match admit_within(available) {
+            Err(Refusal::Full) if available < total => admit_within(total).and(Err(Refusal::Overloaded)),
+            verdict => verdict,
+        };
+        store.set_limits(limits);
+        verdict
+    }
+
+    /// Replies to the client whose command was applied at `index`.
+    pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
+        let Some(Proposal { reply_to, id, .. }) = self.proposals.complete(index) else { return };
+        // A key was locked after the command was admitted. The entry had no effect, so the command waits like any other.
+        if matches!(outcome, Outcome::Refused(Refusal::Overloaded))
+            && let Some(Entry { body, .. }) = cx.replica.broadcast.entry(index)
+        {
+            let command = Bytes::copy_from_slice(unstamp(body).map_or(body, |(_, command)| command));
+            return self
+                .blocked
+                .block(cx, Waiter { reply_to, id, work: Work::Command(command), obstacle: None });
+        }
+        cx.reply(reply_to, id, outcome);
     }
 
     pub(super) fn on_read(
         &mut self,
-        now: Instant,
+        cx: &mut Context<'_>,
         reply_to: ReplyTo,
         id: u64,
-        what: reads::What,
-        sink: &mut Sink,
+        what: What,
     ) -> Handled {
         let read = Read { reply_to, id, what };
-        let early = mutated!(self, LeaseCheckedEarly) && self.has_lease(now);
-        if mutated!(self, ReadUnconfirmed) || early {
-            self.serve(now, reads::Asked { at: self.broadcast.applied(), reads: [read].into() }, sink);
+        let early = mutated!(cx.replica, LeaseCheckedEarly) && cx.replica.has_lease(cx.now);
+        if mutated!(cx.replica, ReadUnconfirmed) || early {
+            self.serve(cx, Asked { at: cx.replica.broadcast.applied(), reads: [read].into() });
             return Handled::Taken;
         }
-        match self.reads.push(read, mutated!(self, ReadNonceReused)) {
+        match self.reads.push(read, mutated!(cx.replica, ReadNonceReused)) {
             Ok(()) => Handled::Taken,
-            Err(_) => self.refuse(reply_to, id, Refusal::Overloaded, sink),
+            Err(_) => cx.refuse(reply_to, id, Refusal::Overloaded),
         }
     }
 
     /// Serves pending reads under the lease, or starts a round to confirm them. `now` must be later than their arrival.
-    pub(super) fn start_read_round(&mut self, now: Instant, sink: &mut Sink) {
-        let Some(floor) = self.broadcast.read_floor() else { return };
+    /// Returns whether it started a round.
+    pub(super) fn start_read_round(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(floor) = cx.replica.broadcast.read_floor() else { return false };
         // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
-        let settled = mutated!(self, ReadBeforeFloor) || self.broadcast.decided() >= floor;
-        if !settled || self.is_over() || !self.reads.has_waiting() {
-            return;
+        let settled = mutated!(cx.replica, ReadBeforeFloor) || cx.replica.broadcast.decided() >= floor;
+        if !settled || cx.replica.is_over() || !self.reads.has_waiting() {
+            return false;
         }
-        if self.has_lease(now) {
-            let asked = self.reads.take_waiting(self.broadcast.decided());
-            return self.serve(now, asked, sink);
+        if cx.replica.has_lease(cx.now) {
+            let asked = self.reads.take_waiting(cx.replica.broadcast.decided());
+            self.serve(cx, asked);
+            return false;
         }
         if !self.reads.wants_round() {
-            return;
+            return false;
         }
-        let state = self.state(now);
-        let Some(election) = &mut self.election else { return };
-        let nonce = election.read_round(now, &state);
-        self.reads.begin(nonce, self.broadcast.decided());
-        self.pump(now, sink);
+        let Some(nonce) = cx.replica.read_round(cx.now) else { return false };
+        self.reads.begin(nonce, cx.replica.broadcast.decided());
+        true
     }
 
-    fn has_lease(&mut self, now: Instant) -> bool {
-        let state = self.state(now);
-        self.election.as_mut().is_some_and(|election| election.has_lease(now, &state))
-    }
-
-    /// Adds the map's epoch, which the store does not know, to a `WrongGroup` refusal.
-    pub(super) fn with_epoch(&self, refusal: Refusal) -> Refusal {
-        match refusal {
-            Refusal::WrongGroup { slot, .. } => Refusal::WrongGroup { slot, epoch: self.epoch },
-            refusal => refusal,
+    /// Serves the reads of the round with this nonce.
+    pub(super) fn on_confirmed(&mut self, cx: &mut Context<'_>, nonce: u64) {
+        if let Some(asked) = self.reads.confirmed(nonce) {
+            self.serve(cx, asked);
         }
     }
 
-    pub(super) fn refuse(&self, reply_to: ReplyTo, id: u64, refusal: Refusal, sink: &mut Sink) -> Handled {
-        self.reply(reply_to, id, Outcome::Refused(refusal), sink);
-        Handled::Taken
+    /// Serves reads whose round proved that this leader was the leader after they arrived.
+    fn serve(&mut self, cx: &mut Context<'_>, asked: Asked) {
+        assert!(
+            cx.replica.is_over() || cx.replica.broadcast.applied() >= asked.at,
+            "a decided prefix is applied at once"
+        );
+        let time = cx.clock.time(cx.now, cx.replica);
+        prefetch_reads(cx.replica, asked.reads.iter());
+        for read in asked.reads {
+            self.blocked.serve_read(cx, read, time);
+        }
     }
 
-    pub(super) fn reply(&self, reply_to: ReplyTo, id: u64, outcome: Outcome, sink: &mut Sink) {
-        // Only a client that reached the wrong node needs a routing hint.
-        let lost = matches!(&outcome, Outcome::Refused(Refusal::NotLeader | Refusal::NotReady));
-        let hint = (reply_to.forwarded || lost).then(|| self.hint());
-        sink.push_back(Out::Reply { reply_to, reply: Reply { id, hint, outcome } });
+    /// Resumes blocked requests, and returns whether any remain.
+    pub(super) fn unblock(&mut self, cx: &mut Context<'_>) -> bool {
+        self.blocked.unblock(cx);
+        self.blocked.poll_timeout().is_some()
     }
+
+    pub(super) fn wake_watchers(&mut self, cx: &mut Context<'_>) {
+        self.watchers.wake_watchers(cx);
+    }
+
+    /// The earliest deadline of a blocked request or a watch.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        earliest([self.blocked.poll_timeout(), self.watchers.poll_timeout()])
+    }
+
+    pub(super) const fn next_session_expiry(&self) -> Instant {
+        self.proposals.poll_timeout()
+    }
+
+    pub(super) fn expire_sessions(&mut self, now: Instant, replica: &mut Replica, resolver: &mut Resolver) {
+        let store = replica.machine.store().filter(|_| replica.leads());
+        let sessions = self.proposals.poll_expiry(now, store);
+        let Some(store) = store.filter(|_| !sessions.is_empty()) else { return };
+        resolver.handle_idle(store, &sessions);
+        let body = RequestBody::command(&Command::ExpireSessions { sessions });
+        // If the log is full, the sessions are found idle again later.
+        let _ = replica.broadcast.propose(Entry { kind: EntryKind::Command, body });
+    }
+
+    pub(super) fn handle_role_change(&mut self, replica: &Replica, sink: &mut Sink) {
+        // A later leader may still decide the pending proposals, so they must not be reported as failed: their
+        // clients retry with the same sequence number. Reads have no effect and can be refused.
+        for waiting in self.proposals.reset() {
+            if mutated!(replica, AppendedToldFailed) {
+                replica.refuse(waiting.reply_to, waiting.id, Refusal::NotLeader, sink);
+            }
+        }
+        self.refuse_waiting(replica, &Refusal::NotLeader, sink);
+    }
+
+    /// Refuses the reads, the watches and the blocked commands.
+    pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
+        for read in self.reads.drain() {
+            replica.refuse(read.reply_to, read.id, why.clone(), sink);
+        }
+        for waiter in self.blocked.take() {
+            replica.refuse(waiter.reply_to, waiter.id, why.clone(), sink);
+        }
+        for poll in
+            self.watchers.take_until(Instant::from_nanos(u64::MAX)).into_iter().flat_map(|(_, polls)| polls)
+        {
+            replica.refuse(poll.reply_to, poll.id, why.clone(), sink);
+        }
+    }
+}
+
+/// Whether a command's result may depend on the time. That of a plain PUT never does.
+fn needs_stamp(replica: &Replica, command: &Bytes) -> bool {
+    let is_conditional = || {
+        BorrowedWrite::of(command).is_some_and(|write| !matches!(write.change, BorrowedChange::Put { .. }))
+    };
+    Kind::of(command) == Kind::Call
+        || replica.store().is_some_and(|store| store.expiring() > 0) && is_conditional()
 }

@@ -14,7 +14,9 @@ use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::message::data::{Call, Response, TransactionId, Update};
 use haystack_wire::slot::slot_of;
 
-use super::{Group, Out, Sink};
+use super::Out;
+use super::context::Context;
+use super::replica::Replica;
 use crate::store::Store;
 
 /// How often a leader looks for overdue locks, and repeats its calls.
@@ -80,56 +82,51 @@ impl Resolver {
         }
         (calls, delivered)
     }
-}
 
-impl Group {
-    pub(super) fn resolver_deadline(&self) -> Option<Instant> {
-        let has_work = self.store()?.locks() > 0
-            || !self.resolver.deliveries.is_empty()
-            || !self.resolver.overdue.is_empty();
-        (has_work && self.is_settled()).then_some(self.resolver.next)
+    pub(super) fn poll_timeout(&self, replica: &Replica) -> Option<Instant> {
+        let has_work =
+            replica.store()?.locks() > 0 || !self.deliveries.is_empty() || !self.overdue.is_empty();
+        (has_work && replica.is_settled()).then_some(self.next)
     }
 
-    pub(super) fn resolver_timeout(&mut self, now: Instant, sink: &mut Sink) {
-        let is_due = self.resolver_deadline().is_some_and(|at| at <= now);
-        let (time, below) = (self.time(now), self.broadcast.applied());
-        let Some(store) = self.machine.store().filter(|_| is_due) else { return };
-        self.resolver.next = now + PERIOD;
-        let (finishes, delivered) = self.resolver.deliveries(store);
-        for (slot, call) in self.resolver.recoveries(store, time).into_iter().chain(finishes) {
-            sink.push_back(Out::Call { from: self.id, slot, call: encode_whole(&call) });
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+        let is_due = self.poll_timeout(cx.replica).is_some_and(|at| at <= cx.now);
+        let (time, below) = (cx.clock.time(cx.now, cx.replica), cx.replica.broadcast.applied());
+        let Some(store) = cx.replica.machine.store().filter(|_| is_due) else { return };
+        self.next = cx.now + PERIOD;
+        let (finishes, delivered) = self.deliveries(store);
+        for (slot, call) in self.recoveries(store, time).into_iter().chain(finishes) {
+            cx.sink.push_back(Out::Call { from: cx.replica.id(), slot, call: encode_whole(&call) });
         }
         for session in delivered {
-            if self.propose_call(now, &Call::EndSession { session, below }).is_some() {
-                self.resolver.deliveries.remove(&session);
+            if cx.clock.propose_call(cx.now, cx.replica, &Call::EndSession { session, below }).is_some() {
+                self.deliveries.remove(&session);
             }
         }
     }
 
-    /// How many transactions hold locks here beyond their time, as far as this leader knows.
-    pub fn overdue_transactions(&self) -> usize {
-        if self.leads() && self.store().is_some_and(|store| store.locks() > 0) {
-            self.resolver.overdue.len()
+    pub(super) fn overdue_transactions(&self, replica: &Replica) -> usize {
+        if replica.leads() && replica.store().is_some_and(|store| store.locks() > 0) {
+            self.overdue.len()
         } else {
             0
         }
     }
 
-    /// Another partition has answered an [`Out::Call`].
-    pub fn handle_response(&mut self, now: Instant, response: Response) {
+    /// Handles another partition's response, and returns the call to append, if any.
+    pub(super) fn handle_response(&mut self, replica: &Replica, response: Response) -> Option<Call> {
         match response {
             Response::Recovered { id, updates } => {
-                let keys = self.resolver.overdue.remove(&id).unwrap_or_default();
-                if let Some(call) = self.store().and_then(|store| store.finish_call(id, updates, keys)) {
-                    self.propose_call(now, &call);
-                }
+                let keys = self.overdue.remove(&id).unwrap_or_default();
+                return replica.store()?.finish_call(id, updates, keys);
             }
             Response::Finished { id, slot: Some(slot) } => {
-                if let Some(confirmed) = self.resolver.deliveries.get_mut(&id.session) {
+                if let Some(confirmed) = self.deliveries.get_mut(&id.session) {
                     confirmed.insert((id.seq, slot));
                 }
             }
             _ => {}
         }
+        None
     }
 }

@@ -1,21 +1,18 @@
 //! Answers linearizable reads from the store, once their round has confirmed the leader.
 
 use bytes::Bytes;
-use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::backup::BackupReply;
 use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
 use haystack_wire::message::data::{Response, TRANSACTION_BYTES_MAX};
 
-use super::blocked::{Waiter, Work};
-use super::reads::{Asked, Read, What};
-use super::{Group, Sink};
+use super::reads::What;
 use crate::mutation::mutated;
 use crate::store::{Listing, Obstacle, Page, Store};
 
 /// Why a read has no result now.
-enum Unserved {
+pub(super) enum Unserved {
     Refused(Refusal),
     Blocked(Obstacle),
 }
@@ -36,7 +33,7 @@ fn bounded(response: Response) -> Outcome {
     if response.encoded_len() > TRANSACTION_BYTES_MAX { Response::TooLarge } else { response }.into()
 }
 
-fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outcome, Unserved> {
+pub(super) fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outcome, Unserved> {
     Ok(match what {
         What::Get(key) => {
             check_key(store, key, time)?;
@@ -80,39 +77,4 @@ fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outco
             }
         }
     })
-}
-
-impl Group {
-    /// Serves reads whose round proved that this leader was the leader after they arrived.
-    pub(super) fn serve(&mut self, now: Instant, asked: Asked, sink: &mut Sink) {
-        assert!(
-            self.is_over() || self.broadcast.applied() >= asked.at,
-            "a decided prefix is applied at once"
-        );
-        let time = self.time(now);
-        self.prefetch_reads(asked.reads.iter());
-        for read in asked.reads {
-            self.serve_read(now, read, time, sink);
-        }
-    }
-
-    /// Serves a confirmed read. One that had to wait needs no new round, since any later decided state is as linearizable.
-    pub(super) fn serve_read(&mut self, now: Instant, read: Read, time: u64, sink: &mut Sink) {
-        let Read { reply_to, id, what } = read;
-        // Once the view is over, others may write in the next one.
-        let store = self.store().filter(|_| !self.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
-        match store.and_then(|store| evaluate(store, &what, self.broadcast.applied(), time)) {
-            Ok(outcome) => self.reply(reply_to, id, outcome, sink),
-            Err(Unserved::Refused(refusal)) => {
-                self.reply(reply_to, id, Outcome::Refused(self.with_epoch(refusal)), sink)
-            }
-            Err(Unserved::Blocked(obstacle)) => {
-                self.block(
-                    now,
-                    Waiter { reply_to, id, work: Work::Read(what, time), obstacle: Some(obstacle) },
-                    sink,
-                );
-            }
-        }
-    }
 }

@@ -1,8 +1,10 @@
 //! Tests of a group with a single replica.
 
 use bytes::Bytes;
-use haystack_wire::ids::{SessionId, Slot};
+use haystack_wire::ids::{Epoch, SessionId};
 use haystack_wire::keys::Rights;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{Command, Outcome, Refusal, Request, RequestBody, Write};
 use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::view::{Change, ViewMessage};
@@ -34,7 +36,7 @@ impl Alone {
         let start = first_view(GroupId(1), vec![me], Some(slots));
         let now = Instant::ZERO;
         let mut group = Group::new(&config, me, start, Limits::default(), now, Rng::from_u64(1));
-        group.epoch = Epoch(5);
+        group.replica.set_map(Epoch(5), 1);
         let mut alone = Self { group, now, sink: Sink::new(), history: HistoryId(0) };
         alone.pass(Duration::from_secs(2));
         assert!(alone.group.leads());
@@ -77,7 +79,7 @@ impl Alone {
     }
 
     fn sessions(&self) -> u64 {
-        match &self.group.machine {
+        match &self.group.replica.machine {
             Machine::Data(store) => store.sessions(),
             Machine::Directory { .. } => 0,
         }
@@ -134,7 +136,7 @@ fn forced_recovery_keeps_data_and_refuses_clients_of_the_old_history() {
     let mut alone = Alone::new(0, 16_383);
     let session = alone.open();
     let Outcome::Applied { at: old, .. } = alone.put(session, 1) else { panic!("not written") };
-    let next = recover::alone_after(alone.group.began(), alone.group.me, &mut Rng::from_u64(3));
+    let next = recover::alone_after(alone.group.began(), alone.group.replica.me, &mut Rng::from_u64(3));
     alone.group.recover(alone.now, next.clone(), &[], &mut alone.sink);
     alone.pass(Duration::from_millis(900));
     assert!(!alone.group.leads(), "an old leader may still have a lease");
@@ -159,12 +161,12 @@ fn reelected_leader_restarts_session_idle_timers() {
     alone.pass(Duration::from_secs(10 * 60));
     assert_eq!(alone.sessions(), 1);
     // Another leader could serve the session during this time without this replica noticing.
-    alone.group.broadcast.step_down(alone.now);
-    let (now, ballot) = (alone.now, alone.group.broadcast.promised());
+    alone.group.replica.broadcast.step_down(alone.now);
+    let (now, ballot) = (alone.now, alone.group.replica.broadcast.promised());
     alone.group.pump(now, &mut alone.sink);
     alone.now += Duration::from_secs(10 * 60);
     let ballot = Ballot { n: ballot.n + 1, ..ballot };
-    alone.group.broadcast.lead(alone.now, ballot);
+    alone.group.replica.broadcast.lead(alone.now, ballot);
     alone.group.pump(alone.now, &mut alone.sink);
     assert!(alone.group.leads());
     alone.pass(Duration::from_secs(5));
@@ -176,12 +178,12 @@ fn reelected_leader_restarts_session_idle_timers() {
 #[test]
 fn view_change_needs_the_current_view_and_a_valid_new_voter_set() {
     let mut alone = Alone::new(0, 16_383);
-    let (me, other, view) = (alone.group.me, NodeId([2; 16]), alone.group.view());
+    let (me, other, view) = (alone.group.replica.me, NodeId([2; 16]), alone.group.view());
     let mut begins = |view, replicas: &[NodeId]| {
         let (plan, group) = (PlanId(1), GroupId(1));
         let change = Change { plan, group, view, replicas: replicas.to_vec(), division: None };
         alone.group.on_change(alone.now, change, &mut alone.sink);
-        alone.group.is_reconfiguring()
+        alone.group.reconfiguration.is_reconfiguring(&alone.group.replica)
     };
     assert!(!begins(ViewId(view.0 + 1), &[me, other]));
     assert!(!begins(view, &[]) && !begins(view, &[other, other]) && !begins(view, &[me]));
@@ -191,7 +193,8 @@ fn view_change_needs_the_current_view_and_a_valid_new_voter_set() {
 #[test]
 fn independent_forced_recoveries_get_different_log_hashes() {
     let alone = Alone::new(0, 16_383);
-    let next = |seed| recover::alone_after(alone.group.began(), alone.group.me, &mut Rng::from_u64(seed));
+    let next =
+        |seed| recover::alone_after(alone.group.began(), alone.group.replica.me, &mut Rng::from_u64(seed));
     assert_ne!(next(1).chain, next(2).chain);
 }
 
@@ -199,5 +202,5 @@ fn independent_forced_recoveries_get_different_log_hashes() {
 fn leader_dismisses_only_nodes_outside_the_view() {
     let alone = Alone::new(0, 16_383);
     let told = |node| matches!(alone.group.needless(node), Some(ViewMessage::Needless { .. }));
-    assert!(told(NodeId([2; 16])) && !told(alone.group.me));
+    assert!(told(NodeId([2; 16])) && !told(alone.group.replica.me));
 }

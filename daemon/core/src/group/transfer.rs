@@ -17,6 +17,7 @@ use haystack_wire::ids::{GroupId, LogIndex, NodeId};
 use haystack_wire::message::{PeerMessage, SnapshotId};
 
 use super::machine::{Machine, Shape};
+use super::replica::Replica;
 use super::{Out, Sink};
 use crate::broadcast::Broadcast;
 use crate::store::{FrozenId, Remains};
@@ -231,6 +232,47 @@ impl Transfer {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let fetch = self.fetch.as_deref().map(Fetch::poll_timeout);
         self.giving.poll_timeout().into_iter().chain(fetch).min()
+    }
+
+    pub(super) fn freeze(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
+        let index = replica.broadcast.freezable();
+        let Some(chain) = replica.broadcast.chain(index) else { return };
+        // Reuse the previous leader's snapshot, so that learners keep the pieces they already have.
+        let known = self.giving.helps();
+        if let Some(snapshot) =
+            known.filter(|known| (replica.broadcast.compacted()..=index).contains(&known.index))
+            && replica.machine.is_frozen(snapshot)
+        {
+            self.giving.frozen(snapshot);
+            return replica.broadcast.snapshot_frozen(now, snapshot);
+        }
+        self.giving.stop_helping(&mut replica.machine);
+        let FrozenId { index: frozen, digest } = replica.machine.freeze(index);
+        assert!(frozen == index, "the broadcast lets one frozen state go before it asks for another");
+        let snapshot = SnapshotId { index, digest, chain };
+        self.giving.frozen(snapshot);
+        if replica.leads() && replica.id() != GroupId::DIRECTORY {
+            // Followers rarely have applied beyond `index` yet, so most can freeze the same state.
+            let to = replica.peers();
+            let message = PeerMessage::SnapshotShare { group: replica.id(), snapshot };
+            sink.push_back(Out::Broadcast { to, message });
+        }
+        replica.broadcast.snapshot_frozen(now, snapshot);
+    }
+
+    pub(super) fn on_share(
+        &mut self,
+        now: Instant,
+        replica: &mut Replica,
+        from: NodeId,
+        snapshot: SnapshotId,
+    ) -> bool {
+        let known = replica.replicas().contains(&from);
+        if known && !replica.leads() {
+            let applied = replica.broadcast.applied();
+            self.giving.share(now, snapshot, applied, &mut replica.machine);
+        }
+        known
     }
 }
 

@@ -12,120 +12,54 @@
 //! leader elected by such stragglers finds the stop-sign in the log that it adopts, so it serves neither writes nor
 //! reads.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, Slot, ViewId};
+use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::view::{Division, StopSign, ViewMessage, ViewStart};
-use haystack_wire::rng::Rng;
+use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::view::{Change, Division, StopSign, ViewMessage, ViewStart};
 
 use super::audit::Audit;
-use super::clock::Clock;
 use super::reconfiguration::Placement;
 use super::{Group, Machine, Out, Sink};
 use crate::broadcast::Role;
-use crate::config::Config;
-use crate::election::{self, Election};
-use crate::mutation::mutated;
 use crate::store::Store;
 
-/// A learner discards its state after this long without a leader, unless its log ends in a stop-sign.
-const LEARNER_PATIENCE: Duration = Duration::from_secs(30);
-/// How often a learner whose log ends in a stop-sign asks for the next view while the leader is silent.
-const LEARNER_DOUBT: Duration = Duration::from_secs(1);
-/// A new view is reported as leaderless after this time. It usually has a leader within a few round trips.
-const HEIR_PATIENCE: Duration = Duration::from_millis(500);
-
-/// Creates the election for a view of `replicas`, with the other settings from `before`. Earlier replicas have higher
-/// priority. Returns `None` for a learner.
-pub(super) fn election(
-    before: &election::Config,
-    replicas: &[NodeId],
-    now: Instant,
-    rng: &mut Rng,
-) -> Option<Election> {
-    let rank = replicas.iter().position(|replica| *replica == before.me)?;
-    let priority = (replicas.len() - rank) as u32;
-    let config = election::Config { replicas: replicas.to_vec(), priority, ..*before };
-    Some(Election::new(config, now, rng.fork()))
-}
-
 impl Group {
-    /// The description of the current view that is sent to other nodes.
-    pub fn began(&self) -> ViewStart {
-        self.began.clone()
+    /// Handles the coordinator's proposal. Every replica prepares for a split; all else is up to the leader.
+    pub fn on_change(&mut self, now: Instant, change: Change, sink: &mut Sink) {
+        self.reconfiguration.on_change(now, &mut self.replica, change, sink);
     }
 
-    /// The designated leader of a view that has not had a leader yet.
-    pub fn heir(&self) -> Option<NodeId> {
-        self.heir.and_then(|(heir, _)| heir)
-    }
-
-    /// Whether the group owns a slot, as far as this replica knows.
-    pub fn serves(&self, slot: Slot) -> bool {
-        self.slots().is_some_and(|slots| slots.first <= slot && slot <= slots.last)
-    }
-
-    /// The learners that this leader replicates to.
-    pub fn learners(&self) -> &[NodeId] {
-        self.broadcast.learners()
-    }
-
-    /// The numbers of reachable and required voters, if fewer than `min_replicas_for_writes` are reachable.
-    pub(super) fn lacks_writers(&self) -> Option<(u32, u32)> {
-        let needed = self.writers.min(self.replicas().len() as u32);
-        let election = self.election.as_ref()?;
-        let answer = election.live() as u32;
-        // Reachability is unknown until the first heartbeat round ends.
-        (election.has_judged() && answer < needed).then_some((answer, needed))
-    }
-
-    /// The slots that the group has now, as far as this replica knows; none for the directory.
-    pub fn slots(&self) -> Option<SlotRange> {
-        match &self.machine {
-            Machine::Directory { .. } => None,
-            Machine::Data(store) => Some(store.slots()),
-        }
-    }
-
-    /// Whether the stop-sign is decided, so that the next view may already accept writes.
-    pub(super) fn is_over(&self) -> bool {
-        let over = self.broadcast.stop_index().is_some_and(|stop| self.broadcast.decided() > stop);
-        over && !mutated!(self, ReadAfterStop)
+    /// A voter has lost its replica and may not vote in this view again, so the leader starts another with the same voters.
+    /// Any other change in progress has the same effect.
+    pub fn renew_view(&mut self, now: Instant, sink: &mut Sink) {
+        self.reconfiguration.renew_view(now, &mut self.replica, sink);
     }
 
     /// The leader's dismissal of a node outside the view. A former learner may hold a stop-sign that was never decided,
     /// and would otherwise wait forever for the next view.
     pub fn needless(&self, node: NodeId) -> Option<ViewMessage> {
-        let Role::Leader { ballot, ready: true } = self.broadcast.role() else { return None };
-        let idle = !self.takes_part(node) && !self.broadcast.stopped();
-        idle.then(|| ViewMessage::Needless { group: self.id, view: self.view(), ballot })
+        let Role::Leader { ballot, ready: true } = self.replica.broadcast.role() else { return None };
+        let idle = !self.replica.takes_part(node) && !self.replica.broadcast.stopped();
+        idle.then(|| ViewMessage::Needless { group: self.id(), view: self.view(), ballot })
     }
 
     /// Retires this learner after a leader has dismissed it. Only a ballot above the accepted round proves that a
     /// stop-sign in the local log was abandoned.
     pub fn on_needless(&mut self, view: ViewId, ballot: Ballot, sink: &mut Sink) {
-        if !self.votes() && view == self.view() && ballot > self.broadcast.accepted_round() {
+        if !self.votes() && view == self.view() && ballot > self.replica.broadcast.accepted_round() {
             self.retire(None, sink);
         }
     }
 
-    /// The stop-sign at the end of the local log, if any.
-    pub(super) fn stop_sign(&self) -> Option<(LogIndex, StopSign)> {
-        let stop = self.broadcast.stop_index()?;
-        let entry = self.broadcast.entry(stop)?.copied();
-        Some((stop, decode_whole(&entry.body, "stop-sign").ok()?))
-    }
-
     /// The next view's voters, if the stop-sign is decided but the view is not closed yet.
     pub fn awaits(&self) -> Vec<NodeId> {
-        let ended = self.votes() && self.is_over();
-        self.stop_sign().filter(|_| ended).map(|(_, sign)| sign.replicas).unwrap_or_default()
+        let ended = self.votes() && self.replica.is_over();
+        self.replica.stop_sign().filter(|_| ended).map(|(_, sign)| sign.replicas).unwrap_or_default()
     }
 
     /// Whether the view has ended, and the next cannot begin because no majority of its voters responds.
@@ -137,7 +71,7 @@ impl Group {
     /// Handles another replica's announcement that a view has begun.
     pub fn on_begun(&mut self, now: Instant, start: ViewStart, heir: Option<NodeId>, sink: &mut Sink) {
         if (start.history, start.view) > (self.history(), self.view()) {
-            let votes = start.replicas.contains(&self.me);
+            let votes = start.replicas.contains(&self.replica.me);
             self.begin(now, start, heir, votes, sink);
         }
     }
@@ -175,22 +109,18 @@ impl Group {
         heir: Option<NodeId>,
         sink: &mut Sink,
     ) {
-        self.transfer.giving().stop_helping(&mut self.machine);
+        self.transfer.giving().stop_helping(&mut self.replica.machine);
         // A split in the old view's stop-sign takes effect between the two views.
-        let passed = self.stop_sign().filter(|(stop, _)| self.broadcast.applied() > *stop);
-        self.broadcast.enter(now, &start.replicas, start.start, start.chain);
-        self.election = election(&self.elects, &start.replicas, now, &mut self.rng);
+        let passed = self.replica.stop_sign().filter(|(stop, _)| self.replica.broadcast.applied() > *stop);
+        self.replica.enter(now, start);
         self.reconfiguration.handle_new_view();
         self.audit = Audit::default();
-        self.heard = now;
-        self.leader = None;
-        self.began = start;
         if let Some((stop, sign)) = passed {
             self.divide(stop, &sign, sink);
         }
         // Apply the remaining decided entries and reply to their clients before refusing the rest.
         self.pump(now, sink);
-        self.refuse_waiting(&Refusal::NotLeader, sink);
+        self.requests.refuse_waiting(&self.replica, &Refusal::NotLeader, sink);
         sink.push_back(Out::Entered(self.began()));
         self.succeed(now, heir, sink);
     }
@@ -198,15 +128,16 @@ impl Group {
     /// Performs the split in the stop-sign at `stop`, if any. Every replica that applies it does so, and a majority of
     /// the next view has the log up to here, so both groups survive the loss of a minority.
     pub(super) fn divide(&mut self, stop: LogIndex, sign: &StopSign, sink: &mut Sink) {
-        let (Some(Division { at, new }), Machine::Data(store)) = (sign.division, &mut self.machine) else {
+        let (Some(Division { at, new }), Machine::Data(store)) = (sign.division, &mut self.replica.machine)
+        else {
             return;
         };
-        let Some(chain) = self.broadcast.chain(stop + 1) else { return };
+        let Some(chain) = self.replica.broadcast.chain(stop + 1) else { return };
         self.transfer.free_later(store.end_backups_for_split(at, new));
         let Some(half) = store.divide(stop, at, new) else { return };
         let start = ViewStart {
             group: new,
-            history: self.began.history,
+            history: self.history(),
             view: ViewId(0),
             replicas: sign.replicas.clone(),
             start: stop + 1,
@@ -214,7 +145,7 @@ impl Group {
             slots: Some(half.slots()),
         };
         self.halves.push_back((start, half));
-        sink.push_back(Out::Split { group: self.id });
+        sink.push_back(Out::Split { group: self.id() });
     }
 
     /// Takes the first view and state of a group that was split off here and has no local replica yet.
@@ -222,60 +153,25 @@ impl Group {
         self.halves.pop_front()
     }
 
-    /// A replica that starts with the complete state of its view, after a split or forced recovery.
-    pub fn half(config: &Config, me: NodeId, began: ViewStart, state: Store, now: Instant, rng: Rng) -> Self {
-        let (start, chain) = (began.start, began.chain);
-        let mut group = Self::new(config, me, began, *state.limits(), now, rng);
-        group.broadcast.begin_at(start, chain);
-        group.clock = Clock::new(now, Some(&state));
-        group.machine = Machine::Data(state);
-        group
-    }
-
     /// Records the leader that the previous view designated. If it is this replica, it claims leadership at once.
     pub fn succeed(&mut self, now: Instant, heir: Option<NodeId>, sink: &mut Sink) {
-        self.heir = Some((heir, now));
-        if heir != Some(self.me) {
-            return;
+        self.replica.succeed(now, heir, sink);
+        if heir == Some(self.replica.me) {
+            self.pump(now, sink);
         }
-        // Announce the view first, so that peers do not drop the messages sent in it.
-        let to = self.replicas().iter().copied().filter(|node| *node != self.me).collect();
-        let message = ViewMessage::Begun { start: self.began(), leader: heir };
-        sink.push_back(Out::View { to, message });
-        let state = self.state(now);
-        if let Some(election) = &mut self.election {
-            election.claim(now, &state);
-        }
-        self.pump(now, sink);
     }
 
     pub(super) fn retire(&mut self, by: Option<(ViewStart, Option<NodeId>)>, sink: &mut Sink) {
-        self.refuse_waiting(&Refusal::NotLeader, sink);
-        sink.push_back(Out::Retired { group: self.id, by });
-    }
-
-    /// Refuses the reads, the watches and the blocked commands.
-    pub(super) fn refuse_waiting(&mut self, why: &Refusal, sink: &mut Sink) {
-        for read in self.reads.drain() {
-            self.refuse(read.reply_to, read.id, why.clone(), sink);
-        }
-        for waiter in self.blocked.take() {
-            self.refuse(waiter.reply_to, waiter.id, why.clone(), sink);
-        }
-        for poll in
-            self.watchers.take_until(Instant::from_nanos(u64::MAX)).into_iter().flat_map(|(_, polls)| polls)
-        {
-            self.refuse(poll.reply_to, poll.id, why.clone(), sink);
-        }
+        self.requests.refuse_waiting(&self.replica, &Refusal::NotLeader, sink);
+        sink.push_back(Out::Retired { group: self.id(), by });
     }
 
     /// Handles a new map, and retires this replica if a later view excludes it. That is safe because a view begins only
     /// once a majority of it has the whole log.
     pub fn on_map(&mut self, map: &PartitionMap, sink: &mut Sink) {
-        self.epoch = map.epoch;
-        self.writers = map.settings.min_replicas_for_writes;
-        let (history, view, slots, replicas) = match map.partition(self.id) {
-            _ if self.id == GroupId::DIRECTORY => {
+        self.replica.set_map(map.epoch, map.settings.min_replicas_for_writes);
+        let (history, view, slots, replicas) = match map.partition(self.id()) {
+            _ if self.id() == GroupId::DIRECTORY => {
                 (map.history, map.directory.view, None, &map.directory.replicas)
             }
             Some(part) => {
@@ -289,45 +185,67 @@ impl Group {
             }
         };
         self.reconfiguration.set_mapped(Some(Placement { history, view, slots }));
-        if (history, view) > (self.history(), self.view()) && !replicas.contains(&self.me) {
+        if (history, view) > (self.history(), self.view()) && !replicas.contains(&self.replica.me) {
             self.retire(None, sink);
         }
     }
 
     /// Runs the timers of view changes.
     pub(super) fn view_timeout(&mut self, now: Instant, sink: &mut Sink) {
-        if let Some((_, since)) = self.heir
-            && self.leader.is_none()
-            && now.saturating_since(since) >= HEIR_PATIENCE
-        {
-            self.heir = None;
-            sink.push_back(Out::Leader(self.id, None));
-        }
+        self.replica.expire_successor(now, sink);
         if !self.votes() {
-            return self.learner_timeout(now, sink);
+            if self.reconfiguration.learner_timeout(now, &self.replica, sink) {
+                self.retire(None, sink);
+            }
+        } else if self.reconfiguration.poll_resend(now, self.leads()) {
+            if self.replica.is_over() {
+                // The next view is late. Readers retry instead of waiting without a reply.
+                self.requests.refuse_waiting(&self.replica, &Refusal::NotReady, sink);
+            }
+            self.reconfiguration.teach(now, &mut self.replica, sink);
+            self.reconfiguration.report(now, &self.replica, &self.transfer, sink);
         }
-        self.reconfiguration_timeout(now, sink);
     }
 
-    /// When a learner acts on its leader's silence.
-    pub(super) fn learner_deadline(&self) -> Option<Instant> {
-        match (self.votes(), self.broadcast.stopped()) {
-            (true, _) => None,
-            (false, true) => Some(self.next_resend.max(self.heard + LEARNER_DOUBT)),
-            (false, false) => Some(self.heard + LEARNER_PATIENCE),
-        }
+    /// Retires a replica that failed an audit. The node rebuilds it from its peers.
+    #[cold]
+    pub(super) fn retire_diverged(&mut self, sink: &mut Sink) {
+        self.retire(Some((self.began(), None)), sink);
     }
 
-    /// Retires an abandoned learner. If its log ends in a stop-sign, the next view may depend on this copy and the
-    /// announcement may have been lost, so the learner asks the voters instead.
-    fn learner_timeout(&mut self, now: Instant, sink: &mut Sink) {
-        if self.learner_deadline().is_none_or(|at| at > now) {
-            return;
+    /// Refrains from leading for the maximum lease duration, because an isolated old leader may still serve reads under
+    /// a lease.
+    pub fn keep_still(&mut self, now: Instant) {
+        self.replica.broadcast.keep_still(now + Duration::from_millis(u64::from(LEASE_MOST)));
+    }
+
+    /// Continues alone in the view `next` with this replica's data. First performs the splits in `given`, which the map
+    /// already has (highest slots first), and any split in the log. The caller collects the new groups with
+    /// [`Self::take_half`].
+    pub fn recover(&mut self, now: Instant, next: ViewStart, given: &[Division], sink: &mut Sink) {
+        self.pump(now, sink);
+        self.replica.broadcast.decide_all(now);
+        self.pump(now, sink);
+        // A stop-sign in the log now counts as decided, like every other entry.
+        let sign = self.replica.stop_sign().and_then(|(_, sign)| sign.division);
+        let end = self.replica.broadcast.len();
+        for Division { at, new } in given.iter().copied().chain(sign) {
+            let Machine::Data(store) = &mut self.replica.machine else { break };
+            self.transfer.free_later(store.end_backups_for_split(at, new));
+            let Some(half) = store.divide(end, at, new) else { continue };
+            let replicas = self.replicas().to_vec();
+            let slots = Some(half.slots());
+            let start = ViewStart { group: new, view: ViewId(0), replicas, slots, ..self.began() };
+            self.halves.push_back((start, half));
         }
-        let Some((_, sign)) = self.stop_sign() else { return self.retire(None, sink) };
-        self.next_resend = now + LEARNER_DOUBT;
-        let all: BTreeSet<NodeId> = self.replicas().iter().chain(&sign.replicas).copied().collect();
-        let to = all.into_iter().filter(|node| *node != self.me).collect();
-        sink.push_back(Out::View { to, message: ViewMessage::Ask { group: self.id } });
+        let next = ViewStart { start: next.start.max(end + 1), slots: self.slots(), ..next };
+        self.replica.broadcast.leap(next.start, next.chain);
+        self.keep_still(now);
+        // Release any snapshot that this replica was serving.
+        self.pump(now, sink);
+        let others = self.replica.peers();
+        let message = ViewMessage::Begun { start: next.clone(), leader: Some(self.replica.me) };
+        sink.push_back(Out::View { to: others, message });
+        self.take_part(now, next, Some(self.replica.me), sink);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::ids::LogIndex;
@@ -9,7 +10,9 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{COMMAND_LIMIT, Outcome, Refusal};
 use haystack_wire::message::data::{Call, Pattern, Response, WATCH_WAIT_MAX_MS, WATCHERS_MAX};
 
-use super::{Group, ReplyTo, Sink};
+use super::context::Context;
+use super::replica::Replica;
+use super::{ReplyTo, Sink};
 use crate::store::{ByPattern, Coverage, Store};
 
 /// Requests time out up to this much early, which limits how often all of them are scanned.
@@ -75,6 +78,74 @@ impl Watchers {
         }
         taken
     }
+
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Answers a watch request of this history, or lets it wait. Returns a call to append if the watch must subscribe first.
+    pub(super) fn on_watch(
+        &mut self,
+        cx: &mut Context<'_>,
+        reply_to: ReplyTo,
+        id: u64,
+        watch: Watch,
+    ) -> Option<Bytes> {
+        let (Watch { slots, pattern, from, wait_ms }, applied) = (watch, cx.replica.broadcast.applied());
+        let store = cx.replica.store()?;
+        if let Err(refusal) = store.has_slots(slots) {
+            cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
+            return None;
+        }
+        // This replica may lack changes that the watcher has already seen at another leader.
+        if from.is_some_and(|from| from > applied) || cx.replica.is_over() || !cx.replica.is_settled() {
+            cx.refuse(reply_to, id, Refusal::NotReady);
+            return None;
+        }
+        let is_full = self.len >= WATCHERS_MAX;
+        if is_full && from.is_none() {
+            cx.reply(reply_to, id, Response::TooManyWatchers.into());
+            return None;
+        }
+        let Some(from) = from.filter(|from| {
+            store.coverage(&pattern, *from, cx.clock.time(cx.now, cx.replica)) != Coverage::Ending
+        }) else {
+            return Some(encode_whole(&Call::Subscribe { slots, pattern, from }));
+        };
+        let response = match changes(cx.replica, &pattern, from, from) {
+            Response::Changes { next, events } if events.is_empty() && next == applied && wait_ms > 0 => {
+                // An established watcher gets a retryable refusal, so that new watchers cannot displace it.
+                if is_full {
+                    cx.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded));
+                    return None;
+                }
+                if self.len == 0 {
+                    self.seen = applied;
+                }
+                let until = cx.now + Duration::from_millis(wait_ms.min(WATCH_WAIT_MAX_MS).into());
+                self.push(&pattern, Poll { reply_to, id, from: applied, until });
+                return None;
+            }
+            response => response,
+        };
+        cx.reply(reply_to, id, response.into());
+        None
+    }
+
+    /// Answers the requests that have changes now, and those that have waited long enough.
+    pub(super) fn wake_watchers(&mut self, cx: &mut Context<'_>) {
+        let (Some(sweep), Some(store)) = (self.next_sweep, cx.replica.machine.store()) else { return };
+        let (seen, applied) = (self.seen, cx.replica.broadcast.applied());
+        if seen < applied && self.len > 0 {
+            let changed = self.take_changed(store);
+            answer_polls(cx.replica, changed, seen, cx.sink);
+        }
+        self.seen = applied;
+        if sweep <= cx.now {
+            let ended = self.take_until(cx.now + SWEEP_PERIOD);
+            answer_polls(cx.replica, ended, applied, cx.sink);
+        }
+    }
 }
 
 /// A watch request.
@@ -86,109 +157,39 @@ pub(super) struct Watch {
     pub(super) wait_ms: u32,
 }
 
-impl Group {
-    /// How many watch requests wait here.
-    pub const fn watchers(&self) -> usize {
-        self.watchers.len
+/// The answer to a watcher at `from`, which is known to have no recorded change below `start`.
+fn changes(replica: &Replica, pattern: &Pattern, from: LogIndex, start: LogIndex) -> Response {
+    match replica.store().filter(|store| store.coverage(pattern, from, 0) != Coverage::Lost) {
+        Some(store) => {
+            let (events, next) = store.changes(pattern, start);
+            let response = Response::Changes { next: next.unwrap_or(replica.broadcast.applied()), events };
+            // A transaction that replaces megabytes of expired keys changes each twice, and no message holds that.
+            if response.encoded_len() > COMMAND_LIMIT { Response::HistoryLost } else { response }
+        }
+        None => Response::HistoryLost,
     }
+}
 
-    /// Answers a watch request of this history, or lets it wait.
-    pub(super) fn on_watch(
-        &mut self,
-        now: Instant,
-        reply_to: ReplyTo,
-        id: u64,
-        watch: Watch,
-        sink: &mut Sink,
-    ) {
-        let (Watch { slots, pattern, from, wait_ms }, applied) = (watch, self.broadcast.applied());
-        let Some(store) = self.store() else { return };
-        if let Err(refusal) = store.has_slots(slots) {
-            self.refuse(reply_to, id, self.with_epoch(refusal), sink);
-            return;
-        }
-        // This replica may lack changes that the watcher has already seen at another leader.
-        if from.is_some_and(|from| from > applied) || self.is_over() || !self.is_settled() {
-            self.refuse(reply_to, id, Refusal::NotReady, sink);
-            return;
-        }
-        let is_full = self.watchers.len >= WATCHERS_MAX;
-        if is_full && from.is_none() {
-            return self.reply(reply_to, id, Response::TooManyWatchers.into(), sink);
-        }
-        let Some(from) =
-            from.filter(|from| store.coverage(&pattern, *from, self.time(now)) != Coverage::Ending)
-        else {
-            let call = encode_whole(&Call::Subscribe { slots, pattern, from });
-            self.on_command(now, reply_to, id, &call, || false, sink);
-            return;
-        };
-        let response = match self.changes(&pattern, from, from) {
-            Response::Changes { next, events } if events.is_empty() && next == applied && wait_ms > 0 => {
-                // An established watcher gets a retryable refusal, so that new watchers cannot displace it.
-                if is_full {
-                    return self.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded), sink);
-                }
-                if self.watchers.len == 0 {
-                    self.watchers.seen = applied;
-                }
-                let until = now + Duration::from_millis(wait_ms.min(WATCH_WAIT_MAX_MS).into());
-                return self.watchers.push(&pattern, Poll { reply_to, id, from: applied, until });
+fn answer_polls(replica: &Replica, polls: Vec<(Pattern, Vec<Poll>)>, seen: LogIndex, sink: &mut Sink) {
+    if polls.is_empty() {
+        return;
+    }
+    let rows = replica.store().map_or(0, |store| store.changed_keys(seen).count());
+    let mut budget = WAKE_BUDGET;
+    for (pattern, polls) in polls {
+        // Watchers of one pattern mostly wait at one position.
+        for same in polls.chunk_by(|a, b| a.from == b.from) {
+            let from = same[0].from;
+            let response = (budget > 0).then(|| changes(replica, &pattern, from, from.max(seen)));
+            let events =
+                if let Some(Response::Changes { events, .. }) = &response { events.len() } else { 0 };
+            for poll in same {
+                let copy = response.as_ref().filter(|_| budget > 0).cloned();
+                let response = copy.unwrap_or(Response::Changes { next: from, events: Vec::new() });
+                replica.reply(poll.reply_to, poll.id, response.into(), sink);
+                budget = budget.saturating_sub(events);
             }
-            response => response,
-        };
-        self.reply(reply_to, id, response.into(), sink);
-    }
-
-    /// The answer to a watcher at `from`, which is known to have no recorded change below `start`.
-    fn changes(&self, pattern: &Pattern, from: LogIndex, start: LogIndex) -> Response {
-        match self.store().filter(|store| store.coverage(pattern, from, 0) != Coverage::Lost) {
-            Some(store) => {
-                let (events, next) = store.changes(pattern, start);
-                let response = Response::Changes { next: next.unwrap_or(self.broadcast.applied()), events };
-                // A transaction that replaces megabytes of expired keys changes each twice, and no message holds that.
-                if response.encoded_len() > COMMAND_LIMIT { Response::HistoryLost } else { response }
-            }
-            None => Response::HistoryLost,
-        }
-    }
-
-    /// Answers the requests that have changes now, and those that have waited long enough.
-    pub(super) fn wake_watchers(&mut self, now: Instant, sink: &mut Sink) {
-        let (Some(sweep), Some(store)) = (self.watchers.next_sweep, self.machine.store()) else { return };
-        let (seen, applied) = (self.watchers.seen, self.broadcast.applied());
-        if seen < applied && self.watchers.len > 0 {
-            let changed = self.watchers.take_changed(store);
-            self.answer_polls(changed, seen, sink);
-        }
-        self.watchers.seen = applied;
-        if sweep <= now {
-            let ended = self.watchers.take_until(now + SWEEP_PERIOD);
-            self.answer_polls(ended, applied, sink);
-        }
-    }
-
-    fn answer_polls(&self, polls: Vec<(Pattern, Vec<Poll>)>, seen: LogIndex, sink: &mut Sink) {
-        if polls.is_empty() {
-            return;
-        }
-        let rows = self.store().map_or(0, |store| store.changed_keys(seen).count());
-        let mut budget = WAKE_BUDGET;
-        for (pattern, polls) in polls {
-            // Watchers of one pattern mostly wait at one position.
-            for same in polls.chunk_by(|a, b| a.from == b.from) {
-                let from = same[0].from;
-                let response = (budget > 0).then(|| self.changes(&pattern, from, from.max(seen)));
-                let events =
-                    if let Some(Response::Changes { events, .. }) = &response { events.len() } else { 0 };
-                for poll in same {
-                    let copy = response.as_ref().filter(|_| budget > 0).cloned();
-                    let response = copy.unwrap_or(Response::Changes { next: from, events: Vec::new() });
-                    self.reply(poll.reply_to, poll.id, response.into(), sink);
-                    budget = budget.saturating_sub(events);
-                }
-                budget = budget.saturating_sub(rows);
-            }
+            budget = budget.saturating_sub(rows);
         }
     }
 }

@@ -131,7 +131,7 @@ fn leader_stays_while_followers_wait_for_its_snapshot() {
     let mut three = Three::begun();
     three.pass(Duration::from_secs(1));
     let body = RequestBody::command(&Command::OpenSession);
-    three.groups[0].broadcast.propose(Entry { kind: EntryKind::Command, body }).unwrap();
+    three.groups[0].replica.broadcast.propose(Entry { kind: EntryKind::Command, body }).unwrap();
     three.pass(Duration::from_secs(3));
     assert!(three.groups.iter().all(|group| group.leader().is_some_and(|ballot| ballot.node == id(0))));
 }
@@ -223,5 +223,11 @@ fn leader_recovered_during_a_snapshot_transfer_accepts_writes() {
     // The two others die.
     let mut one = three.groups.remove(0);
     let next = recover::alone_after(one.began(), id(0), &mut Rng::from_u64(3));
+    assert!(one.next_puller().is_some(), "a snapshot transfer is in progress");
+    let history = next.history;
     one.recover(three.now, next, &[], &mut Sink::new());
+    let mut alone = Alone { group: one, now: three.now, sink: Sink::new(), history };
+    alone.pass(Duration::from_secs(3));
+    let session = alone.open();
+    assert!(matches!(alone.put(session, 1), Outcome::Applied { .. }));
 }

@@ -1,0 +1,388 @@
+//! Passes requests, messages and timeouts to the components that handle them.
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{LogIndex, NodeId, ViewId};
+use haystack_wire::keys::Rights;
+use haystack_wire::message::backup::{BackupRequest, Loss};
+use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
+use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
+use haystack_wire::message::data::{Kind, Response};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::{PeerMessage, SnapshotId};
+use haystack_wire::time::earliest;
+
+use super::backups::Action;
+use super::context::Context;
+use super::reads::What;
+use super::reconfiguration::close;
+use super::requests::{Requests, is_permitted};
+use super::{Group, Handled, Heard, Machine, ReplyTo, Sink};
+use crate::broadcast::{Role, Vote};
+use crate::directory::machine::DirectoryCommand;
+use crate::election::Election;
+use crate::mutation::mutated;
+
+impl Group {
+    #[inline]
+    pub(super) fn with_requests<T>(
+        &mut self,
+        now: Instant,
+        sink: &mut Sink,
+        run: impl FnOnce(&mut Requests, &mut Context<'_>) -> T,
+    ) -> T {
+        run(
+            &mut self.requests,
+            &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink },
+        )
+    }
+
+    /// Handles a client request. On [`Handled::NotLeader`], the caller forwards it.
+    pub fn on_request(
+        &mut self,
+        now: Instant,
+        reply_to: ReplyTo,
+        rights: Rights,
+        request: &Request,
+        sink: &mut Sink,
+    ) -> Handled {
+        self.submit(now, reply_to, rights, request, || false, sink)
+    }
+
+    /// [`Self::on_request`] with a fault hook: if `forgets_reply`, a retry is appended although its reply is known.
+    pub(crate) fn submit(
+        &mut self,
+        now: Instant,
+        reply_to: ReplyTo,
+        rights: Rights,
+        request: &Request,
+        forgets_reply: impl FnMut() -> bool,
+        sink: &mut Sink,
+    ) -> Handled {
+        let id = request.id;
+        if request.history != self.history() {
+            return self.replica.refuse(
+                reply_to,
+                id,
+                Refusal::HistoryForked { history: self.history() },
+                sink,
+            );
+        }
+        if !is_permitted(rights, request) {
+            return self.replica.refuse(reply_to, id, Refusal::Forbidden, sink);
+        }
+        let Machine::Data(store) = &self.replica.machine else {
+            return self.replica.refuse(reply_to, id, Refusal::Malformed, sink);
+        };
+        // A replica that is still catching up would report long-existing keys as absent.
+        if let RequestBody::Get { key, stale: true } = &request.body
+            && self.replica.broadcast.can_lead()
+            && !self.is_halted()
+        {
+            if let Err(refusal) = store.owned_slot(key) {
+                return self.replica.refuse(reply_to, id, self.replica.with_epoch(refusal), sink);
+            }
+            let outcome = Outcome::Stale {
+                view: self.view(),
+                at: self.replica.broadcast.applied(),
+                age_ms: now.saturating_since(self.replica.leader_heard()).as_millis() as u64,
+                found: store.get(key),
+            };
+            self.replica.reply(reply_to, id, outcome, sink);
+            return Handled::Taken;
+        }
+        match (self.replica.broadcast.role(), &request.body) {
+            (Role::Leader { ready: true, .. }, _) => {}
+            // A frozen state outlasts the leadership.
+            (_, RequestBody::Command(bytes)) if BackupRequest::matches(bytes) => {
+                return self.on_backup(now, reply_to, id, bytes, sink);
+            }
+            (Role::Follower { .. }, _) => return Handled::NotLeader(self.replica.leader_elsewhere()),
+            (Role::Leader { .. }, _) => return self.replica.refuse(reply_to, id, Refusal::NotReady, sink),
+        }
+        let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
+        match &request.body {
+            RequestBody::Command(query) if Kind::of(query) == Kind::Query => {
+                if BackupRequest::matches(query) {
+                    return self.on_backup(now, reply_to, id, query, sink);
+                }
+                self.requests.on_query(cx, reply_to, id, query)
+            }
+            RequestBody::Command(command) => {
+                self.requests.on_command(cx, reply_to, id, command, forgets_reply)
+            }
+            RequestBody::Get { key, .. } => self.requests.on_read(cx, reply_to, id, What::Get(key.clone())),
+            RequestBody::Scan { slots, after, limit } => {
+                let what = What::Page { slots: *slots, after: after.clone(), limit: *limit, list: None };
+                self.requests.on_read(cx, reply_to, id, what)
+            }
+        }
+    }
+
+    /// Handles the bytes of a [`BackupRequest`], in any role.
+    #[cold]
+    fn on_backup(
+        &mut self,
+        now: Instant,
+        reply_to: ReplyTo,
+        id: u64,
+        request: &Bytes,
+        sink: &mut Sink,
+    ) -> Handled {
+        let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
+        let action = match decode_whole(request, "backup request") {
+            Ok(request) => self.backups.get_or_insert_default().step(cx, &mut self.transfer, &request),
+            Err(_) => Action::Refuse(Refusal::Malformed),
+        };
+        let handled = match action {
+            Action::Reply(reply) => {
+                self.replica.reply(reply_to, id, reply.into(), sink);
+                Handled::Taken
+            }
+            Action::Confirm => self.requests.on_read(cx, reply_to, id, What::Leadership),
+            Action::Refuse(refusal) => {
+                self.replica.refuse(reply_to, id, self.replica.with_epoch(refusal), sink)
+            }
+            Action::Forward(to) => return Handled::NotLeader(to),
+        };
+        self.review_backups(now, sink);
+        handled
+    }
+
+    /// Forgets idle attempts, and resumes decisions unless a hold is in force.
+    fn review_backups(&mut self, now: Instant, sink: &mut Sink) {
+        let (Some(backups), Machine::Data(store)) = (&mut self.backups, &mut self.replica.machine) else {
+            return;
+        };
+        backups.expire(now, store, &mut self.transfer);
+        if backups.end_hold(now) {
+            self.replica.broadcast.hold_decisions(now, false);
+            self.pump(now, sink);
+        }
+        self.backups.take_if(|backups| backups.is_empty());
+    }
+
+    /// Drops a backup's frozen state. Its client is told `loss`.
+    pub fn end_backup(&mut self, id: u64, loss: Loss) {
+        if let Some(backups) = &mut self.backups {
+            backups.end(&mut self.replica, &mut self.transfer, id, loss);
+        }
+    }
+
+    /// Another partition has answered an [`Out::Call`].
+    pub fn handle_response(&mut self, now: Instant, response: Response) {
+        if let Some(call) = self.resolver.handle_response(&self.replica, response) {
+            self.clock.propose_call(now, &mut self.replica, &call);
+        }
+    }
+
+    /// Proposes to free up to `budget` expired keys and outdated changes, and returns how many.
+    pub fn reclaim(&mut self, now: Instant, budget: usize) -> usize {
+        self.clock.reclaim(now, &mut self.replica, budget)
+    }
+
+    /// Proposes a directory command and returns its log index. If the log is full, the caller must retry.
+    pub fn propose_directory(&mut self, command: &DirectoryCommand) -> Option<LogIndex> {
+        let body = command.to_bytes();
+        // A command that cannot be decoded would halt every replica.
+        decode_whole::<DirectoryCommand>(&body, "directory command").ok()?;
+        self.replica.broadcast.propose(Entry { kind: EntryKind::Command, body }).ok()
+    }
+
+    /// Handles a log replication message from another replica.
+    pub fn on_broadcast(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        view: ViewId,
+        message: BroadcastMessage,
+        sink: &mut Sink,
+    ) -> Heard {
+        let heard = self.replica.judge(from, view);
+        if heard == Heard::Taken && !self.is_halted() {
+            self.replica.handle_message(now, from, message);
+            self.pump(now, sink);
+        }
+        heard
+    }
+
+    /// Handles this group's part of a heartbeat message.
+    pub fn on_heartbeat(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        heartbeat: &GroupHeartbeat,
+        sink: &mut Sink,
+    ) -> Heard {
+        let heard = self.replica.judge(from, heartbeat.view);
+        match (heard, heartbeat.body) {
+            (Heard::Taken, body) => {
+                if self.replica.handle_heartbeat(now, from, body) {
+                    self.pump(now, sink);
+                }
+            }
+            // Report a view mismatch only for heartbeat requests, so once per round.
+            (_, HeartbeatBody::Ask(_)) => {}
+            _ => return Heard::Taken,
+        }
+        heard
+    }
+
+    /// Ends the election's quiescence because `node` has gone silent. Returns false if it was not quiescent or `node`
+    /// is no voter.
+    pub fn doubt(&mut self, now: Instant, node: NodeId, sink: &mut Sink) -> bool {
+        let woke = self.replica.doubt(now, node);
+        if woke {
+            self.pump(now, sink);
+        }
+        woke
+    }
+
+    /// A vote that this replica had in `view` is on disk.
+    pub fn handle_synced(&mut self, now: Instant, view: ViewId, vote: Vote, sink: &mut Sink) {
+        if view == self.view() || mutated!(self.replica, StaleCompletion) {
+            self.replica.broadcast.handle_synced(now, vote);
+            self.pump(now, sink);
+        }
+    }
+
+    /// As leader, starts a comparison. Unless `repeat` is set, an idle group whose voters have all responded is left alone.
+    pub fn begin_audit(&mut self, repeat: bool, sink: &mut Sink) {
+        if self.audit.begin_audit(&self.replica, repeat, sink) {
+            self.retire_diverged(sink);
+        }
+    }
+
+    /// Handles the leader's request, or a voter's digest. The latter may arrive first.
+    pub fn on_audit(
+        &mut self,
+        from: NodeId,
+        view: ViewId,
+        index: LogIndex,
+        digest: Option<u128>,
+        sink: &mut Sink,
+    ) {
+        if self.audit.on_audit(&self.replica, from, view, index, digest, sink) {
+            self.retire_diverged(sink);
+        }
+    }
+
+    /// Called once per loop iteration, so that all proposals share one Accept and all reads share one round.
+    pub fn flush(&mut self, now: Instant, sink: &mut Sink) {
+        if self.reconfiguration.change_view(now, &mut self.replica, &self.transfer, sink)
+            && let Some((next, heir)) = close(&self.replica, sink)
+        {
+            let votes = next.replicas.contains(&self.replica.me);
+            self.begin(now, next, heir, votes, sink);
+        }
+        self.replica.flush(now);
+        self.pump(now, sink);
+        if self.with_requests(now, sink, Requests::start_read_round) {
+            self.pump(now, sink);
+        }
+        if self.with_requests(now, sink, Requests::unblock) {
+            // A blocked read may have proposed the tick that it waits for.
+            self.replica.broadcast.flush(now);
+            self.pump(now, sink);
+            self.with_requests(now, sink, Requests::unblock);
+        }
+        self.with_requests(now, sink, Requests::wake_watchers);
+    }
+
+    /// Runs the timers that are due.
+    pub fn handle_timeout(&mut self, now: Instant, sink: &mut Sink) {
+        self.review_backups(now, sink);
+        self.replica.handle_timeout(now);
+        self.pump(now, sink);
+        self.transfer.handle_timeout(now, &mut self.replica.machine, &mut self.replica.broadcast, sink);
+        self.pump(now, sink);
+        // Reads are left to `flush`: `now` may precede their arrival, so it cannot validate a lease for them.
+        self.view_timeout(now, sink);
+        self.requests.expire_sessions(now, &mut self.replica, &mut self.resolver);
+        self.clock.handle_timeout(now, &mut self.replica);
+        let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
+        self.resolver.handle_timeout(cx);
+    }
+
+    /// When `handle_timeout` is due.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        let next = earliest([
+            self.election().and_then(Election::poll_timeout),
+            self.replica.broadcast.poll_timeout(),
+            self.transfer.poll_timeout(),
+            self.leads().then_some(self.requests.next_session_expiry()),
+            self.reconfiguration.poll_timeout(&self.replica),
+            self.store().filter(|store| store.clock() != 0).and_then(|_| {
+                earliest([
+                    self.requests.poll_timeout(),
+                    self.clock.poll_timeout(&self.replica),
+                    self.resolver.poll_timeout(&self.replica),
+                ])
+            }),
+        ]);
+        self.backups.as_ref().map_or(next, |backups| earliest([next, backups.poll_timeout()]))
+    }
+
+    /// Gives up leadership permanently and asks a reachable voter to take over. `turn` rotates through the candidates.
+    pub fn hand_over(&mut self, now: Instant, turn: usize, sink: &mut Sink) {
+        self.replica.forbid_leading();
+        let mut able = self.replica.peers();
+        able.retain(|node| self.replica.responds(*node));
+        if let Some(at) = turn.checked_rem(able.len()) {
+            self.hand_over_to(now, able[at], sink);
+        }
+    }
+
+    /// Asks `to` to take over, if this replica leads and `to` is reachable. Returns whether it was asked.
+    pub fn hand_over_to(&mut self, now: Instant, to: NodeId, sink: &mut Sink) -> bool {
+        let asked = self.replica.hand_over_to(now, to);
+        if asked {
+            self.pump(now, sink);
+        }
+        asked
+    }
+
+    /// Resumes replication to `to`, whose link has room again after refusing messages.
+    pub fn writable(&mut self, now: Instant, to: NodeId, sink: &mut Sink) {
+        self.replica.broadcast.dropped(now, to);
+        self.pump(now, sink);
+    }
+
+    /// Handles the leader's request to freeze the same snapshot and help serve it. Returns false if `from` is no voter.
+    pub fn on_share(&mut self, now: Instant, from: NodeId, snapshot: SnapshotId) -> bool {
+        self.transfer.on_share(now, &mut self.replica, from, snapshot)
+    }
+
+    /// Handles a snapshot transfer message. Returns false if the sender is not in the group. Any node that knows the
+    /// snapshot's ID may pull, because only the leader knows the learners.
+    pub fn on_bulk(&mut self, now: Instant, from: NodeId, message: PeerMessage, sink: &mut Sink) -> bool {
+        let asks = matches!(message, PeerMessage::SnapshotPull { .. });
+        if !asks && !self.replica.takes_part(from) {
+            return false;
+        }
+        self.transfer.on_message(now, from, self.id(), message, &mut self.replica.broadcast, sink);
+        self.pump(now, sink);
+        true
+    }
+
+    /// Sends a snapshot piece of about `limit` bytes to [`Self::next_puller`], and returns its size.
+    pub fn give_piece(&mut self, now: Instant, limit: usize, sink: &mut Sink) -> u64 {
+        let given = self.transfer.give(
+            now,
+            self.id(),
+            limit,
+            &self.replica.machine,
+            &mut self.replica.broadcast,
+            sink,
+        );
+        self.pump(now, sink);
+        given
+    }
+
+    /// Restores one received snapshot piece, or frees part of a replaced state. Takes less than a millisecond.
+    pub fn take_piece(&mut self, now: Instant, sink: &mut Sink) {
+        self.transfer.take_in(now, &mut self.replica.broadcast, sink);
+        self.pump(now, sink);
+    }
+}

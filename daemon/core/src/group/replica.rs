@@ -1,0 +1,454 @@
+//! A replica's consensus state: its view, election, log and state machine. The group's other components borrow it.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::broadcast::BroadcastMessage;
+use haystack_wire::message::client::{Outcome, Refusal, Reply, RouteHint};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::view::{StopSign, ViewMessage, ViewStart};
+use haystack_wire::rng::Rng;
+
+use super::{Handled, Heard, Machine, Out, ReplyTo, Sink, Trouble};
+use crate::broadcast::{self, Broadcast, Role};
+use crate::config::Config;
+use crate::election::{self, Election};
+use crate::mutation::{Mutations, mutated};
+use crate::store::Store;
+
+/// A new view is reported as leaderless after this time. It usually has a leader within a few round trips.
+const HEIR_PATIENCE: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) me: NodeId,
+    pub(super) broadcast: Broadcast,
+    pub(super) machine: Machine,
+    pub(super) mutations: Mutations,
+    /// The current view.
+    began: ViewStart,
+    /// The epoch of the latest map.
+    epoch: Epoch,
+    /// The setting `min_replicas_for_writes`.
+    writers: u32,
+    /// `None` for a learner.
+    election: Option<Election>,
+    /// The settings for the elections of later views.
+    elects: Box<election::Config>,
+    rng: Box<Rng>,
+    leader: Option<Ballot>,
+    /// The designated leader of a view that has had no leader yet, and when this replica entered the view.
+    heir: Option<(Option<NodeId>, Instant)>,
+    leader_heard: Instant,
+    /// When the last message from a member of the view arrived.
+    heard: Instant,
+    may_lead: bool,
+    /// Set by a decided command that this release does not know. The replica then takes no further part.
+    halted: bool,
+}
+
+impl Replica {
+    pub(super) fn new(
+        config: &Config,
+        me: NodeId,
+        began: ViewStart,
+        machine: Machine,
+        now: Instant,
+        mut rng: Rng,
+    ) -> Self {
+        let broadcast = Broadcast::new(
+            broadcast::Config {
+                me,
+                replicas: began.replicas.clone(),
+                start: began.start,
+                limits: config.limits,
+                mutations: config.mutations,
+            },
+            now,
+        );
+        let elects = election::Config {
+            me,
+            replicas: Vec::new(),
+            priority: 0,
+            round: config.round,
+            // Nobody reads the directory but its own leader.
+            lease: if began.group == GroupId::DIRECTORY { Duration::ZERO } else { config.read_lease },
+            mutations: config.mutations,
+        };
+        let election = election(&elects, &began.replicas, now, &mut rng);
+        Self {
+            me,
+            broadcast,
+            machine,
+            mutations: config.mutations,
+            began,
+            epoch: Epoch(0),
+            writers: 1,
+            election,
+            elects: Box::new(elects),
+            rng: Box::new(rng),
+            leader: None,
+            heir: None,
+            leader_heard: now,
+            heard: now,
+            may_lead: true,
+            halted: false,
+        }
+    }
+
+    pub(super) const fn id(&self) -> GroupId {
+        self.began.group
+    }
+
+    pub(super) const fn view(&self) -> ViewId {
+        self.began.view
+    }
+
+    pub(super) const fn history(&self) -> HistoryId {
+        self.began.history
+    }
+
+    pub(super) fn replicas(&self) -> &[NodeId] {
+        &self.began.replicas
+    }
+
+    pub(super) const fn votes(&self) -> bool {
+        self.election.is_some()
+    }
+
+    pub(super) const fn leader(&self) -> Option<Ballot> {
+        self.leader
+    }
+
+    pub(super) const fn is_halted(&self) -> bool {
+        self.halted
+    }
+
+    pub(super) const fn election(&self) -> Option<&Election> {
+        self.election.as_ref()
+    }
+
+    pub(super) const fn store(&self) -> Option<&Store> {
+        self.machine.store()
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        matches!(self.broadcast.role(), Role::Leader { ready: true, .. })
+    }
+
+    /// The leader, if it is another replica. The election may still name this one just after it has stepped down.
+    pub(super) fn leader_elsewhere(&self) -> Option<NodeId> {
+        self.leader.map(|ballot| ballot.node).or_else(|| self.heir()).filter(|leader| *leader != self.me)
+    }
+
+    fn state(&self, now: Instant) -> election::State {
+        let leading = match self.broadcast.role() {
+            Role::Leader { ballot, .. } => Some(ballot),
+            Role::Follower { .. } => None,
+        };
+        election::State {
+            promised: self.broadcast.promised(),
+            accepted_round: self.broadcast.accepted_round(),
+            len: self.broadcast.len(),
+            decided: self.broadcast.decided(),
+            leading,
+            progressing: self.broadcast.progressing(now),
+            may_lead: self.may_lead && self.broadcast.can_lead() && !self.broadcast.shortage().is_blocked,
+            lent: self.broadcast.lent_until(now, self.me),
+        }
+    }
+
+    /// Classifies a message by its sender and view.
+    pub(super) fn judge(&self, from: NodeId, view: ViewId) -> Heard {
+        match view.cmp(&self.view()) {
+            Ordering::Less => Heard::Earlier,
+            Ordering::Greater => Heard::Later,
+            Ordering::Equal if self.takes_part(from) => Heard::Taken,
+            Ordering::Equal => Heard::Stranger,
+        }
+    }
+
+    /// Whether `node` votes in the view, or learns from this replica.
+    pub(super) fn takes_part(&self, node: NodeId) -> bool {
+        self.replicas().contains(&node) || self.broadcast.learners().contains(&node)
+    }
+
+    pub(super) fn hint(&self) -> RouteHint {
+        let leader = if self.leads() { Some(self.me) } else { self.leader_elsewhere() };
+        RouteHint { epoch: self.epoch, group: self.id(), leader }
+    }
+
+    pub(super) fn began(&self) -> ViewStart {
+        self.began.clone()
+    }
+
+    pub(super) fn heir(&self) -> Option<NodeId> {
+        self.heir.and_then(|(heir, _)| heir)
+    }
+
+    /// The numbers of reachable and required voters, if fewer than `min_replicas_for_writes` are reachable.
+    pub(super) fn lacks_writers(&self) -> Option<(u32, u32)> {
+        let needed = self.writers.min(self.replicas().len() as u32);
+        let election = self.election.as_ref()?;
+        let answer = election.live() as u32;
+        // Reachability is unknown until the first heartbeat round ends.
+        (election.has_judged() && answer < needed).then_some((answer, needed))
+    }
+
+    pub(super) fn slots(&self) -> Option<SlotRange> {
+        match &self.machine {
+            Machine::Directory { .. } => None,
+            Machine::Data(store) => Some(store.slots()),
+        }
+    }
+
+    /// Whether the stop-sign is decided, so that the next view may already accept writes.
+    pub(super) fn is_over(&self) -> bool {
+        let over = self.broadcast.stop_index().is_some_and(|stop| self.broadcast.decided() > stop);
+        over && !mutated!(self, ReadAfterStop)
+    }
+
+    /// The stop-sign at the end of the local log, if any.
+    pub(super) fn stop_sign(&self) -> Option<(LogIndex, StopSign)> {
+        let stop = self.broadcast.stop_index()?;
+        let entry = self.broadcast.entry(stop)?.copied();
+        Some((stop, decode_whole(&entry.body, "stop-sign").ok()?))
+    }
+
+    /// Whether this replica leads, and has applied every entry of its predecessors. Only then does it know the last stamp.
+    pub(super) fn is_settled(&self) -> bool {
+        self.broadcast.read_floor().is_some_and(|floor| self.broadcast.applied() >= floor)
+    }
+
+    pub(super) fn has_lease(&mut self, now: Instant) -> bool {
+        let state = self.state(now);
+        self.election.as_mut().is_some_and(|election| election.has_lease(now, &state))
+    }
+
+    /// Adds the map's epoch, which the store does not know, to a `WrongGroup` refusal.
+    pub(super) fn with_epoch(&self, refusal: Refusal) -> Refusal {
+        match refusal {
+            Refusal::WrongGroup { slot, .. } => Refusal::WrongGroup { slot, epoch: self.epoch },
+            refusal => refusal,
+        }
+    }
+
+    pub(super) fn refuse(&self, reply_to: ReplyTo, id: u64, refusal: Refusal, sink: &mut Sink) -> Handled {
+        self.reply(reply_to, id, Outcome::Refused(refusal), sink);
+        Handled::Taken
+    }
+
+    pub(super) fn reply(&self, reply_to: ReplyTo, id: u64, outcome: Outcome, sink: &mut Sink) {
+        // Only a client that reached the wrong node needs a routing hint.
+        let lost = matches!(&outcome, Outcome::Refused(Refusal::NotLeader | Refusal::NotReady));
+        let hint = (reply_to.forwarded || lost).then(|| self.hint());
+        sink.push_back(Out::Reply { reply_to, reply: Reply { id, hint, outcome } });
+    }
+
+    pub(super) fn set_ways(&mut self, rtt: Duration, backlog: Duration) {
+        if let Some(election) = &mut self.election {
+            election.set_rtt(rtt + self.broadcast.disk_delay() / 2);
+        }
+        self.broadcast.set_backlog(backlog);
+    }
+
+    /// The store, if this replica must keep its clock going.
+    pub(super) fn timed_store(&self) -> Option<&Store> {
+        self.store().filter(|store| store.is_timed() && self.is_settled() && !self.broadcast.stopped())
+    }
+
+    /// The other voters.
+    pub(super) fn peers(&self) -> Vec<NodeId> {
+        self.replicas().iter().copied().filter(|node| *node != self.me).collect()
+    }
+
+    /// The other voters of this view and of the next one, in ID order.
+    pub(super) fn peers_with(&self, next: &[NodeId]) -> Vec<NodeId> {
+        let all: BTreeSet<NodeId> = self.replicas().iter().chain(next).copied().collect();
+        all.into_iter().filter(|node| *node != self.me).collect()
+    }
+
+    pub(super) fn responds(&self, node: NodeId) -> bool {
+        self.election().is_some_and(|election| election.answers(node))
+    }
+
+    pub(super) const fn last_heard(&self) -> Instant {
+        self.heard
+    }
+
+    pub(super) const fn leader_heard(&self) -> Instant {
+        self.leader_heard
+    }
+
+    pub(super) const fn may_lead(&self) -> bool {
+        self.may_lead
+    }
+
+    pub(super) const fn forbid_leading(&mut self) {
+        self.may_lead = false;
+    }
+
+    pub(super) const fn set_map(&mut self, epoch: Epoch, writers: u32) {
+        (self.epoch, self.writers) = (epoch, writers);
+    }
+
+    #[inline]
+    pub(super) fn handle_message(&mut self, now: Instant, from: NodeId, message: BroadcastMessage) {
+        self.heard = now;
+        self.broadcast.handle_message(now, from, message);
+    }
+
+    /// Returns false if the heartbeat is ignored, because this replica is a learner or has halted.
+    #[inline]
+    pub(super) fn handle_heartbeat(&mut self, now: Instant, from: NodeId, body: HeartbeatBody) -> bool {
+        let state = self.state(now);
+        let Some(election) = self.election.as_mut().filter(|_| !self.halted) else { return false };
+        self.heard = now;
+        election.handle(now, from, body, &state);
+        true
+    }
+
+    #[inline]
+    pub(super) fn flush(&mut self, now: Instant) {
+        self.broadcast.flush(now);
+        if self.election.as_ref().is_some_and(Election::rests) {
+            let state = self.state(now);
+            self.election.iter_mut().for_each(|election| election.look(now, &state));
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        let state = self.state(now);
+        if let Some(election) = &mut self.election {
+            election.handle_timeout(now, &state);
+        }
+        self.broadcast.handle_timeout(now);
+    }
+
+    /// Starts a heartbeat round that confirms this leader, and returns its nonce.
+    pub(super) fn read_round(&mut self, now: Instant) -> Option<u64> {
+        let state = self.state(now);
+        Some(self.election.as_mut()?.read_round(now, &state))
+    }
+
+    #[inline]
+    pub(super) fn poll_election(&mut self) -> Option<election::Output> {
+        self.election.as_mut()?.poll_output()
+    }
+
+    /// Returns the nonce of a read round if the output confirms one.
+    pub(super) fn on_election(
+        &mut self,
+        now: Instant,
+        output: election::Output,
+        sink: &mut Sink,
+    ) -> Option<u64> {
+        let mut confirmed = None;
+        match output {
+            election::Output::Send { to, body, urgent } => {
+                let heartbeat = GroupHeartbeat { group: self.id(), view: self.view(), body };
+                sink.push_back(Out::Heartbeat { to, heartbeat, urgent });
+            }
+            election::Output::Lead { ballot } => self.broadcast.lead(now, ballot),
+            election::Output::Lend { to, length } => self.broadcast.lend(to, length),
+            election::Output::GivenBack { ballot } => self.broadcast.give_back(now, ballot),
+            election::Output::StepDown => self.broadcast.step_down(now),
+            election::Output::Confirmed { nonce } => confirmed = Some(nonce),
+            election::Output::Observed { from, seen } => {
+                let seen = broadcast::Observed {
+                    promised: seen.promised,
+                    accepted_round: seen.accepted_round,
+                    len: seen.len,
+                    decided: seen.decided,
+                };
+                self.broadcast.observe(now, from, seen);
+            }
+            election::Output::Trust { leader } => {
+                if leader != self.leader {
+                    self.leader = leader;
+                    self.heir = None;
+                    sink.push_back(Out::Leader(self.id(), leader));
+                }
+            }
+        }
+        if self.leader.is_some() {
+            self.leader_heard = now;
+        }
+        confirmed
+    }
+
+    pub(super) fn doubt(&mut self, now: Instant, node: NodeId) -> bool {
+        if !self.election.as_ref().is_some_and(Election::rests) || !self.replicas().contains(&node) {
+            return false;
+        }
+        let state = self.state(now);
+        self.election.iter_mut().for_each(|election| election.doubt(now, node, &state));
+        true
+    }
+
+    pub(super) fn hand_over_to(&mut self, now: Instant, to: NodeId) -> bool {
+        let state = self.state(now);
+        let Some(election) = self.election.as_mut().filter(|election| election.answers(to)) else {
+            return false;
+        };
+        if to == self.me || !matches!(self.broadcast.role(), Role::Leader { .. }) {
+            return false;
+        }
+        election.hand_over(now, &state, to);
+        true
+    }
+
+    /// Leaders append only commands that they can decode, so this one is from a newer release. Skipping it would diverge.
+    pub(super) fn halt(&mut self, now: Instant, index: LogIndex, sink: &mut Sink) {
+        (self.halted, self.may_lead) = (true, false);
+        self.broadcast.step_down(now);
+        sink.push_back(Out::Trouble { group: self.id(), index, trouble: Trouble::UnknownCommand });
+    }
+
+    /// Continues the log in a new view, with a new election.
+    pub(super) fn enter(&mut self, now: Instant, start: ViewStart) {
+        self.broadcast.enter(now, &start.replicas, start.start, start.chain);
+        self.election = election(&self.elects, &start.replicas, now, &mut self.rng);
+        (self.heard, self.leader, self.began) = (now, None, start);
+    }
+
+    pub(super) fn succeed(&mut self, now: Instant, heir: Option<NodeId>, sink: &mut Sink) {
+        self.heir = Some((heir, now));
+        if heir != Some(self.me) {
+            return;
+        }
+        // Announce the view first, so that peers do not drop the messages sent in it.
+        let to = self.peers();
+        let message = ViewMessage::Begun { start: self.began(), leader: heir };
+        sink.push_back(Out::View { to, message });
+        let state = self.state(now);
+        if let Some(election) = &mut self.election {
+            election.claim(now, &state);
+        }
+    }
+
+    /// Reports the view as leaderless if its designated leader has not taken over in time.
+    pub(super) fn expire_successor(&mut self, now: Instant, sink: &mut Sink) {
+        if let Some((_, since)) = self.heir
+            && self.leader.is_none()
+            && now.saturating_since(since) >= HEIR_PATIENCE
+        {
+            self.heir = None;
+            sink.push_back(Out::Leader(self.id(), None));
+        }
+    }
+}
+
+/// Creates the election for a view of `replicas`, with the other settings from `before`. Earlier replicas have higher
+/// priority. Returns `None` for a learner.
+fn election(before: &election::Config, replicas: &[NodeId], now: Instant, rng: &mut Rng) -> Option<Election> {
+    let rank = replicas.iter().position(|replica| *replica == before.me)?;
+    let priority = (replicas.len() - rank) as u32;
+    let config = election::Config { replicas: replicas.to_vec(), priority, ..*before };
+    Some(Election::new(config, now, rng.fork()))
+}
