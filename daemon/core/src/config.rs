@@ -1,4 +1,4 @@
-//! What a node is told at its start.
+//! A node's startup configuration.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -68,26 +68,26 @@ pub struct Config {
     pub keys: KeyRing,
     /// The addresses of all founders, this node's own included, the same list everywhere.
     pub founders: Vec<SocketAddr>,
-    /// The founders as they were written, for people.
+    /// The initial members as configured, for messages.
     pub founder_names: Vec<String>,
-    /// Addresses at which a cluster may be found, to join it; members of any cluster, not of a certain one.
+    /// Addresses to contact in order to join whichever cluster they belong to.
     pub seeds: Vec<SocketAddr>,
-    /// The seeds as they were written, for people.
+    /// The seeds as configured, for messages.
     pub seed_names: Vec<String>,
     /// The seeds that had no address at startup.
     pub unresolved_seeds: Vec<String>,
     /// How long a founder listens for an existing cluster before it bootstraps one. Zero skips the search, which is safe
     /// only where no earlier cluster can exist.
     pub bootstrap_delay: Duration,
-    /// What fails with this node at large: a rack, a site. Up to 64 bytes, empty if there is nothing to tell.
+    /// The node's failure domain, such as a rack or site. Up to 64 bytes; may be empty.
     pub zone: String,
-    /// The machine that the node runs on, up to 64 bytes; empty: its address tells.
+    /// The node's machine, up to 64 bytes. If empty, its IP address identifies the machine.
     pub host: String,
-    /// Whatever else is to be told of the node, for people.
+    /// Free-form labels for operators.
     pub tags: Vec<(String, String)>,
-    /// Partition groups to make at founding, 1 to 1,024.
+    /// The partition count at bootstrap, 1 to 1,024.
     pub partitions: u32,
-    /// Replicas of every group at founding, 1 to 9.
+    /// The replication factor at bootstrap, 1 to 9.
     pub replicas: u32,
     /// How long a node may be silent before the coordinator takes it for down.
     pub repair_after: Duration,
@@ -105,7 +105,8 @@ pub struct Config {
     pub value_limit: usize,
     /// Period of election rounds.
     pub round: Duration,
-    /// For how long leaders ask followers to promise nobody else another ballot, in whole milliseconds from 200 to
+    /// The duration of leader leases, which let reads skip the heartbeat round: whole milliseconds from 200 to
+    /// [`LEASE_MOST`], or 0 for none.
     /// [`LEASE_MOST`]: then reads need no round. 0: not at all.
     pub read_lease: Duration,
     /// Bounds of each group's broadcast. Tests use small ones, so that rare paths are common.
@@ -116,11 +117,11 @@ pub struct Config {
     pub links: haystack_wire::link::Limits,
     /// Whether every applied entry is reported as an event, for checkers.
     pub observe: bool,
-    /// Rules to break on purpose, so that tests can show that they would notice; none can be set in a daemon.
+    /// Deliberate bugs that tests must detect. Always empty in the daemon.
     pub mutations: Mutations,
 }
 
-/// What makes a configuration useless.
+/// Why a configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ConfigError {
     /// `name` is empty or over its limit.
@@ -206,7 +207,7 @@ impl Config {
         self.memory_limit / 8
     }
 
-    /// The node as others are to know it.
+    /// The description of this node that is sent to peers.
     pub fn info(&self, node: NodeId) -> NodeInfo {
         NodeInfo {
             node,
@@ -217,10 +218,10 @@ impl Config {
         }
     }
 
-    /// Checks what no single field shows.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// If a node could not live by it; the error says what to do.
+    /// If it is invalid. The error includes the remedy.
     pub fn check(&self) -> Result<(), ConfigError> {
         let distinct: std::collections::BTreeSet<_> = self.founders.iter().collect();
         if self.name.is_empty() || self.name.len() > NAME_LIMIT {

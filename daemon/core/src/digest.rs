@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_tells_content_order_kind_and_boundaries_apart() {
+    fn chain_hash_depends_on_content_order_kind_and_boundaries() {
         let entry = |body: &'static str| Entry { kind: EntryKind::Command, body: Bytes::from(body) };
         let of = |entries: &[Entry]| entries.iter().fold(EMPTY, chain);
         let (ab, c) = (entry("ab"), entry("c"));

@@ -1,5 +1,6 @@
-//! The directory: how a cluster comes to be, who serves what in it, and how that changes.
+//! The directory: cluster bootstrap, the partition map, and replica placement.
 
+pub mod admin;
 pub mod bootstrap;
 pub mod command;
 pub mod coordinator;
@@ -12,7 +13,6 @@ pub mod history;
 pub mod life;
 pub mod machine;
 pub mod mode;
-pub mod orders;
 pub mod placement;
 pub mod planner;
 pub mod rejection;

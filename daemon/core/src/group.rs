@@ -80,7 +80,7 @@ pub struct Group {
     /// `None` unless a backup has used this replica recently.
     backups: Option<Box<Backups>>,
     /// Groups that were split off, until the node takes them.
-    halves: VecDeque<(ViewStart, Store)>,
+    children: VecDeque<(ViewStart, Store)>,
     /// The first map to propose. Set only in the directory, until a map is decided.
     initial_map: Option<Box<(PartitionMap, ClusterMode)>>,
     initial_map_proposed: bool,
@@ -138,7 +138,7 @@ impl Group {
             transfer: Transfer::default(),
             audit: Audit::default(),
             backups: None,
-            halves: VecDeque::new(),
+            children: VecDeque::new(),
             initial_map: None,
             initial_map_proposed: false,
             shape,
@@ -148,7 +148,14 @@ impl Group {
     }
 
     /// A replica that starts with the complete state of its view, after a split or forced recovery.
-    pub fn half(config: &Config, me: NodeId, began: ViewStart, state: Store, now: Instant, rng: Rng) -> Self {
+    pub fn with_state(
+        config: &Config,
+        me: NodeId,
+        began: ViewStart,
+        state: Store,
+        now: Instant,
+        rng: Rng,
+    ) -> Self {
         let (start, chain) = (began.start, began.chain);
         let mut group = Self::new(config, me, began, *state.limits(), now, rng);
         group.replica.broadcast.begin_at(start, chain);
@@ -265,8 +272,8 @@ impl Group {
 
     /// Adapts timeouts to the network. `rtt` is the round trip to the nearest majority. `backlog` is the queueing delay
     /// caused by other groups, which must not count as a stall of this leader.
-    pub fn set_ways(&mut self, rtt: Duration, backlog: Duration) {
-        self.replica.set_ways(rtt, backlog);
+    pub fn set_delays(&mut self, rtt: Duration, backlog: Duration) {
+        self.replica.set_delays(rtt, backlog);
     }
 
     /// Whether this replica leads, and `node` could take over without fetching much of the log first.
@@ -292,7 +299,7 @@ impl Group {
 
     /// Consumes the replica and returns its data, for the caller to free incrementally.
     pub fn into_remains(mut self) -> Vec<Remains> {
-        self.transfer.bury(self.replica.machine);
+        self.transfer.discard(self.replica.machine);
         self.transfer.into_remains()
     }
 
@@ -390,8 +397,8 @@ impl Group {
     }
 
     /// The designated leader of a view that has not had a leader yet.
-    pub fn heir(&self) -> Option<NodeId> {
-        self.replica.heir()
+    pub fn successor(&self) -> Option<NodeId> {
+        self.replica.successor()
     }
 
     /// Whether the group owns a slot, as far as this replica knows.

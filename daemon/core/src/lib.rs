@@ -1,6 +1,6 @@
 //! The core of haystackd: a whole node as a deterministic state machine. No I/O, no clock.
 //!
-//! [`node::Node`] is the only composer; its siblings below know nothing of each other.
+//! [`node::Node`] is the entry point, and wires the other modules together.
 
 pub mod broadcast;
 pub mod config;

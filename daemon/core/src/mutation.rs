@@ -1,4 +1,4 @@
-//! Planted mistakes: switches that each break one rule, so that the tests can show they notice.
+//! Mutations: switches that each break one rule, to prove that the tests detect it.
 //!
 //! Without the feature `mutations` no switch can be set and `mutated!` is the constant `false`.
 
@@ -8,7 +8,7 @@
 pub enum Mutation {
     /// Rule 5: an Accept that overlaps the log cuts it.
     OverlapTruncates,
-    /// Rule 6: a follower acknowledges what lies behind a gap.
+    /// Rule 6: a follower acknowledges entries after a gap.
     AckAcrossGap,
     /// Rule 7: the decided index is believed by a follower whose log is not the leader's yet.
     DecideUnsynced,
@@ -42,32 +42,31 @@ pub enum Mutation {
     ReadBeforeFloor,
     /// Sessions: an operation that is in the log twice takes effect twice.
     DuplicateApplied,
-    /// Outcomes: a leader that is deposed says that what it has appended surely failed.
+    /// Outcomes: a deposed leader reports its appended writes as definitely failed.
     AppendedToldFailed,
-    /// Views: who enters one drops what it did not know to be decided, whatever the view's start proves.
+    /// Views: a replica entering a view drops its undecided entries, although the view's start proves them decided.
     ViewDropsTail,
-    /// Views: one is closed whoever has the log, and then led without it. Where a majority has the log it is adopted
-    /// anyway.
+    /// Views: a view is closed before a majority of the next has the log, and a replica without the log may lead.
     LeadWithoutState,
-    /// Views: one is closed as soon as its stop-sign is decided, whoever has the log.
+    /// Views: a view is closed as soon as its stop-sign is decided, before a majority of the next has the log.
     ClosedTooEarly,
-    /// Views: a leader reads on in a view whose end is decided.
+    /// Views: a leader serves reads after the stop-sign is decided.
     ReadAfterStop,
-    /// Views: one is closed as soon as a majority of the next has its log, whether its stop-sign is decided or not.
+    /// Views: a view is closed before its stop-sign is decided.
     ClosedUndecided,
-    /// Views: who enters one keeps what it accepted, whatever a leader that was overtaken wrote there.
+    /// Views: a replica entering a view keeps undecided entries from a deposed leader.
     ViewKeepsTail,
     /// Views: what a learner has accepted counts as a vote.
     LearnerCounts,
-    /// Leases: a replica promises another ballot although it has lent its promise.
+    /// Leases: a replica promises another ballot during a lease that it granted.
     PromiseWhileLent,
     /// Leases: the leader counts from when an answer comes, and not from when it asked.
     LeaseFromAnswer,
-    /// Leases: the leader believes that all clocks run alike.
+    /// Leases: the leader ignores clock drift.
     LeaseWithoutDrift,
-    /// Leases: a leader that hands over, and gives back what it was lent, reads on.
+    /// Leases: a leader keeps using a lease that it released for a leader transfer.
     LeaseGivenBackKept,
-    /// Leases: a read is served by what the clock showed before the request came.
+    /// Leases: the lease is checked against a time from before the read arrived.
     LeaseCheckedEarly,
     /// Durability: a node speaks before its boot is in the manifest.
     BootUnsynced,
@@ -77,11 +76,11 @@ pub enum Mutation {
     PromiseUnsynced,
     /// Durability: a voter acknowledges entries that are not on disk.
     AcceptUnsynced,
-    /// Durability: a learner does so.
+    /// Durability: a learner acknowledges entries that are not on disk.
     LearnerUnsynced,
     /// Durability: a leader counts its unsynced entries towards a decision.
     OwnVoteUnsynced,
-    /// Durability: a leader counts them when it closes or reports a view.
+    /// Durability: a leader counts its unsynced entries when it closes or reports a view.
     OwnCopyUnsynced,
     /// Durability: an installed snapshot is acknowledged before its checkpoint is committed.
     SnapshotUnsynced,
@@ -166,7 +165,7 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// Mistakes of the broadcast, for tests that go through the list.
+    /// Mutations of log replication.
     pub const BROADCAST: [Self; 14] = [
         Self::OverlapTruncates,
         Self::AckAcrossGap,
@@ -184,7 +183,7 @@ impl Mutation {
         Self::AppendPastStop,
     ];
 
-    /// Mistakes of what stands on it: reads, sessions, outcomes.
+    /// Mutations of reads, sessions and outcomes.
     pub const GROUP: [Self; 5] = [
         Self::ReadUnconfirmed,
         Self::ReadNonceReused,
@@ -193,7 +192,7 @@ impl Mutation {
         Self::AppendedToldFailed,
     ];
 
-    /// Mistakes of changing views.
+    /// Mutations of view changes.
     pub const VIEWS: [Self; 7] = [
         Self::ViewDropsTail,
         Self::LeadWithoutState,
@@ -204,7 +203,7 @@ impl Mutation {
         Self::LearnerCounts,
     ];
 
-    /// Mistakes of leases.
+    /// Mutations of leases.
     pub const LEASES: [Self; 5] = [
         Self::PromiseWhileLent,
         Self::LeaseFromAnswer,
@@ -272,7 +271,7 @@ impl Mutation {
         Self::OnePartitionRetried,
     ];
 
-    /// All of them.
+    /// All mutations.
     pub fn all() -> impl Iterator<Item = Self> {
         Self::BROADCAST
             .into_iter()

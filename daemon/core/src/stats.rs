@@ -1,8 +1,8 @@
-//! What a node counts: nothing is dropped without a name.
+//! A node's counters and histograms. Every reason for dropping a message has a counter.
 
 use std::time::Duration;
 
-/// A struct of counters that can be told by name.
+/// Defines a struct of counters that can be listed with their names and help texts.
 #[macro_export]
 macro_rules! counters {
     ($(#[$about:meta])* $vis:vis struct $Counters:ident; $($(#[doc = $doc:literal])+ $name:ident,)*) => {
@@ -37,12 +37,12 @@ macro_rules! counters {
 pub use crate::counters;
 pub use haystack_wire::link::Counter;
 
-/// How long things took, by fixed bounds.
+/// A histogram of durations with fixed buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// How many took no longer than each of [`Durations::BOUNDS_US`] and longer than the one before; at last, the rest.
+    /// The non-cumulative count for each of [`Durations::BOUNDS_US`], then the overflow bucket.
     pub counts: [u64; Durations::BOUNDS_US.len() + 1],
-    /// All of them together.
+    /// The sum of all samples.
     pub sum: Duration,
 }
 
@@ -53,10 +53,10 @@ impl Durations {
         2_500_000, 10_000_000,
     ];
 
-    /// Notes one more.
+    /// Records a sample.
     pub fn note(&mut self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        // From the start: where there are many, they are short.
+        // A linear search is fastest, since most samples are short under load.
         let at = Self::BOUNDS_US.iter().take_while(|bound| nanos > *bound * 1000).count();
         self.counts[at] += 1;
         self.sum = self.sum.saturating_add(took);

@@ -1,19 +1,20 @@
-//! Bootstrap: from N processes that know a list of addresses to one cluster, and never two.
+//! Bootstrap: N processes with the same address list form exactly one cluster.
 //!
-//! A list is founded iff all its N processes grant it. One grant per process; the lowest id proposes and alone
-//! counts; it persists `founded` before it acts or tells. Before granting, every founder's address is asked
-//! whether a cluster exists already. A list is dead only if its proposer gave it up before `founded` was
-//! persisted (a successor that finds the list without `founded` in the life file testifies so), or if a listed
-//! process that never granted it says so and refuses it for ever.
+//! The process with the lowest ID proposes a member list and counts the grants. The proposal commits when all N have
+//! granted it, and each process grants only one. The proposer persists the commit before acting on it or announcing it.
+//! Before granting, a process asks every initial member whether a cluster already exists.
 //!
-//! Why N of N: with `expect = N` of any hosts, six daemons cut 3|3 found two clusters
+//! A proposal is aborted only if its proposer abandons it before persisting the commit (a successor can tell from the
+//! identity file), or if a listed process that never granted it refuses it permanently.
+//!
+//! All N listed members are required: if any N hosts sufficed, six daemons partitioned 3|3 could form two clusters
 //! (docs/internals/membership.md#bootstrap).
 
 mod changes;
 mod discovery;
-mod sight;
-mod testimony;
-mod words;
+mod peers;
+mod proposals;
+mod status;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -30,22 +31,20 @@ use xxhash_rust::xxh3::Xxh3;
 use super::life::{Grant, Intent, Life, list_id};
 use crate::config::Config;
 use discovery::Discovery;
-use sight::Seen;
+use peers::Seen;
 
-/// How often a waiting process asks the others what became of its list (judgement: fast enough for a person).
+/// How often a waiting process queries the status of its proposal.
 const QUERY_PERIOD: Duration = Duration::from_millis(500);
-/// So long a granted list may wait, or a restarted process look for its cluster, before a person is advised to give it up
-/// (judgement: far above what either takes).
+/// How long a process waits for a proposal's outcome, or for its old cluster, before its status suggests abandoning it.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Where this process stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Granted nothing; looks for the other founders, or for a cluster that exists.
+    /// Has granted nothing, and looks for the other initial members or an existing cluster.
     Seeking,
-    /// Proposed the list and counts.
+    /// Has proposed `list`, and collects grants.
     Counting { list: FoundingList, grants: BTreeSet<NodeId> },
-    /// Granted the list, in this life or in an earlier one, and waits to learn what becomes of it.
+    /// This process or a predecessor has granted `list`, and the outcome is unknown.
     Granted { list: FoundingList },
     /// In the cluster's node table.
     Member { cluster: ClusterId },
@@ -53,25 +52,25 @@ enum Phase {
     Standby { cluster: ClusterId },
 }
 
-/// What the founding wants done, in order.
+/// An action for the node to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send this message.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: DirectoryMessage,
     },
-    /// Introduce this process to everyone again: where it stands has changed, and that is persisted.
+    /// Send a new introduction to all peers, because a phase change has been persisted.
     Announce(Standing, Option<ClusterId>),
-    /// The cluster is founded and this process is a member: start group 0 among those who are to make it up.
+    /// The bootstrap has committed with this process as a member: start the directory.
     Founded(FoundingList),
     /// [`Bootstrap::contacts`] has changed.
     ContactsChanged,
 }
 
-/// The state machine of founding for one process.
+/// One process's bootstrap state machine.
 #[derive(Debug)]
 pub struct Bootstrap {
     me: NodeInfo,
@@ -80,17 +79,16 @@ pub struct Bootstrap {
     life: Life,
     intent: Intent,
     phase: Phase,
-    /// Where this process stands as far as it is persisted: nothing else is ever told.
+    /// The last persisted phase and cluster. Only these are revealed to peers.
     told: (Standing, Option<ClusterId>),
     seen: BTreeMap<NodeId, Seen>,
     discovery: Discovery,
-    /// Clusters that this very process granted and was then told to give up.
+    /// Clusters whose bootstrap this process granted and an administrator then abandoned.
     given_up: Vec<ClusterId>,
     /// A proposal that waits until every founder was asked for an existing cluster.
     proposal: Option<FoundingList>,
     next_query: Instant,
-    /// Since when this process waits for what becomes of a list that it granted, or for a member of its cluster, and whether
-    /// that is long.
+    /// When the wait for a proposal's outcome or for a cluster member began, and whether it has exceeded [`PATIENCE`].
     waiting: (Instant, bool),
     rng: Rng,
     lsn: u64,
@@ -100,10 +98,10 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Takes up where the life file ends.
+    /// Resumes from the identity file.
     ///
     /// # Panics
-    /// If `life` has not begun with this process.
+    /// If `life` does not record `node` as the current process.
     pub fn new(config: &Config, node: NodeId, life: Life, intent: Intent, now: Instant, rng: Rng) -> Self {
         assert_eq!(life.nodes.last(), Some(&node), "the life file must know this process before it speaks");
         let phase = match &life.grant {
@@ -144,7 +142,8 @@ impl Bootstrap {
         founding
     }
 
-    /// Rule (a): a restarted proposer, or its successor, that finds the list without `founded` gives it up for good.
+    /// Aborts a proposal that this state directory made before a restart. No commit was persisted, so none was
+    /// announced.
     fn give_up_inherited(&mut self) {
         let Phase::Granted { list } = &self.phase else { return };
         if self.life.knows(list.proposer) {
@@ -166,7 +165,7 @@ impl Bootstrap {
         }
     }
 
-    /// Where this process stands, as far as it is persisted.
+    /// The last persisted phase.
     pub const fn standing(&self) -> Standing {
         self.told.0
     }
@@ -176,7 +175,7 @@ impl Bootstrap {
         self.told.1
     }
 
-    /// Whether nothing of founding or joining is open any more.
+    /// Whether bootstrapping or joining is complete.
     pub const fn is_settled(&self) -> bool {
         matches!(self.phase, Phase::Member { .. } | Phase::Standby { .. })
     }
@@ -200,7 +199,7 @@ impl Bootstrap {
         self.founders_hash
     }
 
-    /// Looks at everything known and takes the next step, if there is one.
+    /// Takes the next bootstrap step, if its conditions are met.
     fn reconsider(&mut self, now: Instant) {
         match &self.phase {
             Phase::Seeking => {
@@ -221,7 +220,7 @@ impl Bootstrap {
                 }
             }
             Phase::Counting { list, .. } => {
-                // A listed process was replaced before it granted: the list can never be whole.
+                // A listed process that was replaced before granting can never grant, so the proposal cannot commit.
                 let replaced = list.founders.iter().any(|founder| {
                     founder.node != self.me.node
                         && self.seen_at(founder.addr).is_some_and(|seen| seen.info.node != founder.node)
@@ -234,7 +233,7 @@ impl Bootstrap {
         }
     }
 
-    /// How many partitions, and replicas of each, this process would found.
+    /// The configured partition count and replication factor.
     const fn terms(&self) -> (u32, u32) {
         (self.config.partitions, self.config.replicas)
     }
@@ -286,7 +285,7 @@ impl Bootstrap {
         self.count(now);
     }
 
-    /// A message from `from`, introductions excepted.
+    /// Handles any bootstrap message other than an introduction.
     pub fn on_message(&mut self, now: Instant, from: NodeId, message: DirectoryMessage) {
         match message {
             DirectoryMessage::Propose(list) => self.on_propose(now, from, list),
@@ -341,8 +340,8 @@ impl Bootstrap {
             Phase::Granted { list: granted } if list_id(granted) == id => {
                 self.send(from, DirectoryMessage::Grant { list: id });
             }
-            // Not now: what we granted or proposed may turn out dead, and the proposer asks again. A refusal
-            // is for ever, and would make lists die of the lists before them.
+            // Stay silent: the pending proposal may still be aborted, and this proposer retries. A refusal is
+            // permanent, so it would needlessly abort the new proposal.
             Phase::Granted { .. } | Phase::Counting { .. } => {}
             Phase::Member { .. } | Phase::Standby { .. } => {
                 self.send(from, DirectoryMessage::Refuse { list: id });
@@ -350,7 +349,7 @@ impl Bootstrap {
         }
     }
 
-    /// Grants a proposal now that no founder's address knows of a cluster.
+    /// Grants a proposal after no initial member has reported an existing cluster.
     fn consider(&mut self, now: Instant, list: FoundingList) {
         let id = list_id(&list);
         if self.life.refused.contains(&id) {
@@ -399,14 +398,14 @@ impl Bootstrap {
         self.enter(Phase::Member { cluster });
     }
 
-    /// How many partitions were made when the cluster was founded, if this very process is one of its founders; else 0.
+    /// The cluster's initial partition count if this process is an initial member, and otherwise 0.
     pub fn partitions_of(&self, cluster: ClusterId) -> u32 {
         let (Grant::Granted { list, .. } | Grant::Founded { list }) = &self.life.grant else { return 0 };
         let founder = list.founders.iter().any(|founder| founder.node == self.me.node);
         if founder && list.cluster == cluster { list.partitions } else { 0 }
     }
 
-    /// The cluster's map was read: whoever it lists is a member.
+    /// Becomes a member if the map lists this process.
     pub fn on_map(&mut self, map: &PartitionMap) {
         self.remember_members(map);
         if let Phase::Standby { cluster } = self.phase
@@ -418,7 +417,7 @@ impl Bootstrap {
         }
     }
 
-    /// Asks, now and then, what became of a list that is not settled.
+    /// Periodically queries the status of a pending proposal.
     pub fn handle_timeout(&mut self, now: Instant) {
         if now < self.next_query {
             return;
@@ -446,7 +445,7 @@ impl Bootstrap {
                     self.send(founder.node, DirectoryMessage::Propose(list.clone()));
                 }
             }
-            // A list that died leaves nothing to wait for: try again.
+            // The previous proposal may have been aborted, so try again.
             Phase::Seeking => self.reconsider(now),
             Phase::Member { .. } | Phase::Standby { .. } => {}
         }
@@ -457,12 +456,12 @@ impl Bootstrap {
         (!matches!(self.phase, Phase::Member { .. })).then_some(self.next_query)
     }
 
-    /// Where other members were when this process, or the one before it here, last heard of them.
+    /// The member addresses recorded in the identity file.
     pub fn members(&self) -> &[SocketAddr] {
         &self.life.members
     }
 
-    /// The life file's next contents with their number, if they changed.
+    /// The sequence number and new contents of the identity file, if it has changed.
     pub fn poll_persist(&mut self) -> Option<(u64, Vec<u8>)> {
         core::mem::take(&mut self.unsaved).then(|| (self.lsn, self.life.encode()))
     }
@@ -472,12 +471,12 @@ impl Bootstrap {
         lsn > self.persisted
     }
 
-    /// The life file holds everything up to `lsn`.
+    /// The identity file is on disk up to record `lsn`.
     pub fn handle_persisted(&mut self, lsn: u64) {
         self.persisted = self.persisted.max(lsn);
     }
 
-    /// The next thing to do, once what it promises is persisted.
+    /// The next output, once the state that it depends on is persisted.
     pub fn poll_output(&mut self) -> Option<Output> {
         let (lsn, _) = self.out.front()?;
         if *lsn > self.persisted {
@@ -517,7 +516,7 @@ impl Bootstrap {
     }
 }
 
-/// What a phase looks like from outside.
+/// The phase and cluster as reported to peers.
 const fn told(phase: &Phase) -> (Standing, Option<ClusterId>) {
     match phase {
         Phase::Member { cluster } => (Standing::Member, Some(*cluster)),

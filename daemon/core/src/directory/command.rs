@@ -8,66 +8,64 @@ use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
 use haystack_wire::message::plan::{PlanId, Purpose, Settings};
 use haystack_wire::message::view::GroupReport;
 
-/// Most commands in one entry (judgement: each entry that changes the map makes everybody pull it, and with so many
-/// together a large cluster is changed in a few).
+/// Maximum commands per entry. Every map change makes all nodes pull it, so changes are batched.
 pub const TOGETHER_LIMIT: usize = 64;
 
 /// A command of the directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DirectoryCommand {
-    /// The first map. Any later one of this kind is void.
+    /// Sets the first map. Rejected if there is one.
     Found(PartitionMap),
-    /// Takes a node into the table, as [`NodeState::Joining`]. Rejection if it is there, was gone, or its name is taken by
-    /// one that may still be alive.
+    /// Adds a node as [`NodeState::Joining`]. Rejected if it is present or was removed, or a possibly live node has its
+    /// name.
     Admit(NodeInfo),
-    /// Decides something about a node of the table. Rejection for a node that is gone; one that is drained can only go.
+    /// Sets a node's state. Rejected for a removed node; a draining node can only be removed.
     Decide {
         /// The node.
         node: NodeId,
-        /// What.
+        /// The new state.
         state: NodeState,
     },
-    /// A node of the table has another address, name, zone or host.
+    /// Updates a node's address, name, zone or host.
     Describe(NodeInfo),
-    /// Several commands that make one version of the map: up to [`TOGETHER_LIMIT`], none of them of this kind or the
-    /// first map. Each is void by itself.
+    /// Up to [`TOGETHER_LIMIT`] commands that share one map epoch and are rejected individually. Excludes batches and
+    /// the first map.
     All(Vec<DirectoryCommand>),
-    /// Everything is to leave a node.
+    /// Moves all replicas off a node.
     Drain {
         /// The node.
         node: NodeId,
-        /// The one that gets it, as long as that is there.
+        /// The node that receives the replicas, while it is available.
         heir: Option<NodeId>,
     },
-    /// A node that is drained stays after all.
+    /// Cancels a drain.
     Keep {
         /// The node.
         node: NodeId,
     },
     /// Opens a plan.
     Open(Proposal),
-    /// Lets go of a plan.
+    /// Aborts a plan.
     Abort {
         /// The plan.
         plan: PlanId,
     },
-    /// A group has decided a view, with the slots that it had.
+    /// Records a group's new view, with unchanged slots.
     Record(GroupReport),
-    /// A group has given its last slots away.
+    /// Records a split.
     Divide {
-        /// The group, as it is since.
+        /// The parent group after the split.
         old: GroupReport,
-        /// Those that have the slots now, in their order: all that the map does not know. That they report means that a
-        /// majority of each has what was there. Until then the old group must not change again, as that could take the
-        /// last copies away.
+        /// The new groups, in slot order. Each reports only once a majority of it has the data. Until then the parent
+        /// must not change again, since that could remove the last copies.
         new: Vec<GroupReport>,
     },
-    /// So many replicas for every partition.
+    /// Sets the replication factor.
     Degree {
         /// How many, 1 to [`REPLICAS_LIMIT`].
         degree: u32,
     },
-    /// What everybody is held to.
+    /// Replaces the cluster settings.
     Set(Settings),
     /// [`Self::Found`] at a feature level above the first.
     FoundAt(PartitionMap, ClusterMode),
@@ -87,9 +85,9 @@ pub struct Proposal {
     pub group: GroupId,
     /// Its view, which is to end.
     pub view: ViewId,
-    /// Who is to vote in the next one, in order of preference for leading.
+    /// The next view's voters, in order of leader preference.
     pub replicas: Vec<NodeId>,
-    /// Why.
+    /// The reason for the change.
     pub purpose: Purpose,
     /// For a split: the first slot that a new group is to serve. Replicas and view stay as they are.
     pub split: Option<Slot>,
@@ -236,7 +234,7 @@ impl DirectoryCommand {
         if mode == ClusterMode::default() { Self::Found(map) } else { Self::FoundAt(map, mode) }
     }
 
-    /// One that may stand among others.
+    /// Decodes a command that is allowed inside a batch.
     fn decode_single(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(match tag {
             2 => Self::Admit(NodeInfo::decode(reader)?),

@@ -1,8 +1,7 @@
-//! What the coordinator decides: from what membership and groups tell it to commands for the directory's log.
+//! The coordinator turns member health and group reports into directory commands.
 //!
-//! Nothing here is remembered by anyone but the coordinator in office: a successor begins its hold-downs anew, and
-//! what is decided twice is void the second time. A suspicion of the members is a hint; only a hold-down makes a node
-//! Down, and only proof makes it Gone.
+//! Its state is not replicated: a new coordinator restarts the hold-down timers, and the directory rejects duplicate
+//! commands. Suspicion is only a hint. A node becomes `Down` after a hold-down, and `Gone` only on proof.
 
 mod changes;
 mod leaders;
@@ -23,31 +22,31 @@ use leaders::LeaderBalancer;
 
 /// A command that is not applied after this long is proposed again.
 const PROPOSED_AGAIN: Duration = Duration::from_secs(1);
-/// How long a node must be silent, or heard of, before that is decided (judgement: a path that comes and goes must not
-/// fill the log, and a new coordinator must hear of everybody first).
+/// How long a change of reachability must last before it is recorded. This keeps a flapping link from filling the log,
+/// and lets a new coordinator hear from all nodes first.
 const STEADY: Duration = Duration::from_secs(2);
 
 /// The longest hold-down of a durable node whose address another daemon of the same name has taken.
 const DISPLACED_HOLD_DOWN: Duration = Duration::from_secs(10);
 
-/// What was last proposed about something, so that it is not proposed at every turn.
+/// The key by which repeated proposals are rate-limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
-    /// How a node is described.
+    /// A node's address, name, zone and host.
     Description(NodeId),
-    /// All else about a node.
+    /// A node's admission and state.
     Node(NodeId),
     /// The view of a group.
     View(GroupId),
 }
 
-/// The coordinator's judgement of nodes and groups.
+/// Decides node states and replica moves.
 #[derive(Debug)]
 pub struct Coordinator {
-    /// Unless the settings say otherwise.
+    /// The default, which the cluster settings can override.
     hold_down: Duration,
     durable_hold_down: Duration,
-    /// Since when a node has been as it is now: silent, or heard of.
+    /// Whether each node is silent, and when that last changed.
     since: BTreeMap<NodeId, (bool, Instant)>,
     proposed: BTreeMap<Subject, (DirectoryCommand, Instant)>,
     changes: Changes,
@@ -55,7 +54,7 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// One that takes silent nodes for down after `hold_down`.
+    /// A coordinator that marks nodes down after `hold_down` of silence.
     pub fn new(hold_down: Duration) -> Self {
         Self {
             hold_down,
@@ -74,7 +73,7 @@ impl Coordinator {
         self
     }
 
-    /// Out of office: what it noted is for nobody.
+    /// Clears the state when this node stops being the coordinator.
     pub fn resign(&mut self) {
         *self = Self::new(self.hold_down).with_durable_hold_down(self.durable_hold_down);
     }
@@ -94,25 +93,25 @@ impl Coordinator {
         self.leaders.pin(now, group, leader);
     }
 
-    /// A group's leader, or that of another view of it, says how it stands.
+    /// Handles a group leader's report, which may be from an outdated view.
     pub fn on_report(&mut self, now: Instant, report: GroupReport) {
         self.changes.on_report(now, report);
     }
 
-    /// What groups are to be asked now, and whom: to be sent after every judgement, until it is done.
+    /// The change requests of all open plans, with their recipients. Resend them after every review.
     pub fn messages(&self, directory: &DirectoryMachine) -> Vec<(Vec<NodeId>, ViewMessage)> {
         changes::messages(directory)
     }
 
-    /// What is being changed, and why no more is.
+    /// The open plans, and the reason why further ones are blocked.
     pub fn plans(&self, now: Instant, directory: &DirectoryMachine) -> Plans {
         self.changes.plans(now, directory)
     }
 
-    /// What would come of a command: the plans that it opens, and those that follow from it first.
+    /// Dry run: the plans that a command would open or directly cause.
     ///
     /// # Errors
-    /// If it is void.
+    /// If the directory would reject the command.
     pub fn foresee(
         &self,
         directory: &DirectoryMachine,
@@ -122,20 +121,20 @@ impl Coordinator {
         self.changes.foresee(directory, health, command)
     }
 
-    /// An administrator lets go of a plan: its group does without the same newcomers for a while.
+    /// Notes that an administrator aborted a plan, so that its group avoids the same target nodes for a while.
     pub fn give_up(&mut self, now: Instant, directory: &DirectoryMachine, plan: PlanId) {
         if let Some(plan) = directory.plans().values().find(|open| open.id == plan) {
             self.changes.avoid(now, directory, plan);
         }
     }
 
-    /// Levels what nodes carry at the next judgement, without waiting for calm.
+    /// Rebalances at the next review, without waiting for stable membership.
     pub const fn hurry(&mut self) {
         self.changes.hurry();
     }
 
-    /// What is to be decided now, by `directory` as it stands and what membership knows. To be called a few times a
-    /// second while in office, and only once everything that predecessors decided is applied.
+    /// Reviews the cluster and returns the commands to propose. Call it a few times a second, once all entries of
+    /// earlier coordinators are applied.
     pub fn judge(
         &mut self,
         now: Instant,
@@ -158,7 +157,7 @@ impl Coordinator {
                 None => self.durable_hold_down,
             };
             let state = self.state(now, node, record.state, health, (silence, patience));
-            // Nothing is left that could be missed when it comes back.
+            // A retired node holds no replicas, so removing it without proof loses nothing.
             let over = || retired.contains(&node) && self.is_silent(now, node, hold_down);
             if let Some(state) = state.or_else(|| over().then_some(NodeState::Gone)) {
                 wanted.push(DirectoryCommand::Decide { node, state });
@@ -166,7 +165,7 @@ impl Coordinator {
             if let Some(MemberStatus { info, health: Health::Alive, .. }) = members.get(&node)
                 && *info != record.info
             {
-                // As long as its name is another's, all but that.
+                // While another node has the new name, update only the other fields.
                 let unnamed = NodeInfo { name: record.info.name.clone(), ..info.clone() };
                 let mut known = [info.clone(), unnamed].into_iter();
                 if let Some(info) = known.find(|info| !self.is_taken(now, map, info, hold_down))
@@ -178,9 +177,10 @@ impl Coordinator {
         }
         for (node, member) in members {
             let newcomer = map.record(*node).is_none() && !directory.is_gone(*node);
-            // What would be void is not proposed: it would fill the log for as long as the other one lives.
-            let void = map.nodes.len() >= NODES_LIMIT || self.is_taken(now, map, &member.info, hold_down);
-            if newcomer && member.health == Health::Alive && !void {
+            // Skip an admission that would be rejected: repeating it would fill the log.
+            let is_rejected =
+                map.nodes.len() >= NODES_LIMIT || self.is_taken(now, map, &member.info, hold_down);
+            if newcomer && member.health == Health::Alive && !is_rejected {
                 wanted.push(DirectoryCommand::Admit(member.info.clone()));
             }
         }
@@ -192,8 +192,8 @@ impl Coordinator {
         wanted
     }
 
-    /// Whether a node may not go by its name yet. One that is drained and silent has it no more: it may have to be
-    /// replaced by this very node.
+    /// Whether another node still holds this name. A silent draining node releases its name, since this node may be its
+    /// replacement.
     fn is_taken(&self, now: Instant, map: &PartitionMap, info: &NodeInfo, hold_down: Duration) -> bool {
         let mut leaving = map.nodes.iter().filter(|record| record.state == NodeState::Draining);
         let is_other = |record: &NodeRecord| record.info.name == info.name && record.info.node != info.node;
@@ -206,7 +206,7 @@ impl Coordinator {
         self.since.get(&node).is_some_and(|(silent, since)| *silent && now.saturating_since(*since) >= time)
     }
 
-    /// The state that a node is to get, if it is another.
+    /// The node's new state, if it should change.
     fn state(
         &mut self,
         now: Instant,
@@ -219,7 +219,7 @@ impl Coordinator {
             Health::Ended => return Some(NodeState::Gone),
             Health::Silent => true,
             Health::Alive => false,
-            // Neither counts: what was so far goes on.
+            // Inconclusive, so keep the previous assessment.
             Health::Doubtful => self.since.get(&node).is_some_and(|(silent, _)| *silent),
         };
         let since = self.since.entry(node).or_insert((silent, now));
@@ -234,7 +234,7 @@ impl Coordinator {
             NodeState::Joining | NodeState::Up if silent && lasted >= STEADY => Some(NodeState::Suspect),
             NodeState::Suspect if silent && silence >= hold_down => Some(NodeState::Down),
             NodeState::Suspect | NodeState::Down if !silent && lasted >= STEADY => Some(NodeState::Up),
-            // What an administrator drains stays so while it is silent: that it leaves is decided.
+            // A draining node stays in that state even while it is silent.
             _ => None,
         }
     }

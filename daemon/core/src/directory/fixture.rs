@@ -8,7 +8,7 @@ use haystack_wire::message::directory::{FoundingList, NodeInfo};
 use super::machine::{DirectoryCommand, DirectoryMachine};
 use super::placement::founding_map;
 
-/// A process by its number.
+/// The description of test node `number`.
 pub(super) fn info(number: u8) -> NodeInfo {
     let addr = SocketAddr::from(([10, 0, 0, number], 7400));
     NodeInfo::new(NodeId([number; 16]), &format!("n{number}"), addr)

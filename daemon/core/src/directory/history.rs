@@ -1,5 +1,5 @@
-//! Histories: a group begins another one when it goes on after a loss. Everything that is counted in it begins far above
-//! what the one before can have reached, so that nothing that was lost ever seems to come again.
+//! Numbers the history that a group starts after data loss. Its indexes and views begin far above those of the previous
+//! history, so that lost numbers are never reused.
 
 pub use haystack_wire::history::first_of;
 use haystack_wire::history::{RANDOM_BITS, TIMED_MIN, clock_floor, counted_after, is_timed, position_at};
@@ -8,7 +8,7 @@ use haystack_wire::rng::Rng;
 
 /// More positions than a history can use up in years.
 const POSITIONS_APART: u64 = 1 << 48;
-/// How far apart the views of two histories are: no group changes so often while one of them is forgotten.
+/// The gap between the view numbers of two histories: more view changes than an outdated history will see.
 const VIEWS_APART: u32 = 1 << 16;
 
 /// The history after `old`, without a clock.
@@ -30,8 +30,8 @@ fn randomized(number: u64, rng: &mut Rng) -> HistoryId {
     HistoryId((number >> RANDOM_BITS << RANDOM_BITS) | rng.below(1 << RANDOM_BITS))
 }
 
-/// The first view of another history than that of `old`. What is said in a view does not name its history, so the views
-/// of two are never the same.
+/// The first view of the history after `old`'s. Messages carry a view but no history, so histories must not share
+/// views.
 pub fn next_view(old: ViewId, rng: &mut Rng) -> ViewId {
     ViewId(old.0 + VIEWS_APART + rng.below(u64::from(VIEWS_APART)) as u32)
 }
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn each_history_is_above_all_that_others_can_have_reached() {
+    fn new_history_starts_above_all_earlier_log_indexes() {
         let mut rng = Rng::from_u64(7);
         let (mut old, mut reached) = (HistoryId(0), 0);
         for _ in 0..100 {

@@ -1,8 +1,8 @@
-//! The life file: what a process must remember of its predecessors, in memory mode too.
+//! The identity file: the state that survives a restart even in memory mode.
 //!
-//! It holds no promises and gives no vote. It keeps a host whose daemons all restarted from silently founding
-//! an empty cluster where clients would read `absent` for data that they had written. And it holds where the others
-//! are, since all that the daemon was configured with may be gone when it starts again.
+//! It holds no consensus state. It keeps restarted daemons from silently bootstrapping an empty cluster, in which
+//! written keys would read as absent. It also lists member addresses, since all configured seeds may be gone by the
+//! next start.
 
 use core::net::SocketAddr;
 
@@ -14,24 +14,24 @@ use haystack_wire::message::directory::{FoundingList, ListId, NAME_LIMIT, SUCCEE
 use thiserror::Error;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// First bytes of a life file.
+/// First bytes of an identity file.
 const MAGIC: &[u8; 16] = b"haystack-life-1\n";
-/// The same for a durable node. The first release refuses it, where it would otherwise ignore the node's data.
+/// First bytes of a durable node's file. Releases without durable mode reject it instead of ignoring the node's data.
 const MAGIC_DURABLE: &[u8; 16] = b"haystack-life-2\n";
 /// What all versions begin with. They also all end with the same checksum.
 const MAGIC_STEM: &[u8] = b"haystack-life-";
-/// Founding lists that a life remembers to have refused; the newest count (judgement: one founding has one).
+/// How many refused bootstrap proposals are remembered. One bootstrap normally has one proposal.
 pub const REFUSED_LIMIT: usize = 64;
 
-/// Addresses of members that a life remembers (judgement: so many do not all go while one daemon is down).
+/// How many member addresses are remembered: enough that some outlast a daemon's downtime.
 pub const MEMBERS_LIMIT: usize = 16;
 /// Longest address as text in bytes: IPv6 with a scope and a port.
 const ADDR_LIMIT: usize = 64;
 
-/// Why a life file cannot be read.
+/// Why an identity file cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LifeError {
-    /// It does not begin as one.
+    /// The magic bytes are missing.
     #[error("not a haystackd identity file")]
     Foreign,
     /// It is intact, but of an unknown version.
@@ -53,25 +53,25 @@ impl From<DecodeError> for LifeError {
     }
 }
 
-/// How far a founding got, as far as this state directory knows.
+/// The persisted progress of the bootstrap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Grant {
     /// Nothing was granted.
     #[default]
     None,
-    /// The process `by` granted the list and knew no more.
+    /// A proposal was granted, and its outcome is unknown.
     Granted {
-        /// The list.
+        /// The proposal.
         list: FoundingList,
         /// The process that granted.
         by: NodeId,
     },
-    /// The list is founded.
+    /// The proposal has committed.
     Founded {
-        /// The list.
+        /// The proposal.
         list: FoundingList,
     },
-    /// A cluster that others founded was found, and asked for admission.
+    /// The node has asked to join an existing cluster.
     Joined {
         /// The cluster.
         cluster: ClusterId,
@@ -113,30 +113,30 @@ impl Intent {
 pub struct Life {
     /// The daemon's name when the file was made, or at a durable node's last start.
     pub name: String,
-    /// The processes that lived here, oldest first; the last one is the current.
+    /// The IDs of the processes that have used this directory, ending with the current one.
     pub nodes: Vec<NodeId>,
-    /// What was granted here.
+    /// The progress of the bootstrap.
     pub grant: Grant,
-    /// Lists that will never be granted here, oldest first.
+    /// Permanently refused proposals, oldest first.
     pub refused: Vec<ListId>,
     /// Addresses of the earliest known and of the current members, at most [`MEMBERS_LIMIT`].
     pub members: Vec<SocketAddr>,
 }
 
 impl Life {
-    /// The file of a daemon that never lived.
+    /// The contents for a new state directory.
     pub fn fresh(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
-    /// Begins the life of `node`. The oldest lives are forgotten beyond [`SUCCEEDS_LIMIT`].
+    /// Records `node` as the current process, keeping up to [`SUCCEEDS_LIMIT`] predecessors.
     pub fn begin(&mut self, node: NodeId) {
         self.nodes.push(node);
         let surplus = self.nodes.len().saturating_sub(SUCCEEDS_LIMIT + 1);
         self.nodes.drain(..surplus);
     }
 
-    /// The processes that lived here before the current one, newest first.
+    /// The earlier processes of this directory, newest first.
     pub fn predecessors(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.nodes.iter().rev().skip(1).copied()
     }
@@ -156,7 +156,7 @@ impl Life {
         }
     }
 
-    /// Whether `node` lives or lived here.
+    /// Whether `node` is the current process or a predecessor.
     pub fn knows(&self, node: NodeId) -> bool {
         self.nodes.contains(&node)
     }
@@ -207,7 +207,7 @@ impl Life {
     /// Reads the file's bytes.
     ///
     /// # Errors
-    /// If they are no life file, or a damaged one: nothing is guessed, since what it holds keeps data safe.
+    /// If the bytes are not an intact identity file. No repair is attempted, since a wrong guess could lose data.
     pub fn decode(bytes: &[u8]) -> Result<Self, LifeError> {
         if !bytes.starts_with(MAGIC_STEM) {
             return Err(LifeError::Foreign);
@@ -258,7 +258,7 @@ fn address(reader: &mut Reader<'_>) -> Result<SocketAddr, LifeError> {
     core::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()).ok_or(LifeError::Damaged("member"))
 }
 
-/// The name of a list: a hash over its proposer, its cluster and its processes.
+/// A proposal's ID: a hash of its proposer, cluster and members.
 pub fn list_id(list: &FoundingList) -> ListId {
     let mut hash = Xxh3::new();
     hash.update(&list.proposer.0);

@@ -1,7 +1,7 @@
-//! The state machine of group 0: the partition map with the node table, and what is being changed. Its first decided
-//! entry is the map, epoch 1; every other group starts from that entry, never from configuration.
+//! The state machine of group 0: the partition map, node table and open plans. Its first entry is the map of epoch 1.
+//! Every other group starts from that entry, never from configuration.
 //!
-//! A command that is void changes nothing, alike on every replica: two coordinators may both propose the same.
+//! Invalid commands are rejected deterministically, so it is safe for two coordinators to propose the same one.
 
 mod changes;
 
@@ -19,34 +19,33 @@ use super::command::known_mode;
 pub use super::command::{DirectoryCommand, Proposal};
 pub use super::rejection::Rejection;
 
-/// Processes that are gone and named by no group any more, of which the newest are remembered so that none of them
-/// is admitted again. Their ids are random: after this many others nobody speaks for them (judgement).
+/// How many removed node IDs are remembered to prevent their readmission.
 const GONE_KEPT: usize = 1024;
 
-/// What became of plans.
+/// A change in a plan's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
-    /// One was opened.
+    /// The plan was opened.
     Opened(Plan),
-    /// Its group has done what it says.
+    /// The group has completed the plan.
     Done(Plan),
-    /// It was let go of, or its group did something else.
+    /// The plan was aborted, or its group made a different change.
     Aborted(Plan),
 }
 
-/// What an entry came to.
+/// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
     /// Whether there is a new version of the map.
     pub map: bool,
-    /// The plan that was opened, if one was; or why nothing came of the entry. Of several commands the last that
-    /// changed something speaks, else the first.
+    /// The plan opened, if any, or the rejection. For a batch: the result of the last effective command, or else of the
+    /// first.
     pub verdict: Result<Option<PlanId>, Rejection>,
-    /// What became of plans.
+    /// The plans whose status changed.
     pub news: Vec<News>,
 }
 
-/// What the directory's log has decided.
+/// The directory's replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryMachine {
     map: Option<PartitionMap>,
@@ -54,22 +53,22 @@ pub struct DirectoryMachine {
     gone: Vec<NodeId>,
     /// Open plans by group.
     plans: BTreeMap<GroupId, Plan>,
-    /// Splits that were aborted: their group may have heard of them, and do it as long as its view lasts.
+    /// Aborted splits. A group that received one may still perform it until its view ends.
     loose: BTreeMap<GroupId, Plan>,
-    /// Who gets what a drained node has.
+    /// The replacement of each draining node.
     heirs: BTreeMap<NodeId, NodeId>,
-    /// The greatest number that a plan ever had.
+    /// The highest plan ID issued.
     last_plan: u64,
-    /// The greatest number that a group ever had.
+    /// The highest group ID issued.
     last_group: u32,
     mode: ClusterMode,
 }
 
-/// What a command did: whether to the map, and the plan that it opened.
+/// Whether a command changed the map, and the plan that it opened.
 type Changed = Result<(bool, Option<PlanId>), Rejection>;
 
 impl DirectoryMachine {
-    /// The map in force, once founding is decided.
+    /// The current map. `None` before the bootstrap.
     pub const fn map(&self) -> Option<&PartitionMap> {
         self.map.as_ref()
     }
@@ -84,7 +83,7 @@ impl DirectoryMachine {
         &self.plans
     }
 
-    /// Who gets what drained nodes have, where an administrator said so.
+    /// The replacements that an administrator chose for draining nodes.
     pub const fn heirs(&self) -> &BTreeMap<NodeId, NodeId> {
         &self.heirs
     }
@@ -95,13 +94,12 @@ impl DirectoryMachine {
         record.is_some_and(|record| record.state == NodeState::Gone) || self.gone.contains(&node)
     }
 
-    /// Applies an entry; true if the map changed. What cannot be read or is not valid changes nothing, alike on
-    /// every replica.
+    /// Applies an entry and returns whether the map changed. An invalid entry changes nothing.
     pub fn apply(&mut self, body: &Bytes) -> bool {
         self.execute(body).map
     }
 
-    /// Applies an entry, and says what came of it.
+    /// Applies an entry and returns its result.
     pub fn execute(&mut self, body: &Bytes) -> Effect {
         let mut effect = Effect { map: false, verdict: Err(Rejection::Unreadable), news: Vec::new() };
         let Ok(command) = decode_whole::<DirectoryCommand>(body, "directory command") else { return effect };
@@ -118,11 +116,11 @@ impl DirectoryMachine {
                     effect.map |= map;
                     effect.verdict = Ok(plan);
                 }
-                Err(void) => first = first.or(Some(void)),
+                Err(is_rejected) => first = first.or(Some(is_rejected)),
             }
         }
-        if let (Err(verdict), Some(void)) = (&mut effect.verdict, first) {
-            *verdict = void;
+        if let (Err(verdict), Some(is_rejected)) = (&mut effect.verdict, first) {
+            *verdict = is_rejected;
         }
         if effect.map {
             self.tidy();
@@ -214,7 +212,7 @@ impl DirectoryMachine {
 
     fn decide(&mut self, node: NodeId, state: NodeState) -> Result<(), Rejection> {
         let record = self.row(node)?;
-        // What an administrator drains is neither up nor down any more, only there or gone.
+        // A draining node can only become `Gone`.
         let drained = record.state == NodeState::Draining || state == NodeState::Draining;
         if record.state == state || (drained && state != NodeState::Gone) {
             return Err(Rejection::Unchanged);
@@ -237,7 +235,7 @@ impl DirectoryMachine {
         Ok(())
     }
 
-    /// Lets go of what nobody needs any more: nodes that are gone and that no group names, and words about them.
+    /// Drops `Gone` nodes that are in no group, and the references to them.
     fn tidy(&mut self) {
         let Some(map) = &mut self.map else { return };
         let named: BTreeSet<NodeId> = named(map).collect();
@@ -285,7 +283,7 @@ impl DirectoryMachine {
     /// The state that `snapshot` encodes.
     ///
     /// # Errors
-    /// If it encodes none.
+    /// If the snapshot is malformed.
     pub fn restore(snapshot: &Bytes) -> Result<Self, DecodeError> {
         if snapshot.is_empty() {
             return Ok(Self::default());
@@ -310,13 +308,13 @@ impl DirectoryMachine {
     }
 }
 
-/// Every node that a group names, as often as it is named.
+/// The node of every replica in the map, with repetitions.
 pub(super) fn named(map: &PartitionMap) -> impl Iterator<Item = NodeId> + '_ {
     let partitions = map.partitions.iter().flat_map(|partition| &partition.replicas);
     map.directory.replicas.iter().chain(partitions).copied()
 }
 
-/// Whether another node that may be alive, and is to stay, goes by the name.
+/// Whether another node that may be alive and is not leaving has the same name.
 pub(super) fn name_taken(map: &PartitionMap, info: &NodeInfo) -> bool {
     map.nodes.iter().any(|record| {
         let stays = !matches!(record.state, NodeState::Down | NodeState::Draining | NodeState::Gone);

@@ -1,8 +1,8 @@
-//! Who serves what at founding, and how close and how loaded nodes are at any time.
+//! Initial replica placement, and the measures of proximity and load that rebalancing uses.
 //!
-//! Three wishes, in this order: replicas of a group in different zones, else on different hosts, else at least on
-//! different nodes; as many replicas on every node as on any other; as many preferred leaders on every node as on any
-//! other. Everything follows from the list alone, so that every founder would compute the same.
+//! The goals, by priority: a group's replicas in different zones, or else hosts, or else nodes; equal replica counts
+//! per node; equal preferred leader counts per node. The result depends only on the bootstrap proposal, so all members
+//! agree on it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,11 +15,10 @@ use haystack_wire::message::plan::Settings;
 use haystack_wire::slot::even_partitions;
 use xxhash_rust::xxh3::Xxh3;
 
-/// From so many nodes on the directory has five replicas, so that two may be lost at once.
+/// The cluster size from which the directory has five replicas, and so survives two failures.
 const LARGE_DIRECTORY_FROM: usize = 5;
 
-/// Replicas of the directory group among so many nodes: one of one or two, three of three or four, five of five and
-/// more.
+/// The directory's replica count: 1 for up to two nodes, 3 for up to four, and otherwise 5.
 pub const fn directory_degree(nodes: usize) -> usize {
     match nodes {
         few @ ..3 => few,
@@ -28,10 +27,10 @@ pub const fn directory_degree(nodes: usize) -> usize {
     }
 }
 
-/// How close two nodes are: what the failure of one thing takes with it. More is worse.
+/// Scores the failure domains that two nodes share. Higher is worse.
 pub(super) fn closeness(a: &NodeInfo, b: &NodeInfo) -> u32 {
     let same = |a: &str, b: &str| !a.is_empty() && a == b;
-    // A host is in one zone, whatever it says.
+    // A shared host outweighs a shared zone, whatever the zone labels are.
     let host =
         same(&a.host, &b.host) || (a.host.is_empty() && b.host.is_empty() && a.addr.ip() == b.addr.ip());
     2 * u32::from(host) + u32::from(same(&a.zone, &b.zone))
@@ -61,8 +60,8 @@ pub fn founding_map(list: &FoundingList) -> PartitionMap {
     let degree = (list.degree as usize).min(list.founders.len());
     let mut groups = spread(&list.founders, ranges.len(), degree);
     let founders: Vec<&NodeInfo> = list.founders.iter().collect();
-    Burden::Replicas(&founders).level(list.founders.len(), &mut groups);
-    Burden::Leaders.level(list.founders.len(), &mut groups);
+    Load::Replicas(&founders).level(list.founders.len(), &mut groups);
+    Load::Leaders.level(list.founders.len(), &mut groups);
     let id = |at: &usize| list.founders[*at].node;
     let partitions = (1..)
         .zip(ranges)
@@ -99,13 +98,13 @@ pub(super) fn balanced_leaders(map: &PartitionMap, nodes: &[NodeId]) -> Vec<(Gro
         .iter()
         .map(|partition| partition.replicas.iter().filter_map(place).collect())
         .collect();
-    Burden::Leaders.level(nodes.len(), &mut groups);
+    Load::Leaders.level(nodes.len(), &mut groups);
     let leaders = map.partitions.iter().zip(&groups);
     leaders.filter_map(|(partition, order)| Some((partition.group, nodes[*order.first()?]))).collect()
 }
 
-/// For every group the positions of its replicas: each time the farthest apart, then the least loaded; among equals by
-/// a hash, so that a node shares groups with many others and a repair has many sources.
+/// Picks node indexes for each group, preferring separate failure domains, then low load. A hash breaks ties, so that a
+/// node shares groups with many others and a repair has many sources.
 fn spread(nodes: &[NodeInfo], groups: usize, degree: usize) -> Vec<Vec<usize>> {
     let mut loads = vec![0_usize; nodes.len()];
     let mut out = Vec::with_capacity(groups);
@@ -127,7 +126,7 @@ fn spread(nodes: &[NodeInfo], groups: usize, degree: usize) -> Vec<Vec<usize>> {
     out
 }
 
-/// A number by which nodes are in another order for every group.
+/// A tie-breaker that orders the nodes differently for each group.
 pub(super) fn shuffle(group: usize, node: &NodeInfo) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(&(group as u64).to_be_bytes());
@@ -141,20 +140,20 @@ pub(super) fn nearness(nodes: &[&NodeInfo], replicas: &[usize], instead_of: usiz
     others.map(|other| closeness(nodes[at], nodes[*other])).sum()
 }
 
-/// A group, and the nodes from and to which a part of its burden moves.
+/// (group, source node, target node).
 pub(super) type Move = (usize, usize, usize);
 
-/// What is levelled between nodes.
+/// The kind of load to balance.
 #[derive(Clone, Copy)]
-pub(super) enum Burden<'a> {
-    /// Replicas, as long as a group does not come closer together by a move.
+pub(super) enum Load<'a> {
+    /// Replicas. A move must not reduce a group's spread over failure domains.
     Replicas(&'a [&'a NodeInfo]),
     /// Preferred leaderships: the first place in a group.
     Leaders,
 }
 
-impl Burden<'_> {
-    /// How much a node carries.
+impl Load<'_> {
+    /// A node's load.
     fn of(self, groups: &[Vec<usize>], node: usize) -> usize {
         let carries = |replicas: &&Vec<usize>| match self {
             Self::Replicas(_) => replicas.contains(&node),
@@ -163,7 +162,7 @@ impl Burden<'_> {
         groups.iter().filter(carries).count()
     }
 
-    /// Whether a group's part of it may move from one node to another.
+    /// Whether a group's replica or leadership may move between these nodes.
     fn may_move(self, replicas: &[usize], from: usize, to: usize) -> bool {
         match self {
             Self::Replicas(nodes) => {
@@ -187,8 +186,8 @@ impl Burden<'_> {
         }
     }
 
-    /// Levels it: along the shortest chain of moves from a node with the most to one with at least two fewer, as long as
-    /// there is one (an augmenting path: what no chain can level, nothing can).
+    /// Balances the load by augmenting paths: repeatedly applies the shortest chain of moves from a most loaded node to
+    /// one with at least two fewer.
     pub(super) fn level(self, nodes: usize, groups: &mut [Vec<usize>]) {
         let mut loads: Vec<usize> = (0..nodes).map(|at| self.of(groups, at)).collect();
         while let Some(chain) = self.chain(groups, &loads) {
@@ -201,7 +200,7 @@ impl Burden<'_> {
         }
     }
 
-    /// The moves of one chain that levels; none if nothing can be levelled.
+    /// One chain of moves that improves the balance, if any exists.
     pub(super) fn chain(self, groups: &[Vec<usize>], loads: &[usize]) -> Option<Vec<Move>> {
         let mut by_load: Vec<usize> = (0..loads.len()).collect();
         by_load.sort_by_key(|at| (Reverse(loads[*at]), *at));

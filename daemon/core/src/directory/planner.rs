@@ -1,13 +1,12 @@
-//! What is to change next in who serves what: a function of what the directory has decided and of who answers.
+//! Plans replica moves, as a pure function of the directory's state and node health.
 //!
-//! Repairs go first, of those the group nearest to losing its quorum, and the directory before all; then come drains,
-//! replacements and the degree, and once nothing of that is left, balance. Every plan is one view of one group, which
-//! changes as little as is needed; the next judgement sees what came of it and goes on. So nothing has to be
-//! remembered, and every coordinator plans the same.
+//! Repairs come first: the directory, then the groups closest to losing their quorum. Drains, replacements and
+//! replication factor changes follow, and rebalancing is last. Each plan is one minimal view change of one group, and
+//! the next review continues from its result. The planner therefore needs no state, and every coordinator plans alike.
 
 mod balance;
+mod status;
 mod survey;
-mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,48 +16,47 @@ use haystack_wire::message::plan::{Plan, PlanId, Purpose};
 use super::health::Health;
 use super::machine::{DirectoryMachine, Proposal};
 use super::placement::directory_degree;
+pub(super) use status::groups;
 use survey::{Next, Survey};
-pub(super) use words::groups;
 
-/// What is planned by.
+/// The planner's inputs.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation<'a> {
-    /// What is decided.
+    /// The directory's state.
     pub directory: &'a DirectoryMachine,
-    /// How nodes are; who is missing is silent.
+    /// Node health. A node without an entry counts as silent.
     pub health: &'a BTreeMap<NodeId, Health>,
-    /// Open plans that get nowhere.
+    /// Open plans that make no progress.
     pub stuck: &'a BTreeSet<PlanId>,
-    /// Nodes with which groups got nowhere lately. These groups come last.
+    /// The target nodes of each group's recently stuck plans. These groups are planned last.
     pub avoided: &'a BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// How long nodes neither came nor went.
+    /// How long membership has been stable.
     pub calm: Calm,
 }
 
-/// How long nodes neither came nor went.
+/// How long membership has been stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Calm {
-    /// Not for a while: nothing is levelled.
+    /// Too briefly to rebalance.
     None,
-    /// Long enough to level what they carry.
+    /// Long enough to rebalance.
     Short,
-    /// So long that nobody is expected back soon: a group may get smaller because a node is missing. Before that a
-    /// daemon that is started again takes its place.
+    /// So long that missing nodes are not expected to restart, and their groups may shrink.
     Long,
 }
 
-/// What is to be done now.
+/// The planner's output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Intent {
-    /// Plans to let go of, first.
+    /// Plans to abort first.
     pub abort: Vec<PlanId>,
     /// Plans to open then.
     pub open: Vec<Proposal>,
-    /// Why less is planned than is missing, and what to do about it, in a sentence; empty if nothing is.
+    /// Why needed changes are blocked, with the remedy. Empty if none is.
     pub held_up: String,
 }
 
-/// A group as it is now.
+/// A group's current placement.
 struct Present {
     group: GroupId,
     view: ViewId,
@@ -66,7 +64,7 @@ struct Present {
     degree: usize,
 }
 
-/// What is to be done now. Takes some milliseconds in the largest cluster.
+/// Computes the plans to open and abort. Takes a few milliseconds in the largest cluster.
 pub fn plan(situation: &Situation<'_>) -> Intent {
     let Some(map) = situation.directory.map() else { return Intent::default() };
     let mut survey = Survey::new(situation, map);
@@ -87,7 +85,7 @@ pub fn plan(situation: &Situation<'_>) -> Intent {
     }
     survey.count(&open);
     let mut planner = Planner { situation, survey, open, intent, short: Vec::new(), lost: Vec::new() };
-    let busy = planner.mend(&groups);
+    let busy = planner.plan_required(&groups);
     if !busy && situation.calm >= Calm::Short {
         planner.level(&groups);
     }
@@ -124,7 +122,7 @@ fn present(survey: &Survey<'_>) -> Vec<Present> {
     groups
 }
 
-/// Whether a plan has lost its sense.
+/// Whether a plan is obsolete.
 fn is_over(situation: &Situation<'_>, survey: &Survey<'_>, now: &Present, plan: &Plan) -> bool {
     if situation.stuck.contains(&plan.id) {
         return true;
@@ -142,7 +140,7 @@ fn is_over(situation: &Situation<'_>, survey: &Survey<'_>, now: &Present, plan: 
     if returned && matches!(plan.purpose, Purpose::Repair | Purpose::Drain | Purpose::Replace) {
         return true;
     }
-    // One more is lost: unless nobody can take its place, another view serves better.
+    // If the planned view includes a lost node, replan unless there is no replacement for it.
     let lost = next.iter().any(|at| survey.nodes[*at].lost);
     lost && match survey.next_view(now.group, &now.replicas, now.degree) {
         Next::Change { replicas, .. } => {
@@ -157,7 +155,7 @@ struct Planner<'a> {
     survey: Survey<'a>,
     open: BTreeMap<GroupId, &'a Plan>,
     intent: Intent,
-    /// Groups for whose replicas there is no node.
+    /// Groups that lack a spare node.
     short: Vec<GroupId>,
     /// Groups of which no majority answers.
     lost: Vec<GroupId>,
@@ -174,8 +172,8 @@ impl Planner<'_> {
         most.saturating_sub(busy.count())
     }
 
-    /// Plans what is missing. True if anything is, or is on its way.
-    fn mend(&mut self, groups: &[Present]) -> bool {
+    /// Plans all changes other than rebalancing. Returns true if any is needed or in progress.
+    fn plan_required(&mut self, groups: &[Present]) -> bool {
         let settled = |plan: &&Plan| matches!(plan.purpose, Purpose::Balance | Purpose::Split);
         let mut busy = !self.open.values().all(settled);
         for now in groups {
@@ -201,7 +199,7 @@ impl Planner<'_> {
         busy
     }
 
-    /// Lets go of the newest plan that can wait, for a repair that cannot.
+    /// Aborts the newest non-urgent plan to make room for a repair.
     fn make_room(&mut self, group: GroupId) -> bool {
         if self.survey.avoided.contains_key(&group) {
             return false;
@@ -219,7 +217,7 @@ impl Planner<'_> {
         true
     }
 
-    /// Levels what nodes carry.
+    /// Plans moves that balance the replica counts.
     fn level(&mut self, groups: &[Present]) {
         let room = self.room();
         if room == 0 || !self.survey.all_fit(groups.iter().flat_map(|now| &now.replicas)) {

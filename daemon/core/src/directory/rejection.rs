@@ -4,10 +4,10 @@ use haystack_wire::message::directory::{GROUPS_LIMIT, NODES_LIMIT, REPLICAS_LIMI
 use haystack_wire::message::plan::PlanId;
 use thiserror::Error;
 
-/// Why a command is void, in a sentence for administrators.
+/// Why a command was rejected. The messages are shown to administrators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Rejection {
-    /// The entry is no command.
+    /// The entry cannot be decoded.
     #[error("the directory does not support this command: run the same version on all nodes")]
     Unreadable,
     /// There is no map yet, or there is one already.
@@ -16,7 +16,7 @@ pub enum Rejection {
     /// The map has changed since the coordinator checked the command.
     #[error("the cluster changed while the request was checked: try again")]
     EpochPassed,
-    /// It is so already.
+    /// The command would change nothing.
     #[error("the requested state is already in effect")]
     Unchanged,
     /// The table has no such node.
@@ -34,7 +34,7 @@ pub enum Rejection {
     /// The table is full.
     #[error("the cluster has the maximum of {NODES_LIMIT} nodes: remove one that is gone")]
     NodesFull,
-    /// The node that is to take over does not take part.
+    /// The replacement node is not up.
     #[error("the replacement node is not up: start it, and wait until `haystackctl status` shows it as up")]
     HeirNotUp,
     /// Without the node there are too few for the degree.
@@ -43,7 +43,7 @@ pub enum Rejection {
          replicas"
     )]
     NoSpare {
-        /// The other nodes.
+        /// The number of remaining nodes.
         others: usize,
         /// The degree.
         degree: u32,
@@ -53,20 +53,20 @@ pub enum Rejection {
         "there are only {nodes} nodes to hold replicas: add nodes first, or set at most {nodes} replicas"
     )]
     TooFewNodes {
-        /// How many there are.
+        /// The number of available nodes.
         nodes: usize,
     },
     /// The degree is out of range.
     #[error("invalid replication factor: use 1 to {REPLICAS_LIMIT}")]
     Degree,
-    /// Writes would need more replicas than there are to be.
+    /// `min_replicas_for_writes` would exceed the replication factor.
     #[error(
         "writes cannot require {least} of {degree} replicas: set min_replicas_for_writes to at most {degree} first"
     )]
     LeastReplicas {
         /// The degree.
         degree: u32,
-        /// What writes need.
+        /// The value of `min_replicas_for_writes`.
         least: u32,
     },
     /// A setting is out of range.
@@ -75,7 +75,7 @@ pub enum Rejection {
     /// The map has no such group.
     #[error("the cluster has no such partition: see `haystackctl partitions`")]
     GroupUnknown,
-    /// The group's view is another one by now.
+    /// The group's view has changed.
     #[error("the partition's replicas have changed: check `haystackctl plans` and try again")]
     ViewPassed,
     /// More replicas were asked for since the plan was made.
@@ -87,13 +87,13 @@ pub enum Rejection {
     /// No such plan is open.
     #[error("no such plan is open: it may have finished or been aborted. See `haystackctl plans`")]
     PlanUnknown,
-    /// The replicas are none, too many, doubled, unknown or gone.
+    /// The replica list is empty or too long, or has duplicate, unknown or removed nodes.
     #[error("the replicas must be 1 to {REPLICAS_LIMIT} different nodes that are not gone")]
     Replicas,
-    /// The partition cannot be divided there.
+    /// The partition cannot be split at that slot.
     #[error("the directory and single-slot partitions cannot be split: choose another partition")]
     Slots,
-    /// There are as many partitions as there may be.
+    /// The partition limit is reached.
     #[error("the cluster has the maximum of {GROUPS_LIMIT} partitions")]
     GroupsFull,
 }

@@ -10,7 +10,7 @@ use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
 use haystack_wire::message::data::Call;
 
 use super::context::Context;
-use super::reads::{Read, What};
+use super::reads::{Read, Target};
 use super::serve::{Unserved, evaluate};
 use super::{Out, ReplyTo};
 use crate::store::Obstacle;
@@ -27,7 +27,7 @@ const BYTES_MAX: usize = 16 << 20;
 #[derive(Debug)]
 pub(super) enum Work {
     /// A confirmed read, with the time at which it was first tried.
-    Read(What, u64),
+    Read(Target, u64),
     Command(Bytes),
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Waiter {
 impl Waiter {
     fn bytes(&self) -> usize {
         match &self.work {
-            Work::Read(what, _) => what.bytes(),
+            Work::Read(target, _) => target.bytes(),
             Work::Command(command) => command.len(),
         }
     }
@@ -114,7 +114,7 @@ impl Blocked {
             match waiter.work {
                 _ if is_blocked && cx.now < waiter.deadline() => self.push(waiter),
                 _ if is_blocked => cx.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded)),
-                Work::Read(what, time) => self.serve_read(cx, Read { reply_to, id, what }, time),
+                Work::Read(target, time) => self.serve_read(cx, Read { reply_to, id, target }, time),
                 Work::Command(command) => {
                     if let Some(Obstacle::Lock(key)) = waiter.obstacle.filter(|_| Call::is_prepare(&command))
                     {
@@ -130,11 +130,11 @@ impl Blocked {
 
     /// Serves a confirmed read, or queues it. One that had to wait needs no new round, since any later decided state is as linearizable.
     pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
-        let Read { reply_to, id, what } = read;
+        let Read { reply_to, id, target } = read;
         // Once the view is over, others may write in the next one.
         let store =
             cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
-        match store.and_then(|store| evaluate(store, &what, cx.replica.broadcast.applied(), time)) {
+        match store.and_then(|store| evaluate(store, &target, cx.replica.broadcast.applied(), time)) {
             Ok(outcome) => cx.reply(reply_to, id, outcome),
             Err(Unserved::Refused(refusal)) => {
                 cx.reply(reply_to, id, Outcome::Refused(cx.replica.with_epoch(refusal)))
@@ -142,7 +142,7 @@ impl Blocked {
             Err(Unserved::Blocked(obstacle)) => {
                 self.block(
                     cx,
-                    Waiter { reply_to, id, work: Work::Read(what, time), obstacle: Some(obstacle) },
+                    Waiter { reply_to, id, work: Work::Read(target, time), obstacle: Some(obstacle) },
                 );
             }
         }

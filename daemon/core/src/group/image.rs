@@ -46,9 +46,9 @@ impl Image {
                 if let Machine::Data(store) = machine
                     && let Ok(StopSign { division: Some(Division { at, new }), .. }) =
                         decode_whole(&entry.copied().body, "stop-sign")
-                    && let Some(half) = store.divide(index, at, new)
+                    && let Some(child) = store.divide(index, at, new)
                 {
-                    split(new, half);
+                    split(new, child);
                 }
                 true
             }

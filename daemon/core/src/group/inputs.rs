@@ -15,7 +15,7 @@ use haystack_wire::time::earliest;
 
 use super::backups::Action;
 use super::context::Context;
-use super::reads::What;
+use super::reads::Target;
 use super::reconfiguration::close;
 use super::requests::{Requests, is_permitted};
 use super::{Group, Handled, Heard, Machine, ReplyTo, Sink};
@@ -112,10 +112,10 @@ impl Group {
             RequestBody::Command(command) => {
                 self.requests.on_command(cx, reply_to, id, command, forgets_reply)
             }
-            RequestBody::Get { key, .. } => self.requests.on_read(cx, reply_to, id, What::Get(key.clone())),
+            RequestBody::Get { key, .. } => self.requests.on_read(cx, reply_to, id, Target::Get(key.clone())),
             RequestBody::Scan { slots, after, limit } => {
-                let what = What::Page { slots: *slots, after: after.clone(), limit: *limit, list: None };
-                self.requests.on_read(cx, reply_to, id, what)
+                let target = Target::Page { slots: *slots, after: after.clone(), limit: *limit, list: None };
+                self.requests.on_read(cx, reply_to, id, target)
             }
         }
     }
@@ -140,7 +140,7 @@ impl Group {
                 self.replica.reply(reply_to, id, reply.into(), sink);
                 Handled::Taken
             }
-            Action::Confirm => self.requests.on_read(cx, reply_to, id, What::Leadership),
+            Action::Confirm => self.requests.on_read(cx, reply_to, id, Target::Leadership),
             Action::Refuse(refusal) => {
                 self.replica.refuse(reply_to, id, self.replica.with_epoch(refusal), sink)
             }
@@ -199,7 +199,7 @@ impl Group {
         message: BroadcastMessage,
         sink: &mut Sink,
     ) -> Heard {
-        let heard = self.replica.judge(from, view);
+        let heard = self.replica.classify(from, view);
         if heard == Heard::Taken && !self.is_halted() {
             self.replica.handle_message(now, from, message);
             self.pump(now, sink);
@@ -215,7 +215,7 @@ impl Group {
         heartbeat: &GroupHeartbeat,
         sink: &mut Sink,
     ) -> Heard {
-        let heard = self.replica.judge(from, heartbeat.view);
+        let heard = self.replica.classify(from, heartbeat.view);
         match (heard, heartbeat.body) {
             (Heard::Taken, body) => {
                 if self.replica.handle_heartbeat(now, from, body) {
@@ -271,10 +271,10 @@ impl Group {
     /// Called once per loop iteration, so that all proposals share one Accept and all reads share one round.
     pub fn flush(&mut self, now: Instant, sink: &mut Sink) {
         if self.reconfiguration.change_view(now, &mut self.replica, &self.transfer, sink)
-            && let Some((next, heir)) = close(&self.replica, sink)
+            && let Some((next, successor)) = close(&self.replica, sink)
         {
             let votes = next.replicas.contains(&self.replica.me);
-            self.begin(now, next, heir, votes, sink);
+            self.begin(now, next, successor, votes, sink);
         }
         self.replica.flush(now);
         self.pump(now, sink);
@@ -382,7 +382,7 @@ impl Group {
 
     /// Restores one received snapshot piece, or frees part of a replaced state. Takes less than a millisecond.
     pub fn take_piece(&mut self, now: Instant, sink: &mut Sink) {
-        self.transfer.take_in(now, &mut self.replica.broadcast, sink);
+        self.transfer.restore_piece(now, &mut self.replica.broadcast, sink);
         self.pump(now, sink);
     }
 }

@@ -47,7 +47,7 @@ impl Group {
             }
             broadcast::Output::Freeze => self.transfer.freeze(now, &mut self.replica, sink),
             broadcast::Output::Thaw { snapshot } => {
-                self.transfer.giving().thaw(snapshot, &mut self.replica.machine)
+                self.transfer.serving().thaw(snapshot, &mut self.replica.machine)
             }
             broadcast::Output::Fetch { from, snapshot } => {
                 if self.fetch(now, from, snapshot, sink) {
@@ -87,8 +87,8 @@ impl Group {
             if self.audit.audit_at(&self.replica, index, sink) {
                 self.retire_diverged(sink);
             }
-            if self.transfer.giving().awaits(index) {
-                self.transfer.giving().come_by(now, index, &mut self.replica.machine);
+            if self.transfer.serving().awaits(index) {
+                self.transfer.serving().freeze_if_due(now, index, &mut self.replica.machine);
             }
             let Some(entry) = self.replica.broadcast.entry(index) else {
                 unreachable!("decided entries stay until they are applied");
@@ -124,7 +124,7 @@ impl Group {
                     if index < self.replica.broadcast.view_start()
                         && let Ok(sign) = decode_whole(&entry.copied().body, "stop-sign")
                     {
-                        self.divide(index, &sign, sink);
+                        self.split(index, &sign, sink);
                     }
                 }
             }
@@ -133,8 +133,8 @@ impl Group {
         if self.audit.audit_at(&self.replica, index, sink) {
             self.retire_diverged(sink);
         }
-        self.transfer.giving().come_by(now, index, &mut self.replica.machine);
-        self.replica.broadcast.share(self.transfer.giving().helps().map(|snapshot| snapshot.index));
+        self.transfer.serving().freeze_if_due(now, index, &mut self.replica.machine);
+        self.replica.broadcast.share(self.transfer.serving().helps().map(|snapshot| snapshot.index));
         self.replica.broadcast.applied_to(index);
     }
 

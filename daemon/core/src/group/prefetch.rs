@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use haystack_wire::ids::LogIndex;
 
-use super::reads::{Read, What};
+use super::reads::{Read, Target};
 use super::replica::Replica;
 use crate::store::Lookup;
 
@@ -53,8 +53,8 @@ fn read_lookups<'a>(
     replica: &'a Replica,
     reads: impl Iterator<Item = &'a Read>,
 ) -> impl Iterator<Item = Lookup<'a>> {
-    reads.filter_map(|read| match &read.what {
-        What::Get(key) => Some(replica.store()?.read_lookup(key)),
+    reads.filter_map(|read| match &read.target {
+        Target::Get(key) => Some(replica.store()?.read_lookup(key)),
         _ => None,
     })
 }

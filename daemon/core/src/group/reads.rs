@@ -24,7 +24,7 @@ const COUNT_BYTES: usize = 16 << 10;
 
 /// The data that a read asks for.
 #[derive(Clone, Debug)]
-pub(super) enum What {
+pub(super) enum Target {
     /// One key.
     Get(Bytes),
     /// Several keys.
@@ -48,7 +48,7 @@ pub(super) enum What {
     },
 }
 
-impl What {
+impl Target {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
@@ -71,7 +71,7 @@ pub(super) struct Read {
     pub(super) reply_to: ReplyTo,
     /// The client's request ID.
     pub(super) id: u64,
-    pub(super) what: What,
+    pub(super) target: Target,
 }
 
 /// Reads whose round is confirmed.
@@ -106,7 +106,7 @@ impl Reads {
     /// # Errors
     /// If the queue is full.
     pub(super) fn push(&mut self, read: Read, late: bool) -> Result<(), Read> {
-        let bytes = self.bytes + read.what.bytes();
+        let bytes = self.bytes + read.target.bytes();
         if self.waiting.len() + self.asked.len() >= READS_LIMIT || bytes > READS_BYTES {
             return Err(read);
         }
@@ -136,7 +136,7 @@ impl Reads {
     }
 
     fn taken(&mut self, at: LogIndex, reads: VecDeque<Read>) -> Asked {
-        self.bytes -= reads.iter().map(|read| read.what.bytes()).sum::<usize>();
+        self.bytes -= reads.iter().map(|read| read.target.bytes()).sum::<usize>();
         Asked { at, reads }
     }
 
@@ -175,7 +175,7 @@ mod tests {
 
     fn read(id: u64, bytes: usize) -> Read {
         let reply_to = ReplyTo { handle: [1, 0], forwarded: false, received: haystack_wire::Instant::ZERO };
-        Read { reply_to, id, what: What::Get(Bytes::from(vec![b'k'; bytes])) }
+        Read { reply_to, id, target: Target::Get(Bytes::from(vec![b'k'; bytes])) }
     }
 
     #[test]
@@ -210,8 +210,10 @@ mod tests {
     fn pending_scans_are_charged_their_page_size() {
         let mut reads = Reads::default();
         let slots = SlotRange { first: Slot(0), last: Slot(1) };
-        let scan =
-            |id, limit| Read { what: What::Page { slots, after: None, limit, list: None }, ..read(id, 0) };
+        let scan = |id, limit| Read {
+            target: Target::Page { slots, after: None, limit, list: None },
+            ..read(id, 0)
+        };
         let most = (READS_BYTES / PAGE_LIMIT) as u64;
         (0..most).for_each(|id| reads.push(scan(id, u32::MAX), false).unwrap());
         assert!(reads.push(scan(most, 1), false).is_err());

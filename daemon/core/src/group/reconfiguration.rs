@@ -27,9 +27,9 @@ const RESEND_PERIOD: Duration = Duration::from_millis(200);
 /// A learner that is silent for this long may have discarded its state, so its synchronization restarts.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner discards its state after this long without a leader, unless its log ends in a stop-sign.
-const LEARNER_PATIENCE: Duration = Duration::from_secs(30);
+const LEARNER_ABANDON_AFTER: Duration = Duration::from_secs(30);
 /// How often a learner whose log ends in a stop-sign asks for the next view while the leader is silent.
-const LEARNER_DOUBT: Duration = Duration::from_secs(1);
+const LEARNER_ASK_PERIOD: Duration = Duration::from_secs(1);
 /// A proposal expires unless the coordinator repeats it within this time. It does so five times a second, and electing a new
 /// coordinator takes less than this.
 const PROPOSAL_TTL: Duration = Duration::from_secs(5);
@@ -190,7 +190,7 @@ impl Reconfiguration {
             && !replica.broadcast.stopped()
             && self.propose(now, change, replica.broadcast.decided())
         {
-            self.teach(now, replica, sink);
+            self.sync_learners(now, replica, sink);
         }
     }
 
@@ -204,7 +204,7 @@ impl Reconfiguration {
                 division: None,
             };
             self.propose(now, change, replica.broadcast.decided());
-            self.teach(now, replica, sink);
+            self.sync_learners(now, replica, sink);
         }
     }
 
@@ -213,6 +213,7 @@ impl Reconfiguration {
     }
 
     /// Takes the next step of a view change, if one is due. Returns true if the log has a stop-sign, so that [`close`] is next.
+    #[inline]
     pub(super) fn change_view(
         &mut self,
         now: Instant,
@@ -240,7 +241,7 @@ impl Reconfiguration {
     }
 
     /// Replicates the log to the next view's new voters, and tells them which view it belongs to.
-    pub(super) fn teach(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
+    pub(super) fn sync_learners(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
         let next = match replica.stop_sign() {
             Some((_, sign)) => sign.replicas,
             None => self.proposed_voters().unwrap_or_default().to_vec(),
@@ -283,8 +284,8 @@ impl Reconfiguration {
     fn learner_deadline(&self, replica: &Replica) -> Option<Instant> {
         match (replica.votes(), replica.broadcast.stopped()) {
             (true, _) => None,
-            (false, true) => Some(self.next_resend.max(replica.last_heard() + LEARNER_DOUBT)),
-            (false, false) => Some(replica.last_heard() + LEARNER_PATIENCE),
+            (false, true) => Some(self.next_resend.max(replica.last_heard() + LEARNER_ASK_PERIOD)),
+            (false, false) => Some(replica.last_heard() + LEARNER_ABANDON_AFTER),
         }
     }
 
@@ -297,7 +298,7 @@ impl Reconfiguration {
             return false;
         }
         let Some((_, sign)) = replica.stop_sign() else { return true };
-        self.next_resend = now + LEARNER_DOUBT;
+        self.next_resend = now + LEARNER_ASK_PERIOD;
         let to = replica.peers_with(&sign.replicas);
         sink.push_back(Out::View { to, message: ViewMessage::Ask { group: replica.id() } });
         false
@@ -320,12 +321,12 @@ pub(super) fn close(replica: &Replica, sink: &mut Sink) -> Option<(ViewStart, Op
     let chain = replica.broadcast.chain(stop + 1)?;
     let stays = sign.replicas.contains(&replica.me) && replica.may_lead();
     let other = |node: &NodeId| *node != replica.me && has_all(node);
-    let heir = if stays { Some(replica.me) } else { sign.replicas.iter().copied().find(other) };
+    let successor = if stays { Some(replica.me) } else { sign.replicas.iter().copied().find(other) };
     let next =
         ViewStart { view: sign.view, replicas: sign.replicas, start: stop + 1, chain, ..replica.began() };
     let to = replica.peers_with(&next.replicas);
-    sink.push_back(Out::View { to, message: ViewMessage::Begun { start: next.clone(), leader: heir } });
-    Some((next, heir))
+    sink.push_back(Out::View { to, message: ViewMessage::Begun { start: next.clone(), leader: successor } });
+    Some((next, successor))
 }
 
 fn placement(replica: &Replica) -> Placement {

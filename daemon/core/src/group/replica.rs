@@ -22,7 +22,7 @@ use crate::mutation::{Mutations, mutated};
 use crate::store::Store;
 
 /// A new view is reported as leaderless after this time. It usually has a leader within a few round trips.
-const HEIR_PATIENCE: Duration = Duration::from_millis(500);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct Replica {
@@ -39,11 +39,11 @@ pub(super) struct Replica {
     /// `None` for a learner.
     election: Option<Election>,
     /// The settings for the elections of later views.
-    elects: Box<election::Config>,
+    election_config: Box<election::Config>,
     rng: Box<Rng>,
     leader: Option<Ballot>,
     /// The designated leader of a view that has had no leader yet, and when this replica entered the view.
-    heir: Option<(Option<NodeId>, Instant)>,
+    successor: Option<(Option<NodeId>, Instant)>,
     leader_heard: Instant,
     /// When the last message from a member of the view arrived.
     heard: Instant,
@@ -71,7 +71,7 @@ impl Replica {
             },
             now,
         );
-        let elects = election::Config {
+        let election_config = election::Config {
             me,
             replicas: Vec::new(),
             priority: 0,
@@ -80,7 +80,7 @@ impl Replica {
             lease: if began.group == GroupId::DIRECTORY { Duration::ZERO } else { config.read_lease },
             mutations: config.mutations,
         };
-        let election = election(&elects, &began.replicas, now, &mut rng);
+        let election = election(&election_config, &began.replicas, now, &mut rng);
         Self {
             me,
             broadcast,
@@ -90,10 +90,10 @@ impl Replica {
             epoch: Epoch(0),
             writers: 1,
             election,
-            elects: Box::new(elects),
+            election_config: Box::new(election_config),
             rng: Box::new(rng),
             leader: None,
-            heir: None,
+            successor: None,
             leader_heard: now,
             heard: now,
             may_lead: true,
@@ -143,7 +143,7 @@ impl Replica {
 
     /// The leader, if it is another replica. The election may still name this one just after it has stepped down.
     pub(super) fn leader_elsewhere(&self) -> Option<NodeId> {
-        self.leader.map(|ballot| ballot.node).or_else(|| self.heir()).filter(|leader| *leader != self.me)
+        self.leader.map(|ballot| ballot.node).or_else(|| self.successor()).filter(|leader| *leader != self.me)
     }
 
     fn state(&self, now: Instant) -> election::State {
@@ -164,7 +164,7 @@ impl Replica {
     }
 
     /// Classifies a message by its sender and view.
-    pub(super) fn judge(&self, from: NodeId, view: ViewId) -> Heard {
+    pub(super) fn classify(&self, from: NodeId, view: ViewId) -> Heard {
         match view.cmp(&self.view()) {
             Ordering::Less => Heard::Earlier,
             Ordering::Greater => Heard::Later,
@@ -187,8 +187,8 @@ impl Replica {
         self.began.clone()
     }
 
-    pub(super) fn heir(&self) -> Option<NodeId> {
-        self.heir.and_then(|(heir, _)| heir)
+    pub(super) fn successor(&self) -> Option<NodeId> {
+        self.successor.and_then(|(successor, _)| successor)
     }
 
     /// The numbers of reachable and required voters, if fewer than `min_replicas_for_writes` are reachable.
@@ -250,7 +250,7 @@ impl Replica {
         sink.push_back(Out::Reply { reply_to, reply: Reply { id, hint, outcome } });
     }
 
-    pub(super) fn set_ways(&mut self, rtt: Duration, backlog: Duration) {
+    pub(super) fn set_delays(&mut self, rtt: Duration, backlog: Duration) {
         if let Some(election) = &mut self.election {
             election.set_rtt(rtt + self.broadcast.disk_delay() / 2);
         }
@@ -342,6 +342,7 @@ impl Replica {
     }
 
     /// Returns the nonce of a read round if the output confirms one.
+    #[inline]
     pub(super) fn on_election(
         &mut self,
         now: Instant,
@@ -371,7 +372,7 @@ impl Replica {
             election::Output::Trust { leader } => {
                 if leader != self.leader {
                     self.leader = leader;
-                    self.heir = None;
+                    self.successor = None;
                     sink.push_back(Out::Leader(self.id(), leader));
                 }
             }
@@ -413,18 +414,18 @@ impl Replica {
     /// Continues the log in a new view, with a new election.
     pub(super) fn enter(&mut self, now: Instant, start: ViewStart) {
         self.broadcast.enter(now, &start.replicas, start.start, start.chain);
-        self.election = election(&self.elects, &start.replicas, now, &mut self.rng);
+        self.election = election(&self.election_config, &start.replicas, now, &mut self.rng);
         (self.heard, self.leader, self.began) = (now, None, start);
     }
 
-    pub(super) fn succeed(&mut self, now: Instant, heir: Option<NodeId>, sink: &mut Sink) {
-        self.heir = Some((heir, now));
-        if heir != Some(self.me) {
+    pub(super) fn succeed(&mut self, now: Instant, successor: Option<NodeId>, sink: &mut Sink) {
+        self.successor = Some((successor, now));
+        if successor != Some(self.me) {
             return;
         }
         // Announce the view first, so that peers do not drop the messages sent in it.
         let to = self.peers();
-        let message = ViewMessage::Begun { start: self.began(), leader: heir };
+        let message = ViewMessage::Begun { start: self.began(), leader: successor };
         sink.push_back(Out::View { to, message });
         let state = self.state(now);
         if let Some(election) = &mut self.election {
@@ -434,11 +435,11 @@ impl Replica {
 
     /// Reports the view as leaderless if its designated leader has not taken over in time.
     pub(super) fn expire_successor(&mut self, now: Instant, sink: &mut Sink) {
-        if let Some((_, since)) = self.heir
+        if let Some((_, since)) = self.successor
             && self.leader.is_none()
-            && now.saturating_since(since) >= HEIR_PATIENCE
+            && now.saturating_since(since) >= SUCCESSOR_TIMEOUT
         {
-            self.heir = None;
+            self.successor = None;
             sink.push_back(Out::Leader(self.id(), None));
         }
     }

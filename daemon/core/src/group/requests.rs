@@ -20,7 +20,7 @@ use super::blocked::{Blocked, Waiter, Work};
 use super::context::Context;
 use super::prefetch::prefetch_reads;
 use super::proposals::{Proposal, Proposals};
-use super::reads::{Asked, Read, Reads, What};
+use super::reads::{Asked, Read, Reads, Target};
 use super::replica::Replica;
 use super::resolver::Resolver;
 use super::watchers::{Watch, Watchers};
@@ -102,17 +102,17 @@ impl Requests {
     ) -> Handled {
         match decode_whole(query, "query") {
             Ok(Query::Read { keys }) => {
-                return self.on_read(cx, reply_to, id, What::Items(keys));
+                return self.on_read(cx, reply_to, id, Target::Items(keys));
             }
             Ok(Query::Observe { keys }) => {
-                return self.on_read(cx, reply_to, id, What::Observe(keys));
+                return self.on_read(cx, reply_to, id, Target::Observe(keys));
             }
             Ok(Query::Count { slots }) => {
-                return self.on_read(cx, reply_to, id, What::Count(slots));
+                return self.on_read(cx, reply_to, id, Target::Count(slots));
             }
             Ok(Query::List { slots, prefix, after, limit, values }) => {
-                let what = What::Page { slots, after, limit, list: Some((prefix, values)) };
-                return self.on_read(cx, reply_to, id, what);
+                let target = Target::Page { slots, after, limit, list: Some((prefix, values)) };
+                return self.on_read(cx, reply_to, id, target);
             }
             Ok(Query::Watch { history, .. }) if history != cx.replica.history() => {
                 cx.reply(reply_to, id, Response::HistoryLost.into());
@@ -197,6 +197,7 @@ impl Requests {
     }
 
     /// Replies to the client whose command was applied at `index`.
+    #[inline]
     pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
         let Some(Proposal { reply_to, id, .. }) = self.proposals.complete(index) else { return };
         // A key was locked after the command was admitted. The entry had no effect, so the command waits like any other.
@@ -216,9 +217,9 @@ impl Requests {
         cx: &mut Context<'_>,
         reply_to: ReplyTo,
         id: u64,
-        what: What,
+        target: Target,
     ) -> Handled {
-        let read = Read { reply_to, id, what };
+        let read = Read { reply_to, id, target };
         let early = mutated!(cx.replica, LeaseCheckedEarly) && cx.replica.has_lease(cx.now);
         if mutated!(cx.replica, ReadUnconfirmed) || early {
             self.serve(cx, Asked { at: cx.replica.broadcast.applied(), reads: [read].into() });
@@ -232,6 +233,7 @@ impl Requests {
 
     /// Serves pending reads under the lease, or starts a round to confirm them. `now` must be later than their arrival.
     /// Returns whether it started a round.
+    #[inline]
     pub(super) fn start_read_round(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(floor) = cx.replica.broadcast.read_floor() else { return false };
         // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
@@ -273,11 +275,13 @@ impl Requests {
     }
 
     /// Resumes blocked requests, and returns whether any remain.
+    #[inline]
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>) -> bool {
         self.blocked.unblock(cx);
         self.blocked.poll_timeout().is_some()
     }
 
+    #[inline]
     pub(super) fn wake_watchers(&mut self, cx: &mut Context<'_>) {
         self.watchers.wake_watchers(cx);
     }

@@ -7,7 +7,7 @@ use haystack_wire::message::backup::BackupReply;
 use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
 use haystack_wire::message::data::{Response, TRANSACTION_BYTES_MAX};
 
-use super::reads::What;
+use super::reads::Target;
 use crate::mutation::mutated;
 use crate::store::{Listing, Obstacle, Page, Store};
 
@@ -33,9 +33,9 @@ fn bounded(response: Response) -> Outcome {
     if response.encoded_len() > TRANSACTION_BYTES_MAX { Response::TooLarge } else { response }.into()
 }
 
-pub(super) fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> Result<Outcome, Unserved> {
-    Ok(match what {
-        What::Get(key) => {
+pub(super) fn evaluate(store: &Store, target: &Target, at: LogIndex, time: u64) -> Result<Outcome, Unserved> {
+    Ok(match target {
+        Target::Get(key) => {
             check_key(store, key, time)?;
             let item = store.item(key, true, time);
             Outcome::Read {
@@ -43,23 +43,23 @@ pub(super) fn evaluate(store: &Store, what: &What, at: LogIndex, time: u64) -> R
                 found: item.map(|item| Versioned { value: item.value, version: item.version }),
             }
         }
-        What::Items(keys) => {
+        Target::Items(keys) => {
             keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
             let items = keys.iter().map(|wanted| store.item(&wanted.key, wanted.needs_value, time)).collect();
             bounded(Response::Items { at, items })
         }
-        What::Observe(keys) => {
+        Target::Observe(keys) => {
             keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
             let keys =
                 keys.iter().map(|wanted| store.observe(&wanted.key, wanted.needs_value, time)).collect();
             bounded(Response::Observed { at, keys })
         }
-        What::Leadership => BackupReply::Done.into(),
-        What::Count(slots) => {
+        Target::Leadership => BackupReply::Done.into(),
+        Target::Count(slots) => {
             store.has_slots(*slots)?;
             Response::Count(store.count(time)).into()
         }
-        What::Page { slots, after, limit, list } => {
+        Target::Page { slots, after, limit, list } => {
             if !mutated!(store.limits(), PageIgnoresSplit) {
                 store.has_slots(*slots)?;
             }

@@ -13,8 +13,8 @@ use haystack_wire::slot::slot_of;
 use super::*;
 
 mod backups;
-mod division;
 mod leases;
+mod splits;
 
 const ORIGIN: ReplyTo = ReplyTo { handle: [7, 0], forwarded: false, received: Instant::ZERO };
 

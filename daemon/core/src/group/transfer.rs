@@ -4,11 +4,11 @@
 //! log index. The receiver then fetches different parts from all of them in parallel, which relieves the leader. Only
 //! the source that offered the snapshot is required; others are skipped if they lack it, are slow or fail.
 //!
-//! Only a few pieces are encoded or restored per loop iteration ([`Transfer::give`], [`Transfer::take_in`]), so that a
+//! Only a few pieces are encoded or restored per loop iteration ([`Transfer::give`], [`Transfer::restore_piece`]), so that a
 //! transfer never delays other work for long.
 
 mod fetch;
-mod give;
+mod serve;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +22,7 @@ use super::{Out, Sink};
 use crate::broadcast::Broadcast;
 use crate::store::{FrozenId, Remains};
 use fetch::{Fetch, Progress};
-use give::Giving;
+use serve::Serving;
 
 /// Records and leaves of a discarded state that are freed per call: a few tenths of a millisecond.
 const FREED_AT_ONCE: usize = 2_000;
@@ -30,7 +30,7 @@ const FREED_AT_ONCE: usize = 2_000;
 /// The snapshot transfers of one replica. One snapshot is frozen and one is fetched at a time.
 #[derive(Debug, Default)]
 pub(super) struct Transfer {
-    giving: Giving,
+    serving: Serving,
     fetch: Option<Box<Fetch>>,
     ready: Option<(SnapshotId, Box<Machine>)>,
     /// Discarded states that are being freed incrementally.
@@ -38,13 +38,13 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    pub(super) const fn giving(&mut self) -> &mut Giving {
-        &mut self.giving
+    pub(super) const fn serving(&mut self) -> &mut Serving {
+        &mut self.serving
     }
 
     /// How many bytes of the served snapshot `node` has.
     pub(super) fn served(&self, node: NodeId) -> u64 {
-        self.giving.served(node)
+        self.serving.served(node)
     }
 
     /// Starts fetching from `source` and `others`, unless this snapshot is already being fetched. Returns true if it is
@@ -67,7 +67,7 @@ impl Transfer {
         }
         self.drop_fetch();
         if let Some((_, machine)) = self.ready.take() {
-            self.bury(*machine);
+            self.discard(*machine);
         }
         let mut fetch = Fetch::new(now, shape, source, others, snapshot);
         fetch.ask(now, sink);
@@ -80,7 +80,7 @@ impl Transfer {
     }
 
     /// Queues a state machine to be freed incrementally.
-    pub(super) fn bury(&mut self, machine: Machine) {
+    pub(super) fn discard(&mut self, machine: Machine) {
         self.free_later(machine.into_remains());
     }
 
@@ -93,7 +93,7 @@ impl Transfer {
     pub(super) fn into_remains(mut self) -> Vec<Remains> {
         self.drop_fetch();
         if let Some((_, machine)) = self.ready.take() {
-            self.bury(*machine);
+            self.discard(*machine);
         }
         self.remains
     }
@@ -110,8 +110,8 @@ impl Transfer {
     ) {
         match message {
             PeerMessage::SnapshotPull { snapshot, mark, part, have, .. } => {
-                let pull = give::Pull { from, snapshot, mark, part };
-                if self.giving.on_pull(now, pull, have) {
+                let pull = serve::Pull { from, snapshot, mark, part };
+                if self.serving.on_pull(now, pull, have) {
                     broadcast.note_copy(now, from);
                 } else {
                     let message = PeerMessage::SnapshotGone { group, snapshot };
@@ -141,7 +141,7 @@ impl Transfer {
 
     /// The node whose request is served next.
     pub(super) fn next_puller(&self) -> Option<NodeId> {
-        self.giving.next()
+        self.serving.next()
     }
 
     /// Serves the next request with a piece of about `limit` bytes, and returns its size.
@@ -154,7 +154,7 @@ impl Transfer {
         broadcast: &mut Broadcast,
         sink: &mut Sink,
     ) -> u64 {
-        let Some((to, message)) = self.giving.make(group, limit, machine) else { return 0 };
+        let Some((to, message)) = self.serving.make(group, limit, machine) else { return 0 };
         let bytes = match &message {
             PeerMessage::SnapshotPiece { bytes, .. } => bytes.len() as u64,
             PeerMessage::SnapshotGone { snapshot, .. } => {
@@ -174,11 +174,11 @@ impl Transfer {
     }
 
     /// Frees part of a discarded state, and restores the next received piece.
-    pub(super) fn take_in(&mut self, now: Instant, broadcast: &mut Broadcast, sink: &mut Sink) {
+    pub(super) fn restore_piece(&mut self, now: Instant, broadcast: &mut Broadcast, sink: &mut Sink) {
         self.remains.pop_if(|remains| !remains.free(FREED_AT_ONCE));
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.has_arrived()) else { return };
         let snapshot = fetch.snapshot();
-        match fetch.take_in() {
+        match fetch.restore_piece() {
             Progress::Under => fetch.ask(now, sink),
             Progress::Whole => {
                 let machine = self.fetch.take().and_then(|fetch| fetch.finish().map(Box::new));
@@ -205,8 +205,8 @@ impl Transfer {
             Some((ready, machine)) if ready == snapshot => machine,
             _ => panic!("snapshot at {} is installed but was not fetched", snapshot.index),
         };
-        self.giving.forget();
-        self.bury(std::mem::replace(old, *new));
+        self.serving.forget();
+        self.discard(std::mem::replace(old, *new));
     }
 
     /// Repeats overdue requests, drops silent sources, and releases a shared snapshot that is no longer requested.
@@ -217,9 +217,9 @@ impl Transfer {
         broadcast: &mut Broadcast,
         sink: &mut Sink,
     ) {
-        self.giving.handle_timeout(now, machine);
+        self.serving.handle_timeout(now, machine);
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.poll_timeout() <= now) else { return };
-        if fetch.is_hopeless(now) {
+        if fetch.has_timed_out(now) {
             let snapshot = fetch.snapshot();
             self.drop_fetch();
             broadcast.snapshot_lost(now, snapshot);
@@ -231,26 +231,26 @@ impl Transfer {
     /// When `handle_timeout` is due.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let fetch = self.fetch.as_deref().map(Fetch::poll_timeout);
-        self.giving.poll_timeout().into_iter().chain(fetch).min()
+        self.serving.poll_timeout().into_iter().chain(fetch).min()
     }
 
     pub(super) fn freeze(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
         let index = replica.broadcast.freezable();
         let Some(chain) = replica.broadcast.chain(index) else { return };
         // Reuse the previous leader's snapshot, so that learners keep the pieces they already have.
-        let known = self.giving.helps();
+        let known = self.serving.helps();
         if let Some(snapshot) =
             known.filter(|known| (replica.broadcast.compacted()..=index).contains(&known.index))
             && replica.machine.is_frozen(snapshot)
         {
-            self.giving.frozen(snapshot);
+            self.serving.frozen(snapshot);
             return replica.broadcast.snapshot_frozen(now, snapshot);
         }
-        self.giving.stop_helping(&mut replica.machine);
+        self.serving.stop_helping(&mut replica.machine);
         let FrozenId { index: frozen, digest } = replica.machine.freeze(index);
         assert!(frozen == index, "the broadcast lets one frozen state go before it asks for another");
         let snapshot = SnapshotId { index, digest, chain };
-        self.giving.frozen(snapshot);
+        self.serving.frozen(snapshot);
         if replica.leads() && replica.id() != GroupId::DIRECTORY {
             // Followers rarely have applied beyond `index` yet, so most can freeze the same state.
             let to = replica.peers();
@@ -270,7 +270,7 @@ impl Transfer {
         let known = replica.replicas().contains(&from);
         if known && !replica.leads() {
             let applied = replica.broadcast.applied();
-            self.giving.share(now, snapshot, applied, &mut replica.machine);
+            self.serving.share(now, snapshot, applied, &mut replica.machine);
         }
         known
     }

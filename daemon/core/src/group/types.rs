@@ -88,7 +88,7 @@ pub enum Out {
     Report(GroupReport),
     /// This replica has entered a new view.
     Entered(ViewStart),
-    /// The group has split. The node creates the new group's replica from [`take_half`](super::Group::take_half).
+    /// The group has split. The node creates the new group's replica from [`take_child`](super::Group::take_child).
     Split {
         /// The parent group.
         group: GroupId,

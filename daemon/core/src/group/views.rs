@@ -69,10 +69,10 @@ impl Group {
     }
 
     /// Handles another replica's announcement that a view has begun.
-    pub fn on_begun(&mut self, now: Instant, start: ViewStart, heir: Option<NodeId>, sink: &mut Sink) {
+    pub fn on_begun(&mut self, now: Instant, start: ViewStart, successor: Option<NodeId>, sink: &mut Sink) {
         if (start.history, start.view) > (self.history(), self.view()) {
             let votes = start.replicas.contains(&self.replica.me);
-            self.begin(now, start, heir, votes, sink);
+            self.begin(now, start, successor, votes, sink);
         }
     }
 
@@ -90,51 +90,51 @@ impl Group {
         &mut self,
         now: Instant,
         start: ViewStart,
-        heir: Option<NodeId>,
+        successor: Option<NodeId>,
         takes_part: bool,
         sink: &mut Sink,
     ) {
         self.pump(now, sink);
         if !takes_part || start.history != self.history() {
-            return self.retire(Some((start, heir)), sink);
+            return self.retire(Some((start, successor)), sink);
         }
-        self.take_part(now, start, heir, sink);
+        self.enter_view(now, start, successor, sink);
     }
 
     /// Enters a view as a voter or learner.
-    pub(super) fn take_part(
+    pub(super) fn enter_view(
         &mut self,
         now: Instant,
         start: ViewStart,
-        heir: Option<NodeId>,
+        successor: Option<NodeId>,
         sink: &mut Sink,
     ) {
-        self.transfer.giving().stop_helping(&mut self.replica.machine);
+        self.transfer.serving().stop_helping(&mut self.replica.machine);
         // A split in the old view's stop-sign takes effect between the two views.
         let passed = self.replica.stop_sign().filter(|(stop, _)| self.replica.broadcast.applied() > *stop);
         self.replica.enter(now, start);
         self.reconfiguration.handle_new_view();
         self.audit = Audit::default();
         if let Some((stop, sign)) = passed {
-            self.divide(stop, &sign, sink);
+            self.split(stop, &sign, sink);
         }
         // Apply the remaining decided entries and reply to their clients before refusing the rest.
         self.pump(now, sink);
         self.requests.refuse_waiting(&self.replica, &Refusal::NotLeader, sink);
         sink.push_back(Out::Entered(self.began()));
-        self.succeed(now, heir, sink);
+        self.succeed(now, successor, sink);
     }
 
     /// Performs the split in the stop-sign at `stop`, if any. Every replica that applies it does so, and a majority of
     /// the next view has the log up to here, so both groups survive the loss of a minority.
-    pub(super) fn divide(&mut self, stop: LogIndex, sign: &StopSign, sink: &mut Sink) {
+    pub(super) fn split(&mut self, stop: LogIndex, sign: &StopSign, sink: &mut Sink) {
         let (Some(Division { at, new }), Machine::Data(store)) = (sign.division, &mut self.replica.machine)
         else {
             return;
         };
         let Some(chain) = self.replica.broadcast.chain(stop + 1) else { return };
         self.transfer.free_later(store.end_backups_for_split(at, new));
-        let Some(half) = store.divide(stop, at, new) else { return };
+        let Some(child) = store.divide(stop, at, new) else { return };
         let start = ViewStart {
             group: new,
             history: self.history(),
@@ -142,21 +142,21 @@ impl Group {
             replicas: sign.replicas.clone(),
             start: stop + 1,
             chain,
-            slots: Some(half.slots()),
+            slots: Some(child.slots()),
         };
-        self.halves.push_back((start, half));
+        self.children.push_back((start, child));
         sink.push_back(Out::Split { group: self.id() });
     }
 
     /// Takes the first view and state of a group that was split off here and has no local replica yet.
-    pub fn take_half(&mut self) -> Option<(ViewStart, Store)> {
-        self.halves.pop_front()
+    pub fn take_child(&mut self) -> Option<(ViewStart, Store)> {
+        self.children.pop_front()
     }
 
     /// Records the leader that the previous view designated. If it is this replica, it claims leadership at once.
-    pub fn succeed(&mut self, now: Instant, heir: Option<NodeId>, sink: &mut Sink) {
-        self.replica.succeed(now, heir, sink);
-        if heir == Some(self.replica.me) {
+    pub fn succeed(&mut self, now: Instant, successor: Option<NodeId>, sink: &mut Sink) {
+        self.replica.succeed(now, successor, sink);
+        if successor == Some(self.replica.me) {
             self.pump(now, sink);
         }
     }
@@ -202,7 +202,7 @@ impl Group {
                 // The next view is late. Readers retry instead of waiting without a reply.
                 self.requests.refuse_waiting(&self.replica, &Refusal::NotReady, sink);
             }
-            self.reconfiguration.teach(now, &mut self.replica, sink);
+            self.reconfiguration.sync_learners(now, &mut self.replica, sink);
             self.reconfiguration.report(now, &self.replica, &self.transfer, sink);
         }
     }
@@ -221,7 +221,7 @@ impl Group {
 
     /// Continues alone in the view `next` with this replica's data. First performs the splits in `given`, which the map
     /// already has (highest slots first), and any split in the log. The caller collects the new groups with
-    /// [`Self::take_half`].
+    /// [`Self::take_child`].
     pub fn recover(&mut self, now: Instant, next: ViewStart, given: &[Division], sink: &mut Sink) {
         self.pump(now, sink);
         self.replica.broadcast.decide_all(now);
@@ -232,11 +232,11 @@ impl Group {
         for Division { at, new } in given.iter().copied().chain(sign) {
             let Machine::Data(store) = &mut self.replica.machine else { break };
             self.transfer.free_later(store.end_backups_for_split(at, new));
-            let Some(half) = store.divide(end, at, new) else { continue };
+            let Some(child) = store.divide(end, at, new) else { continue };
             let replicas = self.replicas().to_vec();
-            let slots = Some(half.slots());
+            let slots = Some(child.slots());
             let start = ViewStart { group: new, view: ViewId(0), replicas, slots, ..self.began() };
-            self.halves.push_back((start, half));
+            self.children.push_back((start, child));
         }
         let next = ViewStart { start: next.start.max(end + 1), slots: self.slots(), ..next };
         self.replica.broadcast.leap(next.start, next.chain);
@@ -246,6 +246,6 @@ impl Group {
         let others = self.replica.peers();
         let message = ViewMessage::Begun { start: next.clone(), leader: Some(self.replica.me) };
         sink.push_back(Out::View { to: others, message });
-        self.take_part(now, next, Some(self.replica.me), sink);
+        self.enter_view(now, next, Some(self.replica.me), sink);
     }
 }

@@ -1,4 +1,4 @@
-//! Whole nodes on a perfect network, where what is held is about several of their parts at once.
+//! Tests of whole nodes on a lossless simulated network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,6 +17,7 @@ use crate::directory::life::Life;
 use crate::directory::machine::DirectoryCommand;
 use probe::Probe;
 
+mod admin;
 mod batches;
 mod cuts;
 mod endings;
@@ -24,14 +25,13 @@ mod integrity;
 mod leaving;
 mod links;
 mod memory;
-mod orders;
 mod probe;
 mod recover;
 mod restarts;
+mod status;
 mod succession;
 mod versions;
 mod views;
-mod words;
 
 const TURN: Duration = Duration::from_millis(10);
 /// The host index of the admin client.
@@ -100,7 +100,7 @@ impl NodeSim {
         at
     }
 
-    /// One that joins through the first founder.
+    /// Adds a node that uses the first node as its seed.
     fn join(&mut self, name: &str, predecessors: &[NodeId]) -> usize {
         let mut config = Config::new(name, addr(self.nodes.len()), Vec::new());
         config.seeds = vec![addr(0), addr(1)];
@@ -115,7 +115,7 @@ impl NodeSim {
         self.node(at).map().unwrap().nodes.iter().map(|record| record.state).collect()
     }
 
-    /// What an administrator at a node is told, with the reports of all who answer.
+    /// Requests the cluster status through node `at`.
     fn gathered(&mut self, at: usize) -> Status {
         let AdminReply::Status(status) = self.ask(at, AdminRequest::Status) else { panic!("no status") };
         *status
@@ -165,7 +165,7 @@ impl NodeSim {
         self.network.connect(self.nodes.len(), |from, to| !cut || from != at && to != at);
     }
 
-    /// What the table of the directory says of a process.
+    /// A node's state in the directory.
     fn state_of(&self, node: NodeId) -> Option<NodeState> {
         self.node(0).map().unwrap().record(node).map(|record| record.state)
     }
@@ -181,7 +181,7 @@ impl NodeSim {
 }
 
 #[test]
-fn founders_that_wait_know_who_is_there_and_who_has_gone() {
+fn waiting_initial_members_track_which_peers_are_up() {
     let mut sim = NodeSim::new(2);
     for _ in 0..20 {
         sim.pass(Duration::from_millis(370));
@@ -197,7 +197,7 @@ fn founders_that_wait_know_who_is_there_and_who_has_gone() {
 }
 
 #[test]
-fn three_found_a_cluster_and_say_when_it_serves_and_when_it_does_not() {
+fn three_nodes_bootstrap_and_report_readiness_changes() {
     let mut sim = NodeSim::new(3);
     sim.pass(Duration::from_secs(5));
     for at in 0..3 {
@@ -219,7 +219,7 @@ fn three_found_a_cluster_and_say_when_it_serves_and_when_it_does_not() {
 }
 
 #[test]
-fn nine_found_a_cluster_of_three_replicas_each_and_all_know_the_coordinator() {
+fn nine_nodes_bootstrap_with_three_replicas_and_agree_on_the_coordinator() {
     let mut sim = NodeSim::founders(9, 9, 64);
     sim.pass(Duration::from_secs(3));
     let coordinator = sim.node(0).coordinator().expect("a coordinator").node;
@@ -239,7 +239,7 @@ fn nine_found_a_cluster_of_three_replicas_each_and_all_know_the_coordinator() {
 }
 
 #[test]
-fn founders_have_their_part_though_the_first_map_they_hear_of_is_a_later_one() {
+fn initial_member_that_misses_the_first_map_still_starts_its_replicas() {
     let mut sim = NodeSim::founders(9, 9, 64);
     while sim.live().all(|node| node.map().is_none()) {
         sim.pass(TURN);
@@ -255,13 +255,13 @@ fn founders_have_their_part_though_the_first_map_they_hear_of_is_a_later_one() {
 }
 
 #[test]
-fn one_member_with_a_map_is_enough_for_all_that_are_told_of_it() {
+fn map_spreads_from_a_single_member() {
     let mut sim = NodeSim::founders(9, 9, 1);
     sim.pass(Duration::from_secs(2));
     let map = sim.node(0).map().cloned().expect("the cluster is founded");
     let told: Vec<usize> = (0..9).filter(|at| !sim.node(*at).hosts(GroupId::DIRECTORY)).collect();
     assert_eq!(told.len(), 4);
-    // The first word of it was lost.
+    // Simulate the loss of the first map on the other nodes.
     for at in (0..9).filter(|at| *at != told[0]) {
         sim.nodes[at].as_mut().expect("it runs").with_cluster(sim.now, |cluster, cx| cluster.forget_map(cx));
     }
@@ -270,7 +270,7 @@ fn one_member_with_a_map_is_enough_for_all_that_are_told_of_it() {
 }
 
 #[test]
-fn a_map_alone_makes_nobody_begin_the_new_half_of_a_partition_that_was_divided() {
+fn map_does_not_start_an_empty_replica_of_a_split_off_partition() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(1));
     let now = sim.now;
@@ -286,7 +286,7 @@ fn a_map_alone_makes_nobody_begin_the_new_half_of_a_partition_that_was_divided()
 }
 
 #[test]
-fn a_coordinator_that_dies_is_replaced_and_the_table_tells_who_is_missing() {
+fn dead_coordinator_is_replaced_and_marked_in_the_node_table() {
     let mut sim = NodeSim::founders(5, 5, 8);
     sim.pass(Duration::from_secs(3));
     let old = sim.node(0).coordinator().unwrap().node;
@@ -333,7 +333,7 @@ fn a_restarted_daemon_takes_its_predecessors_place_in_the_table_at_once() {
 }
 
 #[test]
-fn a_daemon_whose_life_file_names_the_cluster_gossips_from_its_start_on() {
+fn node_with_a_cluster_in_its_identity_file_gossips_from_startup() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let old = sim.node(2).id();
@@ -394,7 +394,7 @@ fn two_clusters_with_each_others_seeds_stay_two() {
 }
 
 #[test]
-fn who_survives_a_lost_majority_says_what_must_come_before_its_data_is_given_up() {
+fn survivor_of_a_lost_majority_explains_the_steps_before_abandoning() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     let ask = |sim: &mut NodeSim| {
@@ -417,7 +417,7 @@ fn who_survives_a_lost_majority_says_what_must_come_before_its_data_is_given_up(
     assert!(!why.contains("a running cluster"), "{why}");
 }
 
-/// What a daemon that stops says of its groups.
+/// Stops a node and returns the outlook that it reports for each group.
 fn stop(sim: &mut NodeSim, at: usize) -> Vec<Outlook> {
     let now = sim.now;
     sim.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
@@ -432,7 +432,7 @@ fn stop(sim: &mut NodeSim, at: usize) -> Vec<Outlook> {
 }
 
 #[test]
-fn a_stop_says_what_it_leaves_of_every_group() {
+fn stop_reports_each_groups_remaining_fault_tolerance() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     assert_eq!(stop(&mut sim, 2), [Outlook::LastMajority; 3]);
@@ -457,7 +457,7 @@ fn a_daemon_that_stops_leaves_and_is_gone_at_once() {
     assert_eq!(left.iter().filter(|state| **state == NodeState::Gone).count(), 1, "{left:?}");
 }
 
-/// The coordinator at a place decides to admit one that no member met.
+/// Makes the coordinator `at` admit a node that no member has seen.
 fn admit_ghost(sim: &mut NodeSim, at: usize, host: u8) {
     let info = NodeInfo::new(NodeId([host; 16]), &format!("ghost-{host}"), addr(host.into()));
     let node = sim.nodes[at].as_mut().unwrap();
@@ -465,7 +465,7 @@ fn admit_ghost(sim: &mut NodeSim, at: usize, host: u8) {
 }
 
 /// `from` passes on to `to` that `node` has left.
-fn tell_farewell(sim: &mut NodeSim, from: usize, to: usize, node: NodeId) {
+fn gossip_departure(sim: &mut NodeSim, from: usize, to: usize, node: NodeId) {
     let gossip = Gossip {
         cluster: sim.node(to).cluster(),
         from: NodeId([from as u8 + 1; 16]),
@@ -481,15 +481,15 @@ fn tell_farewell(sim: &mut NodeSim, from: usize, to: usize, node: NodeId) {
 }
 
 #[test]
-fn one_that_leaves_before_the_coordinator_met_it_is_gone_and_not_just_silent() {
+fn node_that_leaves_before_the_coordinator_sees_it_is_removed() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let coordinator = sim.node(0).coordinator().unwrap().node;
     let at = sim.live().position(|node| node.id() == coordinator).unwrap();
     let other = (at + 1) % 3;
     let slow = NodeId([9; 16]);
-    tell_farewell(&mut sim, other, at, slow);
-    // The farewell may come before what an earlier coordinator decided, and other news in between.
+    gossip_departure(&mut sim, other, at, slow);
+    // The leave message may precede the admission, with other map changes in between.
     for host in [8, 9] {
         admit_ghost(&mut sim, at, host);
         sim.pass(Duration::from_millis(500));
@@ -503,19 +503,19 @@ fn one_that_leaves_before_the_coordinator_met_it_is_gone_and_not_just_silent() {
 }
 
 #[test]
-fn who_has_left_is_called_no_more_though_nobody_can_decide_that() {
+fn departed_node_is_not_dialed_even_without_a_directory_quorum() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     assert_eq!(*sim.node(0).transport.dialed(), [addr(1), addr(2)].into());
     let gone = sim.node(2).id();
     (sim.nodes[1], sim.nodes[2]) = (None, None);
-    tell_farewell(&mut sim, 1, 0, gone);
+    gossip_departure(&mut sim, 1, 0, gone);
     sim.pass(Duration::from_secs(1));
     assert_eq!(sim.states(0), [NodeState::Up; 3]);
     assert_eq!(*sim.node(0).transport.dialed(), [addr(1)].into());
 }
 
-/// What the first of two founders says it waits for beside a second one that is set up otherwise.
+/// The waiting reason of the first of two initial members, when `set` changes the second one's configuration.
 fn said_beside(set: impl FnOnce(&mut Config)) -> String {
     let mut sim = NodeSim::founders(1, 2, 2);
     let mut config = Config::new("n1", addr(1), (0..2).map(addr).collect());
@@ -526,7 +526,7 @@ fn said_beside(set: impl FnOnce(&mut Config)) -> String {
 }
 
 #[test]
-fn a_daemon_that_hears_only_strangers_says_what_to_compare() {
+fn mismatched_peer_configuration_is_named_in_the_status() {
     use haystack_wire::ids::NetworkId;
     use haystack_wire::keys::{KeyRing, new_cluster_key};
     let key = new_cluster_key([1; 32]);
@@ -537,7 +537,7 @@ fn a_daemon_that_hears_only_strangers_says_what_to_compare() {
 }
 
 #[test]
-fn a_host_that_was_away_for_long_takes_its_predecessors_place_in_the_table_too() {
+fn node_restarted_after_long_downtime_replaces_its_predecessor() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let old = sim.node(2).id();
@@ -552,12 +552,12 @@ fn a_host_that_was_away_for_long_takes_its_predecessors_place_in_the_table_too()
 }
 
 #[test]
-fn who_gives_a_cluster_up_forgets_its_map_and_its_coordinator() {
+fn abandoning_a_cluster_clears_the_map_and_coordinator() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let (old, cluster) = (sim.node(0).id(), sim.node(0).cluster().unwrap());
     let ids: Vec<NodeId> = (0..3).map(|at| sim.node(at).id()).collect();
-    // A majority restarts, hears of the old map from who is left, and is never admitted.
+    // A majority restarts, gets the old map from the survivor, and is never admitted.
     let restart = |sim: &mut NodeSim, at: usize, node: NodeId| {
         let config =
             Config { partitions: 4, ..Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect()) };
@@ -576,7 +576,7 @@ fn who_gives_a_cluster_up_forgets_its_map_and_its_coordinator() {
     sim.pass(Duration::from_secs(10));
     assert_eq!(sim.node(1).standing(), Standing::Standby);
     assert!(sim.node(1).map().is_some(), "the map of who is left");
-    // The cure that the daemons name.
+    // Follow the remedy in the status message.
     sim.nodes[0] = None;
     sim.pass(Duration::from_secs(2));
     restart(&mut sim, 0, NodeId([20; 16]));
@@ -599,7 +599,7 @@ fn who_gives_a_cluster_up_forgets_its_map_and_its_coordinator() {
 }
 
 #[test]
-fn who_is_heard_on_its_link_is_neither_suspected_nor_succeeded() {
+fn peer_with_a_live_link_is_neither_suspected_nor_replaced() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let old = sim.node(2).id();
@@ -625,7 +625,7 @@ fn seeds_are_kept_when_their_names_cannot_be_looked_up() {
 }
 
 #[test]
-fn a_process_that_the_cluster_gave_up_says_so() {
+fn removed_node_reports_its_removal() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let (old, now) = (sim.node(2).id(), sim.now);

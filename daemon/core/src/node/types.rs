@@ -84,9 +84,9 @@ pub enum Event {
     Peer {
         /// The process.
         node: NodeId,
-        /// Where it is.
+        /// The peer's address.
         addr: SocketAddr,
-        /// Whether it came or went.
+        /// Whether the link is now up.
         up: bool,
     },
     /// A group's trusted leader changed.
@@ -96,7 +96,7 @@ pub enum Event {
         /// The leader's ballot, if one answers.
         leader: Option<Ballot>,
     },
-    /// A replica here takes part in another view.
+    /// A local replica has entered a new view.
     View(ViewStart),
     /// Something happened in the cluster.
     Cluster(ClusterEvent),
@@ -106,7 +106,7 @@ pub enum Event {
         group: GroupId,
         /// The entry's position.
         index: LogIndex,
-        /// What it is.
+        /// The entry's kind.
         kind: EntryKind,
         /// Chained hash of the log up to and with the entry.
         chain: u64,
@@ -123,7 +123,7 @@ pub enum Event {
     Leaves(Result<(), String>),
     /// Leadership is handed over, or nobody took it in time: the process may end.
     Stopped {
-        /// What that means for each group that has a replica here, in the order of their numbers.
+        /// The effect of the stop on each group with a local replica, in ID order.
         groups: Vec<(GroupId, Outlook)>,
     },
 }
@@ -131,16 +131,16 @@ pub enum Event {
 /// What is left of a group when one of its replicas stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outlook {
-    /// A majority, also after one more stop.
+    /// The group keeps its majority and can lose another replica.
     Fine,
-    /// A majority, but not after one more stop.
+    /// The group keeps its majority, but cannot lose another replica.
     LastMajority,
     /// No majority: what it stored is lost.
     Lost,
 }
 
 impl Outlook {
-    /// Of a group of `replicas` of which `live` answer, the one that stops included.
+    /// The outlook for a group of `replicas` voters with `live` reachable, including the stopping one.
     pub(super) const fn of(replicas: usize, live: usize) -> Self {
         let (left, majority) = (live.saturating_sub(1), replicas / 2 + 1);
         if left < majority {

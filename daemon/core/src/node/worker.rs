@@ -289,7 +289,7 @@ impl Worker {
         let Some(id) = self.timers.pop_due(now) else { return false };
         if let Some(group) = self.groups.get_mut(&id) {
             let [rtt, backlog] = delays(group.replicas());
-            group.set_ways(rtt, backlog);
+            group.set_delays(rtt, backlog);
             group.handle_timeout(now, &mut self.outputs);
             self.dirty.insert(id);
         }

@@ -1,4 +1,4 @@
-//! What changes around a founding: addresses, and what this process may still speak for.
+//! Changes of addresses and identity during a bootstrap.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,26 +9,25 @@ use haystack_wire::ids::{ClusterId, NodeId};
 use super::{Bootstrap, Output, Phase, founders_hash, told};
 
 impl Bootstrap {
-    /// Whether there is anything here that [`abandon`](Self::abandon) gives up.
+    /// Whether there is a cluster or proposal to [`abandon`](Self::abandon).
     pub const fn has_old_data(&self) -> bool {
         matches!(self.phase, Phase::Granted { .. } | Phase::Standby { .. })
     }
 
-    /// Whether this process granted the founding of `cluster` and took that back: it may have said for ever that the list
-    /// is dead, so it must have no vote, whatever the map says. Only a new process can take part.
+    /// Whether this process withdrew its grant for `cluster`. It may have reported the proposal as aborted, so it must
+    /// not vote even if the map lists it. Only a new process can join.
     pub fn gave_up(&self, cluster: ClusterId) -> bool {
         self.given_up.contains(&cluster)
     }
 
-    /// This process is reached at another address from now on.
+    /// Changes the advertised address.
     pub fn set_addr(&mut self, addr: SocketAddr) {
         self.me.addr = addr;
         let (standing, cluster) = told(&self.phase);
         self.push(Output::Announce(standing, cluster));
     }
 
-    /// The founders have these addresses from now on. Takes them up only while nothing is granted or proposed; tells
-    /// whether it did.
+    /// Updates the initial members' addresses, unless a proposal was made or granted. Returns whether it did.
     pub fn set_founders(&mut self, now: Instant, founders: &[SocketAddr]) -> bool {
         let distinct: BTreeSet<_> = founders.iter().collect();
         let sound = distinct.len() == self.config.founder_names.len() && distinct.contains(&self.me.addr);
@@ -45,7 +44,7 @@ impl Bootstrap {
         true
     }
 
-    /// `old` lives: this process began in a copy of its state directory, and speaks for it no more.
+    /// Stops treating `old` as a predecessor: it is alive, so this process runs in a copy of its state directory.
     pub fn disown(&mut self, old: NodeId) {
         if old == self.me.node || !self.life.knows(old) {
             return;

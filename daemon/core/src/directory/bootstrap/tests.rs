@@ -1,5 +1,4 @@
-//! Bootstrap under crashes, restarts, loss and reordering: never two clusters from one list, always one after
-//! healing.
+//! Under crashes, loss and reordering, a bootstrap never forms two clusters, and forms one once the faults end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +29,7 @@ struct BootstrapSim {
     network: Network<Message>,
     founded: BTreeSet<ClusterId>,
     members: BTreeMap<NodeId, ClusterId>,
-    /// Where each process lives or lived.
+    /// The host index of every current and past process.
     lived: BTreeMap<NodeId, usize>,
 }
 
@@ -169,7 +168,7 @@ impl BootstrapSim {
         assert!(self.founded.len() <= 1, "two clusters from one list: {:?}", self.founded);
     }
 
-    /// Everyone runs, hears everyone, and nothing is lost any more.
+    /// Starts all processes and ends all network faults.
     fn heal(&mut self) {
         self.network.heal();
         self.network.faults.loss = 0.0;
@@ -191,7 +190,7 @@ impl BootstrapSim {
 }
 
 #[test]
-fn three_that_start_together_found_one_cluster_and_all_are_members() {
+fn three_initial_members_bootstrap_one_cluster() {
     let mut sim = BootstrapSim::new(1, 3);
     (0..3).for_each(|at| sim.start(at));
     (0..300).for_each(|_| sim.turn());
@@ -200,7 +199,7 @@ fn three_that_start_together_found_one_cluster_and_all_are_members() {
 }
 
 #[test]
-fn a_single_founder_founds_alone() {
+fn single_initial_member_bootstraps_alone() {
     let mut sim = BootstrapSim::new(1, 1);
     sim.start(0);
     (0..10).for_each(|_| sim.turn());
@@ -208,7 +207,7 @@ fn a_single_founder_founds_alone() {
 }
 
 #[test]
-fn the_late_word_of_a_predecessor_does_not_hide_its_successor() {
+fn delayed_introduction_does_not_replace_the_senders_successor() {
     let mut sim = BootstrapSim::new(5, 2);
     sim.start(0);
     let addr = sim.hosts[0].addr;
@@ -229,7 +228,7 @@ fn the_late_word_of_a_predecessor_does_not_hide_its_successor() {
 }
 
 #[test]
-fn a_copy_of_a_founders_state_directory_does_not_hide_the_founder() {
+fn process_in_a_copied_state_directory_does_not_replace_the_original() {
     let mut sim = BootstrapSim::new(7, 2);
     (0..2).for_each(|at| sim.start(at));
     let addr = sim.hosts[0].addr;
@@ -249,7 +248,7 @@ fn a_copy_of_a_founders_state_directory_does_not_hide_the_founder() {
 }
 
 #[test]
-fn a_founder_that_falls_silent_is_missing_until_it_is_heard_again() {
+fn silent_initial_member_is_reported_missing_until_it_responds() {
     let mut sim = BootstrapSim::new(6, 3);
     (0..2).for_each(|at| sim.start(at));
     (0..100).for_each(|_| sim.turn());
@@ -263,7 +262,7 @@ fn a_founder_that_falls_silent_is_missing_until_it_is_heard_again() {
 }
 
 #[test]
-fn nobody_founds_while_one_is_missing_and_everyone_says_who() {
+fn bootstrap_waits_for_a_missing_member_and_names_it() {
     let mut sim = BootstrapSim::new(2, 3);
     (0..2).for_each(|at| sim.start(at));
     (0..500).for_each(|_| sim.turn());
@@ -273,7 +272,7 @@ fn nobody_founds_while_one_is_missing_and_everyone_says_who() {
 }
 
 #[test]
-fn all_restarted_at_once_is_never_a_silently_empty_cluster() {
+fn full_restart_does_not_bootstrap_an_empty_cluster() {
     let mut sim = BootstrapSim::new(3, 3);
     (0..3).for_each(|at| sim.start(at));
     (0..300).for_each(|_| sim.turn());
@@ -286,7 +285,7 @@ fn all_restarted_at_once_is_never_a_silently_empty_cluster() {
     assert_eq!(sim.members.len(), 3, "no new members");
     let standings = sim.standings();
     assert!(standings.iter().all(|text| text.contains("--abandon-old-data")), "{standings:?}");
-    // The cure: every founder gives the old data up, and only then a new cluster is founded.
+    // A new cluster forms only after every initial member has abandoned the old one.
     sim.founded.clear();
     for at in 0..3 {
         assert_eq!(sim.members.len(), 3);
@@ -298,7 +297,7 @@ fn all_restarted_at_once_is_never_a_silently_empty_cluster() {
 }
 
 #[test]
-fn a_member_or_a_host_that_sees_members_refuses_to_abandon() {
+fn abandon_is_refused_while_a_member_is_reachable() {
     let mut sim = BootstrapSim::new(4, 3);
     (0..3).for_each(|at| sim.start(at));
     (0..300).for_each(|_| sim.turn());
@@ -310,7 +309,7 @@ fn a_member_or_a_host_that_sees_members_refuses_to_abandon() {
         assert!(host.process.as_mut().unwrap().abandon(now).is_err());
     }
     assert!(sim.standings()[0].contains("joining"), "{:?}", sim.standings());
-    // Those that were there a moment ago are looked for before anybody is advised to give them up.
+    // The status suggests abandoning only after a grace period for the members to return.
     let members: Vec<NodeId> = (1..3).map(|at| sim.hosts[at].process.as_ref().unwrap().me.node).collect();
     (1..3).for_each(|at| sim.crash(at));
     members.iter().for_each(|node| sim.hosts[0].process.as_mut().unwrap().on_down(*node));
@@ -320,7 +319,7 @@ fn a_member_or_a_host_that_sees_members_refuses_to_abandon() {
 }
 
 #[test]
-fn nobody_waits_until_it_is_written_where_the_members_are() {
+fn persisting_member_addresses_is_not_awaited() {
     let mut sim = BootstrapSim::new(5, 3);
     (0..3).for_each(|at| sim.start(at));
     (0..300).for_each(|_| sim.turn());
@@ -333,7 +332,7 @@ fn nobody_waits_until_it_is_written_where_the_members_are() {
 }
 
 #[test]
-fn one_list_never_makes_two_clusters_and_always_one_after_healing() {
+fn random_faults_yield_exactly_one_cluster() {
     for seed in 0..2_000 {
         let mut sim = BootstrapSim::new(seed, if seed % 2 == 0 { 3 } else { 5 });
         let count = sim.hosts.len();
@@ -358,7 +357,7 @@ fn one_list_never_makes_two_clusters_and_always_one_after_healing() {
 }
 
 #[test]
-fn a_life_file_survives_and_a_damaged_one_is_refused() {
+fn identity_file_round_trips_and_rejects_damage() {
     let mut life = Life::fresh("n1");
     life.begin(NodeId([1; 16]));
     life.refuse(ListId(7));

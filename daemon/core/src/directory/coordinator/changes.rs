@@ -1,4 +1,4 @@
-//! The coordinator's part in changing views: plans made, asked for, followed, and given up.
+//! Opens, tracks and aborts the coordinator's reconfiguration plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,31 +13,31 @@ use super::super::machine::{DirectoryCommand, DirectoryMachine, News, Proposal, 
 use super::super::planner::{self, Calm, Intent, Situation};
 use super::{Health, PROPOSED_AGAIN};
 
-/// After so long without a change of the node table what nodes carry is levelled (judgement: several that join together
-/// are there by then).
+/// Rebalancing starts once the node table is unchanged for this long, so that nodes joining together are handled
+/// together.
 const CALM_AFTER: Duration = Duration::from_secs(5);
-/// After so long a node that is missing is not expected back (judgement: a host starts anew within it).
+/// A node missing for this long is not expected back. Long enough for a reboot.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
-/// A plan that copies nothing for so long gets nowhere (judgement: a replica answers or is suspected within seconds).
+/// A plan that copies nothing for this long is stuck. Failures are detected within seconds.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
-/// A copy that began anew so often is told of (judgement: leaders that change are no reason to do anything).
+/// A copy that restarts this often is reported. Fewer restarts are normal during leader changes.
 const ANEW_MOST: u32 = 3;
-/// How long a group does without the nodes with which it got nowhere.
+/// How long a group avoids the target nodes of a stuck plan.
 const AVOIDED_FOR: Duration = Duration::from_secs(300);
 
-/// What is known of an open plan.
+/// The progress of an open plan.
 #[derive(Clone, Copy, Debug)]
-struct Followed {
+struct PlanProgress {
     since: Instant,
-    /// When it last got on.
+    /// When the copy last made progress.
     moved: Instant,
     copied: u64,
     total: u64,
-    /// How often what was copied was for nothing.
+    /// How often the copy has restarted.
     anew: u32,
 }
 
-/// All that plans follow from: the same again needs no thought.
+/// The planner's inputs. Planning is skipped while they are unchanged.
 #[derive(Debug, PartialEq, Eq)]
 struct Basis {
     epoch: Epoch,
@@ -48,14 +48,14 @@ struct Basis {
     calm: Calm,
 }
 
-/// What the coordinator in office knows of changes.
+/// The coordinator's unreplicated state about plans.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// The newest word of groups that the map may not have.
+    /// Each group's latest report, until the map reflects it.
     reports: BTreeMap<GroupId, GroupReport>,
-    followed: BTreeMap<PlanId, Followed>,
+    followed: BTreeMap<PlanId, PlanProgress>,
     avoided: BTreeMap<GroupId, (BTreeSet<NodeId>, Instant)>,
-    /// The states of nodes, and since when they are so.
+    /// The node states, and when they last changed.
     table: Option<(Vec<(NodeId, NodeState)>, Instant)>,
     hurried: bool,
     judged: Option<(Basis, Intent, Instant)>,
@@ -66,30 +66,30 @@ impl Changes {
         if let Some(progress) = report.progress
             && let Some(followed) = self.followed.get_mut(&progress.plan)
         {
-            // Newcomers that have all follow the log. How long that takes is up to what clients write.
+            // Learners with the whole snapshot are not stuck: their catch-up time depends on the write load.
             let is_copied = progress.total > 0 && progress.copied == progress.total;
             if progress.copied > followed.copied || is_copied {
                 followed.moved = now;
             }
-            // Reports that overtake each other tell of a little less.
+            // A small decrease is only a reordered report.
             followed.anew += u32::from(progress.copied < followed.copied / 2);
             (followed.copied, followed.total) = (progress.copied, progress.total);
         }
         let age = |report: &GroupReport| (report.history, report.view);
         let known = self.reports.get(&report.group);
-        // An equal one may tell of a split.
+        // A report of the same view may announce a split.
         let newer = known.is_none_or(|known| age(known) <= age(&report));
         if newer && (known.is_some() || self.reports.len() <= GROUPS_LIMIT) {
             self.reports.insert(report.group, GroupReport { progress: None, ..report });
         }
     }
 
-    /// Levels at once.
+    /// Skips the delay before rebalancing.
     pub(super) const fn hurry(&mut self) {
         self.hurried = true;
     }
 
-    /// The views that groups told of and the map does not have.
+    /// Commands that record reported views which the map lacks.
     pub(super) fn views(&mut self, directory: &DirectoryMachine) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
         self.reports.retain(|group, report| {
@@ -97,7 +97,7 @@ impl Changes {
             if *group == GroupId::DIRECTORY {
                 return told > (map.history, map.directory.view);
             }
-            // One that the map does not know has its slots from another, which is to tell of it too.
+            // Keep the report of an unknown group until its parent reports the split.
             map.partition(*group).is_none_or(|known| {
                 let same = report.slots == Some(known.slots());
                 told > (known.history, known.view) || (told == (known.history, known.view) && !same)
@@ -106,7 +106,7 @@ impl Changes {
         self.reports.values().filter_map(|report| self.recorded(directory, map, report)).collect()
     }
 
-    /// How to record what a group told. One that gave slots away waits for whoever has them now.
+    /// The command that records a report. A split is recorded only once the new groups have reported too.
     fn recorded(
         &self,
         directory: &DirectoryMachine,
@@ -124,7 +124,7 @@ impl Changes {
                 first == Some(Slot(last.0 + 1)) && map.partition(other.group).is_none()
             };
             let candidates = self.reports.values().filter(follows);
-            // Only an administrator who gave up a majority can have made two of them: the planned one, or the newest.
+            // Two groups claim the same slots only after a forced recovery. Prefer the planned one, then the newest.
             let planned = directory.plans().get(&report.group).and_then(|plan| plan.split.as_ref());
             let rank = |other: &&GroupReport| {
                 (planned.is_some_and(|planned| planned.group == other.group), other.history, other.group)
@@ -141,7 +141,7 @@ impl Changes {
         })
     }
 
-    /// What is to be planned or let go of now.
+    /// Commands that open or abort plans.
     pub(super) fn judge(
         &mut self,
         now: Instant,
@@ -174,7 +174,7 @@ impl Changes {
             avoided: &basis.avoided,
             calm: basis.calm,
         });
-        // While plans are open, more may follow from what comes of them.
+        // A requested rebalance lasts until no plan is open, since finished plans can lead to more.
         if basis.calm >= Calm::Short && intent.open.is_empty() && basis.plans.is_empty() {
             self.hurried = false;
         }
@@ -184,15 +184,15 @@ impl Changes {
         commands
     }
 
-    /// Notes which plans are open. Those that get nowhere are returned, and their newcomers avoided.
+    /// Tracks the open plans. Returns the stuck ones, whose target nodes are then avoided.
     fn follow(&mut self, now: Instant, directory: &DirectoryMachine) -> BTreeSet<PlanId> {
         let open: BTreeMap<PlanId, &Plan> = directory.plans().values().map(|plan| (plan.id, plan)).collect();
         self.followed.retain(|plan, _| open.contains_key(plan));
         let mut stuck = BTreeSet::new();
         for (id, plan) in open {
-            let fresh = Followed { since: now, moved: now, copied: 0, total: 0, anew: 0 };
+            let fresh = PlanProgress { since: now, moved: now, copied: 0, total: 0, anew: 0 };
             let followed = self.followed.entry(id).or_insert(fresh);
-            // A split copies nothing, and nobody else can do it: it waits until its group is led.
+            // A split copies nothing and has no alternative target, so it is never stuck.
             if plan.split.is_some() || now.saturating_since(followed.moved) < STUCK_AFTER {
                 continue;
             }
@@ -202,7 +202,7 @@ impl Changes {
         stuck
     }
 
-    /// A group does without the newcomers of a plan for a while.
+    /// Makes the plan's group avoid its target nodes for [`AVOIDED_FOR`].
     pub(super) fn avoid(&mut self, now: Instant, directory: &DirectoryMachine, plan: &Plan) {
         let present = directory.map().and_then(|map| map.replicas_of(plan.group)).unwrap_or_default();
         let newcomers = plan.replicas.iter().copied().filter(|node| !present.contains(node));
@@ -211,7 +211,7 @@ impl Changes {
         avoided.1 = now;
     }
 
-    /// What would come of a command, and of calm.
+    /// Dry run of a command, assuming stable membership.
     pub(super) fn foresee(
         &self,
         directory: &DirectoryMachine,
@@ -228,7 +228,7 @@ impl Changes {
                 News::Done(_) | News::Aborted(_) => None,
             }));
         }
-        // All that is to come, not only what may go on at once.
+        // Lift the concurrency limit so that all resulting plans are shown.
         if let Some(map) = after.map() {
             let most = Settings { max_concurrent_repairs: u32::MAX, ..map.settings };
             after.execute(&DirectoryCommand::Set(most).to_bytes());
@@ -278,7 +278,7 @@ impl Changes {
         Plans { plans, held_up: held_up.collect::<Vec<_>>().join("; ") }
     }
 
-    /// Which copies may never end, and what to do about it.
+    /// A warning, with the remedy, about copies that keep restarting.
     fn copied_anew(&self, directory: &DirectoryMachine) -> Option<String> {
         let is_anew = |plan: &&Plan| self.followed.get(&plan.id).is_some_and(|known| known.anew >= ANEW_MOST);
         let groups: Vec<GroupId> =
@@ -305,7 +305,7 @@ impl Changes {
     }
 }
 
-/// What every group with an open plan is to be asked: all its present replicas, since any of them may lead.
+/// The change request for each open plan, addressed to all current voters since any of them may lead.
 pub(super) fn messages(directory: &DirectoryMachine) -> Vec<(Vec<NodeId>, ViewMessage)> {
     let ask = |plan: &Plan| {
         let to = directory.map()?.replicas_of(plan.group)?.to_vec();

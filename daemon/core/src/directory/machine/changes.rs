@@ -1,4 +1,4 @@
-//! Commands about who serves what: drains, plans, and the views that groups have decided.
+//! Applies placement commands: drains, plans and reported views.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use haystack_wire::message::view::GroupReport;
 use super::{DirectoryMachine, News, Proposal, Rejection, named};
 use crate::directory::history;
 
-/// Whether a node may hold replicas for all that the table says: it takes part, or has only just fallen silent.
+/// Whether a node in this state may hold replicas.
 const fn takes_part(state: NodeState) -> bool {
     matches!(state, NodeState::Joining | NodeState::Up | NodeState::Suspect)
 }
@@ -51,7 +51,7 @@ impl DirectoryMachine {
         if record.state != NodeState::Draining {
             return Err(Rejection::Unchanged);
         }
-        // If it is silent that will be found out again.
+        // If the node is silent, the coordinator will mark it again.
         record.state = NodeState::Up;
         self.heirs.remove(&node);
         Ok(())
@@ -67,7 +67,7 @@ impl DirectoryMachine {
         if map.degree == degree {
             return Err(Rejection::Unchanged);
         }
-        // Less than now is always possible.
+        // Lowering the replication factor is always allowed.
         if nodes < degree as usize && degree > map.degree {
             return Err(Rejection::TooFewNodes { nodes });
         }
@@ -117,7 +117,7 @@ impl DirectoryMachine {
         if (replicas == *present) != split.is_some() {
             return Err(Rejection::Unchanged);
         }
-        // Who leaves on purpose leaves no gap. The coordinator may have planned before more replicas were asked for.
+        // A drain must not reduce redundancy. The plan may predate an increase of the replication factor.
         let kept = present.len().min(map.degree as usize);
         let leaves = matches!(purpose, Purpose::Drain | Purpose::Replace) && group != GroupId::DIRECTORY;
         if leaves && replicas.len() < kept {
@@ -137,8 +137,8 @@ impl DirectoryMachine {
         Ok(PlanId(self.last_plan))
     }
 
-    /// The partition that a group gives its slots from `at` on to. One that the group has heard of in this view stays
-    /// the one: it may exist already.
+    /// The partition that a split at `at` creates. An earlier split planned in this view is reused, since the group may
+    /// have performed it.
     fn new_partition(&self, map: &PartitionMap, group: GroupId, at: Slot) -> Result<Partition, Rejection> {
         if let Some(loose) = self.loose.get(&group).and_then(|plan| plan.split.clone()) {
             return Ok(loose);
@@ -165,8 +165,8 @@ impl DirectoryMachine {
         Ok(())
     }
 
-    /// A group says which view is in force and which slots it serves, and `new` ones who has the others now. Whatever it
-    /// has decided is recorded, planned or not; what is older than what is known is void.
+    /// Records a group's view and slots, and the `new` groups split off from it, whether planned or not. Outdated
+    /// reports are rejected.
     pub(super) fn record(
         &mut self,
         report: &GroupReport,
@@ -227,13 +227,13 @@ impl DirectoryMachine {
         Ok(())
     }
 
-    /// After a loss there may be groups that this directory forgot: none of their numbers is given again.
+    /// Skips IDs after a forced recovery, since the lost directory may have issued them.
     pub(super) const fn pass_numbers(&mut self) {
         self.last_group = self.last_group.saturating_add(GROUPS_LIMIT as u32);
     }
 }
 
-/// The partitions that have what a group has given away: none if it has what the map says.
+/// The new partitions that cover the slots which `old` no longer has. Empty if it has not split.
 fn parts(map: &PartitionMap, old: &GroupReport, new: &[GroupReport]) -> Result<Vec<Partition>, Rejection> {
     let Some(known) = map.partition(old.group) else { return Ok(Vec::new()) };
     let slots = old.slots.ok_or(Rejection::Slots)?;
@@ -286,8 +286,8 @@ fn take_view(map: &mut PartitionMap, report: &GroupReport) {
     }
 }
 
-/// The row of a node that a view names and the table does not. It has left the table meanwhile, if it is known to be gone.
-/// Else a directory that was lost admitted it: it may live, and hold all that there is of the group.
+/// A placeholder row for a voter that is missing from the node table. Unless it is known to be removed, a lost
+/// directory admitted it, and it may hold the group's only copy.
 fn nameless(node: NodeId, is_gone: bool) -> NodeRecord {
     let state = if is_gone { NodeState::Gone } else { NodeState::Suspect };
     NodeRecord { info: NodeInfo::new(node, &node.short(), NodeInfo::UNLOCATED), state }

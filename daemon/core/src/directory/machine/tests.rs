@@ -37,7 +37,7 @@ fn state(machine: &DirectoryMachine, number: u8) -> Option<NodeState> {
 }
 
 #[test]
-fn nothing_is_decided_before_the_map_and_the_map_only_once() {
+fn first_map_must_come_first_and_only_once() {
     let mut machine = DirectoryMachine::default();
     assert!(!apply(&mut machine, DirectoryCommand::Admit(info(4))));
     assert!(!decide(&mut machine, 1, NodeState::Down));
@@ -48,7 +48,7 @@ fn nothing_is_decided_before_the_map_and_the_map_only_once() {
 }
 
 #[test]
-fn a_node_is_admitted_once_and_under_a_name_of_its_own() {
+fn admission_rejects_duplicate_ids_and_names() {
     let mut machine = founded();
     assert!(apply(&mut machine, DirectoryCommand::Admit(info(4))));
     assert_eq!(state(&machine, 4), Some(NodeState::Joining));
@@ -62,7 +62,7 @@ fn a_node_is_admitted_once_and_under_a_name_of_its_own() {
 }
 
 #[test]
-fn who_is_gone_never_comes_back() {
+fn removed_node_is_never_readmitted() {
     let mut machine = founded();
     assert!(apply(&mut machine, DirectoryCommand::Admit(info(4))));
     assert!(decide(&mut machine, 4, NodeState::Gone));
@@ -76,7 +76,7 @@ fn who_is_gone_never_comes_back() {
 }
 
 #[test]
-fn the_gone_that_are_remembered_are_bounded() {
+fn list_of_removed_nodes_is_bounded() {
     let mut machine = founded();
     for number in 0..GONE_KEPT as u32 + 10 {
         let mut node = [0xee; 16];
@@ -91,7 +91,7 @@ fn the_gone_that_are_remembered_are_bounded() {
 }
 
 #[test]
-fn a_node_that_moves_is_described_anew() {
+fn describe_updates_a_moved_node() {
     let mut machine = founded();
     let moved = NodeInfo { addr: SocketAddr::from(([10, 9, 9, 9], 7400)), ..info(2) };
     assert!(apply(&mut machine, DirectoryCommand::Describe(moved.clone())));
@@ -100,7 +100,7 @@ fn a_node_that_moves_is_described_anew() {
 }
 
 #[test]
-fn entries_that_make_no_sense_change_nothing() {
+fn malformed_entries_change_nothing() {
     let mut machine = founded();
     let before = machine.clone();
     let mut trailing = DirectoryCommand::Admit(info(4)).to_bytes().to_vec();

@@ -4,7 +4,7 @@ use haystack_wire::ids::ClusterId;
 
 use super::*;
 
-/// Founders in so many zones and hosts (0: not told), on addresses of their own.
+/// A proposal of `count` nodes with distinct addresses, spread over `zones` and `hosts` (0 for no labels).
 fn list(count: usize, zones: usize, hosts: usize, partitions: u32, degree: u32) -> FoundingList {
     let word = |at: usize, of: usize, letter: char| match of {
         0 => String::new(),
@@ -85,7 +85,7 @@ fn replicas_are_in_different_zones_where_there_are_enough_and_still_even() {
 
 #[test]
 fn replicas_are_on_different_hosts_even_where_zones_are_unlike_in_size() {
-    // Two zones only, nodes two to a host: hosts apart before loads even.
+    // Two zones, and two nodes per host: separate hosts take priority over even load.
     let list = list(8, 2, 4, 64, 3);
     let map = founding_map(&list);
     for partition in &map.partitions {
@@ -96,7 +96,7 @@ fn replicas_are_on_different_hosts_even_where_zones_are_unlike_in_size() {
 }
 
 #[test]
-fn the_directory_has_one_two_three_or_five_replicas_apart_from_each_other() {
+fn directory_replicas_scale_with_the_cluster_and_are_spread_out() {
     for (count, wanted) in [(1, 1), (2, 2), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5), (64, 5)] {
         assert_eq!(directory_replicas(&list(count, 0, 0, 8, 3)).len(), wanted, "{count} founders");
     }
@@ -108,6 +108,6 @@ fn the_directory_has_one_two_three_or_five_replicas_apart_from_each_other() {
 }
 
 #[test]
-fn placement_depends_on_nothing_but_the_list() {
+fn placement_is_deterministic() {
     assert_eq!(founding_map(&list(9, 0, 0, 64, 3)), founding_map(&list(9, 0, 0, 64, 3)));
 }

@@ -1,14 +1,13 @@
-//! Levelling: replicas farther apart where that is possible, then as many on every node as on any other.
+//! Rebalancing: first spreads replicas over failure domains, then evens out the replica counts.
 
 use haystack_wire::ids::GroupId;
 
-use super::super::placement::{Burden, nearness};
+use super::super::placement::{Load, nearness};
 use super::Present;
 use super::survey::Survey;
 
-/// At most `room` moves of replicas, each of another group, from one node to another. All nodes that hold replicas are
-/// fit. Every one of them brings replicas apart, or is part of a chain that levels and brings none together: so there is
-/// an end to it.
+/// Up to `room` replica moves, at most one per group. All nodes with replicas must be healthy. Each move improves the
+/// spread, or is part of a chain that improves the balance without harming the spread, so rebalancing terminates.
 pub(super) fn moves<'a>(
     survey: &Survey<'_>,
     groups: &[&'a Present],
@@ -19,7 +18,7 @@ pub(super) fn moves<'a>(
     if !apart.is_empty() {
         return apart;
     }
-    // Only nodes that are fit take part, by their places among these.
+    // From here on, nodes are indexes into `fit`.
     let infos: Vec<_> = fit.iter().map(|at| survey.infos[*at]).collect();
     let mut loads: Vec<usize> = fit.iter().map(|at| survey.loads[*at]).collect();
     let place = |at: &usize| fit.binary_search(at).ok();
@@ -28,12 +27,12 @@ pub(super) fn moves<'a>(
         free.iter().map(|now| now.replicas.iter().filter_map(place).collect()).collect();
     let mut moves = Vec::new();
     while moves.len() < room {
-        let Some(chain) = Burden::Replicas(&infos).chain(&replicas, &loads) else { break };
-        // From its end, so that nobody carries more meanwhile if there is no room for all of it.
+        let Some(chain) = Load::Replicas(&infos).chain(&replicas, &loads) else { break };
+        // Start at the chain's end, so that a partly applied chain overloads no node.
         for (group, from, to) in chain.into_iter().rev().take(room - moves.len()) {
             loads[from] -= 1;
             loads[to] += 1;
-            // One view at a time.
+            // Exclude the group from further moves in this round.
             replicas[group].clear();
             moves.push((*free[group], fit[from], fit[to]));
         }

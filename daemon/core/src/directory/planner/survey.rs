@@ -1,4 +1,4 @@
-//! How nodes are and what they carry, and what a group's next view is by that.
+//! Summarizes node health and load, and derives each group's next view from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +10,16 @@ use super::super::health::Health;
 use super::super::placement::{closeness, nearness, shuffle};
 use super::{Calm, Situation};
 
-/// How a node is.
+/// A node's availability for placement.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Standing {
     pub(super) state: NodeState,
-    /// It answers.
     pub(super) answers: bool,
-    /// The members take it for dead, or it is.
+    /// Declared dead by gossip, or proven to have ended.
     pub(super) silent: bool,
-    /// Its replicas are to be replaced without it.
+    /// Its replicas must be rebuilt from other nodes.
     pub(super) lost: bool,
-    /// Its replicas are to be moved away, with its help.
+    /// Its replicas must move, but still work.
     pub(super) leaves: bool,
 }
 
@@ -30,7 +29,7 @@ impl Standing {
         let silent = gone || matches!(health, Health::Silent | Health::Ended);
         let lost = gone
             || (state == NodeState::Down && !paused)
-            // An administrator has given it up already.
+            // No hold-down applies, since an administrator is already removing the node.
             || (state == NodeState::Draining && silent);
         Self {
             state,
@@ -41,30 +40,30 @@ impl Standing {
         }
     }
 
-    /// It may be given replicas.
+    /// Whether the node may receive new replicas.
     pub(super) fn fit(&self) -> bool {
         self.state == NodeState::Up && self.answers
     }
 
-    /// It keeps what it has.
+    /// Whether the node keeps its replicas.
     pub(super) const fn stays(&self) -> bool {
         !self.lost && !self.leaves
     }
 
-    /// What it was given it may still take.
+    /// Whether the node remains a valid target of an open plan.
     pub(super) const fn may_come(&self) -> bool {
         self.stays() && !self.silent
     }
 }
 
-/// What comes next for a group.
+/// The change that a group needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// It is as it should be, or what is missing will come by itself.
+    /// No change is needed now.
     Fine,
-    /// There is no node to take what has to be taken.
+    /// A new replica is needed, but no node can take it.
     NoSpare,
-    /// Another view.
+    /// Move to a view with these voters.
     Change { replicas: Vec<usize>, purpose: Purpose },
 }
 
@@ -74,22 +73,22 @@ enum Step {
     Swap(usize, usize),
     Add(usize),
     Drop(usize),
-    /// Somebody has to come, and nobody is there.
+    /// A new replica is needed, but no node can take it.
     Short,
 }
 
-/// All nodes, by their places in the table of the map.
+/// The health and load of all nodes, indexed like the map's node table.
 pub(super) struct Survey<'a> {
     pub(super) map: &'a PartitionMap,
     pub(super) infos: Vec<&'a NodeInfo>,
     pub(super) nodes: Vec<Standing>,
-    /// Nobody who is missing is expected back soon.
+    /// Whether missing nodes are no longer expected back.
     pub(super) settled: bool,
     pub(super) avoided: &'a BTreeMap<GroupId, BTreeSet<NodeId>>,
     heirs: &'a BTreeMap<NodeId, NodeId>,
-    /// Replicas of partitions, as they will be with the open plans.
+    /// Partition replicas per node once the open plans complete.
     pub(super) loads: Vec<usize>,
-    /// First places in partitions.
+    /// Preferred leaderships per node.
     leads: Vec<usize>,
 }
 
@@ -110,7 +109,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Counts what every node carries, or will once the open plans are done.
+    /// Computes each node's load as if the open plans were complete.
     pub(super) fn count(&mut self, open: &BTreeMap<GroupId, &Plan>) {
         for partition in &self.map.partitions {
             let plan = open.get(&partition.group);
@@ -123,7 +122,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// A group is to have these replicas instead of those.
+    /// Updates the loads for a group that moves from `before` to `after`.
     pub(super) fn shift(&mut self, group: GroupId, before: &[usize], after: &[usize]) {
         if group == GroupId::DIRECTORY {
             return;
@@ -136,7 +135,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// A plan that was counted is let go of.
+    /// Reverts the load changes of an aborted plan.
     pub(super) fn take_back(&mut self, plan: &Plan) {
         let places =
             |nodes: &[NodeId]| -> Vec<usize> { nodes.iter().filter_map(|node| self.at(*node)).collect() };
@@ -145,13 +144,13 @@ impl<'a> Survey<'a> {
         self.shift(plan.group, &planned, &present);
     }
 
-    /// The place of a node in the table.
+    /// A node's index in the node table.
     pub(super) fn at(&self, node: NodeId) -> Option<usize> {
         self.infos.binary_search_by_key(&node, |info| info.node).ok()
     }
 
-    /// How many nodes can be counted on for the directory, now or soon. One that is down while repairs are paused keeps
-    /// what it has, and can take nothing.
+    /// The number of nodes available to the directory now or soon. While repairs are paused, a down node keeps its
+    /// replica but gets no new one.
     pub(super) fn partners(&self, directory: &[usize]) -> usize {
         let counts = |at: &usize| {
             let node = &self.nodes[*at];
@@ -168,13 +167,13 @@ impl<'a> Survey<'a> {
         replicas.iter().filter(|at| self.nodes[**at].answers).count()
     }
 
-    /// Whether a group can decide anything.
+    /// Whether a majority of these replicas is reachable.
     pub(super) fn has_majority(&self, replicas: &[usize]) -> bool {
         2 * self.answering(replicas) > replicas.len()
     }
 
-    /// How soon a group needs help, least first: those that lost a replica by how many more they can lose, then those
-    /// with one that leaves, then the others.
+    /// A sort key, most urgent first: groups that lost a replica, by remaining fault tolerance; then draining groups;
+    /// then the rest.
     pub(super) fn urgency(&self, replicas: &[usize]) -> (u8, usize) {
         if replicas.iter().any(|at| self.nodes[*at].lost) {
             return (0, self.answering(replicas).saturating_sub(replicas.len() / 2 + 1));
@@ -182,7 +181,7 @@ impl<'a> Survey<'a> {
         (if replicas.iter().any(|at| self.nodes[*at].leaves) { 1 } else { 2 }, 0)
     }
 
-    /// Whether most of a next view were in the present one and answer: then it goes on if all newcomers fail.
+    /// Whether reachable current voters form a majority of `next`, so that it survives the failure of all learners.
     fn is_sound(&self, current: &[usize], next: &[usize]) -> bool {
         let known = next.iter().filter(|at| current.contains(at) && self.nodes[**at].answers).count();
         2 * known > next.len()
@@ -206,7 +205,7 @@ impl<'a> Survey<'a> {
                 next = trial;
                 continue;
             }
-            // Too few know each other for that: first one more, then one less.
+            // The views would overlap too little, so add a voter now and remove one later.
             if let (Step::Swap(_, new) | Step::Add(new), true) = (step, next == current) {
                 let grown = put(&next, None, Some(new));
                 if current.len() == 1 || self.is_sound(current, &grown) {
@@ -216,7 +215,7 @@ impl<'a> Survey<'a> {
             break;
         }
         if next != current {
-            // A new view never names who is gone.
+            // A new view must not include removed nodes.
             next.retain(|at| self.nodes[*at].state != NodeState::Gone);
             return Next::Change { purpose: self.purpose(current), replicas: next };
         }
@@ -253,15 +252,15 @@ impl<'a> Survey<'a> {
         }
         if next.len() > degree {
             let out = lost.or(leaver).or_else(|| self.surplus(group, next))?;
-            // As long as another one is silent, one that answers is not spare.
+            // Keep a reachable replica while the group needs it to make up for a silent one.
             let spare = !self.nodes[out].answers || self.answering(next) > degree;
             return spare.then_some(Step::Drop(out));
         }
         None
     }
 
-    /// Whether a lost replica that nobody replaces is better let go of: it never comes back, or the group can lose more
-    /// of the others then. Else it may be back before anybody else is there.
+    /// Whether to drop a lost replica that has no replacement: only if it cannot return, or dropping it improves fault
+    /// tolerance.
     fn is_better_without(&self, next: &[usize], at: usize) -> bool {
         let lost = next.iter().filter(|at| self.nodes[**at].lost).count();
         let majority = |count: usize| count / 2 + 1;
@@ -270,8 +269,8 @@ impl<'a> Survey<'a> {
             && (self.nodes[at].state == NodeState::Gone || majority(next.len() - lost) < majority(next.len()))
     }
 
-    /// Who is to join a group, in the place of `out`: its heir, else the farthest from the others, of those the one
-    /// that carries least.
+    /// The node that replaces `out`: the administrator's choice, or else the least loaded of those farthest from the
+    /// other replicas.
     fn newcomer(&self, group: GroupId, next: &[usize], out: Option<usize>) -> Option<usize> {
         let avoided = self.avoided.get(&group);
         let may = |at: &usize| {
@@ -283,7 +282,7 @@ impl<'a> Survey<'a> {
             if self.nodes[heir].fit() {
                 return Some(heir);
             }
-            // It is worth waiting for, as long as nothing is missing.
+            // Wait for the chosen replacement while the outgoing replica still works.
             if self.nodes[heir].stays() && out.is_some_and(|out| self.nodes[out].answers) {
                 return None;
             }
@@ -297,8 +296,8 @@ impl<'a> Survey<'a> {
             .min_by_key(|at| (near(*at), load(*at), shuffle(group.0 as usize, self.infos[*at])))
     }
 
-    /// Who is to leave a group that has too many: one that does not answer, else the one closest to the others, of those
-    /// the one that carries most.
+    /// The replica to drop from an oversized group: an unreachable one, or else the most loaded of those closest to the
+    /// others.
     fn surplus(&self, group: GroupId, next: &[usize]) -> Option<usize> {
         let near = |at: usize| nearness(&self.infos, next, at, at);
         let load = |at: usize| if group == GroupId::DIRECTORY { 0 } else { self.loads[at] };
@@ -308,14 +307,14 @@ impl<'a> Survey<'a> {
             .map(|(_, at)| at)
     }
 
-    /// The view in which `to` takes the place of `from`, or comes first if too few would know each other.
+    /// The view with `to` in place of `from`, or with both if the views would otherwise overlap too little.
     pub(super) fn swap(&self, current: &[usize], from: usize, to: usize) -> Vec<usize> {
         let swapped = put(current, Some(from), Some(to));
         if self.is_sound(current, &swapped) { swapped } else { put(current, None, Some(to)) }
     }
 
-    /// The replicas in order of preference for leading: who stays before who comes, and the first place to whoever has
-    /// the fewest.
+    /// Orders voters by leader preference: current voters before new ones, headed by the one with the fewest
+    /// leaderships.
     pub(super) fn arrange(&self, group: GroupId, current: &[usize], next: &[usize]) -> Vec<usize> {
         let mut order: Vec<usize> = next.to_vec();
         order.sort_by_key(|at| {

@@ -25,7 +25,7 @@ struct Model {
 }
 
 fn id(number: u8) -> NodeId {
-    // Not in order, so that nothing depends on it.
+    // Scramble the IDs, so that no test depends on their order.
     NodeId([number.wrapping_mul(167); 16])
 }
 
@@ -77,7 +77,7 @@ impl Model {
         self.run(DirectoryCommand::Decide { node, state })
     }
 
-    /// A node ends, and that is proven or not.
+    /// Kills a node. `proven` says whether the cluster has proof of its death.
     fn kill(&mut self, node: NodeId, proven: bool) {
         self.health.insert(node, if proven { Health::Ended } else { Health::Silent });
         self.decide(node, if proven { NodeState::Gone } else { NodeState::Down });
@@ -107,7 +107,7 @@ impl Model {
         core::iter::once((GroupId::DIRECTORY, map.directory.replicas.clone())).chain(partitions).collect()
     }
 
-    /// One judgement, by the rules. True if there was anything to do.
+    /// Runs the planner once and checks its plans. Returns whether it did anything.
     fn judge(&mut self) -> bool {
         let intent = self.intent();
         assert_eq!(intent, self.intent(), "everybody plans the same");
@@ -124,7 +124,7 @@ impl Model {
         !intent.open.is_empty() || !intent.abort.is_empty()
     }
 
-    /// No step breaks a rule.
+    /// Asserts the placement invariants for one plan.
     fn check(&self, proposal: &Proposal) {
         let map = self.map();
         let current = map.replicas_of(proposal.group).unwrap();
@@ -145,7 +145,7 @@ impl Model {
         assert!(proposal.purpose != Purpose::Balance || !missing, "repairs go first: {proposal:?}");
     }
 
-    /// The group of a plan does what it says, if it can.
+    /// Completes a group's open plan, if possible.
     fn carry_out(&mut self, group: GroupId) {
         let plan = self.directory.plans()[&group].clone();
         let current = self.map().replicas_of(group).unwrap().to_vec();
@@ -164,7 +164,7 @@ impl Model {
         groups.into_iter().for_each(|group| self.carry_out(group));
     }
 
-    /// Until nothing is left to do.
+    /// Plans and completes changes until none is left.
     fn settle(&mut self) -> usize {
         for round in 0..2000 {
             if !self.judge() && self.directory.plans().is_empty() {
@@ -185,7 +185,7 @@ impl Model {
         fit.map(|row| count(row.info.node)).collect()
     }
 
-    /// All is as it is to be.
+    /// Asserts that the final placement is correct.
     fn check_settled(&self) {
         let map = self.map();
         let loads = self.loads();
@@ -205,7 +205,7 @@ impl Model {
 }
 
 #[test]
-fn a_founded_cluster_stays_as_it_is() {
+fn new_cluster_needs_no_plans() {
     for (nodes, zones, partitions, degree) in [
         (1, 0, 4, 1),
         (1, 0, 4, 3),
@@ -221,7 +221,7 @@ fn a_founded_cluster_stays_as_it_is() {
 }
 
 #[test]
-fn any_cluster_comes_to_rest_with_everything_in_place() {
+fn placement_converges_after_random_disturbances() {
     for seed in 0..300 {
         let mut rng = Rng::from_u64(seed);
         let nodes = 1 + rng.below(9) as u8;
@@ -240,10 +240,10 @@ fn any_cluster_comes_to_rest_with_everything_in_place() {
                 }
             }
         }
-        // Whoever never comes back is given up in the end.
+        // Finally remove the nodes that never returned.
         let silent: Vec<NodeId> = model.health.keys().copied().filter(|node| !model.alive(*node)).collect();
         silent.into_iter().for_each(|node| model.kill(node, true));
-        // A drain without a spare node waits for one, or for an administrator who thinks again.
+        // A drain without a spare node waits until one joins or the drain is cancelled.
         let drained = |model: &Model| {
             let map = model.map();
             map.nodes.iter().find(|row| row.state == NodeState::Draining).map(|row| row.info.node)
@@ -259,7 +259,7 @@ fn any_cluster_comes_to_rest_with_everything_in_place() {
     }
 }
 
-/// Something happens to a node, but no group loses its majority, in this view or the next.
+/// Applies a random node event that costs no current or planned view its majority.
 fn disturb(model: &mut Model, rng: &mut Rng) {
     let nodes: Vec<NodeId> = model.map().nodes.iter().map(|row| row.info.node).collect();
     let node = nodes[rng.below(nodes.len() as u64) as usize];
@@ -301,7 +301,7 @@ fn disturb(model: &mut Model, rng: &mut Rng) {
 }
 
 #[test]
-fn a_node_that_joins_gets_its_part_and_nothing_else_moves() {
+fn join_moves_only_the_new_nodes_share_of_replicas() {
     let mut model = Model::new(3, 0, 64, 3);
     let node = model.join();
     model.settle();
@@ -325,7 +325,7 @@ fn a_daemon_that_is_started_again_takes_the_place_of_its_predecessor() {
 }
 
 #[test]
-fn repairs_push_balance_aside_and_the_directory_never_waits() {
+fn repairs_preempt_rebalancing_and_the_directory_never_waits() {
     let mut model = Model::new(5, 0, 32, 3);
     model.join();
     model.join();
@@ -341,7 +341,7 @@ fn repairs_push_balance_aside_and_the_directory_never_waits() {
 }
 
 #[test]
-fn silence_of_half_the_nodes_and_paused_repairs_move_nothing_and_say_so() {
+fn mass_silence_or_paused_repairs_block_moves_with_a_reason() {
     let mut model = Model::new(4, 0, 8, 3);
     model.join();
     model.settle();
@@ -368,7 +368,7 @@ fn silence_of_half_the_nodes_and_paused_repairs_move_nothing_and_say_so() {
 }
 
 #[test]
-fn spares_and_drained_nodes_that_answer_show_that_the_network_is_fine() {
+fn reachable_spare_and_drained_nodes_rule_out_coordinator_isolation() {
     let mut model = Model::new(3, 0, 1, 3);
     for _ in 0..3 {
         model.join();
@@ -382,7 +382,7 @@ fn spares_and_drained_nodes_that_answer_show_that_the_network_is_fine() {
 }
 
 #[test]
-fn an_heir_takes_what_a_drained_node_has() {
+fn chosen_replacement_gets_the_drained_nodes_replicas() {
     let mut model = Model::new(6, 0, 24, 3);
     let heir = model.join();
     let held = |model: &Model, node: NodeId| -> Vec<GroupId> {
@@ -398,7 +398,7 @@ fn an_heir_takes_what_a_drained_node_has() {
 }
 
 #[test]
-fn a_drained_node_leaves_the_directory_though_others_are_spared() {
+fn drained_node_leaves_the_directory_without_a_replacement() {
     let mut model = Model::new(5, 0, 1, 1);
     model.join();
     model.join();
@@ -410,7 +410,7 @@ fn a_drained_node_leaves_the_directory_though_others_are_spared() {
     for number in (1..=7).filter(|number| !directory.contains(&id(*number))) {
         model.kill(id(number), false);
     }
-    // Nobody is left to take its place there.
+    // No node is available to replace this directory replica.
     assert!(model.run(DirectoryCommand::Drain { node: directory[0], heir: None }));
     model.settle();
     assert!(!model.map().directory.replicas.contains(&directory[0]), "{}", model.intent().held_up);

@@ -4,7 +4,7 @@ use haystack_wire::codec::encode_whole;
 use haystack_wire::message::backup::{BackupRequest, Step};
 use haystack_wire::message::view::Division;
 
-use super::division::{OLD, id, map};
+use super::splits::{OLD, id, map};
 use super::*;
 
 fn step(alone: &mut Alone, backup: u64, step: Step) -> Outcome {

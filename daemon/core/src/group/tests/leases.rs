@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::time::Duration;
 
-use super::division::{Three, id};
+use super::splits::{Three, id};
 use super::*;
 
 /// Three replicas, of which the first leads and has a lease.

@@ -1,8 +1,7 @@
-//! The learner's side: which parts are asked of whom.
+//! The receiver of a snapshot: decides which parts to request from which source.
 //!
-//! Every giver is asked for as much at a time as it answers without delay, so that whoever is near and idle gives most,
-//! and no queue grows in front of other messages. A part that does not come is asked of somebody else as well, and
-//! taken from whoever is first.
+//! Each source has a window that shrinks when its replies slow down, so nearby idle sources send the most and no queue
+//! delays other messages. An overdue part is also requested from another source, and the first reply wins.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,55 +17,54 @@ use super::super::{Out, Sink};
 use super::frozen_id;
 use crate::store::Remains;
 
-/// Parts that are asked for, or here and not taken in, at a time: 8 MiB, as much as the receive buffer of a socket holds.
-pub(super) const UNDER_WAY: usize = 64;
-/// Parts that one giver is asked for at a time.
-const ROOM: usize = 32;
-/// The source leads, mostly, and has other things to do: with others that give, it owes one part where they owe so many.
-const SPARED: usize = 4;
-/// What an answer may take longer than the fastest one of the same giver before it is asked for less at a time: some
-/// turns of both event loops (measured: with 1 ms a third less is copied, and clients are no better off).
+/// Maximum parts that are requested or not yet restored: 8 MiB, the size of a socket's receive buffer.
+pub(super) const IN_FLIGHT_MAX: usize = 64;
+/// Maximum outstanding requests per source.
+const WINDOW_MAX: usize = 32;
+/// The offering source is usually the busy leader, so it gets one request for this many to each other source.
+const LEADER_WEIGHT: usize = 4;
+/// A source's window shrinks if a reply takes this much longer than its fastest. With 1 ms, throughput fell by a third
+/// and client latency did not improve.
 const SLACK: Duration = Duration::from_millis(3);
-/// A part that did not come is asked of the source again after this time, then after twice as long, and so on. The links
-/// lose nothing, so only a process that ended, or forgot the question, needs it.
+/// Initial delay before a request to the offering source is repeated; it doubles each time. Links are reliable, so this
+/// only covers a crash or a discarded request.
 const RETRY: Duration = Duration::from_secs(3);
-/// When nothing else is left to ask for, whoever has nothing to do is asked for parts that others owe for so long. As
-/// often it is looked whether something is to be asked for again.
+/// Near the end of a transfer, parts outstanding for this long are also requested from idle sources. Also the period of
+/// that check.
 const LATE: Duration = Duration::from_millis(100);
-/// A replica that had not got the snapshot, or was silent, is asked again after this time.
+/// How long a source is skipped after it was silent or lacked the snapshot.
 const REST: Duration = Duration::from_secs(1);
-/// After so long without a piece from anybody the snapshot is given up: a slow link takes two seconds for one.
+/// The fetch fails after this long without any piece. One piece can take two seconds on a slow link.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
-/// Somebody who may have the snapshot.
+/// A replica that may have the snapshot.
 #[derive(Clone, Copy, Debug)]
-struct Giver {
+struct Source {
     node: NodeId,
-    /// How many parts it may be asked for at a time.
+    /// Maximum outstanding requests.
     room: usize,
-    /// The fastest answer.
+    /// The shortest response time so far.
     best: Option<Duration>,
-    /// It is not asked before this time.
+    /// The source is skipped until this time.
     rests: Instant,
 }
 
-/// A part that is asked for.
+/// An outstanding request for a part.
 #[derive(Debug)]
 struct Asked {
     part: Part,
-    /// Of whom, and when.
+    /// The sources asked, with the time of each request.
     of: Vec<(NodeId, Instant)>,
-    /// How many times the source was asked again, and when it is the next time.
+    /// Retries sent to the offering source.
     tries: u32,
     again: Instant,
 }
 
-/// How far a fetch is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Under,
     Whole,
-    /// What came is no snapshot.
+    /// The received data is invalid.
     Unusable,
 }
 
@@ -76,18 +74,18 @@ pub(super) struct Fetch {
     group: GroupId,
     snapshot: SnapshotId,
     collected: Collected,
-    /// Who offered it.
+    /// The replica that offered the snapshot.
     source: NodeId,
-    givers: Vec<Giver>,
-    /// Parts to ask for, in order: at most as many as the contents name.
+    sources: Vec<Source>,
+    /// Parts not yet requested, in order. Bounded by the snapshot's table of contents.
     waiting: VecDeque<Part>,
     asked: BTreeMap<u64, Asked>,
     next_mark: u64,
-    /// Pieces to take in, each with whether something is left of its part.
+    /// Received pieces to restore, each with whether more of its part follows.
     arrived: VecDeque<(Part, Bytes, bool)>,
-    /// When a piece came last.
+    /// When the last piece arrived.
     heard: Instant,
-    /// When to look for what is late.
+    /// When to check for overdue requests.
     look: Instant,
 }
 
@@ -99,13 +97,13 @@ impl Fetch {
         others: &[NodeId],
         snapshot: SnapshotId,
     ) -> Self {
-        let giver = |node| Giver { node, room: 2, best: None, rests: now };
+        let peer = |node| Source { node, room: 2, best: None, rests: now };
         let mut fetch = Self {
             group: shape.group,
             snapshot,
             collected: Collected::new(shape, frozen_id(snapshot)),
             source,
-            givers: others.iter().copied().map(giver).collect(),
+            sources: others.iter().copied().map(peer).collect(),
             waiting: VecDeque::from([Part::Contents]),
             asked: BTreeMap::new(),
             next_mark: 0,
@@ -121,33 +119,33 @@ impl Fetch {
         self.snapshot
     }
 
-    /// Somebody offers the same.
+    /// Switches to another replica that offers the same snapshot.
     pub(super) fn set_source(&mut self, source: NodeId) {
         self.source = source;
-        if !self.givers.iter().any(|giver| giver.node == source) {
-            self.givers.push(Giver { node: source, room: 2, best: None, rests: self.heard });
+        if !self.sources.iter().any(|peer| peer.node == source) {
+            self.sources.push(Source { node: source, room: 2, best: None, rests: self.heard });
         }
     }
 
-    /// How many parts a giver owes.
-    fn owes(&self, node: NodeId) -> usize {
+    /// The number of outstanding requests to `node`.
+    fn outstanding(&self, node: NodeId) -> usize {
         let owed = |asked: &&Asked| asked.of.iter().any(|(of, _)| *of == node);
         self.asked.values().filter(owed).count()
     }
 
-    /// How many parts are asked for, or here and not taken in.
-    pub(super) fn under_way(&self) -> usize {
+    /// The number of parts that are requested or not yet restored.
+    pub(super) fn in_flight(&self) -> usize {
         self.asked.len() + self.arrived.len()
     }
 
-    /// Asks for as much as there is room for.
+    /// Sends requests until the windows are full.
     pub(super) fn ask(&mut self, now: Instant, sink: &mut Sink) {
-        while !self.waiting.is_empty() && self.under_way() < UNDER_WAY {
-            let Some(giver) = self.idlest(now) else { break };
+        while !self.waiting.is_empty() && self.in_flight() < IN_FLIGHT_MAX {
+            let Some(peer) = self.idlest(now) else { break };
             let Some(part) = self.waiting.pop_front() else { break };
             self.next_mark += 1;
             self.asked.insert(self.next_mark, Asked { part, of: Vec::new(), tries: 0, again: now + RETRY });
-            self.pull(now, self.next_mark, giver, sink);
+            self.pull(now, self.next_mark, peer, sink);
         }
         if self.look <= now {
             self.look = now + LATE;
@@ -155,20 +153,20 @@ impl Fetch {
         }
     }
 
-    /// Who owes the least of those that may be asked for more. Only the source is known to have the contents.
+    /// The least loaded source with room in its window. The table of contents comes only from the offering source.
     fn idlest(&self, now: Instant) -> Option<NodeId> {
         let begun = self.next_mark > 0;
         let free =
-            self.givers.iter().filter(|giver| giver.rests <= now && (begun || giver.node == self.source));
-        let owing = free.map(|giver| (self.owes(giver.node), giver));
-        let weight = |giver: &Giver| if giver.node == self.source { SPARED } else { 1 };
+            self.sources.iter().filter(|peer| peer.rests <= now && (begun || peer.node == self.source));
+        let owing = free.map(|peer| (self.outstanding(peer.node), peer));
+        let weight = |peer: &Source| if peer.node == self.source { LEADER_WEIGHT } else { 1 };
         owing
-            .filter(|(owes, giver)| *owes < giver.room)
-            .min_by_key(|(owes, giver)| (owes + 1) * weight(giver))
-            .map(|(_, giver)| giver.node)
+            .filter(|(outstanding, peer)| *outstanding < peer.room)
+            .min_by_key(|(outstanding, peer)| (outstanding + 1) * weight(peer))
+            .map(|(_, peer)| peer.node)
     }
 
-    /// Asks for parts that should be here already: of somebody else if there is anybody, and now and then of the source.
+    /// Requests overdue parts from another source if possible, and periodically from the offering one.
     fn ask_again(&mut self, now: Instant, sink: &mut Sink) {
         let idle = self.waiting.is_empty();
         let late = |asked: &Asked| idle && asked.of.iter().all(|(_, at)| now.saturating_since(*at) >= LATE);
@@ -190,16 +188,16 @@ impl Fetch {
         }
     }
 
-    /// Who was not asked for a part and has the least to do.
+    /// The least loaded source that has not been asked for this part.
     fn another(&self, now: Instant, mark: u64) -> Option<NodeId> {
         let asked = self.asked.get(&mark)?;
-        let others = self.givers.iter().filter(|giver| giver.rests <= now);
+        let others = self.sources.iter().filter(|peer| peer.rests <= now);
         others
-            .filter(|giver| !asked.of.iter().any(|(of, _)| *of == giver.node))
-            .map(|giver| (self.owes(giver.node), giver))
-            .filter(|(owes, giver)| *owes < giver.room)
-            .min_by_key(|(owes, _)| *owes)
-            .map(|(_, giver)| giver.node)
+            .filter(|peer| !asked.of.iter().any(|(of, _)| *of == peer.node))
+            .map(|peer| (self.outstanding(peer.node), peer))
+            .filter(|(outstanding, peer)| *outstanding < peer.room)
+            .min_by_key(|(outstanding, _)| *outstanding)
+            .map(|(_, peer)| peer.node)
     }
 
     fn pull(&mut self, now: Instant, mark: u64, node: NodeId, sink: &mut Sink) {
@@ -214,7 +212,6 @@ impl Fetch {
         });
     }
 
-    /// A piece came.
     pub(super) fn on_piece(
         &mut self,
         now: Instant,
@@ -226,29 +223,29 @@ impl Fetch {
         self.heard = now;
         let Some(asked) = self.asked.remove(&mark) else { return };
         let since = asked.of.iter().find(|(of, _)| *of == from).map(|(_, at)| *at);
-        if let (Some(since), Some(giver)) = (since, self.givers.iter_mut().find(|giver| giver.node == from)) {
-            giver.answered(now.saturating_since(since));
+        if let (Some(since), Some(peer)) = (since, self.sources.iter_mut().find(|peer| peer.node == from)) {
+            peer.answered(now.saturating_since(since));
         }
-        // Whoever was asked long before and is overtaken is slow, or dead.
+        // A source that was asked much earlier and still has not replied is slow or dead.
         for (slow, at) in asked.of.iter().filter(|(of, _)| *of != from) {
             if now.saturating_since(*at) >= LATE {
                 self.leave_out(now, *slow);
             }
         }
         let left = rest.is_some();
-        // What is left of a part is asked for first: it can only go on from there.
+        // A part's pieces are sequential, so request its remainder first.
         rest.into_iter().for_each(|rest| self.waiting.push_front(rest));
         self.arrived.push_back((asked.part, bytes, left));
     }
 
-    /// A giver is not asked for a while, and for little then.
+    /// Skips a source for a while, and shrinks its window.
     fn leave_out(&mut self, now: Instant, node: NodeId) {
-        for giver in self.givers.iter_mut().filter(|giver| giver.node == node) {
-            (giver.rests, giver.room) = (now + REST, 1);
+        for peer in self.sources.iter_mut().filter(|peer| peer.node == node) {
+            (peer.rests, peer.room) = (now + REST, 1);
         }
     }
 
-    /// A replica has not got the snapshot. False if nobody can be expected to have it.
+    /// Handles a reply that `from` lacks the snapshot. Returns false if the fetch must be abandoned.
     pub(super) fn on_gone(&mut self, now: Instant, from: NodeId) -> bool {
         if from == self.source {
             return false;
@@ -266,8 +263,8 @@ impl Fetch {
         !self.arrived.is_empty()
     }
 
-    /// Takes one piece in.
-    pub(super) fn take_in(&mut self) -> Progress {
+    /// Restores one received piece.
+    pub(super) fn restore_piece(&mut self) -> Progress {
         if let Some((part, bytes, left)) = self.arrived.pop_front() {
             match self.collected.push(&part, &bytes, left) {
                 Ok(parts) => self.waiting.extend(parts),
@@ -278,34 +275,34 @@ impl Fetch {
         if whole { Progress::Whole } else { Progress::Under }
     }
 
-    /// The state, if what came is what was announced.
+    /// The restored state, if it matches the announced digest.
     pub(super) fn finish(self) -> Option<Machine> {
         self.collected.finish().ok()
     }
 
-    /// What is here of the state, to be freed.
+    /// The partly restored state, to be freed incrementally.
     pub(super) fn into_remains(self) -> Option<Remains> {
         self.collected.into_remains()
     }
 
-    /// Whether nobody has sent anything for too long.
-    pub(super) fn is_hopeless(&self, now: Instant) -> bool {
+    /// Whether no piece has arrived for [`GIVE_UP`].
+    pub(super) fn has_timed_out(&self, now: Instant) -> bool {
         self.arrived.is_empty() && now.saturating_since(self.heard) >= GIVE_UP
     }
 
-    /// When to ask again, or to find it hopeless.
+    /// The next retry or failure deadline.
     pub(super) const fn poll_timeout(&self) -> Instant {
         self.look
     }
 }
 
-impl Giver {
-    /// Adapts how much it is asked for to how long it takes.
+impl Source {
+    /// Adapts the window to a response time.
     fn answered(&mut self, took: Duration) {
         let best = self.best.map_or(took, |best| best.min(took));
         self.best = Some(best);
         if took <= best * 2 + SLACK {
-            self.room = (self.room + 1).min(ROOM);
+            self.room = (self.room + 1).min(WINDOW_MAX);
         } else if took > best * 4 + 2 * SLACK {
             self.room = (self.room - 1).max(1);
         }
@@ -317,13 +314,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_giver_that_becomes_slow_is_asked_for_less_at_a_time() {
-        let mut giver = Giver { node: NodeId([1; 16]), room: 2, best: None, rests: Instant::ZERO };
+    fn slow_source_gets_a_smaller_window() {
+        let mut peer = Source { node: NodeId([1; 16]), room: 2, best: None, rests: Instant::ZERO };
         let mut room = |answers, millis| {
-            (0..answers).for_each(|_| giver.answered(Duration::from_millis(millis)));
-            giver.room
+            (0..answers).for_each(|_| peer.answered(Duration::from_millis(millis)));
+            peer.room
         };
         assert_eq!((room(10, 1), room(10, 8), room(5, 11), room(10, 11)), (12, 12, 7, 1));
-        assert_eq!(room(100, 1), ROOM);
+        assert_eq!(room(100, 1), WINDOW_MAX);
     }
 }

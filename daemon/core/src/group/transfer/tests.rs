@@ -1,4 +1,4 @@
-//! A learner and givers that die, drop what they have, or never had it.
+//! Fetching from sources that crash, drop the snapshot or never had it.
 
 use bytes::Bytes;
 use haystack_wire::ids::{SessionId, Slot};
@@ -8,7 +8,7 @@ use haystack_wire::message::snapshot::Part;
 use haystack_wire::time::Duration;
 
 use super::fetch::{Fetch, Progress};
-use super::give::{Giving, Pull};
+use super::serve::{Pull, Serving};
 use super::*;
 use crate::store::Limits;
 
@@ -52,10 +52,10 @@ fn snapshot(machine: &Machine, index: u64) -> SnapshotId {
     SnapshotId { index: LogIndex(index), digest: machine.digest(), chain: 7 }
 }
 
-/// A giver, the pieces that it makes in a millisecond, and when it dies.
+/// A snapshot source, with its rate in pieces per millisecond and its crash time.
 struct Replica {
     node: NodeId,
-    giving: Giving,
+    serving: Serving,
     speed: usize,
     dies: u64,
     given: usize,
@@ -71,7 +71,7 @@ struct TransferSim {
 }
 
 impl TransferSim {
-    /// Replicas that make so many pieces in a millisecond and die at these milliseconds. The first one offers.
+    /// Takes (pieces per millisecond, crash time in ms) for each source. The first one offers the snapshot.
     fn new(replicas: &[(usize, u64)]) -> Self {
         let mut machine = machine(20_000);
         let snapshot = snapshot(&machine, 20_001);
@@ -80,9 +80,9 @@ impl TransferSim {
         let replicas: Vec<Replica> = (1..)
             .zip(replicas)
             .map(|(n, (speed, dies))| {
-                let mut giving = Giving::default();
-                giving.frozen(snapshot);
-                Replica { node: node(n), giving, speed: *speed, dies: *dies, given: 0 }
+                let mut serving = Serving::default();
+                serving.frozen(snapshot);
+                Replica { node: node(n), serving, speed: *speed, dies: *dies, given: 0 }
             })
             .collect();
         let nodes: Vec<NodeId> = replicas.iter().map(|replica| replica.node).collect();
@@ -92,7 +92,7 @@ impl TransferSim {
         Self { now, machine, snapshot, replicas, fetch, sink }
     }
 
-    /// One millisecond. False once the source has not got the snapshot any more.
+    /// Simulates one millisecond. Returns false once the offering source has lost the snapshot.
     fn step(&mut self, at: u64) -> bool {
         for out in std::mem::take(&mut self.sink) {
             let Out::Bulk { to, message: PeerMessage::SnapshotPull { snapshot, mark, part, have, .. } } = out
@@ -101,14 +101,14 @@ impl TransferSim {
             };
             let replica = self.replicas.iter_mut().find(|replica| replica.node == to).unwrap();
             let pull = Pull { from: node(99), snapshot, mark, part };
-            let lacks = at < replica.dies && !replica.giving.on_pull(self.now, pull, have);
+            let lacks = at < replica.dies && !replica.serving.on_pull(self.now, pull, have);
             if lacks && !self.fetch.on_gone(self.now, to) {
                 return false;
             }
         }
         for replica in self.replicas.iter_mut().filter(|replica| at < replica.dies) {
             for _ in 0..replica.speed {
-                match replica.giving.make(GROUP, LIMIT, &self.machine) {
+                match replica.serving.make(GROUP, LIMIT, &self.machine) {
                     Some((_, PeerMessage::SnapshotPiece { mark, rest, bytes, .. })) => {
                         replica.given += 1;
                         self.fetch.on_piece(self.now, replica.node, mark, rest, bytes);
@@ -120,17 +120,17 @@ impl TransferSim {
         }
         self.now += Duration::from_millis(1);
         self.fetch.ask(self.now, &mut self.sink);
-        assert!(self.fetch.under_way() <= fetch::UNDER_WAY);
+        assert!(self.fetch.in_flight() <= fetch::IN_FLIGHT_MAX);
         true
     }
 
-    /// How many milliseconds it takes until all is there.
+    /// Completes the fetch and returns its duration in milliseconds.
     fn run(&mut self) -> u64 {
         for at in 0..20_000 {
             assert!(self.step(at), "the source has it");
-            assert!(!self.fetch.is_hopeless(self.now));
+            assert!(!self.fetch.has_timed_out(self.now));
             for _ in 0..4 {
-                match self.fetch.take_in() {
+                match self.fetch.restore_piece() {
                     Progress::Under => {}
                     Progress::Whole => return at,
                     Progress::Unusable => panic!("it is the snapshot"),
@@ -147,7 +147,7 @@ impl TransferSim {
 }
 
 #[test]
-fn all_replicas_give_a_share_each_as_fast_as_it_can() {
+fn sources_share_the_transfer_according_to_their_speed() {
     let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX), (2, u64::MAX)]);
     let took = sim.run();
     let given: Vec<usize> = sim.replicas.iter().map(|replica| replica.given).collect();
@@ -159,7 +159,7 @@ fn all_replicas_give_a_share_each_as_fast_as_it_can() {
 }
 
 #[test]
-fn one_replica_suffices_and_what_the_dead_owe_is_asked_of_the_living() {
+fn requests_to_crashed_sources_move_to_the_survivor() {
     for dies in [0, 1, 5, 20] {
         let mut sim = TransferSim::new(&[(1, u64::MAX), (1, dies), (3, dies)]);
         let took = sim.run();
@@ -169,24 +169,24 @@ fn one_replica_suffices_and_what_the_dead_owe_is_asked_of_the_living() {
 }
 
 #[test]
-fn whoever_has_not_got_it_or_drops_it_is_left_out() {
+fn source_without_the_snapshot_is_skipped() {
     let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX), (1, u64::MAX)]);
-    sim.replicas[1].giving.forget();
+    sim.replicas[1].serving.forget();
     for at in 0..10 {
         assert!(sim.step(at));
-        sim.fetch.take_in();
+        sim.fetch.restore_piece();
     }
-    sim.replicas[2].giving.forget();
+    sim.replicas[2].serving.forget();
     sim.run();
     assert_eq!(sim.replicas[1].given, 0);
     sim.check();
 }
 
 #[test]
-fn the_source_is_asked_again_although_others_say_that_they_have_nothing() {
+fn lost_request_to_the_offering_source_is_retried() {
     let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX)]);
-    sim.replicas[1].giving.forget();
-    // It forgot the first question.
+    sim.replicas[1].serving.forget();
+    // Lose the first request.
     sim.sink.clear();
     let took = sim.run();
     assert!((3_000..4_000).contains(&took), "{took} ms");
@@ -194,44 +194,44 @@ fn the_source_is_asked_again_although_others_say_that_they_have_nothing() {
 }
 
 #[test]
-fn without_the_one_who_offered_it_the_snapshot_is_given_up() {
+fn fetch_fails_without_the_offering_source() {
     let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX)]);
-    sim.replicas[0].giving.forget();
+    sim.replicas[0].serving.forget();
     assert!(!sim.step(0));
     let mut sim = TransferSim::new(&[(1, 0)]);
     for at in 0..10_000 {
-        assert!(!sim.fetch.is_hopeless(sim.now), "{at}");
+        assert!(!sim.fetch.has_timed_out(sim.now), "{at}");
         sim.step(at);
     }
-    assert!(sim.fetch.is_hopeless(sim.now));
+    assert!(sim.fetch.has_timed_out(sim.now));
 }
 
 #[test]
-fn a_replica_freezes_what_the_leader_froze_when_it_comes_by_and_not_later() {
+fn follower_freezes_a_shared_snapshot_unless_it_is_past_its_index() {
     let leader = machine(100);
     let wanted = snapshot(&leader, 101);
     let now = Instant::from_nanos(1);
-    // Behind, there, and too far.
+    // A follower before, at and past the snapshot's index.
     for (count, freezes) in [(50, true), (100, true), (101, false)] {
-        let (mut replica, mut giving) = (machine(count), Giving::default());
-        giving.share(now, wanted, LogIndex(count + 1), &mut replica);
+        let (mut replica, mut serving) = (machine(count), Serving::default());
+        serving.share(now, wanted, LogIndex(count + 1), &mut replica);
         for at in count + 1..110 {
-            if giving.awaits(LogIndex(at)) {
-                giving.come_by(now, LogIndex(at), &mut replica);
+            if serving.awaits(LogIndex(at)) {
+                serving.freeze_if_due(now, LogIndex(at), &mut replica);
             }
             write(&mut replica, at, 1);
         }
         let pull = Pull { from: node(9), snapshot: wanted, mark: 1, part: Part::Contents };
-        assert_eq!(giving.on_pull(now, pull.clone(), 0), freezes, "{count}");
-        assert_eq!(giving.helps(), freezes.then_some(wanted));
+        assert_eq!(serving.on_pull(now, pull.clone(), 0), freezes, "{count}");
+        assert_eq!(serving.helps(), freezes.then_some(wanted));
         if freezes {
             let used = now + Duration::from_secs(9);
-            assert!(giving.on_pull(used, pull.clone(), 0));
-            giving.handle_timeout(used + Duration::from_secs(9), &mut replica);
-            assert!(giving.on_pull(used, pull.clone(), 0), "it is in use");
-            giving.handle_timeout(used + Duration::from_secs(11), &mut replica);
+            assert!(serving.on_pull(used, pull.clone(), 0));
+            serving.handle_timeout(used + Duration::from_secs(9), &mut replica);
+            assert!(serving.on_pull(used, pull.clone(), 0), "it is in use");
+            serving.handle_timeout(used + Duration::from_secs(11), &mut replica);
         }
-        assert!(!giving.on_pull(now, pull, 0), "nobody asked for a while");
+        assert!(!serving.on_pull(now, pull, 0), "nobody asked for a while");
         assert_eq!(replica.piece(frozen_id(wanted), &Part::Contents, 9), crate::store::Chunk::Gone);
     }
 }

@@ -15,11 +15,11 @@ use haystack_wire::message::view::{GroupReport, ViewMessage};
 use super::Context;
 use super::cluster::{Cluster, node_info};
 use crate::config::Config;
+use crate::directory::admin::{Action, action_for};
 use crate::directory::coordinator::{Coordinator, removed_members};
 use crate::directory::health::{Health, MemberStatus};
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
 use crate::directory::mode::next_mode;
-use crate::directory::orders::{Action, action_for};
 use crate::mutation::mutated;
 
 /// How often the coordinator reviews the cluster. A suspicion takes seconds, so this adds little.

@@ -34,7 +34,7 @@ impl Relays {
         ForwardToken(self.made | LAST_HOP)
     }
 
-    /// Where an answer goes, if it is one to a second hop that is remembered.
+    /// Takes the return path for the reply to a second hop, unless it was evicted.
     pub(super) fn close(&mut self, token: ForwardToken) -> Option<(LinkId, ForwardToken)> {
         self.open.remove(&(token.0 & !LAST_HOP))
     }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_answer_finds_its_way_once_and_the_oldest_is_forgotten() {
+    fn return_path_is_used_once_and_the_oldest_is_evicted() {
         let mut relays = Relays::default();
         let first = relays.open(LinkId(7), ForwardToken(70));
         assert!(is_first_hop(ForwardToken(70)) && !is_first_hop(first));

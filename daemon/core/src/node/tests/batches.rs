@@ -1,4 +1,4 @@
-//! Batches of clients, well and ill meant.
+//! Valid, malformed and excessive client batches.
 
 use haystack_wire::batch;
 use haystack_wire::codec::encode_whole;
@@ -8,7 +8,7 @@ use haystack_wire::message::{ClientMessage, ServerMessage};
 use super::*;
 use crate::node::router::{AHEAD_BYTES, QUERIES};
 
-/// A batch of so many reads, with `more` bytes at its end.
+/// A batch of `count` reads, followed by the bytes `more`.
 fn reads(count: u64, more: &[u8]) -> Bytes {
     let mut bytes = vec![0];
     for id in 0..count {
@@ -20,7 +20,7 @@ fn reads(count: u64, more: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// Sends a node such a batch. Gives the reads that are answered, and the node's counters.
+/// Sends a batch built by [`reads`], and returns the answered request IDs and the node's counters.
 fn answered(count: u64, more: &[u8]) -> (Vec<u64>, Stats) {
     let mut sim = NodeSim::founders(1, 1, 1);
     sim.call(0);
@@ -41,7 +41,7 @@ fn answered(count: u64, more: &[u8]) -> (Vec<u64>, Stats) {
 }
 
 #[test]
-fn requests_of_a_batch_are_answered_up_to_the_first_without_meaning() {
+fn batch_is_served_up_to_the_first_malformed_request() {
     let (ids, stats) = answered(3, &[]);
     assert_eq!((ids, stats.drop_malformed), (vec![0, 1, 2], 0));
     let (ids, stats) = answered(3, &[99, 2, 5, 0]);
@@ -55,14 +55,14 @@ fn a_batch_holds_nothing_but_requests() {
     assert_eq!((ids, stats.drop_malformed), (vec![0], 1));
 }
 
-/// A request that waits, or lies in the log, would keep all of it in memory.
+/// One pending request would otherwise pin the whole batch in memory.
 #[test]
-fn nothing_is_taken_of_a_batch_that_is_too_long() {
+fn oversized_batch_is_dropped_whole() {
     let (ids, stats) = answered(1, &[99; batch::LIMIT]);
     assert_eq!((ids, stats.requests, stats.drop_malformed), (vec![], 0, 1));
 }
 
-/// The counters after two turns, in each of which 500 datagrams of so many bytes make a link deliver `message`.
+/// The counters after two loop iterations, in each of which 500 datagrams of size `datagram` deliver `message`.
 fn flooded(datagram: usize, message: &Bytes) -> Stats {
     let mut sim = NodeSim::founders(1, 1, 1);
     for _ in 0..2 {
@@ -77,7 +77,7 @@ fn flooded(datagram: usize, message: &Bytes) -> Stats {
 }
 
 #[test]
-fn a_turn_reads_little_more_of_batches_than_has_arrived_in_it() {
+fn batch_decoding_per_iteration_is_bounded_by_the_bytes_received() {
     let batch = reads(100, &[]);
     assert_eq!(flooded(batch.len(), &batch).drop_excess, 0);
     let read = (AHEAD_BYTES + 499 * 30) / batch.len();
@@ -85,7 +85,7 @@ fn a_turn_reads_little_more_of_batches_than_has_arrived_in_it() {
 }
 
 #[test]
-fn a_flood_of_questions_is_cut_short_and_keeps_out_no_order_and_no_other_datagram() {
+fn query_flood_is_limited_without_blocking_admin_changes_or_other_datagrams() {
     let mut sim = NodeSim::founders(1, 1, 1);
     sim.pass(Duration::from_secs(1));
     let (now, node) = (sim.now, sim.nodes[0].as_mut().unwrap());

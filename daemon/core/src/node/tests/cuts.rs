@@ -1,4 +1,4 @@
-//! Networks in which not everybody reaches everybody, or where only some have heard the news.
+//! Partially connected networks, and maps that reach only some nodes.
 
 use haystack_wire::message::client::{Command, Request, RequestBody};
 use haystack_wire::message::plan::Order;
@@ -40,13 +40,13 @@ impl NodeSim {
 }
 
 #[test]
-fn who_was_told_of_a_map_finds_the_one_that_has_it_though_the_directory_has_ended() {
+fn node_pulls_the_map_from_a_peer_after_the_directory_dies() {
     for holder in 0..4 {
         let mut sim = NodeSim::founders(9, 9, 1);
         sim.pass(Duration::from_secs(2));
         let (directory, told): (Vec<usize>, Vec<usize>) =
             (0..9).partition(|at| sim.node(*at).hosts(GroupId::DIRECTORY));
-        // A link that began anew comes last.
+        // Reconnect, so that this link is the last in order.
         let (now, other) = (sim.now, sim.node(told[2]).id());
         let node = sim.nodes[told[1]].as_mut().unwrap();
         let link = node.transport.endpoint_mut().link_to(other).unwrap();
@@ -74,7 +74,7 @@ fn who_was_told_of_a_map_finds_the_one_that_has_it_though_the_directory_has_ende
 }
 
 #[test]
-fn a_split_is_known_though_the_first_to_pass_it_on_does_not_reach_the_coordinator() {
+fn split_is_recorded_although_the_first_relay_cannot_reach_the_coordinator() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));
     let office = sim.place_of(sim.node(0).coordinator().unwrap().node);
@@ -98,7 +98,7 @@ fn a_split_is_known_though_the_first_to_pass_it_on_does_not_reach_the_coordinato
 }
 
 #[test]
-fn a_request_is_passed_on_though_the_first_replica_does_not_reach_the_leader() {
+fn request_is_forwarded_although_the_first_replica_cannot_reach_the_leader() {
     let mut sim = NodeSim::founders(5, 5, 1);
     sim.pass(Duration::from_secs(3));
     let asked = (0..5).find(|at| !sim.node(*at).hosts(GROUP)).unwrap();
@@ -110,7 +110,7 @@ fn a_request_is_passed_on_though_the_first_replica_does_not_reach_the_leader() {
 }
 
 #[test]
-fn a_request_is_passed_on_though_the_old_leader_answers_and_is_cut_off_from_the_new_one() {
+fn request_is_forwarded_although_the_old_leader_cannot_reach_the_new_one() {
     let mut sim = NodeSim::founders(5, 5, 1);
     sim.pass(Duration::from_secs(3));
     let asked = (0..5).find(|at| !sim.node(*at).hosts(GROUP)).unwrap();

@@ -1,15 +1,15 @@
-//! Grants that were taken back, ends that come at awkward moments, addresses that change.
+//! Withdrawn bootstrap grants, badly timed exits, and address changes.
 
 use super::*;
 
 #[test]
-fn who_took_its_grant_back_has_no_vote_in_what_was_founded_and_says_so() {
+fn node_that_withdrew_its_bootstrap_grant_does_not_vote_and_reports_why() {
     let mut sim = NodeSim::new(3);
     while !sim.node(2).waits_for().contains("accepted the proposal") {
         sim.pass(TURN);
         assert!(sim.now < Instant::ZERO + Duration::from_secs(3));
     }
-    // Its grant is on its way; the word that all granted does not come.
+    // The node sends its grant, but is isolated before it learns of the commit.
     sim.pass(TURN);
     sim.cut_off(2, true);
     sim.pass(Duration::from_secs(3));
@@ -23,7 +23,7 @@ fn who_took_its_grant_back_has_no_vote_in_what_was_founded_and_says_so() {
     assert_eq!(sim.node(2).groups().count(), 0);
     let word = sim.node(2).waits_for();
     assert!(word.contains("Restart this daemon"), "{word}");
-    // The cure.
+    // Restarting the node resolves it.
     let old = sim.node(2).id();
     sim.nodes[2] = None;
     let at = sim.join("n2", &[old]);
@@ -33,7 +33,7 @@ fn who_took_its_grant_back_has_no_vote_in_what_was_founded_and_says_so() {
 }
 
 #[test]
-fn who_is_gone_gets_no_link_to_those_who_came_later() {
+fn removed_node_cannot_link_to_newer_members() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let (old, late) = (sim.node(2).id(), sim.node(1).id());
@@ -42,7 +42,7 @@ fn who_is_gone_gets_no_link_to_those_who_came_later() {
     sim.nodes[0].as_mut().unwrap().with_cluster(now, |cluster, cx| cluster.declare_gone(cx, old));
     sim.pass(Duration::from_secs(5));
     assert_eq!(sim.state_of(old), Some(NodeState::Gone));
-    // At the address of the second one a new process begins, which never was linked with it.
+    // Start a process at the second node's address that has never linked to the removed node.
     let mut config = Config::new("n1", addr(1), Vec::new());
     config.seeds = vec![addr(0)];
     let grant = crate::directory::life::Grant::Joined { cluster: sim.node(0).cluster().unwrap() };
@@ -64,7 +64,7 @@ fn who_is_gone_gets_no_link_to_those_who_came_later() {
 }
 
 #[test]
-fn who_left_before_its_admission_was_applied_is_remembered_until_it_is() {
+fn departure_is_remembered_until_the_nodes_admission_is_applied() {
     let mut sim = NodeSim::founders(3, 3, 1);
     sim.pass(Duration::from_secs(3));
     let before = sim.node(0).map().unwrap().clone();
@@ -75,7 +75,7 @@ fn who_left_before_its_admission_was_applied_is_remembered_until_it_is() {
     let now = sim.now;
     sim.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
     sim.pass(Duration::from_secs(5));
-    // The farewell first, another map, and then the admission.
+    // After the leave message comes an unrelated map, and then the admission.
     let founder = sim.nodes[0].as_mut().unwrap();
     founder.with_cluster(now, |cluster, cx| cluster.apply_node_states(cx, Some(&before), &before));
     founder.with_cluster(now, |cluster, cx| cluster.apply_node_states(cx, Some(&before), &after));
@@ -83,7 +83,7 @@ fn who_left_before_its_admission_was_applied_is_remembered_until_it_is() {
 }
 
 #[test]
-fn founders_that_moved_before_the_founding_are_found_at_their_new_addresses() {
+fn bootstrap_follows_address_changes_of_initial_members() {
     let wrong: Vec<SocketAddr> = vec![addr(0), addr(1), addr(9)];
     let mut sim = NodeSim::founders(0, 3, 2);
     for at in 0..2 {
@@ -136,7 +136,7 @@ fn daemons_that_stop_together_do_not_wait_for_each_other_to_lead() {
 }
 
 #[test]
-fn who_has_no_part_in_the_cluster_is_not_ready() {
+fn non_member_is_not_ready() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     let (one, two) = (sim.node(1).id(), sim.node(2).id());

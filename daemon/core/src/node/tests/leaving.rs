@@ -8,7 +8,7 @@ fn begin(sim: &mut NodeSim, at: usize) {
     sim.nodes[at].as_mut().unwrap().handle_command(now, Command::Leave).unwrap();
 }
 
-/// What the node at a place has told of its leaving.
+/// The outcome of `Leave` that node `at` has reported, if any.
 fn told(sim: &NodeSim, at: usize) -> Option<Result<(), String>> {
     sim.events[at].iter().find_map(|event| match event {
         Event::Leaves(outcome) => Some(outcome.clone()),
@@ -16,7 +16,7 @@ fn told(sim: &NodeSim, at: usize) -> Option<Result<(), String>> {
     })
 }
 
-/// What comes of it when the node at a place leaves.
+/// Makes node `at` leave, and waits for the outcome.
 fn outcome(sim: &mut NodeSim, at: usize) -> Result<(), String> {
     for _ in 0..600 {
         sim.pass(Duration::from_millis(100));
@@ -33,21 +33,21 @@ fn leave(sim: &mut NodeSim, at: usize) -> Result<(), String> {
 }
 
 #[test]
-fn whoever_leaves_hears_when_it_holds_nothing_the_coordinator_too() {
+fn leaving_node_or_coordinator_reports_when_it_is_drained() {
     let mut sim = grown(2, 4);
     let coordinator = sim.node(0).coordinator().unwrap().node;
     let at = sim.live().position(|node| node.id() == coordinator).unwrap();
     for at in [(at + 1) % 5, at] {
         assert_eq!(leave(&mut sim, at), Ok(()));
         assert_eq!(sim.node(at).groups().count(), 0);
-        // Told once, and not again.
+        // The event is emitted only once.
         sim.pass(Duration::from_secs(3));
         assert_eq!(sim.events[at].iter().filter(|event| matches!(event, Event::Leaves(_))).count(), 1);
     }
 }
 
 #[test]
-fn whoever_leaves_asks_on_until_there_is_a_coordinator() {
+fn leave_is_retried_until_there_is_a_coordinator() {
     let mut sim = grown(2, 4);
     let coordinator = sim.node(0).coordinator().unwrap().node;
     let office = sim.live().position(|node| node.id() == coordinator).unwrap();
@@ -62,7 +62,7 @@ fn whoever_leaves_asks_on_until_there_is_a_coordinator() {
 }
 
 #[test]
-fn whoever_cannot_leave_hears_why() {
+fn refused_leave_reports_the_reason() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     let why = leave(&mut sim, 1).unwrap_err();

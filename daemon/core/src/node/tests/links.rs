@@ -2,9 +2,9 @@
 
 use super::*;
 
-/// Gossip may take seconds to tell of a founder.
+/// Gossip may take seconds to report an initial member.
 #[test]
-fn a_node_that_is_heard_on_its_link_is_not_suspected_before_gossip_tells_of_it() {
+fn linked_peer_unknown_to_gossip_is_not_suspected() {
     let mut sim = NodeSim::new(3);
     sim.links_only = Some(2);
     sim.pass(Duration::from_secs(6));

@@ -1,4 +1,4 @@
-//! Majorities that are lost, and administrators who go on with what is left.
+//! Forced recovery after the loss of a majority.
 
 use haystack_wire::ids::ViewId;
 use haystack_wire::message::plan::{Order, PlanId, Settings};
@@ -6,7 +6,7 @@ use haystack_wire::message::view::{Change, ViewMessage};
 
 use super::*;
 
-/// An administrator lets a node go on alone with every group that it knows of.
+/// Forces the recovery of every group that node `at` knows.
 fn recover_all(sim: &mut NodeSim, at: usize) -> Vec<AdminReply> {
     let now = sim.now;
     let node = sim.nodes[at].as_mut().unwrap();
@@ -18,7 +18,7 @@ fn recover_all(sim: &mut NodeSim, at: usize) -> Vec<AdminReply> {
 }
 
 #[test]
-fn a_survivor_goes_on_alone_and_who_comes_back_does_no_harm() {
+fn forced_recovery_survives_the_return_of_the_old_majority() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     let refused = recover_all(&mut sim, 0);
@@ -92,7 +92,7 @@ fn a_partition_that_lost_everything_begins_empty_and_says_so() {
 }
 
 #[test]
-fn who_has_nothing_leaves_it_to_who_has_something() {
+fn recovery_on_an_empty_node_is_refused_while_another_has_data() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));
     let replicas = sim.node(0).map().unwrap().partitions[0].replicas.clone();
@@ -112,7 +112,7 @@ fn who_has_nothing_leaves_it_to_who_has_something() {
 }
 
 #[test]
-fn of_two_administrators_at_once_one_prevails_everywhere() {
+fn concurrent_recoveries_converge_on_one_history() {
     let mut sim = NodeSim::founders(0, 0, 2);
     for at in 0..5 {
         let mut config = Config::new(&format!("n{at}"), addr(at), (0..5).map(addr).collect());
@@ -136,7 +136,7 @@ fn of_two_administrators_at_once_one_prevails_everywhere() {
 }
 
 #[test]
-fn a_replica_that_missed_a_division_goes_on_with_both_halves() {
+fn replica_that_missed_a_split_recovers_both_partitions() {
     let mut sim = NodeSim::founders(5, 5, 1);
     sim.pass(Duration::from_secs(3));
     let replicas = sim.node(0).map().unwrap().partitions[0].replicas.clone();
@@ -168,7 +168,7 @@ fn a_replica_that_missed_a_division_goes_on_with_both_halves() {
 }
 
 #[test]
-fn who_was_admitted_while_the_recovered_directory_slept_lives_on_with_its_data() {
+fn node_unknown_to_the_recovered_directory_keeps_its_data() {
     let mut sim = views::grown(1, 4);
     let settings = Settings { pause_repairs: true, ..Settings::default() };
     sim.order(Order::Set(settings));
@@ -201,7 +201,7 @@ fn who_was_admitted_while_the_recovered_directory_slept_lives_on_with_its_data()
 }
 
 #[test]
-fn a_map_of_another_history_ends_nobody_whom_it_does_not_know() {
+fn recovered_map_does_not_remove_nodes_that_it_omits() {
     let mut sim = NodeSim::founders(3, 3, 1);
     sim.pass(Duration::from_secs(3));
     let before = sim.node(0).map().unwrap().clone();
@@ -215,7 +215,7 @@ fn a_map_of_another_history_ends_nobody_whom_it_does_not_know() {
     (recovered.history, recovered.epoch) = (HistoryId(1 << 21), Epoch(1 << 49));
     third.adopt_map(now, recovered.clone());
     assert!(!third.has_ended(node) && third.endpoint().link_to(node).is_some());
-    // In one history nobody leaves the table who has not ended.
+    // Within one history, a node that drops out of the table has been removed.
     let ended = recovered.nodes.remove(1).info.node;
     recovered.epoch.0 += 1;
     third.adopt_map(now, recovered);
@@ -223,7 +223,7 @@ fn a_map_of_another_history_ends_nobody_whom_it_does_not_know() {
 }
 
 #[test]
-fn who_has_all_of_a_partition_in_a_view_that_the_map_does_not_know_is_found() {
+fn recovery_finds_a_replica_in_a_view_that_the_map_lacks() {
     let mut sim = NodeSim::founders(5, 5, 1);
     sim.pass(Duration::from_secs(3));
     let group = GroupId(1);

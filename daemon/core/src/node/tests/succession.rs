@@ -44,7 +44,7 @@ fn the_original_of_a_copied_state_directory_may_be_cut_off_and_comes_back() {
 }
 
 #[test]
-fn a_copied_state_directory_is_told_while_both_run() {
+fn copied_state_directory_is_reported_while_both_nodes_run() {
     let (mut sim, _, copy) = copied();
     sim.nodes[copy] = None;
     sim.pass(Duration::from_secs(40));
@@ -54,7 +54,7 @@ fn a_copied_state_directory_is_told_while_both_run() {
     sim.pass(Duration::from_secs(40));
     assert!(!told(&sim));
     assert_eq!(sim.state_of(old), Some(NodeState::Down), "nobody testified who could know");
-    // Whoever begins in the original directory does know.
+    // A successor in the original directory does prove that the old process ended.
     let mut config = Config::new("n2", addr(sim.nodes.len()), Vec::new());
     config.seeds = vec![addr(0), addr(1)];
     sim.add(config, &[old]);
@@ -63,7 +63,7 @@ fn a_copied_state_directory_is_told_while_both_run() {
 }
 
 #[test]
-fn who_began_in_a_copy_writes_down_that_its_predecessor_is_none() {
+fn node_in_a_copied_directory_drops_its_live_predecessor_from_the_identity_file() {
     let (sim, old, copy) = copied();
     assert_eq!(sim.node(copy).control.cluster().bootstrap().predecessors(), []);
     assert!(
@@ -73,7 +73,7 @@ fn who_began_in_a_copy_writes_down_that_its_predecessor_is_none() {
 }
 
 #[test]
-fn a_copy_that_joins_where_the_original_is_not_heard_ends_nobody() {
+fn copy_joining_a_peer_that_cannot_reach_the_original_removes_no_node() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let old = sim.node(2).id();
@@ -91,12 +91,12 @@ fn a_copy_that_joins_where_the_original_is_not_heard_ends_nobody() {
 }
 
 #[test]
-fn a_copy_that_joins_one_who_is_cut_off_from_all_ends_nobody() {
+fn copy_joining_an_isolated_peer_removes_no_node() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let old = sim.node(2).id();
     sim.network.isolated = [0, 3].into();
-    // Until it takes all others for dead, and there is nobody left to ask.
+    // Wait until the isolated node considers all its peers dead.
     sim.pass(Duration::from_secs(60));
     let mut config = Config::new("copy", addr(3), Vec::new());
     config.seeds = vec![addr(0)];

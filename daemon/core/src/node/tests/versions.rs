@@ -6,7 +6,7 @@ use haystack_wire::frame::Class;
 use super::*;
 
 #[test]
-fn a_node_of_a_later_release_takes_its_part_and_what_only_it_knows_is_dropped_and_counted() {
+fn newer_release_joins_and_its_unknown_messages_are_dropped_and_counted() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let mut config = Config::new("later", addr(3), Vec::new());

@@ -1,4 +1,4 @@
-//! Groups that go from view to view, as the coordinator plans it.
+//! View changes planned by the coordinator.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::*;
 use crate::group::ReplyTo;
 
 impl NodeSim {
-    /// An administrator orders something of the coordinator.
+    /// Submits an admin request to the coordinator.
     pub(super) fn order(&mut self, order: Order) {
         let coordinator = self.live().find_map(Node::coordinator).unwrap().node;
         let now = self.now;
@@ -20,7 +20,7 @@ impl NodeSim {
         node.admin(now, &AdminRequest::Order { order, dry: false });
     }
 
-    /// Everything is as it should be: every group is led, by the map, and has so many replicas, all of them here.
+    /// Whether every group has a leader, matches the map, and has `degree` running replicas.
     fn is_whole(&self, degree: usize) -> bool {
         let map = self.live().filter_map(Node::map).max_by_key(|map| map.epoch).unwrap();
         let holds = |node: &NodeId, group| {
@@ -34,7 +34,7 @@ impl NodeSim {
         })
     }
 
-    /// Lets time pass until everything is as it should be.
+    /// Runs until [`Self::is_whole`] holds.
     pub(super) fn until_whole(&mut self, degree: usize) {
         let start = self.now;
         while !self.is_whole(degree) {
@@ -49,7 +49,7 @@ impl NodeSim {
     }
 }
 
-/// Three founders and more that joined, with everything level.
+/// A balanced cluster of three initial members and `more` joined nodes.
 pub(super) fn grown(more: usize, partitions: u32) -> NodeSim {
     let mut sim = NodeSim::founders(3, 3, partitions);
     sim.pass(Duration::from_secs(3));
@@ -62,7 +62,7 @@ pub(super) fn grown(more: usize, partitions: u32) -> NodeSim {
 }
 
 #[test]
-fn daemons_that_join_are_given_their_part() {
+fn joined_nodes_get_their_share_of_replicas() {
     let sim = grown(3, 8);
     for at in 0..6 {
         let data = sim.node(at).groups().filter(|group| group.id() != GroupId::DIRECTORY).count();
@@ -71,7 +71,7 @@ fn daemons_that_join_are_given_their_part() {
 }
 
 #[test]
-fn a_drained_node_holds_nothing_and_everything_is_whole() {
+fn drain_empties_the_node_and_keeps_full_replication() {
     let mut sim = grown(2, 4);
     let node = sim.node(1).id();
     sim.order(Order::Drain { node });
@@ -82,10 +82,10 @@ fn a_drained_node_holds_nothing_and_everything_is_whole() {
 }
 
 #[test]
-fn what_a_dead_node_held_is_replaced_whoever_it_was() {
+fn replicas_of_a_dead_coordinator_are_replaced() {
     let mut sim = grown(2, 4);
     for _ in 0..2 {
-        // The coordinator each time.
+        // Kill the current coordinator.
         let coordinator = sim.live().next().unwrap().coordinator().unwrap().node;
         let at =
             (0..5).find(|at| sim.nodes[*at].as_ref().is_some_and(|node| node.id() == coordinator)).unwrap();
@@ -104,7 +104,7 @@ fn what_a_dead_node_held_is_replaced_whoever_it_was() {
 }
 
 #[test]
-fn a_partition_becomes_two_on_the_same_nodes() {
+fn split_keeps_both_partitions_on_the_same_nodes() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     sim.order(Order::Split { group: GroupId(1) });
@@ -117,7 +117,7 @@ fn a_partition_becomes_two_on_the_same_nodes() {
 }
 
 #[test]
-fn whoever_refuses_clients_of_slots_that_were_given_away_knows_the_new_map_at_once() {
+fn replicas_of_a_split_partition_get_the_new_map_at_once() {
     let mut sim = NodeSim::founders(7, 7, 4);
     sim.pass(Duration::from_secs(3));
     sim.order(Order::Split { group: GroupId(1) });
@@ -126,12 +126,12 @@ fn whoever_refuses_clients_of_slots_that_were_given_away_knows_the_new_map_at_on
     while !holds(&sim) {
         sim.pass(TURN);
     }
-    // A leader, its followers' word that they have the state, a report, a decision and the map take nine ways.
+    // Election, acknowledgements, report, decision and map take nine one-way trips.
     sim.pass(10 * TURN);
     assert!(sim.live().filter(|node| node.hosts(GroupId(1))).all(knows));
 }
 
-/// Two daemons go on after all whom a third was told of are gone, and that one starts anew.
+/// Restarts a node after all of its seeds have been replaced by two other nodes.
 fn restarted(drained: bool) -> NodeSim {
     let mut sim = grown(3, 2);
     for at in 0..3 {
@@ -161,10 +161,10 @@ fn restarted(drained: bool) -> NodeSim {
 }
 
 #[test]
-fn a_restarted_daemon_is_admitted_though_all_whom_it_was_told_of_are_gone() {
+fn restarted_node_is_admitted_although_all_its_seeds_are_gone() {
     for drained in [true, false] {
         let mut sim = restarted(drained);
-        // Of those that could testify to the end of its predecessor, most ended with it.
+        // Most nodes that could confirm its predecessor's death are gone too.
         sim.pass(Duration::from_secs(30));
         assert_eq!(sim.node(5).standing(), Standing::Member, "{drained}: {}", sim.node(5).waits_for());
     }
@@ -187,7 +187,7 @@ impl NodeSim {
 }
 
 #[test]
-fn who_comes_to_a_divided_partition_and_goes_through_its_log_has_the_same_state() {
+fn learner_that_replays_a_split_reaches_the_same_state() {
     let mut sim = grown(1, 1);
     let group = GroupId(1);
     sim.propose(group, &Command::OpenSession);
@@ -221,12 +221,12 @@ fn plans_follow_each_other_at_once() {
     while sim.held(4) > 0 {
         sim.pass(TURN);
     }
-    // Five rounds of some ways each, without waiting for anybody's period.
+    // Five rounds of a few messages each, with no wait for a periodic timer.
     assert!(sim.now - start < Duration::from_millis(1_500), "{:?}", sim.now - start);
 }
 
 #[test]
-fn two_that_left_a_group_do_not_send_its_clients_to_each_other() {
+fn former_replicas_do_not_forward_requests_in_a_loop() {
     let mut sim = NodeSim::founders(5, 5, 1);
     sim.pass(Duration::from_secs(3));
     let group = GroupId(1);
@@ -244,7 +244,7 @@ fn two_that_left_a_group_do_not_send_its_clients_to_each_other() {
 }
 
 #[test]
-fn a_replica_that_the_map_ended_never_votes_in_its_view_again() {
+fn replica_retired_by_the_map_never_votes_in_its_view_again() {
     let mut sim = NodeSim::founders(3, 3, 1);
     sim.pass(Duration::from_secs(3));
     let now = sim.now;
@@ -269,7 +269,7 @@ fn a_replica_that_the_map_ended_never_votes_in_its_view_again() {
 }
 
 #[test]
-fn what_a_split_left_is_found_by_who_recovers() {
+fn recovery_finds_a_split_off_partition() {
     let mut sim = NodeSim::founders(3, 3, 1);
     sim.pass(Duration::from_secs(3));
     sim.order(Order::Split { group: GroupId(1) });
@@ -331,7 +331,7 @@ fn a_view_whose_next_one_lost_its_majority_can_be_recovered() {
 }
 
 #[test]
-fn a_newcomer_that_dies_at_the_stop_sign_leaves_a_cure() {
+fn group_is_recoverable_after_a_learner_dies_at_the_stop_sign() {
     let mut sim = NodeSim::founders(1, 1, 1);
     sim.pass(Duration::from_secs(3));
     sim.join("m0", &[]);
@@ -387,10 +387,10 @@ fn a_split_is_known_though_its_leader_does_not_reach_the_coordinator() {
 }
 
 #[test]
-fn who_slept_while_all_whom_its_directory_knows_were_replaced_finds_the_cluster() {
+fn paused_node_rejoins_after_all_its_directory_peers_were_replaced() {
     let mut sim = grown(1, 4);
     let asleep = sim.nodes[2].take();
-    // The spare node gets what it had.
+    // The spare node takes over the paused node's replicas.
     sim.pass(Duration::from_secs(30));
     for at in [0, 1] {
         let old = sim.nodes[at].take().unwrap().id();

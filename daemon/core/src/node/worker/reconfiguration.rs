@@ -180,15 +180,16 @@ impl Worker {
         if let (Some(journal), Some(group)) = (&mut self.journal, self.groups.get_mut(&parent)) {
             journal.handle_split(group);
         }
-        while let Some((start, state)) = self.groups.get_mut(&parent).and_then(Group::take_half) {
+        while let Some((start, state)) = self.groups.get_mut(&parent).and_then(Group::take_child) {
             let is_known =
                 self.groups.contains_key(&start.group) || self.remote_views.contains_key(&start.group);
             // A replica that joined the parent later replays the split without having a part in it.
             if is_known || !start.replicas.contains(&self.me) || self.is_stale(&start) {
                 continue;
             }
-            let leader = self.group(parent).and_then(Group::heir);
-            let mut child = Group::half(&self.config, self.me, start.clone(), state, now, self.rng.fork());
+            let leader = self.group(parent).and_then(Group::successor);
+            let mut child =
+                Group::with_state(&self.config, self.me, start.clone(), state, now, self.rng.fork());
             self.outputs.push_back(Out::Entered(start));
             child.broadcast_mut().keep_still(self.still_until());
             child.succeed(now, leader, &mut self.outputs);

@@ -120,7 +120,7 @@ impl Worker {
         group.recover(now, next, &missed, &mut self.outputs);
         self.dirty.insert(id);
         self.withhold_recovery(id);
-        while let Some((start, state)) = self.groups.get_mut(&id).and_then(Group::take_half) {
+        while let Some((start, state)) = self.groups.get_mut(&id).and_then(Group::take_child) {
             let child = self.newest_view(start.group).unwrap_or(start);
             let exists = child.history > history || self.groups.contains_key(&child.group);
             if !exists && self.check_lost(map, &child, responds).is_ok() {
@@ -143,7 +143,7 @@ impl Worker {
     pub(super) fn recover_from_state(&mut self, now: Instant, old: ViewStart, state: Store) {
         let others = old.replicas.clone();
         let start = ViewStart { slots: Some(state.slots()), ..self.view_after_loss(now, old) };
-        let group = Group::half(&self.config, self.me, start, state, now, self.rng.fork());
+        let group = Group::with_state(&self.config, self.me, start, state, now, self.rng.fork());
         self.lead_alone(now, group, others);
     }
 

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_make_room_while_clients_are_served() {
+    fn snapshot_work_pauses_while_clients_are_active() {
         let start = Instant::from_nanos(1_000_000_000);
         let mut scheduler = SnapshotScheduler::default();
         assert!(scheduler.next_step(start) < start + BUSY_PAUSE);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rate_is_no_limit() {
+    fn zero_rate_means_unlimited() {
         let mut rate = RateLimiter::default();
         rate.spend(Instant::ZERO, u64::MAX, 0);
         assert_eq!(rate.paid_until, Instant::ZERO);

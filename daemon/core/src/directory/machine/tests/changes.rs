@@ -68,7 +68,7 @@ fn a_group_has_one_plan_at_most_and_no_number_is_used_twice() {
 }
 
 #[test]
-fn plans_that_make_no_sense_are_void() {
+fn invalid_plans_are_rejected() {
     let mut machine = five();
     let now = replicas(&machine, GROUP);
     assert_eq!(open(&mut machine, 1, &[1, 2, 4]), Err(Rejection::ViewPassed));
@@ -83,7 +83,7 @@ fn plans_that_make_no_sense_are_void() {
 }
 
 #[test]
-fn a_drain_that_was_planned_for_fewer_replicas_is_void() {
+fn drain_planned_for_a_lower_replication_factor_is_rejected() {
     let mut machine = five();
     assert_eq!((replicas(&machine, GROUP).len(), machine.map().unwrap().degree), (3, 3));
     let drop_one = |purpose| DirectoryCommand::Open(Proposal { purpose, ..proposal(GROUP, 0, &[1, 2]) });
@@ -95,7 +95,7 @@ fn a_drain_that_was_planned_for_fewer_replicas_is_void() {
 }
 
 #[test]
-fn what_a_group_decides_is_recorded_planned_or_not_and_never_backwards() {
+fn reported_view_is_recorded_unless_outdated() {
     let mut machine = five();
     assert!(open(&mut machine, 0, &[1, 2, 4]).is_ok());
     assert!(record(&mut machine, 1, &[1, 2, 4]).is_ok());
@@ -116,7 +116,7 @@ fn what_a_group_decides_is_recorded_planned_or_not_and_never_backwards() {
 }
 
 #[test]
-fn who_is_gone_leaves_the_table_with_the_last_view_that_names_it() {
+fn removed_node_stays_in_the_table_while_a_view_lists_it() {
     let mut machine = five();
     assert!(decide(&mut machine, 1, NodeState::Gone));
     let groups: Vec<GroupId> = machine.map().unwrap().partitions.iter().map(|part| part.group).collect();
@@ -127,13 +127,13 @@ fn who_is_gone_leaves_the_table_with_the_last_view_that_names_it() {
     }
     assert_eq!(state(&machine, 1), None);
     assert!(machine.is_gone(NodeId([1; 16])));
-    // A plan was aborted when its newcomer ended, and the group decided it all the same.
+    // The group completed a plan that had been aborted because its learner died.
     assert!(record(&mut machine, 2, &[1, 2, 3]).is_ok());
     assert_eq!(state(&machine, 1), Some(NodeState::Gone));
 }
 
 #[test]
-fn of_whom_a_view_names_and_nobody_knows_it_is_not_known_that_it_ended() {
+fn unknown_voter_is_recorded_as_suspect() {
     let mut machine = five();
     // It was admitted by a directory that was lost.
     assert!(record(&mut machine, 1, &[1, 2, 9]).is_ok());
@@ -170,13 +170,13 @@ fn a_split_is_recorded_in_one_step_though_its_plan_was_aborted() {
         assert_eq!((new.group, new.first, new.last), (GroupId(5), Slot(at), old.last));
         if abort {
             assert!(apply(&mut machine, DirectoryCommand::Abort { plan }));
-            // The group may have heard of the first one: there is no other in this view.
+            // The group may have received the first split, so it is reused in this view.
             assert!(split(&mut machine, at + 50).is_ok());
             assert_eq!(machine.plans()[&GROUP].split.as_ref(), Some(&new));
         }
         let mut told = report(&machine, GROUP, 1, &[1, 2, 4]);
         told.slots = Some(SlotRange { first: old.first, last: Slot(at - 1) });
-        // Nobody knows yet whether the new group has what was given to it.
+        // The new group has not yet confirmed that it has its data.
         assert_eq!(execute(&mut machine, DirectoryCommand::Record(told.clone())), Err(Rejection::Slots));
         let own = GroupReport {
             group: new.group,
@@ -207,7 +207,7 @@ fn a_split_is_recorded_in_one_step_though_its_plan_was_aborted() {
 }
 
 #[test]
-fn a_drain_needs_a_spare_node_and_ends_with_keep_or_gone() {
+fn drain_needs_a_spare_node_and_ends_on_cancel_or_removal() {
     let node = NodeId([1; 16]);
     let drain =
         |heir: Option<u8>| DirectoryCommand::Drain { node, heir: heir.map(|heir| NodeId([heir; 16])) };
@@ -229,7 +229,7 @@ fn a_drain_needs_a_spare_node_and_ends_with_keep_or_gone() {
 }
 
 #[test]
-fn settings_and_degree_are_held_to_what_can_be_kept() {
+fn unsatisfiable_settings_and_replication_factors_are_rejected() {
     let mut machine = five();
     let degree = |degree| DirectoryCommand::Degree { degree };
     assert_eq!(execute(&mut machine, degree(0)), Err(Rejection::Degree));
@@ -251,7 +251,7 @@ fn settings_and_degree_are_held_to_what_can_be_kept() {
 }
 
 #[test]
-fn what_is_decided_together_is_one_version_of_the_map() {
+fn batch_of_commands_advances_the_epoch_once() {
     let mut machine = founded();
     let commands: Vec<_> = (10..100).map(|number| DirectoryCommand::Admit(info(number))).collect();
     let entries = DirectoryCommand::together(commands);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_forgotten() {
+    fn full_history_drops_the_oldest_events() {
         let mut log = EventLog::default();
         for epoch in 0..EVENTS_LIMIT as u64 + 5 {
             log.publish(Instant::ZERO, ClusterEvent::Map { epoch: Epoch(epoch) });

@@ -1,7 +1,7 @@
-//! What administrators order, made into commands of the directory; or a sentence that says why not, and what to do.
+//! Translates admin requests into directory commands, or into an error with a remedy.
 //!
-//! Here is checked what only the coordinator can know: who answers. All else the directory checks when the command is
-//! applied, so that two administrators may order at once.
+//! Only node health is checked here. The directory checks the rest when it applies the command, so concurrent requests
+//! are safe.
 
 use std::collections::BTreeMap;
 
@@ -13,28 +13,28 @@ use super::health::Health;
 use super::machine::{DirectoryCommand, DirectoryMachine, Proposal, Rejection, named};
 use super::placement::balanced_leaders;
 
-/// What an order comes to.
+/// How the coordinator carries out an admin request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A command that is to be decided.
+    /// Propose a command.
     Decide {
         /// The command.
         command: DirectoryCommand,
-        /// What to say once it is.
+        /// The reply once the command is applied.
         done: String,
     },
-    /// Leaderships that are to move, and replicas to be levelled if these are several.
+    /// Transfer leaders. If there are several, also rebalance replicas.
     Lead {
         /// Which replica is to lead which group.
         leaders: Vec<(GroupId, NodeId)>,
-        /// What to say.
+        /// The reply.
         done: String,
     },
-    /// Nothing yet: in a moment it may be clear. Why, in a sentence.
+    /// Ask the client to retry shortly, for this reason.
     Wait(String),
 }
 
-/// The order as the directory and the groups understand it.
+/// The action for an admin request.
 ///
 /// # Errors
 /// If it cannot be done: why, and what to do.
@@ -126,7 +126,7 @@ impl Desk<'_> {
         up && self.health(node) == Health::Alive
     }
 
-    /// Whether the other nodes can hold what a node has.
+    /// Checks that the other nodes can take over `node`'s replicas.
     fn may_leave(&self, node: NodeId) -> Result<(), String> {
         if self.map.record(node).is_some_and(|record| record.state == NodeState::Draining) {
             return Err(Rejection::Drained.to_string());
@@ -214,7 +214,7 @@ impl Desk<'_> {
         })
     }
 
-    /// As many leaderships on every node as on any other, near to how they are preferred.
+    /// Spreads leaders evenly, close to the map's order of preference.
     fn rebalance(&self) -> Action {
         let fit: Vec<NodeId> =
             self.map.nodes.iter().map(|record| record.info.node).filter(|node| self.fit(*node)).collect();

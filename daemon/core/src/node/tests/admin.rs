@@ -1,4 +1,4 @@
-//! Administrators at any node: what they order is decided before they are told so.
+//! Admin requests: any node accepts them, and replies once they are decided.
 
 use haystack_wire::ids::NetworkId;
 use haystack_wire::message::plan::{Order, Plans, Purpose, Settings};
@@ -7,12 +7,12 @@ use haystack_wire::message::{ClientMessage, ServerMessage};
 use super::*;
 
 impl NodeSim {
-    /// What an administrator at a node is told in the end.
+    /// Sends an admin request to node `at` and waits for the reply.
     pub(super) fn ask(&mut self, at: usize, request: AdminRequest) -> AdminReply {
         self.ask_all(at, vec![request]).remove(0)
     }
 
-    /// A client calls a node.
+    /// Connects the admin client to node `at`.
     pub(super) fn call(&mut self, at: usize) {
         let local = LinkEnd { node: NodeId([0xad; 16]), boot: Boot::default() };
         let config = EndpointConfig {
@@ -72,7 +72,7 @@ impl NodeSim {
         loop {
             match self.ask(at, AdminRequest::Plans) {
                 AdminReply::Plans(plans) => return plans,
-                // The coordinator itself may be on the move.
+                // The coordinator may be changing.
                 AdminReply::Again(_) => {}
                 other => panic!("{other:?}"),
             }
@@ -90,7 +90,7 @@ fn order(order: Order) -> AdminRequest {
 }
 
 #[test]
-fn any_node_takes_orders_and_answers_when_they_are_decided() {
+fn any_node_accepts_admin_requests_and_replies_once_decided() {
     let mut sim = NodeSim::founders(4, 4, 4);
     sim.pass(Duration::from_secs(3));
     let coordinator = sim.coordinator_at();
@@ -107,7 +107,7 @@ fn any_node_takes_orders_and_answers_when_they_are_decided() {
 }
 
 #[test]
-fn settings_are_told_by_the_coordinator_and_not_from_an_old_map() {
+fn settings_are_read_from_the_coordinator_and_not_a_stale_map() {
     let mut sim = NodeSim::founders(4, 4, 4);
     sim.pass(Duration::from_secs(3));
     let coordinator = sim.coordinator_at();
@@ -123,7 +123,7 @@ fn settings_are_told_by_the_coordinator_and_not_from_an_old_map() {
 }
 
 #[test]
-fn of_two_who_order_the_same_at_once_one_is_told_that_it_is_so_already() {
+fn concurrent_duplicate_admin_request_is_reported_as_unchanged() {
     let mut sim = NodeSim::founders(4, 4, 4);
     sim.pass(Duration::from_secs(3));
     let drain = |number| order(Order::Drain { node: NodeId([number; 16]) });
@@ -149,7 +149,7 @@ fn without_a_coordinator_a_refusal_names_who_is_missing() {
 }
 
 #[test]
-fn a_coordinator_that_has_lost_its_majority_refuses_what_others_send_on_to_it() {
+fn coordinator_without_a_majority_refuses_forwarded_requests() {
     let mut sim = NodeSim::founders(5, 5, 2);
     sim.pass(Duration::from_secs(3));
     let coordinator = sim.coordinator_at();
@@ -166,7 +166,7 @@ fn a_coordinator_that_has_lost_its_majority_refuses_what_others_send_on_to_it() 
 }
 
 #[test]
-fn a_dry_order_tells_the_plans_and_changes_nothing() {
+fn dry_run_lists_plans_and_changes_nothing() {
     let mut sim = NodeSim::founders(4, 4, 4);
     sim.pass(Duration::from_secs(8));
     let drain = Order::Drain { node: NodeId([1; 16]) };
@@ -213,7 +213,7 @@ fn a_drain_is_planned_followed_and_recorded_when_groups_report() {
 }
 
 #[test]
-fn clients_of_a_daemon_that_stops_need_not_find_out() {
+fn stopping_node_closes_its_client_links() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     sim.call(2);
@@ -223,7 +223,7 @@ fn clients_of_a_daemon_that_stops_need_not_find_out() {
     while !sim.events[2].iter().any(|event| matches!(event, Event::Stopped { .. })) {
         sim.pass(TURN);
     }
-    // What it has to send then is the last that it sends.
+    // Deliver the node's final datagrams.
     sim.pass(TURN);
     let events: Vec<LinkEvent> = core::iter::from_fn(|| sim.admin.as_mut().unwrap().poll_event()).collect();
     let closed =

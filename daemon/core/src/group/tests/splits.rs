@@ -51,7 +51,7 @@ impl Three {
                 return Group::new(&config(at), id(at), start.clone(), limits, now, rng);
             }
             let state = Store::new(GroupId(1), OLD.first, OLD.last, limits);
-            Group::half(&config(at), id(at), start.clone(), state, now, rng)
+            Group::with_state(&config(at), id(at), start.clone(), state, now, rng)
         };
         let groups = (0..3).map(replica).collect();
         let mut three = Three { groups, now, copies: false, reports: Vec::new(), shares: 0 };

@@ -1,4 +1,4 @@
-//! Lists that are not settled: what processes testify about them, and how they end.
+//! Reports the status of pending bootstrap proposals, and aborts them.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
@@ -7,7 +7,7 @@ use haystack_wire::message::directory::{DirectoryMessage, FoundingList, ListId, 
 use super::super::life::{Grant, Intent, list_id};
 use super::{Bootstrap, Discovery, Phase};
 
-/// Most foundings that one process grants and gives up (judgement: each takes an administrator).
+/// Maximum abandoned bootstraps per process. Each takes an administrator's command.
 const GIVEN_UP_MOST: usize = 64;
 
 impl Bootstrap {
@@ -23,7 +23,7 @@ impl Bootstrap {
             }
             Grant::Granted { list, by } if list_id(list) == id => {
                 if subject == proposer {
-                    // The predecessor's lists were given up at the start of this life: this one is our own.
+                    // Inherited proposals were aborted at startup, so this process made this one.
                     Testimony::Counting
                 } else if *by == subject {
                     Testimony::Granted
@@ -33,7 +33,7 @@ impl Bootstrap {
             }
             _ if subject == self.me.node && self.may_still_grant(id, proposer) => Testimony::Unknown,
             _ => {
-                // Never granted here, or given up: from now on for ever.
+                // Never granted, or abandoned. Persist the refusal so that the answer stays true.
                 if !self.life.refused.contains(&id) {
                     self.life.refuse(id);
                     self.save();
@@ -44,7 +44,7 @@ impl Bootstrap {
         self.send(from, DirectoryMessage::Testify { list: id, subject, testimony, founded });
     }
 
-    /// Whether this very process may yet grant the list: then it would be rash to kill it.
+    /// Whether this process may still grant the proposal, and so should not refuse it yet.
     fn may_still_grant(&self, list: ListId, proposer: NodeId) -> bool {
         self.phase == Phase::Seeking
             && !self.life.refused.contains(&list)
@@ -76,7 +76,7 @@ impl Bootstrap {
         }
     }
 
-    /// The proposer gives its list up: persisted first, told afterwards.
+    /// Aborts this process's proposal. The abort is persisted before it is announced.
     pub(super) fn give_up(&mut self, list: FoundingList) {
         let id = list_id(&list);
         self.drop_grant(id);
@@ -96,7 +96,7 @@ impl Bootstrap {
         self.enter(Phase::Seeking);
     }
 
-    /// An administrator gives up the cluster of the life file and its data.
+    /// Abandons the cluster named in the identity file and its data, at an administrator's request.
     ///
     /// # Errors
     /// If a member of the cluster answers; the error says what to do.

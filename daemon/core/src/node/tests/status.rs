@@ -1,9 +1,9 @@
-//! What nodes that wait say of the reason.
+//! The status messages of nodes that wait to join or bootstrap.
 
 use super::*;
 
 #[test]
-fn founders_that_would_found_different_clusters_found_none_and_both_say_why() {
+fn mismatched_initial_members_do_not_bootstrap_and_both_report_why() {
     let other: [fn(&mut Config); 2] = [|config| config.partitions = 5, |config| config.replicas = 2];
     for set in other {
         let mut sim = NodeSim::founders(1, 2, 2);
@@ -31,7 +31,7 @@ fn a_joiner_that_nobody_answers_names_the_possible_causes() {
 }
 
 #[test]
-fn whoever_hears_only_another_cluster_is_told_so_and_not_to_destroy_anything() {
+fn node_that_reaches_only_another_cluster_reports_it_without_suggesting_abandon() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     let own = ClusterId([9; 16]);
@@ -47,7 +47,7 @@ fn whoever_hears_only_another_cluster_is_told_so_and_not_to_destroy_anything() {
 }
 
 #[test]
-fn a_grant_that_waits_is_a_reason_to_worry_only_after_a_while() {
+fn pending_bootstrap_grant_warns_only_after_a_delay() {
     let mut sim = NodeSim::new(3);
     while !sim.node(2).waits_for().contains("accepted the proposal") {
         sim.pass(TURN);

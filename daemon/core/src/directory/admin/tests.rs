@@ -85,7 +85,7 @@ fn a_node_that_partitions_need_for_a_majority_is_removed_only_with_their_data() 
 }
 
 #[test]
-fn leaderships_are_levelled_between_those_that_answer() {
+fn rebalance_spreads_leaders_over_reachable_nodes() {
     let (directory, mut health) = cluster();
     health.insert(node(3), Health::Silent);
     let Ok(Action::Lead { leaders, .. }) = action_for(&Order::Rebalance, &directory, &health) else {
@@ -96,7 +96,7 @@ fn leaderships_are_levelled_between_those_that_answer() {
 }
 
 #[test]
-fn a_partition_is_divided_in_the_middle() {
+fn split_halves_the_slot_range() {
     let (mut directory, health) = cluster();
     let Ok(Action::Decide { command, .. }) =
         action_for(&Order::Split { group: GroupId(1) }, &directory, &health)

@@ -1,4 +1,4 @@
-//! Who else is there: peers that introduced themselves, and what they said of where they stand.
+//! The known peers, and the phases that they reported in their introductions.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use haystack_wire::message::directory::{DirectoryMessage, NodeInfo, Standing};
 
 use super::Bootstrap;
 
-/// Peers that introduced themselves and are remembered (bounds memory against a flood of strangers).
+/// Maximum known peers, which bounds memory under a flood of introductions.
 const SEEN_LIMIT: usize = 1024;
 
 /// A peer that introduced itself.
@@ -20,9 +20,9 @@ pub(super) struct Seen {
     pub(super) standing: Standing,
     pub(super) cluster: Option<ClusterId>,
     pub(super) founders_hash: u64,
-    /// How many partitions, and replicas of each, it would found.
+    /// The peer's configured partition count and replication factor.
     pub(super) terms: (u32, u32),
-    /// The processes that ended before it began: what they said may still be on its way.
+    /// The peer's predecessors, whose messages may still be in flight.
     pub(super) succeeds: Vec<NodeId>,
     /// Whether it is linked and answers.
     pub(super) up: bool,
@@ -36,18 +36,18 @@ impl Bootstrap {
             .is_some_and(|seen| seen.standing == Standing::Member && seen.cluster == self.told.1)
     }
 
-    /// What a peer said of where it stands.
+    /// The phase that a peer last reported.
     pub fn standing_of(&self, node: NodeId) -> Option<Standing> {
         self.seen.get(&node).map(|seen| seen.standing)
     }
 
-    /// A process of this one's cluster that said that it lives in the state directory of `node`.
+    /// The peer in this cluster that claims to have taken over `node`'s state directory.
     pub fn successor_of(&self, node: NodeId) -> Option<NodeId> {
         let mut ours = self.seen.iter().filter(|(_, seen)| seen.up && seen.cluster == self.told.1);
         ours.find(|(_, seen)| seen.succeeds.contains(&node)).map(|(successor, _)| *successor)
     }
 
-    /// Another founder that goes by this one's name, or two others that share one.
+    /// A name that two initial members share, if any.
     pub(super) fn namesake(&self) -> Option<String> {
         let addrs = self.config.founders.iter().filter(|addr| **addr != self.me.addr);
         let others = addrs.filter_map(|addr| self.seen_at(*addr)).map(|seen| &seen.info);
@@ -71,7 +71,7 @@ impl Bootstrap {
         self.seen_at(addr).map(|seen| (&seen.info, seen.up))
     }
 
-    /// Whether a peer that belongs to `cluster` with a vote is in sight.
+    /// The number of reachable peers that are members of `cluster`.
     pub fn members_in_sight(&self, cluster: ClusterId) -> usize {
         self.seen
             .values()
@@ -100,16 +100,16 @@ impl Bootstrap {
         if info.node != from || from == self.me.node {
             return;
         }
-        // A word of a process that has ended may still be on its way. At another address its successor is none: it began
+        // Ignore a delayed introduction from a replaced process. A successor at another address does not count: it runs
         // in a copy of the state directory.
         let succeeded = |seen: &Seen| seen.succeeds.contains(&from) && seen.info.addr == info.addr;
         if self.seen.values().any(succeeded) {
             return;
         }
-        // One address has one process: the one that spoke last.
+        // Keep only the latest process at each address.
         self.seen.retain(|node, seen| *node == from || (seen.at != at && seen.info.addr != info.addr));
         if self.seen.len() >= SEEN_LIMIT && !self.seen.contains_key(&from) {
-            // Strangers that went make room.
+            // Evict an unreachable peer.
             let Some(silent) = self.seen.iter().find(|(_, seen)| !seen.up).map(|(node, _)| *node) else {
                 return;
             };
@@ -129,14 +129,14 @@ impl Bootstrap {
         self.reconsider(now);
     }
 
-    /// The link to a peer is gone, or its process.
+    /// Marks a peer as unreachable after its link or process has ended.
     pub fn on_down(&mut self, node: NodeId) {
         if let Some(seen) = self.seen.get_mut(&node) {
             seen.up = false;
         }
     }
 
-    /// A peer was heard from lately, or was not although its link stands.
+    /// Records whether a linked peer has sent anything recently.
     pub fn on_heard(&mut self, now: Instant, node: NodeId, heard: bool) {
         if let Some(seen) = self.seen.get_mut(&node)
             && seen.up != heard

@@ -1,4 +1,4 @@
-//! The giver's side: a frozen state, and who asks for what of it.
+//! The source of a snapshot: the frozen state and the pending requests for its parts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,13 +11,12 @@ use haystack_wire::message::{PeerMessage, SnapshotId};
 use super::{Machine, frozen_id, is_at};
 use crate::store::Chunk;
 
-/// Questions that wait to be answered: those of several learners. Whoever is not heard asks again.
+/// Maximum queued requests, enough for several learners. Dropped requests are retried.
 const PULLS_LIMIT: usize = 256;
-/// A state that was frozen for a leader's learners is let go of when nobody asked for so long (judgement: as long as
-/// a leader keeps its own).
+/// A follower releases a shared snapshot after this long without a request, as the leader does.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A question.
+/// A request for a part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pull {
     pub(super) from: NodeId,
@@ -29,23 +28,22 @@ pub(super) struct Pull {
 #[derive(Clone, Copy, Debug)]
 struct Frozen {
     snapshot: SnapshotId,
-    /// For a leader's learners: when it was last asked for. Else the broadcast says how long it is kept.
+    /// The time of the last request, if frozen to help the leader. If `None`, replication decides when to release it.
     helps: Option<Instant>,
 }
 
-/// What a replica gives.
 #[derive(Debug, Default)]
-pub(in crate::group) struct Giving {
+pub(in crate::group) struct Serving {
     frozen: Option<Frozen>,
-    /// The state that a leader wants frozen when this replica comes by it.
+    /// The snapshot that the leader has asked this replica to freeze on reaching its index.
     coming: Option<SnapshotId>,
     pulls: VecDeque<Pull>,
-    /// How many bytes others have of the snapshot: only those that ask now.
+    /// Bytes that each current receiver already has.
     pullers: BTreeMap<NodeId, u64>,
 }
 
-impl Giving {
-    /// The state is frozen at the broadcast's wish, and may be asked for.
+impl Serving {
+    /// Starts serving a snapshot that was frozen for replication.
     pub(in crate::group) fn frozen(&mut self, snapshot: SnapshotId) {
         self.forget();
         self.frozen = Some(Frozen { snapshot, helps: None });
@@ -55,12 +53,12 @@ impl Giving {
         self.pullers.get(&node).copied().unwrap_or_default()
     }
 
-    /// Nothing is frozen any more. Who asked already is told so.
+    /// Forgets the snapshot. Queued requests get `SnapshotGone`.
     pub(in crate::group) fn forget(&mut self) {
         *self = Self { pulls: std::mem::take(&mut self.pulls), ..Self::default() };
     }
 
-    /// Lets this snapshot go, if it is the one that is frozen.
+    /// Releases `snapshot` if it is the frozen one.
     pub(in crate::group) fn thaw(&mut self, snapshot: SnapshotId, machine: &mut Machine) {
         self.coming.take_if(|coming| *coming == snapshot);
         if self.frozen.is_some_and(|frozen| frozen.snapshot == snapshot) {
@@ -69,8 +67,7 @@ impl Giving {
         }
     }
 
-    /// Lets go of what is frozen for others' learners only: the replica needs to freeze another state, or leaves the
-    /// view.
+    /// Releases a snapshot that was frozen only to help the leader, before freezing another or leaving the view.
     pub(in crate::group) fn stop_helping(&mut self, machine: &mut Machine) {
         self.coming = None;
         if let Some(Frozen { snapshot, helps: Some(_) }) = self.frozen {
@@ -78,12 +75,12 @@ impl Giving {
         }
     }
 
-    /// What is frozen for others' learners.
+    /// The snapshot that is frozen to help the leader.
     pub(in crate::group) fn helps(&self) -> Option<SnapshotId> {
         self.frozen.filter(|frozen| frozen.helps.is_some()).map(|frozen| frozen.snapshot)
     }
 
-    /// A leader wants this state frozen here too.
+    /// Handles the leader's request to freeze `snapshot` here too.
     pub(in crate::group) fn share(
         &mut self,
         now: Instant,
@@ -97,26 +94,26 @@ impl Giving {
         self.stop_helping(machine);
         if self.frozen.is_none() {
             self.coming = Some(snapshot);
-            self.come_by(now, applied, machine);
+            self.freeze_if_due(now, applied, machine);
         }
     }
 
-    /// Whether a state is to be frozen once everything below `applied` is in it.
+    /// Whether a requested freeze is due at the applied index `applied`.
     pub(in crate::group) fn awaits(&self, applied: LogIndex) -> bool {
         self.coming.is_some_and(|coming| coming.index <= applied)
     }
 
-    /// Everything below `applied` is in the state, and nothing else: freezes it if that is wanted.
-    pub(in crate::group) fn come_by(&mut self, now: Instant, applied: LogIndex, machine: &mut Machine) {
+    /// Performs the requested freeze if it is due at the applied index `applied`.
+    pub(in crate::group) fn freeze_if_due(&mut self, now: Instant, applied: LogIndex, machine: &mut Machine) {
         let Some(snapshot) = self.coming.take_if(|coming| coming.index <= applied) else { return };
-        // A replica that is further already is not asked for it.
+        // A replica whose state has already moved on cannot serve this snapshot.
         if self.frozen.is_none() && is_at(machine, applied, snapshot) {
             machine.freeze(snapshot.index);
             self.frozen = Some(Frozen { snapshot, helps: Some(now) });
         }
     }
 
-    /// Notes a question. False if the snapshot is not here.
+    /// Queues a request. Returns false if the snapshot is not frozen here.
     pub(super) fn on_pull(&mut self, now: Instant, pull: Pull, have: u64) -> bool {
         let Some(frozen) = self.frozen.as_mut().filter(|frozen| frozen.snapshot == pull.snapshot) else {
             return false;
@@ -133,7 +130,7 @@ impl Giving {
         self.pulls.front().map(|pull| pull.from)
     }
 
-    /// Answers the next question.
+    /// Builds the reply to the oldest request.
     pub(super) fn make(
         &mut self,
         group: GroupId,
@@ -147,7 +144,7 @@ impl Giving {
             Chunk::Bytes { bytes, rest } => PeerMessage::SnapshotPiece { group, snapshot, mark, rest, bytes },
             Chunk::Gone => {
                 if here {
-                    // Too much has changed since.
+                    // The store dropped the snapshot because too much has changed since the freeze.
                     self.forget();
                 }
                 PeerMessage::SnapshotGone { group, snapshot }

@@ -99,7 +99,7 @@ impl Bootstrap {
         )
     }
 
-    /// Why this process cannot found a cluster together with a founder with which it is linked, if that is so.
+    /// The configuration mismatch, if any, that prevents a bootstrap with the linked peer `node`.
     pub fn differs_from(&self, node: NodeId) -> Option<String> {
         let seen = self.seen.get(&node)?;
         let founder =
@@ -117,7 +117,7 @@ impl Bootstrap {
         }
     }
 
-    /// Members of other clusters that answer, with the id of one.
+    /// Describes the reachable members of other clusters.
     fn strangers(&self, own: ClusterId) -> Option<String> {
         let others = self.seen.values().filter(|seen| seen.up && seen.standing == Standing::Member);
         let others: Vec<_> = others.filter(|seen| seen.cluster.is_some_and(|other| other != own)).collect();

@@ -1,4 +1,4 @@
-//! Why nothing is planned, and what to do about it.
+//! Messages that explain why planning is blocked, with the remedy.
 
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::directory::NodeState;
@@ -6,13 +6,13 @@ use haystack_wire::message::directory::NodeState;
 use super::super::machine::named;
 use super::survey::Survey;
 
-/// Names in a sentence; the others are counted.
+/// Maximum names listed in a message. The rest are only counted.
 const NAMES_MOST: usize = 5;
 
 impl Survey<'_> {
-    /// When half of the nodes are silent without proof that they have ended, that is likely the coordinator's own
-    /// network: then nothing is planned. Whoever is heard counts for the network. Silent nodes without replicas, or that
-    /// are drained, do not count against it: nobody may ever clean them up.
+    /// The reason to suspend planning if half of the nodes are silent but not proven dead, which suggests that the
+    /// coordinator is isolated. Silent nodes that are draining or hold no replicas are ignored, since they may never be
+    /// removed.
     pub(super) fn own_network(&self) -> Option<String> {
         let mut holds = vec![false; self.nodes.len()];
         named(self.map).filter_map(|node| self.at(node)).for_each(|at| holds[at] = true);
@@ -33,7 +33,7 @@ impl Survey<'_> {
         })
     }
 
-    /// Why less is planned than is missing.
+    /// Explains why needed repairs are not planned.
     pub(super) fn held_up(&self, lost: &[GroupId], short: &[GroupId]) -> String {
         let mut words = Vec::new();
         if !lost.is_empty() {
@@ -73,7 +73,7 @@ impl Survey<'_> {
     }
 }
 
-/// Groups in a sentence.
+/// Formats a list of groups for a message.
 pub(in super::super) fn groups(groups: &[GroupId]) -> String {
     let names: Vec<String> = groups
         .iter()
