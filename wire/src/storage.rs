@@ -78,7 +78,7 @@ pub enum Origin {
         /// The file's number.
         file: u64,
     },
-    /// The replay of another stream splits it off.
+    /// The state is split off during the replay of the parent's stream.
     Split {
         /// The parent partition's stream.
         parent: u64,

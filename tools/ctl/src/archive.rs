@@ -125,7 +125,8 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// The same for a point-in-time backup. Its mark is an empty block of records, which older releases read but never write.
+    /// Writes the start of a point-in-time backup. It is marked by an empty block of records, which older releases read
+    /// but never write.
     pub(crate) fn consistent(out: W, header: Header) -> io::Result<Self> {
         let mut writer = Self { is_consistent: true, ..Self::new(out, header)? };
         writer.write_block(RECORDS)?;

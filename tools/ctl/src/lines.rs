@@ -129,7 +129,7 @@ struct Fields<'a> {
     #[serde(borrow)]
     value_b64: Option<Cow<'a, str>>,
     ttl_ms: Option<Number>,
-    /// As `dump --json` writes it.
+    /// Written by `dump --json`, and ignored when loading.
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
 }

@@ -1,4 +1,4 @@
-//! Orderly stops. A command that does not ask for one here is ended by the signal.
+//! Graceful shutdown on signals. A command that installs none of these handlers is terminated by the signal.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -27,7 +27,8 @@ pub(crate) fn stop_after_cleanup() -> Result<Arc<AtomicBool>, Failure> {
     catch(stop_signals(), None).map_err(failure)
 }
 
-/// The same for a command that only reports how far it got. The signal ends the process after [`REPORT_WAIT_MAX`].
+/// Like [`stop_after_cleanup`], for a command that only reports its progress. The signal ends the process after
+/// [`REPORT_WAIT_MAX`].
 ///
 /// # Errors
 /// If the handlers cannot be installed.
@@ -58,7 +59,7 @@ fn catch(signals: Vec<i32>, limit: Option<Duration>) -> io::Result<Arc<AtomicBoo
     let (stop, is_stopping) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let mut arrivals = Signals::new(&signals)?;
     for &signal in &signals {
-        // A second SIGHUP is no sign of impatience: both the shell and the kernel may send one.
+        // A second SIGHUP does not force an exit: both the shell and the kernel may send one.
         if signal != SIGHUP {
             flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&is_stopping))?;
         }

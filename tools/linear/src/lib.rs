@@ -14,50 +14,50 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-/// What a client asked for. Values stand for themselves.
+/// A client's request. Values are modelled as integers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Reads.
+    /// Reads the value.
     Get,
     /// Sets the value.
     Put(u64),
     /// Removes the value.
     Delete,
-    /// Sets the value `new` if `expect` is there; none: if nothing is.
+    /// Sets the value to `new` if it equals `expect`.
     Cas {
-        /// What must be there.
+        /// The expected value, or `None` if the key must be absent.
         expect: Option<u64>,
         /// The new value.
         new: u64,
     },
 }
 
-/// What the client was told.
+/// The response that the client received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The read found this.
+    /// The value that a read returned.
     Found(Option<u64>),
     /// The value is set.
     Written,
-    /// The value is gone; whether there was one.
+    /// A delete succeeded. The flag says whether the key existed.
     Deleted(bool),
-    /// The CAS found this, and changed nothing.
+    /// A CAS failed because the key had this value.
     Kept(Option<u64>),
 }
 
 /// An operation as its client saw it, by one monotonic clock for all clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// When it began, at the latest.
+    /// The invocation time.
     pub begun: Duration,
-    /// What was asked.
+    /// The request.
     pub action: Action,
-    /// When it had ended, and how. None if nobody knows: it may have taken effect at any time since, or will, or never
-    /// does.
+    /// The response and its time. `None` if the outcome is unknown: the operation may take effect at any time after its
+    /// invocation, or never.
     pub ended: Option<(Duration, Answer)>,
 }
 
-/// The first operation that no order explains.
+/// The first operation that cannot be linearized.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The operation.
@@ -78,16 +78,16 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A way in which the key can be now.
+/// One possible state of the key at the current point of the history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     value: Option<u64>,
-    /// Operations under way that have taken effect, by their places in the history.
+    /// History indexes of the pending operations that have already taken effect.
     done: BTreeSet<usize>,
 }
 
 impl Operation {
-    /// What the operation makes of a value, if it can have been answered as it was.
+    /// The key's value after this operation, or `None` if `value` contradicts the recorded response.
     fn apply(&self, value: Option<u64>) -> Option<Option<u64>> {
         let (after, answer) = match self.action {
             Action::Get => (value, Answer::Found(value)),
@@ -98,18 +98,18 @@ impl Operation {
         };
         match self.ended {
             Some((_, told)) => (told == answer).then_some(after),
-            // Without effect it may as well never happen.
+            // Skip an operation of unknown outcome that changes nothing: that is equivalent to never applying it.
             None => (after != value).then_some(after),
         }
     }
 }
 
-/// Judges the history of one key, which has no value at first.
+/// Checks the history of one key, which is initially absent.
 ///
 /// # Errors
 /// If it is not linearizable.
 pub fn check(history: &[Operation]) -> Result<(), Box<Violation>> {
-    // At the same moment begins come first: what only touches was under way together.
+    // At equal times, invocations sort before responses, so the two operations count as concurrent.
     let begins = history.iter().enumerate().map(|(place, operation)| (operation.begun, false, place));
     let ends = history.iter().enumerate();
     let ends = ends.filter_map(|(place, operation)| Some((operation.ended?.0, true, place)));
@@ -138,7 +138,7 @@ pub fn check(history: &[Operation]) -> Result<(), Box<Violation>> {
     Ok(())
 }
 
-/// All that can be once the operation at `place`, which ends, has taken effect.
+/// All reachable configurations in which the completing operation, at index `place`, has taken effect.
 fn linearize(
     history: &[Operation],
     under_way: &BTreeSet<usize>,

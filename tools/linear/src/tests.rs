@@ -1,4 +1,4 @@
-//! The judge judged: known histories, and all orders of small random ones.
+//! Tests the checker on known histories, and against brute force on small random ones.
 
 use haystack_wire::rng::Rng;
 
@@ -29,18 +29,18 @@ fn cas(begun: u64, ended: u64, expect: Option<u64>, new: u64, answer: Answer) ->
 }
 
 #[test]
-fn histories_that_one_copy_explains_are_accepted() {
+fn linearizable_histories_are_accepted() {
     let delete = |begun, ended, was| done(begun, ended, Action::Delete, Answer::Deleted(was));
     let histories: &[&[Operation]] = &[
         &[],
         &[read(0, 1, None), put(2, 3, 1), read(4, 5, Some(1)), delete(6, 7, true), read(8, 9, None)],
-        // While a write is under way readers may see it or not, and once one did, all do.
+        // Reads may miss a pending write, but once one read has seen it, all later reads must.
         &[put(0, 9, 1), read(1, 2, None), read(3, 4, Some(1)), read(5, 6, Some(1))],
-        // Two writes at once take any order.
+        // Concurrent writes may apply in either order.
         &[put(0, 5, 1), put(0, 5, 2), read(6, 7, Some(1))],
         &[put(0, 5, 1), put(0, 5, 2), read(6, 7, Some(2))],
         &[put(0, 1, 1), cas(2, 3, Some(1), 2, Answer::Written), cas(4, 5, Some(1), 3, Answer::Kept(Some(2)))],
-        // The one touches the other: they may have been under way together.
+        // A read that begins exactly when a write ends counts as concurrent with it.
         &[put(0, 2, 1), read(2, 3, None)],
     ];
     for history in histories {
@@ -49,17 +49,18 @@ fn histories_that_one_copy_explains_are_accepted() {
 }
 
 #[test]
-fn histories_that_no_copy_explains_are_refused() {
+fn non_linearizable_histories_are_rejected() {
     let histories: &[&[Operation]] = &[
-        // Read from nowhere, lost, stale, and back and forth.
+        // A value that was never written, a lost write, a stale read, and two cases of reads that disagree on the
+        // order.
         &[read(0, 1, Some(7))],
         &[put(0, 1, 1), read(2, 3, None)],
         &[put(0, 1, 1), put(2, 3, 2), read(4, 5, Some(1))],
         &[put(0, 9, 1), read(1, 2, Some(1)), read(3, 4, None)],
         &[put(0, 5, 1), put(0, 5, 2), read(6, 7, Some(1)), read(8, 9, Some(2))],
-        // Applied twice: the second time after somebody else's write.
+        // The first write is applied again after the second.
         &[put(0, 1, 1), put(2, 3, 2), read(4, 5, Some(2)), read(6, 7, Some(1))],
-        // Both cannot have found the same.
+        // Two CAS operations cannot both find the key absent.
         &[cas(0, 9, None, 1, Answer::Written), cas(0, 9, None, 2, Answer::Written)],
         &[put(0, 1, 1), done(2, 3, Action::Delete, Answer::Deleted(false))],
     ];
@@ -69,7 +70,7 @@ fn histories_that_no_copy_explains_are_refused() {
 }
 
 #[test]
-fn what_nobody_knows_the_end_of_may_happen_late_or_never_but_not_early_nor_twice() {
+fn write_of_unknown_outcome_applies_at_most_once_and_only_after_its_invocation() {
     let lost = unknown(2, Action::Put(1));
     for found in [None, Some(1)] {
         assert_eq!(check(&[lost, read(5, 6, found)]), Ok(()));
@@ -82,7 +83,7 @@ fn what_nobody_knows_the_end_of_may_happen_late_or_never_but_not_early_nor_twice
     assert!(check(&[lost, put(1, 2, 3), read(3, 4, Some(2))]).is_err());
 }
 
-/// Tries all orders, without thought.
+/// Checks linearizability by brute force, trying every order of the operations in `left`.
 fn any_order(history: &[Operation], left: &[usize], value: Option<u64>) -> bool {
     left.iter().all(|place| history[*place].ended.is_none())
         || left.iter().any(|place| {
@@ -94,7 +95,7 @@ fn any_order(history: &[Operation], left: &[usize], value: Option<u64>) -> bool 
 }
 
 #[test]
-fn small_histories_are_judged_as_by_trying_all_orders() {
+fn checker_agrees_with_brute_force_on_small_random_histories() {
     let mut rng = Rng::from_u64(1);
     let mut accepted = 0;
     for _ in 0..20_000 {
@@ -124,5 +125,5 @@ fn small_histories_are_judged_as_by_trying_all_orders() {
         assert_eq!(check(&history).is_ok(), expected, "{history:#?}");
         accepted += usize::from(expected);
     }
-    assert!((1000..19_000).contains(&accepted), "{accepted} accepted: the histories say nothing");
+    assert!((1000..19_000).contains(&accepted), "{accepted} accepted: the sample is too one-sided");
 }

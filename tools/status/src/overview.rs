@@ -178,7 +178,7 @@ fn group_json(
     })
 }
 
-/// Null if the coordinator did not answer.
+/// The open plans as JSON, or null if the coordinator did not answer.
 fn moves_json(view: &View) -> Value {
     let Some(open) = &view.plans else { return Value::Null };
     let moves = open.plans.iter().map(|status| {
@@ -196,7 +196,8 @@ fn moves_json(view: &View) -> Value {
     json!({"open": moves.collect::<Vec<_>>(), "blocked": (!open.held_up.is_empty()).then_some(&open.held_up)})
 }
 
-/// The newest first. One failure changes hundreds of partitions, which must not push out its cause.
+/// The events as JSON, newest first. Bursts are merged, so that hundreds of partition changes do not displace the
+/// failure that caused them.
 fn events_json(view: &View, records: &[EventRecord]) -> Vec<Value> {
     let joined = records.iter().filter_map(|record| match &record.event {
         ClusterEvent::Alive { info } => Some((info.node, info.name.clone())),

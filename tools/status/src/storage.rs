@@ -18,15 +18,15 @@ pub(crate) const RESTORING: &str = "a restore is unfinished, so other clients ar
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Guarantee {
     Durable,
-    /// With the names of the durable voters whose files are on a memory file system.
+    /// The named durable voters keep their files on a memory file system.
     Volatile(Vec<String>),
     Memory,
-    /// With the names of the voters that are still to be converted.
+    /// Only some voters are durable. The named ones have yet to be converted.
     Mixed(Vec<String>),
 }
 
 impl Guarantee {
-    /// `None` before there are groups.
+    /// The cluster's durability guarantee, or `None` if it has no groups yet.
     fn of(view: &View) -> Option<Self> {
         let (durable, memory): (Vec<NodeId>, Vec<NodeId>) = voters(view).partition(NodeId::is_durable);
         match (durable.is_empty(), memory.is_empty()) {

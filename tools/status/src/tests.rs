@@ -91,7 +91,7 @@ fn a_replica_cut_off_from_its_leader_counts_as_lost_although_it_reports() {
     let report = judge(&view);
     assert_eq!(report.health, Health::Degraded);
     assert!(report.problems[0].starts_with("partition 1: under-replicated; one more"), "{report:?}");
-    assert!(Deficit::of(&view.groups, 3) == Deficit::default(), "it is there");
+    assert!(Deficit::of(&view.groups, 3) == Deficit::default(), "the replica still exists");
 }
 
 #[test]
@@ -186,11 +186,11 @@ fn the_coordinator_with_the_highest_known_ballot_is_shown() {
     let mut status = status_of(1);
     status.coordinator = Some(ballot(3, 2));
     let coordinator = view_of([status]).coordinator().unwrap();
-    assert_eq!((coordinator.ballot, coordinator.answers), (ballot(3, 2), false), "it leads out of sight");
+    assert_eq!((coordinator.ballot, coordinator.answers), (ballot(3, 2), false), "leader is unreachable");
     let mut status = status_of(1);
     status.coordinator = None;
     let coordinator = view_of([status]).coordinator().unwrap();
-    assert_eq!((coordinator.ballot, coordinator.answers), (ballot(1, 1), true), "it says so itself");
+    assert_eq!((coordinator.ballot, coordinator.answers), (ballot(1, 1), true), "leader reports itself");
     assert_eq!(view_of([founding()]).coordinator(), None);
 }
 
@@ -240,7 +240,7 @@ fn initial_members_are_matched_by_address_or_counted_if_given_by_host_name() {
     };
     let dead = ["n3 (127.0.0.3:7400) does not answer"];
     assert_eq!(joined(&["127.0.0.1:7400", "127.0.0.2", "127.0.0.3"]), dead);
-    assert_eq!(joined(&["127.0.0.1:7400", "127.0.0.2:7400"]), [""; 0], "one that joined later may be gone");
+    assert_eq!(joined(&["127.0.0.1:7400", "127.0.0.2:7400"]), [""; 0], "only initial members are required");
     assert_eq!(joined(&["one", "two:7400", "three"]), dead);
     assert_eq!(joined(&["one", "two:7400"]), [""; 0]);
     assert_eq!(joined(&["127.0.0.9:1"]), ["127.0.0.9:1 is not a member"]);
@@ -273,7 +273,7 @@ fn an_isolated_nodes_status_is_not_the_basis_of_the_view() {
         for group in &view.groups {
             let facts = view.facts(group);
             assert_eq!(facts.best.unwrap().decided, LogIndex(10));
-            assert_eq!((facts.lag, facts.missing()), (6, 0), "the cut one is behind, and there");
+            assert_eq!((facts.lag, facts.missing()), (6, 0), "the isolated replica lags but is not missing");
         }
     }
 }
@@ -297,7 +297,7 @@ fn a_daemon_of_another_cluster_is_reported() {
     let view = view_of([status_of(1), status_of(2), other]);
     assert_eq!(judge(&view).problems, ["n3 at n3:7400 belongs to another cluster (08080808)"]);
     let best = view.facts(&view.groups[1]).best.unwrap();
-    assert_eq!(best.decided, LogIndex(10), "its groups are not these");
+    assert_eq!(best.decided, LogIndex(10), "the other cluster's reports are ignored");
 }
 
 #[test]
@@ -329,7 +329,7 @@ fn the_deficit_counts_missing_replicas_exactly() {
     assert_eq!((one.leaderless.len(), one.without_majority.len()), (0, 0));
     let two = groups(without(without(status_of(2), 3), 1));
     assert_eq!((two.replicas, two.partitions, two.directory), (4, 2, 2));
-    assert_eq!(two.leaderless, [GroupId(0), GroupId(1)], "partition 2 is led, though in vain");
+    assert_eq!(two.leaderless, [GroupId(0), GroupId(1)], "partition 2 still has a leader");
     assert_eq!(two.without_majority, [GroupId(0), GroupId(1), GroupId(2)]);
     let mut wanting = status_of(1);
     wanting.degree = 5;

@@ -167,7 +167,7 @@ impl RecvClass {
         arena: &mut Arena,
         mut deliver: impl FnMut(Bytes),
     ) -> Result<Taken, Violation> {
-        // Pieces of the same message can only be here if it was sent over a narrower path before.
+        // Fragments of this message exist only if it was sent earlier with a smaller MTU.
         let (known, scattered) = if self.early.is_empty() {
             (0, 0)
         } else {

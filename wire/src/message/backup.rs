@@ -110,7 +110,7 @@ pub struct LockedKey {
 pub struct FrozenPage {
     /// The keys that were not locked.
     pub entries: Vec<Listed>,
-    /// The keys that were.
+    /// The keys that transactions had locked.
     pub locked: Vec<LockedKey>,
     /// The key to continue after, unless this page is the last. Any page may be empty.
     pub next: Option<Bytes>,

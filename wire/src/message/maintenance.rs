@@ -68,7 +68,7 @@ impl Default for ClusterMode {
 /// How far a durable node has synced its log. Its peers remember this, to expose a rollback of its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SyncMark {
-    /// The run of the node.
+    /// The node's boot number.
     pub boot: Boot,
     /// All batches below this number are on disk.
     pub batches: u64,
@@ -77,7 +77,7 @@ pub struct SyncMark {
 /// The condition of a node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskState {
-    /// It works, or the node keeps its data in memory only.
+    /// The disk works, or the node keeps its data in memory only.
     #[default]
     Healthy,
     /// Space is short: the node accepts neither new replicas nor writes that add data.

@@ -189,7 +189,7 @@ fn sealed_and_unsealed_endpoints_reject_each_other() {
     let (plain_datagram, sealed_datagram) = (seal(&mut plain, 1, &[1; 20]), seal(&mut sealed, 1, &[1; 20]));
     assert_eq!(open(&sealed, &plain_datagram), Err(DropReason::Unsealed));
     assert_eq!(open(&plain, &sealed_datagram), Err(DropReason::Sealed));
-    assert!(Sealer::derive(&cluster(), KeyId::NONE, &ASSOCIATION).is_err(), "a ring never goes unsealed");
+    assert!(Sealer::derive(&cluster(), KeyId::NONE, &ASSOCIATION).is_err(), "a key is required");
     assert!(Sealer::derive(&cluster(), KeyId(1), &ASSOCIATION).is_err());
     assert!(Sealer::derive(&KeyRing::empty(), KeyId(1), &ASSOCIATION).is_err());
 }

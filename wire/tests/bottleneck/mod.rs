@@ -165,7 +165,7 @@ pub(crate) fn measure<const LINKS: usize>(
     }
     let mut pairs = net.pairs.into_iter();
     [(); LINKS].map(|()| {
-        let pair = pairs.next().expect("one for each");
+        let pair = pairs.next().expect("one pair per link");
         Measured {
             goodput: pair.delivered as f64 * 8.0 / 1e6 / duration.as_secs_f64(),
             cost: pair.sent as f64 / pair.delivered.max(1) as f64,
@@ -218,7 +218,7 @@ impl Bottleneck {
         let due = |pair: &Pair| [SENDER, RECEIVER].into_iter().filter_map(|side| pair.due(side)).min();
         let arrivals = self.network.next_arrival().map(Instant::from_nanos);
         let next = self.pairs.iter().filter_map(due).chain(arrivals).min();
-        self.now = self.now.max(next.expect("somebody always waits for something"));
+        self.now = self.now.max(next.expect("an event is always pending"));
         while let Some(arrived) = self.network.receive(self.now.as_nanos()) {
             let (link, mut datagram) = arrived.message;
             let pair = &mut self.pairs[link];

@@ -17,14 +17,14 @@ use crate::mutation::{Mutations, mutated};
 pub struct Metadata {
     /// A recent partition map.
     pub map: Option<PartitionMap>,
-    /// The feature level, and the marks of peers.
+    /// The feature level, and the peers' sync positions.
     pub peers: PeerFacts,
     /// The replicas that the node has removed.
     pub retired: BTreeMap<GroupId, Retired>,
 }
 
 impl Metadata {
-    /// The records that recreate it.
+    /// The log records that recreate this metadata.
     pub(super) fn records(&self) -> Vec<Record> {
         let map = self.map.iter().map(|map| Record::Map(Box::new(map.clone())));
         map.chain([Record::Peers(self.peers.clone())])
@@ -65,7 +65,7 @@ impl Catalog {
         Self { mutations, ..Self::default() }
     }
 
-    /// Takes a record that is in `batch` or a later one.
+    /// Updates the catalog with a record from `batch` or a later batch.
     pub(super) fn apply(&mut self, batch: u64, record: Record) {
         match record {
             Record::Begin { stream, base, origin, view, snapshot } => {
@@ -81,7 +81,8 @@ impl Catalog {
             Record::Commit { group, stream, base } => {
                 self.last_number = self.last_number.max(base);
                 self.current.insert(group, stream);
-                // If its Begin has left the log, a later record supersedes this one.
+                // The matching `Begin` may have been trimmed from the log. A later record then supersedes this
+                // `Commit`.
                 self.bases.remove(&stream);
                 self.bases.extend(
                     self.begun

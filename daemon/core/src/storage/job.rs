@@ -59,7 +59,7 @@ pub(super) enum Work {
         slots: Vec<SlotRange>,
         config: Box<Config>,
     },
-    /// Counts what is in quarantine, after deleting that of a lineage.
+    /// Counts the items in quarantine, optionally after deleting those of one lineage.
     Survey {
         purge: Option<u64>,
     },

@@ -118,7 +118,7 @@ pub(crate) struct Journal {
     wal: Wal,
     checkpointer: Checkpointer,
     space: Space,
-    /// What follows once the transaction that is being written is synced.
+    /// The effects to apply once the current transaction is synced.
     syncing: Effects,
     synced: SyncMark,
     write_began: Instant,
@@ -251,7 +251,7 @@ impl Journal {
             self.recorder.push(Record::Map(Box::new(map.clone())));
         }
         let lineage = layout::lineage(Some(map.cluster), Some(map));
-        // Until it is exported, the directory holds data that the new lineage lacks.
+        // Keep the old lineage until overruled replicas are exported: they hold data that the new lineage lacks.
         if lineage != self.wal.manifest().lineage && !self.checkpointer.has_exports() {
             self.wal.manifest_mut().lineage = lineage;
         }
@@ -333,7 +333,7 @@ impl Journal {
         votes
     }
 
-    /// When [`Self::poll_job`] has work that no input announces.
+    /// When to call [`Self::poll_job`] again if no input arrives.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.checkpointer.poll_timeout().filter(|_| self.background.is_none() && !self.is_closed)
     }
@@ -454,7 +454,7 @@ impl Journal {
             if error.is_full() {
                 self.awaits_retry = true;
                 self.space.block(!is_manifest);
-                // Where overwrites need new blocks, spare segments reserve nothing, and are worth more as free space.
+                // On a copy-on-write file system, spare segments reserve no blocks, so delete them to free space.
                 let spares = std::iter::from_fn(|| self.wal.take_spare()).take(if is_manifest {
                     1
                 } else {
@@ -477,7 +477,8 @@ impl Journal {
             return Vec::new();
         }
         let Effects { mut votes, floor, obsolete } = std::mem::take(&mut self.syncing);
-        // Marks are stored in the peers' logs. Counting those writes too would never end.
+        // Only votes advance the sync position. Peers log each other's positions, so counting those writes would loop
+        // forever.
         if !votes.is_empty() {
             self.synced.batches = self.wal.next_batch();
         }
@@ -492,7 +493,7 @@ impl Journal {
             return None;
         }
         if self.is_closed {
-            // The last manifest may need the space.
+            // Keep deleting garbage after closing: the final manifest write may need the space.
             let path = self.garbage.pop_front()?;
             self.background = Some(Background::Other);
             return Some(Work::Remove(path));

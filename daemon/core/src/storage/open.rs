@@ -1,4 +1,4 @@
-//! The start of a durable node: decides whether it keeps its id, and makes what it has read durable before it speaks.
+//! Starts a durable node: decides whether it keeps its ID, and syncs the recovered state before it sends any message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -333,7 +333,7 @@ impl Opener<'_> {
     /// Puts the new data directory in the place of the old one, which goes into quarantine.
     fn switch_directory(&mut self, life: &Life) -> Result<(), Error> {
         if self.exists(DATA)? {
-            // Whatever else has that name belongs to no lineage, and is never deleted.
+            // A `data` entry without a node's files gets no cluster lineage, so it is never deleted from quarantine.
             let cluster = life.grant.cluster().filter(|_| has_data(self.disk) == Ok(true));
             // The identity file learns of the first cluster a moment before the manifest does.
             let lineage = manifest::read(self.disk, DATA)
@@ -481,8 +481,8 @@ impl Opener<'_> {
     }
 }
 
-/// Whether a node without replicas is better off with its id. One that was drained, or never learned of its admission, may
-/// have been removed without a way to find out.
+/// Whether a node without replicas should keep its ID. A node that was drained, or never learned of its admission, may
+/// have been removed from the cluster without knowing it.
 fn needs_id(life: &Life, contents: &Contents) -> bool {
     match &contents.metadata.map {
         Some(map) => map

@@ -34,7 +34,7 @@ pub(super) fn read(
             Err(Error::Damaged { .. }) => continue,
             contents => contents?,
         };
-        // Damage may hide the map.
+        // Damage may have destroyed the stored map. The directory's name then identifies the cluster.
         let has_lineage = dir.starts_with(&layout::quarantine(layout::lineage(Some(cluster), None)));
         if !contents.metadata.map.map_or(has_lineage, |map| map.cluster == cluster) {
             continue;

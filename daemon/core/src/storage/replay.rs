@@ -51,7 +51,7 @@ pub(super) struct Replayed {
     pub(super) contents: Contents,
     pub(super) catalog: Catalog,
     pub(super) tail: Tail,
-    /// By stream.
+    /// Replicas that a forced recovery has overruled, by stream.
     pub(super) overruled: BTreeMap<u64, Image>,
 }
 
@@ -264,7 +264,8 @@ impl Replay<'_> {
 
     fn apply(&mut self, stream: u64) {
         let Some(Ok(image)) = self.streams.get_mut(&stream) else { return };
-        // After a power cut the replicas' logs end at different places. With a tail, none of them needs a snapshot.
+        // After a power cut the replicas' logs end at different positions. Retain recent entries, so that lagging
+        // replicas can catch up without a snapshot.
         let tail = self.config.limits.tail_min.max(self.config.retention(self.catalog.bases.len()) / 4);
         image.apply(tail, |group, half| {
             if self.catalog.bases.values().any(|base| base.origin == Origin::Split { parent: stream }) {

@@ -14,7 +14,7 @@ const PAYLOAD: usize = SECTOR - HEADER;
 const BEGINS: u32 = 1 << 31;
 const ENDS: u32 = 1 << 30;
 
-/// What every sector of a batch says about it. A blank sector has the default.
+/// The batch metadata that each of its sectors repeats. A blank sector has the default value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) salt: u64,
@@ -23,7 +23,7 @@ pub(super) struct Header {
     pub(super) len: usize,
     /// Whether the batch is the first of a transaction.
     pub(super) begins: bool,
-    /// Whether it is the last.
+    /// Whether the batch is the last of a transaction.
     pub(super) ends: bool,
 }
 

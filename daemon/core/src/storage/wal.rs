@@ -36,7 +36,7 @@ pub(super) struct Wal {
     rng: Rng,
 }
 
-/// Zero is the salt of blank sectors.
+/// Generates a nonzero salt, since zero marks blank sectors.
 pub(super) fn salt(rng: &mut Rng) -> u64 {
     rng.u64().max(1)
 }
@@ -148,7 +148,7 @@ impl Wal {
         &self.manifest
     }
 
-    /// The change is written before the next batch.
+    /// The manifest, for modification. It is written before the next batch.
     pub(super) const fn manifest_mut(&mut self) -> &mut Manifest {
         self.manifest_changed = true;
         &mut self.manifest

@@ -96,7 +96,8 @@ impl Backup {
             + self.decision_bytes
     }
 
-    /// Whether a row was written before the freeze. One of another group came with an earlier split.
+    /// Whether a row was written before the freeze. A row with another group's version was inherited in an earlier
+    /// split.
     fn includes(&self, row: &Record<'_>) -> bool {
         row.version.group != self.group || row.version.index < self.index
     }
@@ -211,7 +212,7 @@ impl Store {
         Some(page)
     }
 
-    /// The client has all keys. Only decisions are kept from now on.
+    /// Records that the client has received all keys. Only transaction decisions are kept from now on.
     pub fn acknowledge_backup(&mut self, id: u64) {
         if let Some(at) = self.find_backup(id) {
             self.overlays.backups[at].acknowledge(Received::All);
@@ -236,7 +237,7 @@ impl Store {
         let mut updates =
             decision.filter(|_| !mutated!(self.limits, DecisionsIgnored)).map(updates_of).unwrap_or_default();
         let held: BTreeMap<_, _> = locks.iter().map(|lock| (&lock.key, lock.version)).collect();
-        // Another version is the lock of a duplicate Prepare, taken after the update was applied.
+        // Skip locks with a different version: a duplicate Prepare took them after the update was applied.
         let ignores_version = mutated!(self.limits, BackupIgnoresLockVersion);
         updates.retain(|update| {
             held.get(&update.key).is_some_and(|held| *held == update.lock || ignores_version)

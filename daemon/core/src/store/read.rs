@@ -91,7 +91,7 @@ impl Store {
         deadline.map(|deadline| remaining_ms(deadline, time.max(self.clock)))
     }
 
-    /// What keeps a key from being read at `time`.
+    /// The reason why a read of `key` at `time` must wait, if any.
     pub fn obstacle(&self, key: &Bytes, time: u64) -> Option<Obstacle> {
         if self.is_locked(key) {
             return (!mutated!(self.limits, ReadIgnoresLock)).then(|| Obstacle::Lock(key.clone()));

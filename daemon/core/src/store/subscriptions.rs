@@ -10,7 +10,7 @@ use haystack_wire::slot::slot_of;
 
 /// A subscription lasts this long after its last renewal, in microseconds.
 const LIFETIME: u64 = 360_000_000;
-/// It is renewed once this much of its lifetime has passed.
+/// A subscription is renewed after this many microseconds.
 const RENEW_AFTER: u64 = 60_000_000;
 /// Ended subscriptions are removed when the clock passes a multiple of this.
 const SWEEP_PERIOD: u64 = 4_000_000;

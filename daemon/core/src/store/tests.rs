@@ -92,7 +92,7 @@ fn pairs(store: &Store, limit: usize) -> Vec<Pair> {
     let mut all: Vec<Pair> = Vec::new();
     loop {
         let (page, more) = store.scan(all.last().map(|pair| &*pair.key), limit);
-        assert!(!page.is_empty() || !more, "a page moves on");
+        assert!(!page.is_empty() || !more, "only the last page may be empty");
         all.extend(page);
         if !more {
             return all;

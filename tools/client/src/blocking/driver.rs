@@ -68,7 +68,7 @@ impl Driver {
         if core::mem::take(&mut self.was_called) {
             return KEEPER_PAUSE;
         }
-        // The next call hits the same error, and can report it.
+        // Ignore an I/O error here: the application's next call hits it too, and reports it.
         if self.tend().is_err() {
             return KEEPER_SLEEP_MAX;
         }

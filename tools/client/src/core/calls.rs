@@ -128,7 +128,7 @@ impl Data {
 }
 
 impl Request {
-    /// What [`Data::bytes`] will be once it is submitted.
+    /// The value of [`Data::bytes`] for this request once it is submitted.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Transaction(transaction) => transaction.encoded_len(),

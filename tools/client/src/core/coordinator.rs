@@ -248,7 +248,7 @@ impl Client {
     fn on_home_session_expired(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get(key) else { return };
         let (Some(ticket), maybe_applied) = (op.ticket(), op.may_be_appended()) else { return };
-        // Otherwise the session was opened after a split, and lives on in its own group.
+        // Only the group that opened a session can declare it expired. A split-off group may never have known it.
         if ticket.session.group == op.group {
             self.stats.sessions_expired += 1;
             self.drop_session(ticket.session);

@@ -92,7 +92,7 @@ pub(super) struct Op {
     pub(super) wake: Instant,
     /// The group that the operation is routed to.
     pub(super) group: GroupId,
-    /// That group's history, by the map.
+    /// The history of `group`, according to the partition map.
     pub(super) history: HistoryId,
     /// The history in which the session and sequence number are valid. The operation fails if that history ends.
     pub(super) bound: Option<Bound>,

@@ -158,7 +158,7 @@ impl Thread {
             self.poll_tasks(now);
             has_more |= self.take_calls(now);
             has_more |= self.answer_waiting(now);
-            // A request can end as it is submitted.
+            // A request can complete during submission, so deliver completions again.
             has_more |= self.deliver(now) || !self.dirty.is_empty();
             if self.stop_at.is_some_and(|at| at <= now || self.tasks.is_empty() && self.replies.is_empty()) {
                 return;

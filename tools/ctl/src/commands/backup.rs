@@ -220,7 +220,7 @@ fn continues(before: &PartitionMap, after: &PartitionMap) -> bool {
             .all(|now| before.partition_of(now.first).is_some_and(|then| then.history == now.history))
 }
 
-/// `1000 keys (1.5 MiB)`.
+/// Formats totals, such as `1000 keys (1.5 MiB)`.
 pub(super) fn describe(totals: Totals) -> String {
     format!("{} ({})", output::count(totals.records, "key"), units::about(totals.bytes))
 }

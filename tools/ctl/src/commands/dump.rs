@@ -1,6 +1,6 @@
 //! `dump`: writes all keys and values as `load` reads them.
 //!
-//! Partition after partition, and within one in the order of keys. With a prefix, all in the order of keys.
+//! Keys are sorted within each partition. With a prefix, they are sorted across all partitions.
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::os::unix::ffi::OsStrExt as _;

@@ -147,7 +147,7 @@ fn holder(owner: &[u8]) -> String {
 /// Runs the command to its end. Returns the supervisor's outcome, unless that was killed, and whether Ctrl-C was pressed.
 fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, bool)> {
     let schedule = || {
-        // In this order, a pause in between makes the schedule early, never late.
+        // Read the clock before the remaining time, so that a pause in between makes the schedule early, never late.
         let now = uptime();
         Schedule::new(now + guard.remaining(), asked.ttl)
     };
@@ -156,7 +156,8 @@ fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, 
     take_over(&TERMINATING);
     platform::adopt_orphans()?;
     let mut supervisor = Supervisor::start(&asked.command, guard.fencing_token())?;
-    // Only now, so that the command inherits them as ignored. It may still install handlers for them.
+    // Catch ignored signals only after the spawn, so that the command inherits them as ignored. They are still
+    // forwarded, since it may install handlers.
     ignored.into_iter().try_for_each(|signal| signals.add_signal(signal))?;
     let mut was_interrupted = false;
     loop {

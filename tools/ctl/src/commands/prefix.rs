@@ -105,7 +105,7 @@ pub(crate) fn delete(prefix: &[u8], is_confirmed: bool, context: &Context) -> Re
         Ok(_) if is_interrupted => return Err(unfinished(Exit::No, "", "interrupted")),
         Ok(deleted) => deleted,
         Err(failure) if deleted == 0 && failure.exit != Exit::Unknown => return Err(failure),
-        // Statuses 3 and 5 would promise that nothing has changed.
+        // Avoid exit statuses 3 and 5, which mean that nothing was changed.
         Err(Failure { message, ticket, .. }) => {
             return Err(Failure { ticket, ..unfinished(Exit::Unknown, "at least ", &message) });
         }

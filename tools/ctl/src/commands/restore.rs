@@ -46,7 +46,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let summary = source
         .verify(|record| if selection.drops(record) { sizes.expiring += 1 } else { sizes.add(record) })?;
     let unfinished = |failure: Failure| Failure {
-        // Statuses 3 and 5 would promise that nothing has changed.
+        // Avoid exit statuses 3 and 5, which mean that nothing was changed.
         exit: if matches!(failure.exit, Exit::No | Exit::Usage) { failure.exit } else { Exit::Unknown },
         message: format!(
             "the restore of {name} is NOT complete: {}\nRun the same command again to resume. An unfinished \

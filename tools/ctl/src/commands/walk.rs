@@ -128,7 +128,7 @@ impl Walk {
             if page.more {
                 // An empty page with `more` is an error: retrying would loop forever, and stopping would skip keys.
                 let (last, _) = page.records.last().ok_or_else(|| failed(empty_page()))?;
-                // A copy, or the key would keep its whole page in memory.
+                // Copy the key, so that it does not keep its whole page in memory.
                 let rest = (slots, Some(Bytes::copy_from_slice(&last.key)));
                 match self.order {
                     Order::Sequential => self.left.push_front(rest),

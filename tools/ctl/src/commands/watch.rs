@@ -44,7 +44,7 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
     let mut watch = context.client()?.watch_with(options).map_err(failed)?;
     let stop = stop_after_report()?;
     let mut has_contact = true;
-    // It covers exactly the events that were printed.
+    // The resume token covers exactly the events that were printed.
     let mut token = watch.resume_token();
     say(&format!("watching {what}; resume token: {token}"));
     let ended = loop {

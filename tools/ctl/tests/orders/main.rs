@@ -41,7 +41,7 @@ fn ctl(daemon: &Daemon<Cluster>, line: &str) -> (i32, String, String) {
     (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
 }
 
-/// The same with `--json`.
+/// Runs a command line with `--json`, and parses its output.
 fn json(daemon: &Daemon<Cluster>, line: &str) -> (i32, Value) {
     let (status, out, said) = ctl(daemon, &format!("{line} --json"));
     (status, serde_json::from_str(&out).unwrap_or_else(|error| panic!("{line}: {error}: {out}{said}")))

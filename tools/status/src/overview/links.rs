@@ -9,13 +9,14 @@ use serde_json::{Value, json};
 use crate::roster::Row;
 use crate::view::View;
 
-/// Most rows and columns. Nodes with a silent link come first.
+/// Maximum nodes in the link matrix. Nodes with a silent link come first.
 const NODES_MAX: usize = 32;
 /// Most cuts that are listed as problems.
 const PROBLEMS_MAX: usize = 6;
 /// A node that gets no answer still sends a handshake every second.
 const ARRIVING_MS: u64 = 1500;
-/// Longer, so that two directions that fail together never look like a one-way cut.
+/// Silence after which a direction counts as cut. It exceeds [`ARRIVING_MS`], so that two directions that fail together
+/// never look like a one-way cut.
 const CUT_MS: u64 = 3000;
 
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +54,7 @@ impl Inbound {
                 // Nodes that share no group have no link.
                 None if row.rtt_us == 0 => return None,
                 None if row.up => Link::Up { rtt_us: row.rtt_us, loss_ppm: row.loss_ppm },
-                // An older release, which does not tell for how long.
+                // An older release does not report how long the link has been silent.
                 None => Link::Down(ARRIVING_MS),
             };
             Some((node, link))

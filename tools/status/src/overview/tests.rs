@@ -4,7 +4,7 @@ use haystack_wire::message::admin::silence_counter;
 use super::*;
 use crate::fixtures::{node, status_of, view_of, without};
 
-/// One refresh at this second.
+/// Simulates one page refresh at the given second.
 fn render(overview: &mut Overview, second: u64, answers: &[Status], events: &[EventRecord]) -> Value {
     let now = Duration::from_secs(second);
     answers.iter().for_each(|status| overview.observe(now, status));
@@ -92,7 +92,7 @@ fn a_large_cluster_is_polled_in_rotation_and_a_cut_link_stays_visible() {
     assert_eq!(page["problems"][0], "one-way cut: packets from n99 do not reach n100");
     let ends = [99, 100].map(|number| SocketAddr::from(([127, 0, 0, number], 7400)));
     assert_eq!(overview.targets(&own)[..2], ends);
-    // Without a new report from n99, it may as well have crashed.
+    // Without a new report from n99, a cut link cannot be distinguished from a crash.
     answers.remove(98);
     assert!(!render(&mut overview, 2, &answers, &[]).to_string().contains("one-way"));
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// The bound of the last bucket.
 const INFINITE: u64 = u64::MAX;
 
-/// By the upper bound of each bucket in microseconds.
+/// A histogram, keyed by each bucket's upper bound in microseconds.
 type Histogram<T> = BTreeMap<u64, T>;
 
 /// The requests of one node: reads, then writes.
@@ -18,7 +18,7 @@ type Histogram<T> = BTreeMap<u64, T>;
 pub(super) struct Traffic {
     at: Duration,
     counts: [Histogram<u64>; 2],
-    /// Per second. `None` after the first status, and for an older release.
+    /// Requests per second in each bucket. `None` until the second status, and for an older release.
     rates: Option<[Histogram<f64>; 2]>,
 }
 

@@ -150,7 +150,7 @@ fn the_status_has_the_documented_shape() {
         "address cluster counters id name standing version waits_for"
     );
     assert_eq!(json["answers"][0]["counters"]["node.requests"], 7);
-    assert_eq!(json["plans"], json!(null), "nobody was asked");
+    assert_eq!(json["plans"], json!(null), "plans were not requested");
     assert_eq!((&json["health"], &json["epoch"]), (&"unavailable".into(), &1.into()));
     assert_eq!(
         json["deficit"],

@@ -73,7 +73,7 @@ fn loss_is_detected_by_packet_or_time_threshold() {
     assert_eq!(lost(&mut sent, at(46), &rtt), []);
     assert_eq!(lost(&mut sent, at(47), &rtt), [run(2)]);
     assert_eq!(lost(&mut sent, at(60), &rtt), [run(3)]);
-    assert_eq!(sent.loss_at(), None, "what is newer than all that arrived is not judged");
+    assert_eq!(sent.loss_at(), None, "no loss timer above the largest acknowledged packet");
     assert_eq!(sent.in_flight(), 5000);
 }
 
@@ -84,11 +84,11 @@ fn spurious_loss_raises_the_reordering_threshold() {
     assert_eq!(lost(&mut sent, at(50), &rtt).len(), 6);
     sent.begin_recovery(6);
     let (acked, arrived) = ack(&mut sent, at(52), &[0..=8]);
-    assert_eq!((acked.spurious, arrived.len()), (6, 8), "all arrived, those not taken for lost as well");
+    assert_eq!((acked.spurious, arrived.len()), (6, 8), "8 packets arrived, 6 of them declared lost");
     assert!(sent.all_spurious(acked.spurious));
     assert!(!sent.all_spurious(acked.spurious), "once");
     ack(&mut sent, at(54), &[15..=15]);
-    assert_eq!(lost(&mut sent, at(54), &rtt), [], "six behind is nothing new");
+    assert_eq!(lost(&mut sent, at(54), &rtt), [], "within the raised reordering threshold");
 }
 
 #[test]

@@ -84,7 +84,7 @@ fn full_window_returns_would_block_and_loses_no_message() {
     assert_eq!(taken, window / 10_000);
     assert!(sim.hosts[0].endpoint.capacity(link, Class::Broadcast) < 10_000);
     assert_eq!(sim.send(0, 1, Class::Broadcast, 10_000), Err(SendError::WouldBlock));
-    assert_eq!(sim.send(0, 1, Class::Client, 10_000), Ok(()), "classes do not fill each other");
+    assert_eq!(sim.send(0, 1, Class::Client, 10_000), Ok(()), "each class has its own window");
     sim.run(60 * SECOND);
     assert_eq!(sim.hosts[0].events.len(), 1);
     sim.network.heal();
@@ -275,7 +275,7 @@ fn bulk_data_is_paced_and_small_messages_are_not() {
     let mut sim = LinkSim::pair_at(16, false, 25 * MS);
     recorded(&mut sim);
     sim.send(0, 1, Class::Client, 10_000).unwrap();
-    assert_eq!(recorded(&mut sim).len(), 9 + 1, "all of it, and a probe for longer ones, without a timer");
+    assert_eq!(recorded(&mut sim).len(), 9 + 1, "the message and an MTU probe are sent at once");
     sim.send(0, 1, Class::Bulk, 4 << 20).unwrap();
     sim.run(250 * MS);
     let (start, until) = (sim.hosts[0].sent, sim.now + 50 * MS);
@@ -303,7 +303,7 @@ fn dead_path_is_probed_rarely_and_resumes_quickly_after_healing() {
         sim.run(600 * SECOND);
         let per_second = (sim.hosts[0].sent - before) as f64 / 600.0;
         // Two or three probes, as the smallest window allows, and a HELLO.
-        assert!(per_second <= 4.0, "{per_second} datagrams a second into the void");
+        assert!(per_second <= 4.0, "{per_second} datagrams per second on a dead path");
         sim.network.heal();
         let took = sim.run_until(3 * SECOND, "flow", |sim| sim.checker.deliveries == 100);
         assert!(took <= 1300 * MS, "{took:?}");

@@ -132,7 +132,7 @@ fn repeated_handshake_resumes_the_session() {
     for host in [0, 1] {
         assert!(sim.stats(host).handshakes > 10, "{}", sim.stats(host).handshakes);
         assert_eq!(sim.hosts[host].events.len(), 1, "one Up and nothing else");
-        assert_eq!(sim.stats(host).reset_out, 0, "stragglers of a replaced association provoke nothing");
+        assert_eq!(sim.stats(host).reset_out, 0, "late packets of a replaced association cause no RESET");
     }
 }
 
@@ -246,7 +246,7 @@ fn idle_client_link_ends_and_is_redialled() {
     sim.run(3 * SECOND);
     for host in [0, 1] {
         assert_eq!(sim.hosts[host].downs(DownReason::Idle), 1, "host {host}");
-        assert_eq!(sim.hosts[host].links.len(), 2, "the address is still called");
+        assert_eq!(sim.hosts[host].links.len(), 2, "the address is redialled");
     }
     let addr = sim.hosts[0].addr;
     sim.hosts[1].endpoint.disconnect(addr);
@@ -425,7 +425,7 @@ fn version_is_negotiated_with_a_later_release_in_both_directions() {
         for at in [0, 1] {
             let stats = sim.stats(at);
             assert_eq!((stats.gossip_in, stats.links), (1, 1), "host {at}, called by {caller}");
-            assert!(stats.unknown_frames > 0, "host {at} was sent nothing that it did not know");
+            assert!(stats.unknown_frames > 0, "host {at} received no GREASE frame");
         }
         // A reply is sent once, in the request's version.
         let (before, addrs) = (sim.stats(0).gossip_out, [0, 1].map(|host| sim.hosts[host].addr));

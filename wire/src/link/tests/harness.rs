@@ -292,7 +292,7 @@ impl LinkSim {
         Ok(())
     }
 
-    /// Sends a datagram with frames of our making from one host to another.
+    /// Sends a datagram with hand-crafted frames from one host to another.
     pub(super) fn say(&mut self, from: usize, to: usize, frames: impl FnOnce(&mut Vec<u8>)) {
         let link = self.link(from, to).unwrap();
         let path = self.hosts[from].endpoint.link_mut(link).unwrap().path.as_deref_mut().unwrap();

@@ -291,7 +291,7 @@ fn resets_are_rate_limited_and_smaller_than_their_trigger() {
             stranger.deliver(&mut sim, &[0x40; 60]);
         }
         sim.run(SECOND);
-        assert!(sim.stats(0).reset_out <= 10 + 1024, "addresses that are counted are bounded");
+        assert!(sim.stats(0).reset_out <= 10 + 1024, "RESETs go to a bounded number of addresses");
     }
 }
 
@@ -322,7 +322,7 @@ fn only_an_authentic_reset_triggers_a_handshake() {
     assert_eq!(sim.stats(0).hello_out, hellos + 1);
     sim.send(0, 1, Class::Client, 10).unwrap();
     sim.run(SECOND);
-    assert_eq!((sim.checker.deliveries, sim.hosts[0].events.len()), (1, 1), "a hint, not a verdict");
+    assert_eq!((sim.checker.deliveries, sim.hosts[0].events.len()), (1, 1), "RESET keeps the session");
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn initiator_keeps_dialling_when_no_version_is_common() {
     assert!(sim.stats(0).hello_out > before + 3);
 }
 
-/// Sends frames of our making from host 0 to host 1.
+/// Sends hand-crafted frames from host 0 to host 1.
 fn say(sim: &mut LinkSim, frames: impl FnOnce(&mut Vec<u8>)) {
     sim.say(0, 1, frames);
 }
@@ -391,7 +391,7 @@ fn unknown_even_frame_types_are_skipped_and_odd_ones_end_the_link() {
     say(&mut sim, |out| Frame::Unknown { kind: 0x41, body: b"" }.encode(out));
     assert_eq!(sim.hosts[1].downs(DownReason::Violation), 1);
     sim.run(SECOND);
-    assert_eq!(sim.hosts[0].downs(DownReason::Closed), 1, "the other end was told");
+    assert_eq!(sim.hosts[0].downs(DownReason::Closed), 1, "the remote received CLOSE");
 }
 
 #[test]
@@ -454,9 +454,9 @@ fn protocol_violation_ends_only_the_link() {
     for (at, violation) in violations.into_iter().enumerate() {
         let mut sim = LinkSim::pair(10 + at as u64, true);
         say(&mut sim, violation);
-        assert_eq!(sim.hosts[1].downs(DownReason::Violation), 1, "crime {at}");
+        assert_eq!(sim.hosts[1].downs(DownReason::Violation), 1, "violation {at}");
         sim.run(2 * SECOND);
-        assert!(sim.is_established(1, 0), "crime {at}: a new session follows");
+        assert!(sim.is_established(1, 0), "violation {at}: a new session follows");
         assert_eq!(sim.kept(1), 0);
     }
 }

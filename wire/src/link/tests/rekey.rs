@@ -63,7 +63,7 @@ fn key_rotation_under_load_preserves_all_sessions() {
             (0..HOSTS).all(|a| (0..HOSTS).all(|b| a == b || !old(a, b)))
         });
         // Both ends may have redialled, so a handshake may still be pending.
-        sim.run_until(30 * SECOND, "nobody calls", |sim| {
+        sim.run_until(30 * SECOND, "handshakes finish", |sim| {
             sim.hosts.iter().all(|host| {
                 let handshakes = &host.endpoint.handshakes;
                 handshakes.half_open.len() == 0
@@ -96,7 +96,7 @@ fn removing_a_key_closes_client_links_that_use_it() {
     let both = KeyRing::from_file_text(&format!("{new}{}", sim.keys)).unwrap();
     sim.hosts[0].endpoint.set_keys(sim.now, both).unwrap();
     sim.run(SECOND);
-    assert_eq!((sim.stats(0).links, sim.stats(0).handshakes), (1, 1), "clients go on");
+    assert_eq!((sim.stats(0).links, sim.stats(0).handshakes), (1, 1), "the client link stays up");
     sim.hosts[0].endpoint.set_keys(sim.now, KeyRing::from_file_text(&new).unwrap()).unwrap();
     sim.run(5 * SECOND);
     assert_eq!(sim.stats(0).links, 0);

@@ -228,7 +228,7 @@ fn sealer_creation_fails_without_a_key_for_the_role() {
         receiver: Some(BOB),
     };
     let sealed = alice(&cluster()).seal(&mut out, &envelope, &Parameters::default());
-    assert_eq!((sealed, out.len()), (Err(SealError::UnknownKey), 0), "a ring never goes unsealed");
+    assert_eq!((sealed, out.len()), (Err(SealError::UnknownKey), 0), "a key is required");
 }
 
 /// The process random determines the key, and the counter is the nonce.

@@ -46,7 +46,7 @@ enum Source {
         pin: u64,
         bytes: u64,
     },
-    /// The first in the queue.
+    /// The first export in the queue.
     Export,
 }
 

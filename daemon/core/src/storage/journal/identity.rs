@@ -1,4 +1,4 @@
-//! Whether the node may go on under its id, and access to the data of its earlier ids.
+//! Decides whether the node may keep its ID, and reads the quarantined data of its earlier IDs.
 
 use haystack_wire::ids::{Boot, ClusterId};
 use haystack_wire::message::admin::SlotRange;
@@ -13,7 +13,7 @@ use crate::storage::job::Work;
 use crate::storage::{layout, manifest};
 
 impl Journal {
-    /// How far votes are synced.
+    /// The log position up to which this node's votes are synced.
     pub(crate) const fn mark(&self) -> SyncMark {
         self.synced
     }
@@ -38,7 +38,7 @@ impl Journal {
         }
     }
 
-    /// Makes the next boot higher than `other`, without vouching for what that one synced.
+    /// Stops the node and makes its next boot number higher than `other`, without claiming to have what `other` synced.
     pub(crate) fn supersede(&mut self, other: Boot) {
         if !self.is_closed {
             manifest::add_boot(self.wal.manifest_mut(), SyncMark { boot: Boot(other.0 + 1), ..self.synced });
@@ -59,7 +59,7 @@ impl Journal {
         self.is_restored
     }
 
-    /// No peer has seen the node write more than its files hold.
+    /// Marks restored files as current, because no peer has seen the node sync more than they hold.
     pub(crate) fn confirm_files(&mut self) {
         if std::mem::take(&mut self.is_restored) {
             self.add_chore(Work::Stamp);

@@ -26,13 +26,13 @@ pub(crate) struct LoggedVote {
     stream: u64,
 }
 
-/// What a transaction allows once it is synced.
+/// The actions that become safe once a transaction is synced.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     pub(super) votes: Vec<LoggedVote>,
     /// The batches below this are no longer needed.
     pub(super) floor: u64,
-    /// Nor are these checkpoint files.
+    /// Checkpoint files that are no longer needed.
     pub(super) obsolete: Vec<u64>,
 }
 
@@ -180,7 +180,7 @@ impl Recorder {
         }
     }
 
-    /// A base will not be committed.
+    /// Abandons a base that was begun but not committed.
     pub(super) fn abandon(&mut self, group: GroupId) {
         if let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_detached) {
             replica.logged = None;

@@ -13,7 +13,7 @@ use crate::storage::wal::Wal;
 const SPARES: u64 = 2;
 /// With fewer segments' worth of space beyond the reserve, the log is kept as short as possible.
 const TIGHT_SEGMENTS: u64 = 6;
-/// With fewer than this, data may not grow.
+/// With fewer segments' worth of space than this, writes that add data are refused.
 const LOW_SEGMENTS: u64 = 2;
 /// After a failed overwrite, the disk counts as full until it has room for this many. That is more than deleting the spares
 /// frees, and no more than a healthy disk has.
@@ -24,7 +24,7 @@ pub(super) struct Space {
     log_min: u64,
     segment: u64,
     state_bytes: u64,
-    /// What checkpoints of all replicas, one after another, would need. Without it the log could never shrink again.
+    /// The bytes needed to checkpoint all replicas in turn. Without this reserve the log could never shrink again.
     reserve: u64,
     free: Option<u64>,
     log_bytes: u64,

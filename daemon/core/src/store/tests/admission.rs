@@ -187,7 +187,7 @@ fn session_over_its_reply_cache_limit_is_refused_until_it_acknowledges() {
 fn fill(store: &Store, mut commands: impl Iterator<Item = Command>) -> (Vec<Command>, Refusal) {
     let (mut pending, mut taken) = (Pending::default(), Vec::new());
     loop {
-        let command = commands.next().expect("the limit is reached before");
+        let command = commands.next().expect("a command must be refused");
         match store.admit(&body(&command), &mut pending) {
             Ok(Admitted::Append(admission)) => {
                 pending.push(admission);
@@ -221,7 +221,7 @@ fn cached_replies_of_failed_cas_count_against_the_memory_limit() {
     assert!(appended(&log.store, &Command::OpenSession).is_some());
     assert!(appended(&log.store, &fail(5, 3)).is_some());
     log.apply(&write(0, 5, 5, Write::Delete { key: other.clone() }));
-    assert!(appended(&log.store, &write(0, 6, 6, put(&other, &large))).is_some(), "it lifted by itself");
+    assert!(appended(&log.store, &write(0, 6, 6, put(&other, &large))).is_some(), "space was freed");
 }
 
 #[test]

@@ -19,9 +19,9 @@ fn idle_timeout_counts_from_last_use_or_first_scan() {
     activity.note(at(50), id(1));
     assert_eq!(activity.idle(at(60), &log.store, 10), vec![]);
     assert_eq!(activity.idle(at(61), &log.store, 10), vec![id(0)]);
-    assert_eq!(activity.idle(at(62), &log.store, 10), vec![], "it was told once");
+    assert_eq!(activity.idle(at(62), &log.store, 10), vec![], "already reported as idle");
     assert_eq!(activity.idle(at(111), &log.store, 10), vec![id(1)]);
-    assert_eq!(activity.idle(at(123), &log.store, 10), vec![id(0)], "if it is still there, again");
+    assert_eq!(activity.idle(at(123), &log.store, 10), vec![id(0)], "still open, so reported again");
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub(super) fn pull(store: &Store, id: FrozenId, rng: &mut Rng) -> Vec<Piece> {
     while !parts.is_empty() {
         let part = parts.swap_remove(rng.below(parts.len() as u64) as usize);
         let (bytes, rest) = piece(store, id, &part, 1 + rng.below(700) as usize);
-        parts.extend(restore.push(&part, &bytes, rest.is_some()).expect("a store writes what it reads"));
+        parts.extend(restore.push(&part, &bytes, rest.is_some()).expect("the snapshot piece is valid"));
         pieces.push((part, bytes, rest.is_some()));
         parts.extend(rest);
     }
@@ -97,7 +97,7 @@ fn an_overlay_that_grows_too_large_ends_the_snapshot() {
     assert!((5_000..10_000).contains(&log.store.overlay_bytes()), "{}", log.store.overlay_bytes());
     let kept = log.store.overlay_bytes();
     fill(&mut log, 50, "z", &mut seq);
-    assert_eq!(log.store.overlay_bytes(), kept, "a record is kept aside once");
+    assert_eq!(log.store.overlay_bytes(), kept, "the overlay saves a record only once");
     assert!(matches!(log.store.chunk(id, &Part::Contents, 10), Chunk::Bytes { .. }));
     fill(&mut log, 100, "y", &mut seq);
     assert_eq!(log.store.chunk(id, &Part::Contents, 10), Chunk::Gone);

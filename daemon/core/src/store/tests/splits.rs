@@ -169,7 +169,7 @@ fn invalid_split_changes_nothing() {
         assert_eq!(log.store.digest(), digest);
     }
     divide(&mut log);
-    assert!(log.split(MIDDLE, NEW).is_none(), "the same split twice is one");
+    assert!(log.split(MIDDLE, NEW).is_none(), "a repeated split is ignored");
 }
 
 #[test]

@@ -61,13 +61,13 @@ pub enum BackupError {
          `memory_limit`. Back up at a quieter time or over a faster link, or raise the limit"
     )]
     WriteRate,
-    /// Holds ran out before their release.
+    /// A partition's pause of writes expired before the client released it.
     #[error(
         "the partitions did not all answer within the {HOLD_MAX:?} for which writes may wait. Back up from a host near \
          the cluster, or at a quieter time"
     )]
     TooSlow,
-    /// Sources kept failing.
+    /// The replicas that held the frozen state kept failing.
     #[error(
         "every attempt was interrupted by failures, splits or moves of partitions. Try again when \
          `haystackctl status` shows none"
@@ -305,7 +305,7 @@ impl Backup {
         }
         self.parts[part].is_read = next.is_none();
         let step = match next {
-            // A copy, or the key would keep its whole page in memory.
+            // Copy the key, so that it does not keep its whole page in memory.
             Some(key) => Step::Read { after: Some(Bytes::copy_from_slice(&key)), limit: self.page_bytes },
             None => Step::Renew { is_read: true },
         };
@@ -372,7 +372,8 @@ impl Backup {
         let job = Job { part, request: BackupRequest { step, backup: self.id, slots, source }, locked };
         self.unanswered += usize::from(job.is_required());
         match job.request.step {
-            // Partitions take turns, so that all shed old values, and a restore keeps all busy.
+            // Read partitions round-robin, so that all free their saved values steadily and a restore writes to all in
+            // parallel.
             Step::Read { .. } => self.reads.push_back(job),
             // Locked keys wait in memory, so they go before further pages.
             Step::Resolve { .. } => self.reads.push_front(job),

@@ -71,7 +71,7 @@ pub struct Lease {
     /// When the next request is due.
     due: Option<Instant>,
     watcher: Option<Watcher>,
-    /// The watcher's request: its tag here, and in the watcher.
+    /// The watcher's pending request, as the lease's tag and the watcher's own tag.
     watching: Option<(Tag, Tag)>,
     next_tag: Tag,
     last_error: Option<Error>,
@@ -255,7 +255,7 @@ impl Lease {
         (step, Request::Transaction(transaction))
     }
 
-    /// The key is this owner's. Its time to live began after `sent`, if that is known.
+    /// Handles a reply showing that this lease owns the key. The time to live began after `sent`, if that is known.
     fn on_owned(&mut self, version: Version, sent: Option<Instant>, now: Instant) {
         (self.version, self.may_own, self.due) = (Some(version), true, Some(now));
         let Some(sent) = sent.filter(|_| self.state != LeaseState::Releasing) else { return };
@@ -272,7 +272,7 @@ impl Lease {
         self.due = Some(sent + self.ttl / 3);
     }
 
-    /// An acquisition found the key.
+    /// Handles an acquisition that found the key already present.
     fn on_occupied(&mut self, item: Item, now: Instant) {
         if item.value == self.owner {
             return self.on_owned(item.version, None, now);

@@ -47,7 +47,7 @@ pub struct Lister {
     error: Option<TaskError>,
 }
 
-/// The progress in slots that lay in one partition when they were last requested.
+/// The listing's progress in one slot range, which was within one partition at its last request.
 #[derive(Clone, Debug)]
 struct Cursor {
     slots: SlotRange,
@@ -55,7 +55,7 @@ struct Cursor {
     entries: VecDeque<Listed>,
     more: bool,
     limit: usize,
-    /// Its last page was dropped, so the next one is kept.
+    /// Whether the last page was dropped to save memory. The next page is then always kept.
     was_dropped: bool,
 }
 

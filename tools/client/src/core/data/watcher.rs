@@ -16,7 +16,7 @@ use crate::error::{Error, Usage};
 
 /// How long a leader may hold a request. It bounds how long a silently failed leader goes unnoticed.
 const WAIT_ONE_MS: u32 = 2000;
-/// The same for a watch of all partitions, whose idle cost is multiplied by their number.
+/// Like [`WAIT_ONE_MS`], for a watch of all partitions. Longer, because every partition is polled.
 const WAIT_ALL_MS: u32 = 5000;
 
 /// Yields every change of the matching keys once, in order per key. See the [module](super) for how to drive it.
@@ -41,7 +41,7 @@ pub struct Watcher {
     error: Option<TaskError>,
 }
 
-/// The progress in slots that lay in one partition when they were last requested.
+/// The watch's progress in one slot range, which was within one partition at its last request.
 #[derive(Clone, Debug)]
 struct Cursor {
     slots: SlotRange,

@@ -82,7 +82,7 @@ fn a_write_during_a_split_completes_soon_after_the_map_is_updated() {
     let before = sim.daemons[0].seen.len();
     let op = sim.submit(Operation::put(key, "2"), 5000);
     sim.run(20);
-    assert!(sim.daemons[0].seen.len() - before < 10, "it is not asked again and again");
+    assert!(sim.daemons[0].seen.len() - before < 10, "too many retries");
     sim.cluster().record();
     let start = sim.now;
     written(sim.complete(op));
@@ -163,7 +163,7 @@ fn a_leader_that_the_map_does_not_name_yet_is_found_within_a_few_round_trips() {
     move_away(&mut sim, 3);
     let start = sim.now;
     put(&mut sim, &key, "2");
-    // A hint, the map, a handshake, its own map, the write: five round trips of 2 ms.
+    // Five round trips of 2 ms: the leader hint, the map, a handshake with the leader, the leader's map, and the write.
     assert!(sim.now - start < ms(20), "{:?}", sim.now - start);
     let before = sim.daemons[3].seen.len();
     put(&mut sim, &key, "3");

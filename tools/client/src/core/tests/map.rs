@@ -111,7 +111,7 @@ fn connections_to_a_large_cluster_are_limited_and_prefer_live_nodes() {
     let mut sim = sim(5, MANY, &[10, 11, 12], 3);
     sim.run(100);
     let called = |sim: &ClientSim| sim.client.connected().map(|(node, _)| node.0[0] - 1).collect::<Vec<_>>();
-    assert_eq!(called(&sim), [3, 0, 1, 2], "the one that was given, then the directory");
+    assert_eq!(called(&sim), [3, 0, 1, 2], "configured node, then directory replicas");
     {
         let mut cluster = sim.cluster();
         let directory = [5, 6, 7].map(|index: u8| NodeId([index; 16]));

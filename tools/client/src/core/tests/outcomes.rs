@@ -125,7 +125,7 @@ fn a_transient_refusal_is_retried_until_the_deadline() {
     sim.daemons[0].script.extend(vec![Act::Refuse(Refusal::Overloaded); 6]);
     let op = sim.submit(put("a", "1"), 5000);
     let completion = sim.complete(op);
-    assert_eq!(completion.attempts, 1, "the session took the refusals");
+    assert_eq!(completion.attempts, 1, "only opening the session was refused");
     sim.daemons[0].default_act = Act::Refuse(Refusal::Overloaded);
     let start = sim.now;
     assert_eq!(sim.call(put("a", "2"), 2000), Err(Error::Refused(Refusal::Overloaded)));

@@ -86,7 +86,7 @@ fn open(path: &Path) -> io::Result<Kind> {
         // A symbolic link keeps pointing to the backup.
         Ok(metadata) if metadata.is_file() => path.canonicalize()?,
         Ok(_) => return Ok(Kind::Stream(Box::new(File::options().write(true).open(path)?))),
-        // Its target may be on a disk that is not mounted.
+        // Reject a dangling symbolic link: its target may be on a disk that is not mounted.
         Err(_) if path.is_symlink() => {
             return Err(io::Error::other("it is a symbolic link whose target does not exist"));
         }

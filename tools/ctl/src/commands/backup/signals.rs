@@ -15,7 +15,7 @@ use crate::failure::{Exit, Failure};
 
 /// The time that the backup gets to end in good order. It may be blocked on a full pipe or a silent cluster.
 const GRACE: Duration = Duration::from_secs(1);
-/// The time for its last message, since standard error may be blocked too.
+/// How long to wait for the final message to be printed, since standard error may be blocked too.
 const MESSAGE_WAIT: Duration = Duration::from_millis(50);
 
 #[derive(Default)]

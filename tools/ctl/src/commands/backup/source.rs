@@ -1,4 +1,4 @@
-//! A backup that is read.
+//! Opens and verifies an existing backup.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Seek as _};

@@ -91,7 +91,7 @@ fn events_dropped_from_the_log_are_counted() {
     (0..9).for_each(|_| cluster.happens(1, 9_000, suspect(2)));
     cluster.feeds.get_mut(&1).unwrap().drain(..4);
     let told = Follower::new(0).poll(&mut cluster).unwrap();
-    assert!(!told.iter().any(|told| matches!(told, Update::Forgotten(_))), "all that it has was asked for");
+    assert!(!told.iter().any(|told| matches!(told, Update::Forgotten(_))), "no gap when starting at 0");
     let told = Follower::new(2).poll(&mut cluster).unwrap();
     assert_eq!(told[1], Update::Forgotten(3));
     assert_eq!(notice(&told[1]), "3 events were discarded before they could be read");
@@ -118,7 +118,7 @@ fn following_fails_over_to_another_daemon_without_repeating_events() {
     assert!(follower.is_lost());
     cluster.silent.insert(2);
     assert_eq!(follower.poll(&mut cluster), Err(Error::Unreachable(Wait::Connection)));
-    assert!(follower.is_lost(), "one will come");
+    assert!(follower.is_lost(), "still waiting for a daemon");
     cluster.silent.remove(&2);
     cluster.happens(2, 700, suspect(1));
     let told = follower.poll(&mut cluster).unwrap();
@@ -151,7 +151,7 @@ fn node_names_come_from_the_events_or_from_one_status_request() {
     cluster.happens(1, 0, suspect(2));
     let mut follower = Follower::new(0);
     follower.poll(&mut cluster).unwrap();
-    assert_eq!(cluster.looks, 1, "the first look tells the names");
+    assert_eq!(cluster.looks, 1, "one status request supplies the names");
     let info = NodeInfo::new(node(7), "n7", "127.0.0.7:7400".parse().unwrap());
     cluster.happens(1, 0, ClusterEvent::Alive { info });
     cluster.happens(1, 0, suspect(7));
@@ -161,5 +161,5 @@ fn node_names_come_from_the_events_or_from_one_status_request() {
         cluster.happens(1, 0, suspect(8));
         follower.poll(&mut cluster).unwrap();
     });
-    assert_eq!(cluster.looks, 2, "nobody knows it");
+    assert_eq!(cluster.looks, 2, "an unknown name is looked up only once");
 }

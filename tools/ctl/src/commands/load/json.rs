@@ -171,7 +171,7 @@ impl Document<'_> {
         let (scope, record) = (entry.scope(), entry.record(self.schema));
         if self.schema != Schema::ConsulNamespaces && record.is_ok() {
             let first = self.position.scope.get_or_init(|| {
-                // The export of another namespace may be loaded next.
+                // Warn, because loading another namespace's export later could overwrite these keys.
                 if !scope.is_default() {
                     say(&format!(
                         "warning: the keys of {scope} are loaded under their plain names; --format consul-namespaces \

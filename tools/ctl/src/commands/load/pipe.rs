@@ -1,4 +1,4 @@
-//! The engine's connection. Records that expire travel as transactions, and all others as the writes of every release.
+//! The load engine's connection. Records with a time to live are sent as transactions, and all others as plain writes.
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::clock::{pause, uptime};
 use crate::platform;
 
-/// Time between two looks at the processes. Only a parent is told of an exit.
+/// The interval for polling the process list. Only a process's parent is notified of its exit.
 const PERIOD: Duration = Duration::from_millis(20);
 /// How long killed processes may take to disappear.
 const KILL_WAIT: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ pub(super) fn refresh(root: Pid, known: &mut BTreeSet<i32>) {
 
 fn signal(processes: &BTreeSet<i32>, signal: Signal) {
     for pid in processes.iter().copied().filter_map(Pid::from_raw) {
-        // It has exited, or belongs to another user and is reported as a survivor.
+        // Signalling fails if the process has exited, or belongs to another user and is later reported as a survivor.
         let _ = kill_process(pid, signal);
     }
 }

@@ -75,12 +75,12 @@ impl Schedule {
     }
 }
 
-/// From the supervisor to `haystackctl`, as its last act.
+/// The supervisor's final message to `haystackctl`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum Outcome {
     /// The command exited with this status, as a shell reports it.
     Exited(i32),
-    /// The command was stopped for the sake of the lock.
+    /// The command was stopped so that it would not run without the lock.
     Stopped,
     /// Some of its processes survived SIGKILL.
     Survived,
@@ -115,7 +115,7 @@ impl Supervisor {
         send(&self.socket, &order);
     }
 
-    /// Has the command stopped now.
+    /// Asks the supervisor to stop the command now.
     pub(super) fn stop(&self) {
         let _ = self.socket.shutdown(Shutdown::Write);
     }

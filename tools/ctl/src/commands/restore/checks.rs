@@ -1,4 +1,4 @@
-//! Whether a cluster can take a backup.
+//! Checks whether a backup can be restored into a cluster.
 
 use haystack_client::Status;
 use haystack_wire::message::memory::MemoryUsage;

@@ -69,7 +69,7 @@ mod tests {
     use crate::fixtures::status_of;
 
     #[test]
-    fn each_wrong_clock_is_named() {
+    fn clock_skew_messages_name_the_wrong_clock() {
         let check = |minutes: [u64; 4]| {
             let [n1, n2, local, created] = minutes.map(|minutes| minutes * 60_000);
             let mut statuses = [status_of(1), status_of(2), status_of(3)];

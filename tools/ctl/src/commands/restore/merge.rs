@@ -28,9 +28,9 @@ const WAIT: Duration = Duration::from_millis(100);
 /// What became of the records.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// Written, whether or not the key existed.
+    /// Records written, whether or not the key existed.
     pub(super) restored: u64,
-    /// Those of them that existed.
+    /// Written records that replaced an existing key.
     pub(super) overwritten: u64,
     /// Existing keys that were left alone.
     pub(super) kept: u64,

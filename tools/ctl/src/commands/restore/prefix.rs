@@ -119,7 +119,7 @@ fn cause(tally: &Tally, context: &Context) -> Failure {
 }
 
 fn unfinished(cause: &Failure, tally: &Tally, remaining: u64) -> Failure {
-    // Statuses 3 and 5 would promise that nothing has changed.
+    // After a partial restore, avoid exit statuses 3 and 5, which mean that nothing was changed.
     let is_partial = tally.restored > 0 && matches!(cause.exit, Exit::Refused | Exit::Unreachable);
     let message = format!(
         "the restore is NOT complete: {}\n{} not written, and {} with an unknown outcome. Run the same command again",

@@ -31,7 +31,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::count;
 use crate::signals::stop_after_cleanup;
 
-/// Time between two looks at the cluster.
+/// The interval for polling the cluster's status.
 const PERIOD: Duration = Duration::from_millis(100);
 /// Without `--timeout`, how long the partitions may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -170,7 +170,7 @@ impl<'a> Target<'a> {
         let request = Maintenance::NewHistory { group: group.group };
         match self.connection.maintain(AdminTarget::Node(leader.node), request) {
             Ok(AdminReply::Refused(reason)) => Err(not_empty(&reason)),
-            // The next look shows whether it must be sent again.
+            // The next status poll shows whether the request must be repeated.
             Ok(_) => Ok(()),
             Err(error) => Err(self.context.failure(&error, false)),
         }

@@ -77,7 +77,7 @@ pub(crate) fn survey(daemons: &mut impl Daemons, limit: Duration) -> Survey {
             Err(error) => found.silent.push((address.to_string(), error)),
         }
     }
-    // A view is built on the best answer, which would pick one of the clusters.
+    // Report answers from several clusters as a conflict. Merging them would silently pick one cluster.
     let members = found.answers.iter().filter(|(_, status)| status.standing == Standing::Member);
     let members = members.filter_map(|(address, status)| Some((status.cluster?, address.parse().ok()?)));
     match ClusterConflict::among(members) {

@@ -33,7 +33,7 @@ fn a_drained_node_is_empty_when_neither_map_nor_plans_name_it() {
     assert_eq!(goal.left(&view, &Plans::default()), None);
     status.nodes[2].state = Some(NodeState::Up);
     let told = left(&goal, &view_of([status]), &Plans::default());
-    assert_eq!(told, (1, "n3 is not marked as draining yet".into()), "the order is newer than this map");
+    assert_eq!(told, (1, "n3 is not marked as draining yet".into()), "the map predates the request");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_rebalance_is_incomplete_while_a_node_with_replicas_is_down() {
         assert!(steps == 1 && told.contains("blocks rebalancing"), "{told}");
     }
     silent.groups.iter_mut().for_each(|group| group.replicas.retain(|replica| replica.node != node(2)));
-    assert_eq!(level(silent).0, 0, "nobody misses it");
+    assert_eq!(level(silent).0, 0, "the down node has no replicas");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_restart_waits_for_nodes_replicas_plans_and_a_spare_replica() {
     let mut old = gone.nodes[2].clone();
     (old.node, old.up, old.state) = (Some(node(7)), false, Some(NodeState::Gone));
     gone.nodes.push(old);
-    assert_eq!(missing(gone), "", "nobody waits for who is gone");
+    assert_eq!(missing(gone), "", "a removed node does not block a restart");
     let open = plans([plan(1, 1, &[2, 1, 3], Purpose::Balance)]);
     assert_eq!(left(&Goal::Restart, &view_of([status_of(1)]), &open), (1, "1 plan open".into()));
 }
@@ -178,7 +178,7 @@ fn a_stale_map_neither_completes_nor_cancels_a_wait() {
     let mut watch = Watch::default();
     let mut see = |status| watch.judge(&goal, &view_of([status]), Plans::default());
     assert!(matches!(see(draining(5)), Seen::Left(..)));
-    assert!(matches!(see(status_of(1)), Seen::Nothing(_)), "epoch 1 knows nothing of the order");
+    assert!(matches!(see(status_of(1)), Seen::Nothing(_)), "epoch 1 predates the request");
     let mut kept = status_of(1);
     kept.epoch = Epoch(6);
     assert_eq!(see(kept), Seen::Revoked("the drain of n3 was cancelled".to_owned()));

@@ -14,7 +14,7 @@ use super::plan::Plan;
 use crate::failure::Exit;
 use crate::output::{self, Column, count};
 
-/// Most windows and most violations in the text. The JSON has all.
+/// Maximum outage windows, and maximum violations, in the text output. The JSON lists all.
 const LISTED_MAX: usize = 10;
 const QUANTILES: [(&str, f64); 3] = [("p50", 0.5), ("p99", 0.99), ("max", 1.0)];
 
@@ -24,7 +24,7 @@ pub(super) struct Report<'a> {
     duration: Duration,
     is_interrupted: bool,
     answered: u64,
-    /// With sorted latencies.
+    /// Totals per kind of operation, with sorted latencies.
     tallies: [Tally; KINDS.len()],
     first_error: Option<Error>,
     windows: Vec<Window>,

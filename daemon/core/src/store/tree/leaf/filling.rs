@@ -14,7 +14,7 @@ pub(in crate::store::tree) struct Filling {
     records: Vec<u8>,
     places: Vec<u8>,
     bigs: Vec<Big>,
-    /// The key that came last.
+    /// The most recently added key.
     last: Vec<u8>,
 }
 

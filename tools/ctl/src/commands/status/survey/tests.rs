@@ -65,7 +65,7 @@ fn further_daemons_are_asked_until_one_reports_the_data_as_served() {
     let mut fake = Fake::new([(3, Some(standby(3))), (2, None), (1, Some(status_of(1)))]);
     (fake.connected, fake.given) = (vec![address(3)], vec![address(2), address(3)]);
     let found = survey(&mut fake, LIMIT);
-    assert_eq!(fake.asked, [address(2), address(1)], "who was given, then who is named");
+    assert_eq!(fake.asked, [address(2), address(1)], "configured addresses, then discovered ones");
     assert_eq!(found.answers.len(), 2);
     assert_eq!(found.silent.iter().map(|(at, _)| &**at).collect::<Vec<_>>(), ["127.0.0.2:7400"]);
     assert_eq!(judge(&View::of(found).unwrap()).health, Health::Degraded);
