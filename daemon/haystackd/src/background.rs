@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-/// How long an exiting process waits for each output (judgement: all together stay below the unit's stop timeout).
+/// How long an exiting process waits for each output. The sum stays below the unit's stop timeout.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Writes that may wait in a [`Queue`]; more are dropped.
 const QUEUE_MAX: usize = 1024;

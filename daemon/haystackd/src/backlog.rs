@@ -1,4 +1,4 @@
-//! Datagrams that wait while there are more than one turn can take: of clients, and of those that nobody knows yet.
+//! Queues the datagrams of clients and unknown senders that exceed one loop iteration's budget.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 
 use haystack_socket::SOCKET_BUFFER;
 
-/// Bytes that wait at most in each fair queue: as many as the socket holds. Above it datagrams are lost, as they would be there.
-const BYTES_MOST: usize = SOCKET_BUFFER;
-/// What a datagram takes beside its bytes.
+/// The capacity of each fair queue in bytes, equal to the socket buffer. Further datagrams are dropped.
+const BYTES_MAX: usize = SOCKET_BUFFER;
+/// The bookkeeping bytes charged per datagram.
 const OVERHEAD: usize = 64;
-/// Of so many datagrams one is a stranger's, if clients have as many: newcomers get in, though slower.
-const STRANGERS: u32 = 4;
+/// Under load, unknown senders get one in this many datagrams, so that new clients can still connect.
+const UNKNOWN_SHARE: u32 = 4;
 /// Queues that senders are hashed to: a flooding sender shares its queue with 1 in 64 of the others.
 const BUCKETS: usize = 64;
 
@@ -32,7 +32,7 @@ impl Queue {
         let (from, datagram) = self.datagrams.pop_front()?;
         self.bytes -= datagram.len() + OVERHEAD;
         if self.datagrams.is_empty() {
-            // A flood is rare, and the room for it not needed until the next.
+            // Floods are rare, so free the queue's memory.
             self.datagrams = VecDeque::new();
         }
         Some((from, datagram))
@@ -59,7 +59,7 @@ impl FairQueue {
         let index = BuildHasherDefault::<DefaultHasher>::new().hash_one(from) as usize % BUCKETS;
         let (bucket, size) = (&mut self.buckets[index], datagram.len() + OVERHEAD);
         // A bucket holds no more than remains free, which always leaves room for the shorter ones.
-        if bucket.bytes + size > BYTES_MOST - self.bytes {
+        if bucket.bytes + size > BYTES_MAX - self.bytes {
             return false;
         }
         if bucket.datagrams.is_empty() {
@@ -81,31 +81,31 @@ impl FairQueue {
     }
 }
 
-/// The datagrams that wait. Those of one who gets to be a client meanwhile may overtake each other: to its link that is loss.
+/// Queued datagrams. A sender that completes its handshake changes queues, and its link treats the reordering as loss.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     clients: FairQueue,
-    strangers: FairQueue,
+    unknown: FairQueue,
     popped: u32,
 }
 
 impl Backlog {
     pub(crate) fn is_empty(&self) -> bool {
-        self.clients.active.is_empty() && self.strangers.active.is_empty()
+        self.clients.active.is_empty() && self.unknown.active.is_empty()
     }
 
-    /// False if there is no room for it.
+    /// Queues a datagram. Returns false if the queue is full.
     pub(crate) fn push(&mut self, from: SocketAddr, datagram: &[u8], is_client: bool) -> bool {
-        let queue = if is_client { &mut self.clients } else { &mut self.strangers };
+        let queue = if is_client { &mut self.clients } else { &mut self.unknown };
         queue.push(from, datagram)
     }
 
-    /// The next one: who calls again and again costs those that are served little.
+    /// Takes the next datagram. Connected clients have priority, so a handshake flood barely slows them.
     pub(crate) fn pop(&mut self) -> Option<(SocketAddr, Box<[u8]>)> {
         self.popped = self.popped.wrapping_add(1);
-        let [first, second] = match self.popped.is_multiple_of(STRANGERS) {
-            true => [&mut self.strangers, &mut self.clients],
-            false => [&mut self.clients, &mut self.strangers],
+        let [first, second] = match self.popped.is_multiple_of(UNKNOWN_SHARE) {
+            true => [&mut self.unknown, &mut self.clients],
+            false => [&mut self.clients, &mut self.unknown],
         };
         first.pop().or_else(|| second.pop())
     }
@@ -116,13 +116,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn datagrams_wait_in_their_order_and_up_to_a_bound() {
+    fn backlog_is_fifo_and_bounded() {
         let (mut backlog, from) = (Backlog::default(), SocketAddr::from(([127, 0, 0, 1], 7)));
         let mut count = 0_u32;
         while backlog.push(from, &[&count.to_be_bytes()[..], &[0; 1000]].concat(), true) {
             count += 1;
         }
-        assert!(count as usize > BYTES_MOST / 2 / 1100 && count as usize * 1000 < BYTES_MOST / 2);
+        assert!(count as usize > BYTES_MAX / 2 / 1100 && count as usize * 1000 < BYTES_MAX / 2);
         for number in 0..count {
             let (_, datagram) = backlog.pop().unwrap();
             assert_eq!(datagram[..4], number.to_be_bytes());
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_come_before_strangers_who_come_too() {
+    fn clients_have_priority_without_starving_unknown_senders() {
         let (mut backlog, from) = (Backlog::default(), SocketAddr::from(([127, 0, 0, 1], 7)));
         for _ in 0..4 {
             assert!(backlog.push(from, b"s", false) && backlog.push(from, b"c", true));

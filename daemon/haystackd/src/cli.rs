@@ -210,7 +210,6 @@ fn port(text: &str) -> Result<u16, String> {
 /// What the command line asks for.
 #[derive(Debug)]
 pub(crate) enum Asked {
-    /// A command.
     Command(Cli),
     /// Help or the version, which was printed.
     Nothing,
@@ -228,7 +227,7 @@ pub(crate) fn parse() -> Result<Asked, Failure> {
         Ok(cli) => Ok(Asked::Command(cli)),
         Err(error) => match error.kind {
             ErrorKind::HelpDisplayed => print_help(&error.message),
-            // clap's message is the whole help then.
+            // For this error, clap's message is the full help text.
             ErrorKind::MissingArgumentOrSubcommand => {
                 Err(Failure::Usage(format!("missing command\n\n{}", error.message)))
             }

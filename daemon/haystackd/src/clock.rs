@@ -3,8 +3,7 @@
 use haystack_wire::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
-/// The driver's clock, from an origin of its own. It is never set, and it counts the time that the machine was suspended: a
-/// leader that wakes up must know that its lease is over.
+/// A monotonic clock that includes suspended time, so that a resumed leader sees that its lease has expired.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     origin: u64,

@@ -1,7 +1,7 @@
-//! What the daemon is told: one TOML file, the same on every host but for `listen`, `advertise` and `name`, with
-//! flags of the same names over it.
+//! The daemon's configuration: one TOML file, overridden by flags of the same names. Only `listen`, `advertise` and
+//! `name` differ between hosts.
 //!
-//! Everything that is wrong is told at once, each with its place (file and line, or flag) and its cure.
+//! All problems are reported together, each with its location (file and line, or flag) and its remedy.
 
 mod dns;
 pub(crate) mod file;
@@ -24,33 +24,30 @@ use std::time::Duration;
 
 use crate::error::Failure;
 use crate::logging::{Format, Levels};
-pub(crate) use names::{Looked, Names};
+pub(crate) use names::{Addresses, Names};
 use settings::KEYS;
 pub(crate) use settings::Settings;
 pub(crate) use values::Size;
 
-/// The TCP port of metrics where their address names none.
+/// The default TCP port for metrics.
 pub(crate) const METRICS_PORT: u16 = 9742;
 
-/// The words that lift the rule that a daemon without a key serves this host only.
+/// The value that enables an `insecure_*` setting.
 pub(crate) const INSECURE_WORDS: &str = "yes-i-know";
 
-/// The settings understood, checked and completed: what the daemon runs with.
+/// The validated settings, with defaults applied.
 #[derive(Debug)]
 pub(crate) struct Resolved {
-    /// The node's configuration.
     pub(crate) node: haystack_core::config::Config,
-    /// The name that `node.network` stands for.
+    /// The cluster name from which `node.network` is derived.
     pub(crate) cluster: String,
-    /// What is looked up again when nobody answers.
+    /// Host names to resolve again when no peer responds.
     pub(crate) names: Names,
-    /// Where to bind.
     pub(crate) listen: SocketAddr,
-    /// Where the key came from.
     pub(crate) key_file: Option<PathBuf>,
-    /// How long a stop may take to empty this daemon first, if it is to.
+    /// The time limit for moving replicas away before a stop. `None` unless `leave_on_stop` is set.
     pub(crate) leave_within: Option<Duration>,
-    /// How long to look for more before sleeping, at most.
+    /// The longest time to poll before sleeping.
     pub(crate) busy_poll: Duration,
     /// Where to serve metrics, if anywhere.
     pub(crate) metrics: Option<SocketAddr>,
@@ -58,24 +55,21 @@ pub(crate) struct Resolved {
     pub(crate) resp: Option<resp::Resp>,
     /// Whether the node stores its data in `state_dir`.
     pub(crate) durable: bool,
-    /// Where the life file is.
     pub(crate) state_dir: PathBuf,
-    /// What to log.
     pub(crate) levels: Levels,
-    /// How to log.
     pub(crate) format: Format,
 }
 
-/// Said of founders whose names have no address now, where that is no mistake.
+/// The notice for a cluster member that cannot resolve all initial members.
 pub(crate) const NOT_ALL_PRESENT: &str =
     "some names do not resolve; this node will rejoin its cluster through the other members";
 
-/// What a running daemon takes up when its configuration is read again.
+/// The keys that a reload always applies.
 const RELOADED: [&str; 2] = ["seeds", "log_level"];
 
 impl Resolved {
-    /// The keys that differ from the configuration `shown` by its daemon, and count only from its next start on.
-    pub(crate) fn settled_at_start(&self, shown: &str) -> Vec<String> {
+    /// The keys that differ from the running configuration, `shown`, and need a restart.
+    pub(crate) fn keys_needing_restart(&self, shown: &str) -> Vec<String> {
         // Both were written by `Display`.
         let read = |text: &str| text.parse::<toml::Table>().unwrap_or_default();
         let (old, new) = (read(shown), read(&self.to_string()));
@@ -91,7 +85,7 @@ impl Resolved {
 }
 
 impl fmt::Display for Resolved {
-    /// As a file that says the same.
+    /// Formats the settings as an equivalent config file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let node = &self.node;
         writeln!(f, "name = {}", quoted(&node.name))?;
@@ -168,11 +162,10 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", escaped.collect::<String>())
 }
 
-/// Reads `file`, if there is one, puts `flags` over it, and checks the whole.
+/// Reads `file`, overrides it with `flags`, and validates the result.
 ///
 /// # Errors
-/// [`Failure::Config`] with everything that is wrong, or [`Failure::Unresolved`] if all that is wrong is that a name
-/// has no address now.
+/// [`Failure::Config`] with all problems, or [`Failure::Unresolved`] if all of them are transient.
 pub(crate) fn load(file: Option<&Path>, flags: Settings) -> Result<Resolved, Failure> {
     let (written, places) = match file {
         Some(path) => file::read(path).map_err(Failure::Config)?,

@@ -26,16 +26,15 @@ use layout::{Home, Layout, NODES_LIMIT};
 use member::{Member, State};
 use ports::Ports;
 
-/// The signals' mark among the event sources; the daemons' are their positions.
+/// The poll token for signals. Each daemon's token is its index.
 const SIGNALS: Token = Token(usize::MAX - 1);
-/// A cluster that was ready may be without a leader for so long before that is told (judgement: an election takes less, also
-/// on a busy host).
-const HICCUP: Duration = Duration::from_secs(2);
-/// After this long without being ready, what is waited for is told; again after twice as long, and so on.
+/// How long a ready cluster may lack a leader before that is printed; longer than an election on a busy host.
+const ELECTION_GRACE: Duration = Duration::from_secs(2);
+/// The delay before printing why the cluster is not ready. It doubles after each message.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The longest that it takes to be told again.
+/// The longest interval between those messages.
 const PATIENCE_LIMIT: Duration = Duration::from_secs(60);
-/// Daemons that were told to end and have not by then are ended by force.
+/// How long daemons may take to exit before they are killed.
 const END_LIMIT: Duration = Duration::from_secs(3);
 
 /// Runs a local cluster until a signal stops it or all of it has died.
@@ -52,7 +51,6 @@ pub(crate) fn dev(options: &Dev) -> Result<(), Failure> {
     outcome.and(ended)
 }
 
-/// The local cluster.
 struct Cluster {
     options: Dev,
     layout: Layout,
@@ -65,13 +63,13 @@ struct Cluster {
     started: Instant,
     /// Whether it was ready once.
     was_ready: bool,
-    /// Whether it is ready, as last told.
-    told_ready: bool,
-    /// When to tell what is waited for.
-    tell_at: Option<Instant>,
+    /// The readiness that was printed last.
+    reported_ready: bool,
+    /// When to print why the cluster is not ready.
+    report_at: Option<Instant>,
     patience: Duration,
-    told_to_stop: bool,
-    /// Daemons that were started again, by their places, until no replica is missing any more.
+    stop_requested: bool,
+    /// The indexes of restarted daemons, kept until all replicas are restored.
     returning: BTreeSet<usize>,
     /// The state directories. Dropped after the daemons.
     home: Home,
@@ -96,10 +94,10 @@ impl Cluster {
             clock,
             started,
             was_ready: false,
-            told_ready: false,
-            tell_at: Some(started + PATIENCE),
+            reported_ready: false,
+            report_at: Some(started + PATIENCE),
             patience: PATIENCE,
-            told_to_stop: false,
+            stop_requested: false,
             returning: BTreeSet::new(),
             home,
         })
@@ -107,9 +105,9 @@ impl Cluster {
 
     fn run(&mut self) -> Result<(), Failure> {
         self.start()?;
-        while !self.told_to_stop {
-            let timeout = self.tell_at.map(|at| at.saturating_since(self.clock.now()));
-            self.turn(timeout)?;
+        while !self.stop_requested {
+            let timeout = self.report_at.map(|at| at.saturating_since(self.clock.now()));
+            self.step(timeout)?;
             self.follow()?;
         }
         if self.home.is_kept() {
@@ -124,7 +122,7 @@ impl Cluster {
         let count = self.addrs.len();
         for position in 0..count {
             if position == 0 {
-                // What is wrong with the flags is told once and not by every daemon.
+                // Validate here, so that an invalid flag is reported once rather than by every daemon.
                 config::load(None, self.settings(position))?;
                 self.home.store(&self.layout)?;
                 let ends = match self.home.is_kept() {
@@ -153,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the daemon with this place, for the first time or again, and says which process it is.
+    /// Starts or restarts the daemon at `position`, and prints its process ID.
     fn start_one(&self, position: usize) -> Result<Member, Failure> {
         let (settings, addr) = (self.settings(position), self.addrs[position]);
         let member = Member::start(&settings, addr, self.poll.registry(), Token(position))
@@ -162,8 +160,8 @@ impl Cluster {
         Ok(member)
     }
 
-    /// Waits for something to happen, at most for `timeout`, and takes it in.
-    fn turn(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
+    /// Waits up to `timeout` for signals and reports, and handles them.
+    fn step(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
         let mut events = Events::with_capacity(usize::from(NODES_LIMIT) + 1);
         match self.poll.poll(&mut events, timeout) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
@@ -174,28 +172,27 @@ impl Cluster {
                 Some(member) => {
                     let before = member.runs();
                     member.read().map_err(Failure::system("read a daemon's output"))?;
-                    if before && !member.runs() && !self.told_to_stop {
+                    if before && !member.runs() && !self.stop_requested {
                         self.on_death(event.token().0)?;
                     }
                 }
-                None => self.told_to_stop |= self.signals.pending().count() > 0,
+                None => self.stop_requested |= self.signals.pending().count() > 0,
             }
         }
         Ok(())
     }
 
-    /// The processes that run, as replicas name them.
+    /// The short node IDs of the running daemons.
     fn running(&self) -> BTreeSet<&str> {
         self.members.iter().filter(|member| member.runs()).map(|member| &*member.id).collect()
     }
 
-    /// Where the replicas are, by the newest word of it.
+    /// The newest replica placement that a daemon has reported.
     fn replicas(&self) -> Option<&Replicas> {
         self.members.iter().filter_map(|member| member.replicas.as_ref()).max_by_key(|all| all.epoch)
     }
 
-    /// A daemon has ended although nobody here told it to. One that somebody stopped stays so; the others are started
-    /// again, as systemd does it.
+    /// Handles a daemon's unexpected exit. Like systemd, restarts it unless it was stopped deliberately.
     fn on_death(&mut self, position: usize) -> Result<(), Failure> {
         let member = &self.members[position];
         let Some(how) = member.how_it_ended() else { return Ok(()) };
@@ -235,7 +232,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tells when the cluster becomes ready, when it is not any more, and what it waits for.
+    /// Prints changes in readiness, and why the cluster is not ready.
     fn follow(&mut self) -> Result<(), Failure> {
         let now = self.clock.now();
         // A durable node keeps its id, so the map names it before it has caught up.
@@ -252,8 +249,8 @@ impl Cluster {
             member.state == State::Ready || !member.runs() || self.returning.contains(&position)
         };
         let ready = self.members.iter().enumerate().all(settled);
-        if ready && self.told_ready {
-            self.tell_at = None;
+        if ready && self.reported_ready {
+            self.report_at = None;
         } else if ready {
             let seconds = now.saturating_since(self.started).as_secs_f64();
             if self.was_ready {
@@ -261,17 +258,17 @@ impl Cluster {
             } else {
                 print(format_args!("ready after {seconds:.1} s. {}", self.how_to_talk()));
             }
-            (self.was_ready, self.told_ready, self.tell_at) = (true, true, None);
+            (self.was_ready, self.reported_ready, self.report_at) = (true, true, None);
             self.patience = PATIENCE;
-        } else if self.tell_at.is_none() {
-            self.tell_at = Some(now + HICCUP);
-        } else if self.tell_at.is_some_and(|at| at <= now) {
+        } else if self.report_at.is_none() {
+            self.report_at = Some(now + ELECTION_GRACE);
+        } else if self.report_at.is_some_and(|at| at <= now) {
             let waiting = self.members.iter().filter_map(|member| match &member.state {
                 State::Waits(text) => Some(format!("{}: {text}", member.name)),
                 _ => None,
             });
             print(format_args!("not ready: {}", waiting.collect::<Vec<_>>().join("; ")));
-            (self.told_ready, self.tell_at) = (false, Some(now + self.patience));
+            (self.reported_ready, self.report_at) = (false, Some(now + self.patience));
             self.patience = (self.patience * 2).min(PATIENCE_LIMIT);
         }
         Ok(())
@@ -280,7 +277,7 @@ impl Cluster {
     /// The commands that talk to this cluster.
     fn how_to_talk(&self) -> String {
         let mut ctl = ctl();
-        // What haystackctl talks to by itself: the cluster that `dev` starts by itself.
+        // haystackctl's default addresses match only the default `dev` cluster.
         if self.addrs.len() != 3 || self.addrs.first().is_none_or(|addr| addr.port() != DEFAULT_PORT) {
             let all: Vec<String> = self.addrs.iter().map(SocketAddr::to_string).collect();
             ctl = format!("{ctl} --connect {}", all.join(","));
@@ -296,11 +293,11 @@ impl Cluster {
 
     /// Ends all daemons; none is left when this returns, and neither are temporary files.
     fn end(&mut self) -> Result<(), Failure> {
-        self.told_to_stop = true;
+        self.stop_requested = true;
         self.members.iter_mut().for_each(Member::end);
         let limit = self.clock.now() + END_LIMIT;
         while self.members.iter().any(Member::runs) && self.clock.now() < limit {
-            self.turn(Some(limit.saturating_since(self.clock.now())))?;
+            self.step(Some(limit.saturating_since(self.clock.now())))?;
         }
         for member in &mut self.members {
             if member.runs() {

@@ -1,4 +1,4 @@
-//! Why the daemon ends other than by being told to, as an exit code and a sentence that says what to do.
+//! Fatal errors, each with an exit code and a message that includes the remedy.
 
 use std::fmt;
 use std::io;
@@ -16,12 +16,12 @@ use crate::advice;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Problems(pub(crate) Vec<Problem>);
 
-/// One thing that is wrong.
+/// One configuration error.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
     /// Where: `FILE:LINE: key`, `--flag`, or the key alone.
     pub(crate) place: String,
-    /// What, and what to do.
+    /// The problem and its remedy.
     pub(crate) text: String,
 }
 
@@ -35,8 +35,8 @@ impl fmt::Display for Problems {
     }
 }
 
-/// A reason to end. The exit codes are part of the interface (`haystackd --help` lists them); those from 64 on
-/// are those of BSD's `sysexits.h`.
+/// A fatal error. The exit codes are a stable interface, listed by `haystackd --help`; those from 64 follow
+/// `sysexits.h`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The command line is wrong.
@@ -48,26 +48,16 @@ pub(crate) enum Failure {
     /// The configuration does not match DNS or this host's addresses, which may change.
     #[error("{0}")]
     Unresolved(Problems),
-    /// The UDP port cannot be had.
-    #[error("cannot listen on {addr}: {}", listen_cure(*addr, .source))]
-    Listen {
-        /// What was asked for.
-        addr: SocketAddr,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The address for metrics cannot be had.
+    /// The UDP port cannot be bound.
+    #[error("cannot listen on {addr}: {}", listen_remedy(*addr, .source))]
+    Listen { addr: SocketAddr, source: io::Error },
+    /// The metrics address cannot be bound.
     #[error(
         "cannot serve metrics at {addr}: {source}. Set `metrics` or --metrics to a free port on an address of this \
          host (`ip addr` lists them)"
     )]
-    Metrics {
-        /// What was asked for.
-        addr: SocketAddr,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// An address for Redis clients cannot be had.
+    Metrics { addr: SocketAddr, source: io::Error },
+    /// A Redis address cannot be bound.
     #[error(
         "cannot serve Redis clients at {addr}: {source}. Set `{key}` to a free port on an address of this host (`ss -ltnp` \
          lists the ports in use)"
@@ -75,9 +65,7 @@ pub(crate) enum Failure {
     Resp {
         /// The setting.
         key: &'static str,
-        /// What was asked for.
         addr: SocketAddr,
-        /// What the system said.
         source: io::Error,
     },
     /// Another daemon uses the state directory.
@@ -86,9 +74,8 @@ pub(crate) enum Failure {
         .holder.map_or(String::new(), |pid| format!(" (process {pid})")), .dir.display()
     )]
     Locked {
-        /// The state directory.
         dir: PathBuf,
-        /// The holder of the lock, where the kernel tells.
+        /// The process that holds the lock, if known.
         holder: Option<u32>,
     },
     /// The state directory cannot be used.
@@ -96,38 +83,22 @@ pub(crate) enum Failure {
         "cannot use the state directory {}: {source}. It must be a directory writable by this user; change \
          `state_dir` or --state-dir, or correct its owner and mode", .dir.display()
     )]
-    StateDir {
-        /// The state directory.
-        dir: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The life file says nothing that can be understood.
+    StateDir { dir: PathBuf, source: io::Error },
+    /// The identity file cannot be decoded.
     #[error(
         "the identity file {} is corrupt ({problem}). It prevents this daemon from bootstrapping a second, empty \
          cluster. Restore it from a backup. Only if its cluster no longer exists, move it away and start again", .path.display()
     )]
-    LifeDamaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        problem: String,
-    },
-    /// What must survive the process could not be written.
+    LifeDamaged { path: PathBuf, problem: String },
+    /// The identity file cannot be written.
     #[error(
         "cannot write the identity file {}: {source}. The daemon cannot continue safely without it; free up space \
          or repair the disk, and start again", .path.display()
     )]
-    LifeWrite {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
+    LifeWrite { path: PathBuf, source: io::Error },
     /// A durable node's files cannot be read or written.
     #[error("{}", advice::explain(.dir, .error))]
     Storage {
-        /// The state directory.
         dir: PathBuf,
         /// What failed, with a path relative to `dir`.
         error: StorageError,
@@ -138,25 +109,16 @@ pub(crate) enum Failure {
          check the disk and the kernel log (`dmesg`), and start again", .dir.join(DATA).display(), .waited.as_secs()
     )]
     Stalled {
-        /// The state directory.
         dir: PathBuf,
         /// How long the node has waited.
         waited: Duration,
     },
     /// Peers have shown the state directory to be a copy.
     #[error("{} is a copy: {evidence}. {}", .dir.display(), advice::for_copy(.dir))]
-    Copy {
-        /// The state directory.
-        dir: PathBuf,
-        /// What shows it.
-        evidence: Evidence,
-    },
+    Copy { dir: PathBuf, evidence: Evidence },
     /// The place of a new node's data directory is taken by a mount point or a link.
     #[error("cannot create {}. {}", .dir.join("data").display(), advice::for_mounted_data(.dir))]
-    MountedData {
-        /// The state directory.
-        dir: PathBuf,
-    },
+    MountedData { dir: PathBuf },
     /// The cluster rejects the node again and again.
     #[error(
         "this node had to rejoin more than {count} times within {} min. Another daemon probably runs on a copy of \
@@ -164,7 +126,6 @@ pub(crate) enum Failure {
         .within.as_secs() / 60, dir = .dir.display()
     )]
     Rejoins {
-        /// The state directory.
         dir: PathBuf,
         /// The limit.
         count: usize,
@@ -177,39 +138,31 @@ pub(crate) enum Failure {
          memory mode instead, make sure that `haystackctl status` shows a majority without it, move {data} away, and \
          start again", data = .dir.join(DATA).display()
     )]
-    NotDurable {
-        /// The state directory.
-        dir: PathBuf,
-    },
+    NotDurable { dir: PathBuf },
     /// `haystackd storage` has found damage.
     #[error("{0}")]
     Damaged(String),
     /// `haystackd storage` was given the state directory of a running daemon.
     #[error("a running haystackd uses {}: check the path, or stop that daemon first", .dir.display())]
-    InUse {
-        /// The state directory.
-        dir: PathBuf,
-    },
+    InUse { dir: PathBuf },
     /// The directory of `haystackd dev` cannot be used.
     #[error("cannot use {}: {source}. Correct that, or use another --data-dir", .path.display())]
     DataDir {
         /// The directory, or a file in it.
         path: PathBuf,
-        /// What is wrong.
         source: io::Error,
     },
-    /// The system refused what it normally grants.
+    /// A system call failed unexpectedly.
     #[error("cannot {what}: {source}")]
     System {
-        /// What was tried.
+        /// The action that failed, as a verb phrase.
         what: &'static str,
-        /// What the system said.
         source: io::Error,
     },
     /// A local development cluster did not come up, or all of it died.
     #[error("{0}")]
     Dev(String),
-    /// Any of the others, which the log has told already.
+    /// A failure that has already been logged.
     #[error("{0}")]
     Logged(Box<Failure>),
 }
@@ -232,12 +185,12 @@ impl Failure {
         }
     }
 
-    /// Turns an error in the state directory `dir` into a reason to end.
+    /// Wraps an error in the state directory `dir`.
     pub(crate) fn storage(dir: &Path) -> impl FnOnce(StorageError) -> Self {
         move |error| Self::Storage { dir: dir.to_owned(), error }
     }
 
-    /// Turns an error of the system into a reason to end: `.map_err(Failure::system("wait for events"))`.
+    /// Wraps an I/O error: `.map_err(Failure::system("wait for events"))`.
     pub(crate) fn system(what: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::System { what, source }
     }
@@ -263,8 +216,8 @@ pub(crate) const EXIT_CODES: &str = "EXIT CODES:
     78  invalid configuration or key file, or stored data without `durable = true`
     134 (SIGABRT) an assertion failed: a bug, please report it with the log";
 
-/// What to do about a port that cannot be had.
-fn listen_cure(addr: SocketAddr, source: &io::Error) -> String {
+/// The remedy for a failure to bind `addr`.
+fn listen_remedy(addr: SocketAddr, source: &io::Error) -> String {
     let port = addr.port();
     match source.kind() {
         io::ErrorKind::AddrInUse => format!(
@@ -321,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_named_with_the_way_to_find_its_holder() {
+    fn port_in_use_error_shows_how_to_find_the_owner() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 7400));
         let text = Failure::Listen { addr, source: io::Error::from(io::ErrorKind::AddrInUse) }.to_string();
         assert!(text.contains("127.0.0.1:7400") && text.contains("ss -ulpn sport = :7400"), "{text}");

@@ -1,15 +1,14 @@
 //! The event loop: one thread at a time, one socket, one deadline.
 //!
-//! Each turn reads what is ready up to a bound, wakes the node if its time has come, hands its records to the disk
-//! thread, and then sends all that came of it. Nothing waits for a timer that could go now, nothing is polled that is
-//! not ready, and no turn allocates per datagram but in a flood.
+//! Each iteration reads a bounded amount of input, fires the node's timers, submits its disk writes, and sends its
+//! output. No output waits for a batching timer, and datagrams need no allocation except during a flood.
 
 mod durable;
+mod events;
 mod log_writes;
 mod reload;
 mod standby;
 mod stop;
-mod tell;
 mod threads;
 
 use std::io;
@@ -46,25 +45,23 @@ use log_writes::{LogWrites, Placement};
 use reload::Reload;
 pub(crate) use reload::Source;
 
-/// The socket's mark among the event sources.
 const SOCKET: Token = Token(0);
-/// The signals' mark.
 const SIGNALS: Token = Token(1);
-/// The mark of the pipe from `haystackd dev`.
+/// The poll token of the pipe from `haystackd dev`.
 const PARENT: Token = Token(2);
-/// The mark of other threads of this process, which have news or questions.
+/// The poll token with which other threads wake the loop.
 const WAKER: Token = Token(3);
 
-/// Batches that one turn sends before it reads again: 512 datagrams, about 2 ms.
+/// Batches that one iteration sends before it reads again: 512 datagrams, about 2 ms.
 const SEND_BATCHES: usize = 32;
-/// A deadline missed by more than this shows that this process stood still, and not the others: half a heartbeat
-/// (docs/internals/membership.md#failure-detection). All that peers have said meanwhile is then heard before any
-/// silence is judged.
+/// A deadline missed by half a heartbeat means that this process stalled
+/// (docs/internals/membership.md#failure-detection). The loop then reads all queued peer datagrams before it fires
+/// timers, so that it suspects no healthy peer.
 const LATE: Duration = Duration::from_millis(50);
-/// A clean stop waits so long for the node to say that it has stopped; its own limit is 2 s.
+/// How long a clean stop waits for the node, whose own limit is 2 s.
 const STOP_LIMIT: Duration = Duration::from_millis(2500);
-/// Bound on the turns that send what is left at the end: 8,192 datagrams.
-const LAST_TURNS: usize = 16;
+/// The iterations that may flush output at exit: 8,192 datagrams.
+const FLUSH_ITERATIONS: usize = 16;
 /// Shortest time between two warnings about send errors.
 const SEND_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Largest number of event sources that can be ready at once.
@@ -88,13 +85,12 @@ counters! {
     send_failed,
 }
 
-/// Whether the daemon runs or ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Running,
-    /// What is here moves to others, until then at most; then comes the stop that this signal asked for.
+    /// Moving replicas to other nodes, with the deadline and the signal that requested the stop.
     Leaving(Instant, i32),
-    /// Leadership is being handed over, until then at most.
+    /// Transferring leadership, with the deadline.
     Stopping(Instant),
     Over,
 }
@@ -102,15 +98,14 @@ enum Phase {
 /// Why the loop ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// It was told to.
+    /// A signal stopped the daemon.
     Stopped,
-    /// `haystackd dev` is gone, or ends: there is no cluster left to hand anything to.
+    /// `haystackd dev` is exiting with its whole cluster, so no leader transfer is needed.
     ParentGone,
 }
 
 /// The parts that the loop drives.
 pub(crate) struct Parts {
-    /// The node.
     pub(crate) node: Node,
     /// Its configuration with the current keys and addresses, for a node that replaces it.
     pub(crate) config: Config,
@@ -118,13 +113,12 @@ pub(crate) struct Parts {
     pub(crate) clock: Clock,
     /// The bound socket.
     pub(crate) socket: Socket,
-    /// Whether to look for more before sleeping.
     pub(crate) busy_poll: BusyPoll,
     /// The signals that end the daemon, caught since before the node began.
     pub(crate) signals: Signals,
-    /// Where the node's records go.
+    /// The identity file.
     pub(crate) life: Arc<LifeFile>,
-    /// Who is told.
+    /// Reports to systemd or `haystackd dev`.
     pub(crate) reporter: Reporter,
     /// The configured names, as of the start.
     pub(crate) names: Names,
@@ -134,20 +128,18 @@ pub(crate) struct Parts {
     pub(crate) redis: Option<RedisPort>,
     /// Whether the cluster has no other founder.
     pub(crate) alone: bool,
-    /// How long a stop may take to empty this daemon first, if it is to.
+    /// The time limit for moving replicas away before a stop. `None` unless `leave_on_stop` is set.
     pub(crate) leave_within: Option<Duration>,
     /// The configuration that SIGHUP reloads.
     pub(crate) source: Source,
-    /// The configuration that it was started with, as it is shown.
+    /// The configuration at startup, as `check-config` prints it.
     pub(crate) shown: String,
-    /// The log.
     pub(crate) log: Logger,
 }
 
 /// The signals to catch: those that stop a daemon.
 pub(crate) const CAUGHT: [i32; 3] = [SIGTERM, SIGINT, SIGHUP];
 
-/// The loop.
 pub(crate) struct EventLoop {
     parts: Parts,
     poll: Poll,
@@ -159,7 +151,7 @@ pub(crate) struct EventLoop {
     stop_signal_at: Option<Instant>,
     end: End,
     inflow: Inflow,
-    /// Whether sending stopped on its bound.
+    /// Whether output remains because the send budget ran out.
     unsent: bool,
     /// Whether every partition has a leader, as last heard.
     ready: bool,
@@ -172,19 +164,19 @@ pub(crate) struct EventLoop {
     log_writes: LogWrites,
     /// Whether one of the loop's two threads is writing to the log.
     is_writing_in_loop: bool,
-    /// Why the node cannot go on, from the turn that reports it until the loop acts on it.
+    /// The node's reason to exit, until the loop handles it.
     exit: Option<Exit>,
     /// When the node was recently replaced.
     rejoins: Vec<Instant>,
     counters: Counters,
-    /// How long turns took.
+    /// How long iterations took.
     took: Durations,
     questions: Option<Questions>,
-    /// For threads beside the loop.
+    /// Lets other threads wake the loop.
     waker: Arc<Waker>,
     reload: Reload,
     watchdog: Option<Watchdog>,
-    /// When the last turn ended.
+    /// When the last iteration ended.
     now: Instant,
 }
 
@@ -192,7 +184,7 @@ impl EventLoop {
     /// Prepares the loop.
     ///
     /// # Errors
-    /// If the system has no room for another poller.
+    /// If the poller or a helper thread cannot be created.
     pub(crate) fn new(mut parts: Parts) -> Result<Self, Failure> {
         let poll = Poll::new().map_err(Failure::system("create an event poller"))?;
         let registry = poll.registry();
@@ -251,7 +243,7 @@ impl EventLoop {
     /// Runs until the daemon is told to stop.
     ///
     /// # Errors
-    /// If the system fails, or what must survive cannot be written.
+    /// If a system call or a write of persistent state fails.
     pub(crate) fn run(mut self) -> Result<End, Failure> {
         if self.lanes.is_some() {
             return self.run_durable();
@@ -267,7 +259,7 @@ impl EventLoop {
     fn iterate(&mut self, has_work: bool) -> Result<Option<(Job, Placement)>, Failure> {
         let next = self.parts.node.poll_wakeup(self.now);
         if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
-            // Whoever else wants this core, other daemons or a client, is waited for by somebody.
+            // Let other daemons and clients on this core run, since requests may be waiting for them.
             std::thread::yield_now();
         }
         let due = next.map(|(at, _)| at);
@@ -276,15 +268,14 @@ impl EventLoop {
         } else {
             self.wait(if has_work { Some(Duration::ZERO) } else { self.timeout(due) })?;
         }
-        self.turn(due)
+        self.step(due)
     }
 
     /// Sends and writes what is left.
     fn finish(mut self) -> Result<End, Failure> {
-        // What the node said last should leave too, also what came of its last events; the kernel keeps it when this
-        // process is gone.
+        // Flush the node's final messages. The kernel delivers them even after the process exits.
         self.unsent = true;
-        for _ in 0..LAST_TURNS {
+        for _ in 0..FLUSH_ITERATIONS {
             if self.unsent {
                 self.transmit();
             }
@@ -296,7 +287,7 @@ impl EventLoop {
         Ok(self.end)
     }
 
-    /// How long the loop may sleep if the node is `due` then.
+    /// How long the loop may sleep, given the node's next deadline.
     fn timeout(&self, due: Option<Instant>) -> Option<Duration> {
         let stop = match self.phase {
             Phase::Leaving(limit, _) | Phase::Stopping(limit) => Some(limit),
@@ -311,35 +302,35 @@ impl EventLoop {
         }
     }
 
-    /// Sleeps until something is ready or due. The poller rounds up to whole milliseconds, so no turn finds nothing due.
+    /// Sleeps until an event or the timeout. The poller rounds up to milliseconds, so it never wakes before a deadline.
     fn wait(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
         let patience = self.parts.busy_poll.patience().min(timeout.unwrap_or(Duration::MAX));
         if !patience.is_zero() {
             let until = self.now + patience;
             while self.parts.clock.now() < until {
-                self.look(Some(Duration::ZERO))?;
+                self.poll_events(Some(Duration::ZERO))?;
                 if !self.events.is_empty() {
                     self.counters.sleeps_spared += 1;
                     return Ok(());
                 }
-                // Whoever else has something to do comes first.
+                // Busy polling must not starve other processes.
                 std::thread::yield_now();
             }
         }
-        self.look(timeout.map(|timeout| timeout - patience))
+        self.poll_events(timeout.map(|timeout| timeout - patience))
     }
 
-    /// Sees what is ready, and waits so long for it.
-    fn look(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
+    /// Polls for events for up to `timeout`.
+    fn poll_events(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
         match self.poll.poll(&mut self.events, timeout) {
-            // `events` is empty then.
+            // An interrupted poll leaves `events` empty.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
             other => other.map_err(Failure::system("wait for events")),
         }
     }
 
-    /// One turn: in, decide, to disk, out.
-    fn turn(&mut self, due: Option<Instant>) -> Result<Option<(Job, Placement)>, Failure> {
+    /// Handles input and timers, submits disk writes, and sends output.
+    fn step(&mut self, due: Option<Instant>) -> Result<Option<(Job, Placement)>, Failure> {
         self.counters.turns += 1;
         let (mut signalled, mut orphaned, mut woken) = (false, false, false);
         for event in &self.events {
@@ -376,8 +367,8 @@ impl EventLoop {
         self.transmit();
         // A disk thread may take this core, and would hold up the Accepts that start the followers' syncs.
         let log_job = self.start_background_jobs(jobs);
-        // After sending: nobody waits for what is told here.
-        self.tell();
+        // Report events after sending, to keep logging off the request path.
+        self.report_events();
         let now = self.parts.clock.now();
         self.check_stop(now);
         let took = now.saturating_since(begun);
@@ -410,11 +401,12 @@ impl EventLoop {
         }
     }
 
-    /// Passes on what names stand for now.
+    /// Passes new DNS results to the node.
     fn take_names(&mut self, now: Instant) {
         let Some(looked) = self.resolver.as_mut().and_then(Resolver::answer) else { return };
         debug!(self.parts.log, "peer names resolved again"; "seeds" => looked.seeds.len());
-        // Its own address first: the list of founders counts only if it names this daemon.
+        // Update the node's own address first: the list of initial members is accepted only if it contains that
+        // address.
         let before = self.parts.config.advertise;
         // While DNS is down, nss-myhostname or /etc/hosts may answer with loopback.
         let is_usable = |addr: &SocketAddr| !addr.ip().is_loopback() || before.ip().is_loopback();

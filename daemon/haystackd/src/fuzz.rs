@@ -30,8 +30,7 @@ fn read(text: &str) -> Result<Resolved, Failure> {
     resolve_on(&host(), settings, places)
 }
 
-/// A configuration file, as someone may have edited it: what is wrong with it is told with its place, and what is right
-/// is shown as a file that says the same.
+/// Parses a config file. Every error must have a location, and valid settings must round-trip through `Display`.
 pub fn config(data: &[u8]) {
     let Ok(text) = core::str::from_utf8(data) else { return };
     match read(text) {
@@ -39,7 +38,7 @@ pub fn config(data: &[u8]) {
             let shown = resolved.to_string();
             let again = read(&shown).unwrap_or_else(|failure| panic!("{failure}\n{shown}"));
             assert_eq!(again.to_string(), shown);
-            assert!(again.settled_at_start(&shown).is_empty());
+            assert!(again.keys_needing_restart(&shown).is_empty());
         }
         Err(Failure::Config(Problems(problems)) | Failure::Unresolved(Problems(problems))) => {
             assert!(!problems.is_empty(), "wrong, and nothing is said");

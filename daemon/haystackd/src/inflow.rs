@@ -1,8 +1,8 @@
-//! What arrives at the socket, handed on in turns.
+//! Reads datagrams within a budget per loop iteration, with priority for peers.
 //!
-//! The kernel keeps datagrams in one queue, whoever sent them, and drops what comes when that is full. Thousands of clients
-//! that connect at once would so drown what daemons say to each other, and leaders would be taken for dead. So where more has
-//! come than one turn can take, the rest is read too: peers are heard, and all others wait in the [`Backlog`].
+//! The kernel has one receive queue for all senders, and drops datagrams when it is full. Thousands of connecting
+//! clients could displace heartbeats and cause elections. The loop therefore reads beyond its budget: it handles peer
+//! datagrams at once, and queues the others in the [`Backlog`].
 
 use std::net::SocketAddr;
 
@@ -15,21 +15,21 @@ use crate::backlog::Backlog;
 use crate::error::Failure;
 use haystack_socket::{Intake, Socket};
 
-/// Datagrams that are read or sent under one reading of the clock: some 50 us of work, little beside any RTT that is
-/// measured with it.
+/// Datagrams handled per clock reading: about 50 us of work, which barely affects RTT samples.
 pub(crate) const BATCH: usize = 16;
-/// Datagrams that one turn takes before it sends (docs/internals/architecture.md#the-path-of-a-put): about 2 ms.
-const TURN: usize = 32 * BATCH;
-/// Datagrams that one turn reads beyond that to hear the peers: some 4 ms, and more than come meanwhile.
+/// Datagrams that one iteration takes before it sends (docs/internals/architecture.md#the-path-of-a-put): about 2 ms.
+const READ_BUDGET: usize = 32 * BATCH;
+/// Extra datagrams that an iteration reads to find those of peers: about 4 ms of work, and more than arrive in that
+/// time.
 const AHEAD: usize = 4096;
-/// Datagrams that are read at most before silence is judged: more than the socket's buffer holds of the smallest ones
-/// (16 MiB at 768 B each by the kernel's count), so that a flood cannot put the judgement off for ever.
+/// The read budget after a stall. It exceeds what the socket buffer holds (16 MiB at 768 B per datagram), but keeps a
+/// flood from delaying timers forever.
 const DRAIN: usize = 2048 * BATCH;
-/// Failed reads in one turn that show the socket to be broken (judgement).
+/// The number of failed reads in one iteration at which the socket counts as broken.
 const RECEIVE_FAILURES: usize = 64;
 
 counters! {
-    /// What arrived.
+    /// Receive counters.
     pub(crate) struct Arrivals;
 
     /// Datagrams read from the socket.
@@ -40,11 +40,10 @@ counters! {
     overflowed,
 }
 
-/// Whom datagrams are for.
+/// The consumer of datagrams: the node, or a test double.
 pub(crate) trait Receiver {
-    /// The role of whoever is known to speak from there.
+    /// The role of the link at `addr`, if there is one.
     fn role_at(&self, addr: SocketAddr) -> Option<Role>;
-    /// Takes a datagram in.
     fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]);
 }
 
@@ -58,12 +57,12 @@ impl Receiver for Node {
     }
 }
 
-/// The way in.
+/// The event loop's receive path.
 pub(crate) struct Inflow {
     pub(crate) intake: Intake,
     pub(crate) arrivals: Arrivals,
     backlog: Backlog,
-    /// Failed reads in this turn.
+    /// Failed reads in this iteration.
     failures: usize,
 }
 
@@ -77,13 +76,13 @@ impl Inflow {
         }
     }
 
-    /// Whether something waits to be taken.
+    /// Whether datagrams may be pending.
     pub(crate) fn is_waiting(&self) -> bool {
         self.intake.is_waiting() || !self.backlog.is_empty()
     }
 
-    /// Hands on what has come, from `now` on by `clock`; gives a time after all of it, for what is judged next, such as a
-    /// lease. `late` is a turn of a process that stood still: all peers are heard before their silence is judged.
+    /// Delivers pending datagrams, and returns a time after the last one, for checking leases and timers. If the
+    /// process has stalled (`late`), all peer datagrams are delivered first.
     ///
     /// # Errors
     /// If the socket is broken.
@@ -96,7 +95,7 @@ impl Inflow {
         to: &mut impl Receiver,
     ) -> Result<Instant, Failure> {
         self.failures = 0;
-        // Who was stopped while it slept wakes up without an event.
+        // A process that was suspended while it slept resumes without a readiness event.
         if late {
             self.intake.set_readable();
         }
@@ -104,9 +103,9 @@ impl Inflow {
             return Ok(now);
         }
         if late {
-            now = self.hear_peers(socket, clock, (DRAIN, DRAIN), to)?;
+            now = self.read_ahead(socket, clock, (DRAIN, DRAIN), to)?;
         }
-        for count in 1..=TURN {
+        for count in 1..=READ_BUDGET {
             if let Some((from, mut datagram)) = self.backlog.pop() {
                 to.handle_datagram(now, from, &mut datagram);
             } else {
@@ -120,12 +119,12 @@ impl Inflow {
                 now = clock();
             }
         }
-        // If it is peers who send so much, they wait for acknowledgements.
-        self.hear_peers(socket, clock, (AHEAD, TURN), to)
+        // Limit peer datagrams too: peers that send this much are waiting for acknowledgements.
+        self.read_ahead(socket, clock, (AHEAD, READ_BUDGET), to)
     }
 
-    /// Reads so many datagrams at most, or as many of peers; clients' have to wait.
-    fn hear_peers(
+    /// Reads within the limits on all datagrams and on peer datagrams. Delivers those of peers and queues the rest.
+    fn read_ahead(
         &mut self,
         socket: &Socket,
         clock: &impl Fn() -> Instant,
@@ -163,8 +162,8 @@ impl Inflow {
                     self.arrivals.received += count as u64;
                     return Ok(count > 0);
                 }
-                // An interruption, or the echo of a datagram sent before: the next read goes on. Errors that do
-                // not end are of the socket.
+                // An interruption or an ICMP error for an earlier datagram is transient. Persistent errors mean a
+                // broken socket.
                 Err(error) => {
                     self.failures += 1;
                     self.arrivals.receive_failed += 1;
@@ -183,8 +182,8 @@ mod tests {
 
     use super::*;
 
-    /// Clients and a peer that send to a socket, and what was heard of them.
-    struct Hall {
+    /// A socket under test, with a client and a peer that send to it.
+    struct Fixture {
         socket: Socket,
         inflow: Inflow,
         client: std::net::UdpSocket,
@@ -195,7 +194,7 @@ mod tests {
 
     struct Ears {
         peer: SocketAddr,
-        /// Times and numbers, those of the peer from [`PEER`] on.
+        /// The time and number of each delivered datagram. The peer's numbers start at [`PEER`].
         heard: Vec<(Instant, u32)>,
     }
 
@@ -211,7 +210,7 @@ mod tests {
         }
     }
 
-    impl Hall {
+    impl Fixture {
         fn new() -> Self {
             let here = SocketAddr::from(([127, 0, 0, 1], 0));
             let socket = Socket::bind(here).unwrap();
@@ -231,9 +230,9 @@ mod tests {
             }
         }
 
-        /// One turn. Gives the numbers that were heard.
-        fn turn(&mut self, late: bool) -> Vec<u32> {
-            // As mio says when something came, but not to a process that was stopped.
+        /// Runs one iteration, and returns the numbers of the delivered datagrams.
+        fn step(&mut self, late: bool) -> Vec<u32> {
+            // Emulate mio's readiness event, which a suspended process does not get.
             if !late {
                 self.inflow.intake.set_readable();
             }
@@ -250,50 +249,50 @@ mod tests {
         }
     }
 
-    /// Otherwise a stall between the two would shorten the time to live of a key that the datagram sets.
+    /// Otherwise a stall before the read would shorten the time to live of a key that the datagram sets.
     #[test]
     fn a_datagram_is_handled_at_a_time_after_it_was_sent() {
         for (late, first) in [(false, 0), (true, PEER)] {
-            let mut hall = Hall::new();
-            let sender = if late { &hall.peer } else { &hall.client };
+            let mut rig = Fixture::new();
+            let sender = if late { &rig.peer } else { &rig.client };
             // Each reading is followed at once by a datagram that carries it.
             let clock = || {
-                let time = hall.time.replace(hall.time.get() + 1);
+                let time = rig.time.replace(rig.time.get() + 1);
                 sender.send(&(first + time as u32).to_be_bytes()).unwrap();
                 Instant::from_nanos(time)
             };
-            hall.inflow.intake.set_readable();
-            hall.inflow.receive(&hall.socket, &clock, clock(), late, &mut hall.ears).unwrap();
-            assert!(!hall.ears.heard.is_empty());
-            for (at, number) in hall.ears.heard {
+            rig.inflow.intake.set_readable();
+            rig.inflow.receive(&rig.socket, &clock, clock(), late, &mut rig.ears).unwrap();
+            assert!(!rig.ears.heard.is_empty());
+            for (at, number) in rig.ears.heard {
                 assert!(at.as_nanos() > u64::from(number - first), "{number} is handled at {at:?}");
             }
         }
     }
 
     #[test]
-    fn peers_are_heard_behind_a_flood_of_clients_who_keep_their_order() {
-        let (mut hall, turn) = (Hall::new(), TURN as u32);
-        hall.say(0..3 * turn);
-        hall.say(PEER..PEER + 2);
+    fn peer_datagrams_overtake_a_client_flood_which_stays_in_order() {
+        let (mut rig, turn) = (Fixture::new(), READ_BUDGET as u32);
+        rig.say(0..3 * turn);
+        rig.say(PEER..PEER + 2);
         let first: Vec<u32> = (0..turn).chain(PEER..PEER + 2).collect();
-        assert_eq!(hall.turn(false), first);
-        hall.say(3 * turn..3 * turn + 1);
-        hall.say(PEER + 2..PEER + 3);
+        assert_eq!(rig.step(false), first);
+        rig.say(3 * turn..3 * turn + 1);
+        rig.say(PEER + 2..PEER + 3);
         let second: Vec<u32> = (turn..2 * turn).chain(PEER + 2..PEER + 3).collect();
-        assert_eq!(hall.turn(false), second);
-        assert_eq!(hall.turn(false), Vec::from_iter(2 * turn..3 * turn));
-        assert_eq!(hall.turn(false), [3 * turn]);
-        assert!(!hall.inflow.is_waiting() && hall.turn(false).is_empty());
+        assert_eq!(rig.step(false), second);
+        assert_eq!(rig.step(false), Vec::from_iter(2 * turn..3 * turn));
+        assert_eq!(rig.step(false), [3 * turn]);
+        assert!(!rig.inflow.is_waiting() && rig.step(false).is_empty());
     }
 
     #[test]
-    fn whoever_stood_still_hears_all_peers_first() {
-        let (mut hall, turn) = (Hall::new(), TURN as u32);
-        hall.say(0..2 * turn);
-        hall.say(PEER..PEER + turn + 1);
-        let heard = hall.turn(true);
-        assert_eq!(heard[..=TURN], Vec::from_iter(PEER..PEER + turn + 1));
-        assert_eq!(heard[TURN + 1..], Vec::from_iter(0..turn));
+    fn stalled_process_handles_all_peer_datagrams_first() {
+        let (mut rig, turn) = (Fixture::new(), READ_BUDGET as u32);
+        rig.say(0..2 * turn);
+        rig.say(PEER..PEER + turn + 1);
+        let heard = rig.step(true);
+        assert_eq!(heard[..=READ_BUDGET], Vec::from_iter(PEER..PEER + turn + 1));
+        assert_eq!(heard[READ_BUDGET + 1..], Vec::from_iter(0..turn));
     }
 }

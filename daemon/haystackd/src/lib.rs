@@ -1,7 +1,7 @@
 //! `haystackd`: the daemon of stormy-haystack.
 //!
-//! All that decides anything is in `haystack-core`, which does no I/O. Here are the clock, the socket, the disk, the
-//! signals, and the words for people.
+//! The protocol logic is in `haystack-core`, which does no I/O. This crate provides the clock, sockets, disk, signals
+//! and logs.
 
 mod advice;
 mod background;

@@ -1,4 +1,4 @@
-//! The life file on disk: `state_dir/life`, for one daemon at a time, replaced as a whole and never half written.
+//! The identity file, `state_dir/life`. One daemon locks it, and replaces it atomically.
 
 mod startup;
 mod writer;
@@ -20,17 +20,16 @@ use crate::random;
 pub(crate) use startup::{interruptible, interruptible_with};
 pub(crate) use writer::Writer;
 
-/// Longest life file in bytes, far above what a life can hold.
+/// The size limit of the identity file in bytes, far above any valid size.
 const LIFE_LIMIT: u64 = 1024 * 1024;
-/// Disk access that takes longer than this is logged (judgement: a hundred times a usual sync).
+/// Disk access that takes longer than this is logged (a hundred times a usual sync).
 const SLOW_DISK: Duration = Duration::from_secs(1);
 
-/// The life file of this daemon, which no other can open while this value lives.
+/// Exclusive access to the identity file.
 #[derive(Debug)]
 pub(crate) struct LifeFile {
     path: PathBuf,
-    /// The state directory, locked. The lock is on the directory and not on the file: every store puts another file
-    /// in its place, and a lock on the old one would keep nobody out.
+    /// The locked state directory. A lock on the file would be lost whenever a write replaces it.
     dir: File,
 }
 
@@ -48,8 +47,8 @@ impl LifeFile {
         self.path.parent().expect("the path ends with the file's name")
     }
 
-    /// Takes the state directory for a node in memory mode, and reads the life file. A directory that has none gives a
-    /// fresh life under `name`.
+    /// Locks the state directory of a node in memory mode, and reads its identity file or starts an empty one for
+    /// `name`.
     ///
     /// # Errors
     /// As [`Self::lock`], or if the file is damaged.
@@ -70,7 +69,7 @@ impl LifeFile {
         Ok((file, life))
     }
 
-    /// Begins a new life: an identity that nobody ever had, on disk before anybody hears of it.
+    /// Generates a new node ID, and persists it before any peer can learn it.
     ///
     /// # Errors
     /// If there is no randomness, or the file cannot be written.
@@ -84,7 +83,7 @@ impl LifeFile {
     /// Replaces the contents; they are on disk when this returns.
     ///
     /// # Errors
-    /// If that is not certain. Another call is safe, since it writes a new file.
+    /// If the contents may not be durable. Retrying is safe, since each call writes a new file.
     pub(crate) fn store(&self, bytes: &[u8]) -> Result<(), Failure> {
         self.replace(bytes).map_err(|source| Failure::LifeWrite { path: self.path.clone(), source })
     }
@@ -119,12 +118,12 @@ pub(crate) fn lock(state_dir: &Path) -> Result<File, Failure> {
     Ok(dir)
 }
 
-/// The life file of a state directory, if it can be read.
+/// The identity file of a state directory, if it can be read.
 pub(crate) fn peek(state_dir: &Path) -> Option<Life> {
     Life::decode(&read(&state_dir.join(IDENTITY)).ok()??).ok()
 }
 
-/// Whether the daemon that had this state directory last belongs to a cluster. No, if that cannot be read.
+/// Whether the identity file records cluster membership. False if it is unreadable.
 pub(crate) fn belongs(state_dir: &Path) -> bool {
     peek(state_dir).is_some_and(|life| life.grant.cluster().is_some())
 }
@@ -135,7 +134,7 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
         other => other?,
     };
     let mut bytes = Vec::new();
-    // One byte more than a life file can have makes it a damaged one, whatever follows.
+    // One byte beyond the limit is enough to detect an oversized file.
     file.take(LIFE_LIMIT + 1).read_to_end(&mut bytes)?;
     Ok(Some(bytes))
 }
@@ -158,7 +157,7 @@ fn sync_ancestors(state_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The process that holds the lock of `dir`, where the kernel tells (proc(5), `/proc/locks`).
+/// The process that holds the lock on `dir`, according to `/proc/locks`.
 fn lock_holder(dir: &File) -> Option<u32> {
     let inode = format!(":{}", dir.metadata().ok()?.ino());
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
@@ -175,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_life_is_on_disk_before_it_begins_and_the_next_succeeds_it() {
+    fn new_node_id_is_persisted_and_becomes_the_next_predecessor() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("made/on/the/way");
         let (file, life) = LifeFile::open(&state, "n1").unwrap();
@@ -201,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_life_file_is_refused_and_kept() {
+    fn damaged_identity_file_is_refused_and_kept() {
         let dir = tempfile::tempdir().unwrap();
         let (file, life) = LifeFile::open(dir.path(), "n1").unwrap();
         file.begin(life).unwrap();
@@ -218,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_directory_that_is_none_is_named() {
+    fn state_dir_that_is_a_file_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         std::fs::write(&file, "").unwrap();

@@ -20,9 +20,9 @@ use slog_async::{AsyncGuard, AsyncRecord, OverflowStrategy};
 use crate::background::{self, FLUSH_TIMEOUT};
 use journal::Journal;
 
-/// Log records that may wait for the writing thread (judgement: a burst of a second at one per millisecond).
+/// Log records that may wait for the writing thread (a burst of a second at one per millisecond).
 const QUEUE_RECORDS: usize = 1024;
-/// Bytes of their queue, with the number that it keeps for each place.
+/// The memory of the record queue, including each slot's sequence number.
 pub(crate) const QUEUE_BYTES: usize = QUEUE_RECORDS * (size_of::<AsyncRecord>() + size_of::<usize>());
 /// The writing thread, by name.
 const THREAD: &str = "haystackd-log";
@@ -34,7 +34,7 @@ const COMPONENTS: [&str; 9] =
 /// How to log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// For people, with fields where it is the journal that they read.
+    /// Human-readable text, with structured fields if it goes to the journal.
     #[default]
     Terminal,
     /// A JSON object per line.
@@ -81,7 +81,7 @@ impl Levels {
         own.map_or(self.all, |(_, level)| *level)
     }
 
-    /// The chattiest level of all.
+    /// The most verbose of the levels.
     fn max(&self) -> Level {
         let levels = self.components.iter().map(|(_, level)| *level).chain([self.all]);
         levels.max_by_key(|level| level.as_usize()).unwrap_or(self.all)
@@ -125,7 +125,6 @@ fn level(text: &str) -> Result<Level, String> {
     found.ok_or_else(|| format!("invalid log level `{text}`: use error, warning, info, debug or trace"))
 }
 
-/// What to say about a component that does not exist.
 fn unknown_component(name: &str) -> String {
     match near_match(name, COMPONENTS) {
         Some(near) => format!("unknown component `{name}`: did you mean `{near}`?"),
@@ -146,7 +145,7 @@ fn component<'a>(tag: &'a str, module: &'a str) -> &'a str {
     }
 }
 
-/// The levels in force, as [`Level::as_usize`] tells them: by component, of all others, and the chattiest.
+/// The active levels as [`Level::as_usize`] values: per component, the default, and the most verbose.
 struct Gate {
     components: [AtomicUsize; COMPONENTS.len()],
     others: AtomicUsize,
@@ -190,7 +189,7 @@ impl<D: Drain> Drain for Filter<D> {
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), slog::Never> {
         let component = component(record.tag(), record.module());
         if GATE.lets_pass(component, record.level()) {
-            // A log that cannot be written must not end what it tells about.
+            // A logging failure must not stop the daemon.
             let _ = self.0.log(record, values);
         }
         Ok(())
@@ -229,9 +228,8 @@ fn for_programs<W: Write>(to: W) -> impl Drain<Ok = (), Err = slog::Never> + use
     slog_json::Json::new(to).add_default_keys().build().ignore_res()
 }
 
-/// Writes whole lines, each with its end in one write: the daemons of `dev`, and `dev` itself, share a terminal, and
-/// would else cut into each other's lines. (`LineWriter` does not do it: it writes an end that comes alone, as that of
-/// a record does, after the line.)
+/// Writes each line and its newline in one call, so that the processes of `dev` do not interleave on their terminal.
+/// `LineWriter` would write a record's trailing newline separately.
 struct WholeLines<W> {
     to: W,
     line: Vec<u8>,
@@ -277,7 +275,7 @@ pub(crate) fn flush() {
     });
 }
 
-/// A failed assertion ends the process at once; what was logged before it is what explains it.
+/// Flushes the log before a panic aborts the process, since the last records explain the panic.
 fn flush_on_panic(log: Logger) {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -302,7 +300,7 @@ fn flush_on_panic(log: Logger) {
 mod tests {
     use super::*;
 
-    /// Notes what each write is given.
+    /// Records the bytes of each write call.
     #[derive(Clone, Default)]
     struct Writes(std::sync::Arc<Mutex<Vec<String>>>);
 
@@ -317,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn each_record_is_written_with_its_end_in_one_write() {
+    fn record_and_newline_are_written_in_one_call() {
         let values: OwnedKVList = o!("name" => "n1").into();
         let say = |drain: &dyn Drain<Ok = (), Err = slog::Never>| {
             for _ in 0..2 {
@@ -350,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_read_and_written_alike() {
+    fn log_levels_round_trip() {
         for text in ["info", "warning,links=debug", "error,links=trace,election=info"] {
             assert_eq!(text.parse::<Levels>().unwrap().to_string(), text);
         }
@@ -362,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_levels_are_told_with_what_is_right() {
+    fn invalid_log_level_error_lists_valid_levels() {
         assert!("loud".parse::<Levels>().unwrap_err().contains("error, warning"));
         assert!("info,link=debug".parse::<Levels>().unwrap_err().contains("did you mean `links`"));
         assert!("info,kitchen=debug".parse::<Levels>().unwrap_err().contains("directory"));
@@ -370,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_belongs_to_its_tag_or_its_module() {
+    fn component_comes_from_the_tag_or_else_the_module() {
         assert_eq!(component("", "haystack_core::election::round"), "election");
         assert_eq!(component("broadcast", "haystack_core::group"), "broadcast");
         assert_eq!(component("", "haystack_wire::link::send"), "links");

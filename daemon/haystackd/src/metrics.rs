@@ -35,19 +35,18 @@ const ASSETS: [(&str, &str, &str); 4] = [
     ("/icon.svg", "image/svg+xml", include_str!("../page/icon.svg")),
 ];
 
-/// The event loop has this long to answer (judgement: far longer than any turn, shorter than a scrape may take).
+/// The event loop has this long to answer (far longer than any iteration, shorter than a scrape may take).
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// How the daemon stands, in numbers.
+/// The daemon's metrics at one instant.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     /// Whether every partition has a leader, and the daemon is not about to end.
     pub(crate) ready: bool,
-    /// The node's numbers.
     pub(crate) measures: Metrics,
     /// What the event loop counts.
     pub(crate) counters: Vec<Counter>,
-    /// How long its turns took.
+    /// The durations of loop iterations.
     pub(crate) turns: Durations,
     /// Whether the latest reload of the configuration failed.
     pub(crate) reload_failed: bool,
@@ -55,7 +54,7 @@ pub(crate) struct Snapshot {
     pub(crate) redis: Option<crate::resp::Report>,
 }
 
-/// The event loop's side: questions, each with the way back.
+/// The event loop's queue of snapshot requests, each with a reply channel.
 pub(crate) struct Questions(Receiver<SyncSender<Box<Snapshot>>>, Surveyor);
 
 impl Questions {
@@ -64,10 +63,10 @@ impl Questions {
         self.1.set_keys(keys);
     }
 
-    /// Answers one question, so that a stream of scrapes cannot hold the event loop. The next one wakes it again.
+    /// Answers one request, so that a stream of scrapes cannot hold the event loop. The next request wakes it again.
     pub(crate) fn answer(&self, snapshot: impl Fn() -> Snapshot) {
         if let Ok(asker) = self.0.try_recv() {
-            // Whoever has given up is not waited for.
+            // The HTTP thread may have timed out.
             let _ = asker.try_send(Box::new(snapshot()));
         }
     }
@@ -76,7 +75,7 @@ impl Questions {
 /// Listens at `addr` and starts the thread, which wakes the event loop when it asks.
 ///
 /// # Errors
-/// If the address cannot be had, or the system has no room for a thread.
+/// If the address cannot be bound, or a thread cannot be started.
 pub(crate) fn start(
     addr: SocketAddr,
     access: Access,
@@ -139,7 +138,7 @@ impl Server {
 
     fn snapshot(&self) -> Option<Box<Snapshot>> {
         let (tell, told) = mpsc::sync_channel(1);
-        // Full if the loop has not even taken the last question.
+        // The channel is full if the previous request is still pending.
         self.ask.try_send(tell).ok()?;
         self.waker.wake().ok()?;
         told.recv_timeout(ANSWER_WITHIN).ok()

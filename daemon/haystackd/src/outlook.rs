@@ -1,4 +1,4 @@
-//! What deaths in a local cluster cost: that depends on where the replicas of every partition are.
+//! Explains how daemon failures affect the partitions of a local cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,17 +7,17 @@ use std::str::FromStr;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::PartitionMap;
 
-/// Who has replicas of what. As text: `EPOCH DIRECTORY COUNT:REPLICAS ...`, replicas by process with commas between them.
+/// Replica placement. Its text form is `EPOCH DIRECTORY COUNT:REPLICAS ...`, with comma-separated short node IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Replicas {
-    /// The map's: of what two daemons tell the higher one counts.
+    /// The partition map's epoch. The report with the highest epoch wins.
     pub(crate) epoch: u64,
     directory: Vec<String>,
     /// Sets of replicas, with how many partitions each has.
     partitions: BTreeMap<Vec<String>, usize>,
 }
 
-/// How many partitions stand how.
+/// Partition counts by quorum state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Count {
     all: usize,
@@ -35,9 +35,8 @@ fn stands(replicas: &[String], running: &BTreeSet<&str>) -> (bool, bool) {
 }
 
 impl Replicas {
-    /// Where a map has the replicas.
     pub(crate) fn of(map: &PartitionMap) -> Self {
-        // Not by name: a daemon that is started again has the name of the process that took its data along.
+        // Use IDs, since a restarted daemon keeps its name even if it has lost its data.
         let names = |nodes: &[NodeId]| {
             let mut names: Vec<String> = nodes.iter().map(NodeId::short).collect();
             names.sort_unstable();
@@ -67,7 +66,7 @@ impl Replicas {
         replicas.all(|process| running.contains(process.as_str()))
     }
 
-    /// What is available with these durable daemons running, for people.
+    /// Describes availability when only these durable daemons run.
     pub(crate) fn availability(&self, running: &BTreeSet<&str>) -> String {
         match self.count(running) {
             Count { lost: 0, .. } => "all partitions are available".to_owned(),
@@ -79,7 +78,7 @@ impl Replicas {
         }
     }
 
-    /// What is left with these daemons running, for people.
+    /// Describes the data that survives when only these daemons run.
     pub(crate) fn outlook(&self, running: &BTreeSet<&str>) -> String {
         let Count { all, lost, last } = self.count(running);
         let (directory, _) = stands(&self.directory, running);
@@ -138,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_read_back() {
+    fn replica_placement_round_trips() {
         let text = "7 n1,n2,n3 5:n1,n2,n3 3:n2,n3,n4";
         assert_eq!(text.parse::<Replicas>().unwrap().to_string(), text);
         assert_eq!("7 n1 x:n2".parse::<Replicas>(), Err(()));
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn three_of_five_daemons_are_no_majority_of_every_partitions_replicas() {
+    fn some_partitions_lose_quorum_with_three_of_five_daemons() {
         let five = "1 n1,n2,n3,n4,n5 2:n1,n2,n3 2:n2,n3,n4 4:n3,n4,n5";
         let one = outlook(five, &["n1", "n2", "n3", "n4"]);
         assert!(

@@ -2,10 +2,10 @@
 
 use crate::error::Failure;
 
-/// `N` bytes that nobody can guess.
+/// Returns `N` cryptographically secure random bytes.
 ///
 /// # Errors
-/// If the system has none to give.
+/// If the system's random source fails.
 pub(crate) fn bytes<const N: usize>() -> Result<[u8; N], Failure> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes)

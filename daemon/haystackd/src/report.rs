@@ -1,4 +1,4 @@
-//! What the daemon tells those who started it: systemd by `sd_notify`, `haystackd dev` by lines on standard output.
+//! Reports the daemon's state to its supervisor: to systemd by `sd_notify`, or to `haystackd dev` on standard output.
 
 use std::fmt;
 use std::io::Write as _;
@@ -30,14 +30,14 @@ pub(crate) fn flush() {
     TO_DEV.flush();
 }
 
-/// Writes to standard output; that nobody reads it is no error.
+/// Prints a line, and ignores write errors.
 pub(crate) fn print(text: impl fmt::Display) {
     let _ = try_print(text);
 }
 
 /// Writes a command's result to standard output.
 pub(crate) fn try_print(text: impl fmt::Display) -> std::io::Result<()> {
-    // In one write, so that nobody who shares the terminal comes between the text and its end.
+    // Use one write, so that other processes on the terminal cannot split the line.
     let line = format!("{text}\n");
     let mut out = std::io::stdout().lock();
     out.write_all(line.as_bytes()).and_then(|()| out.flush())
@@ -51,13 +51,13 @@ pub(crate) fn signal_name(signal: i32) -> String {
 /// A line from a daemon to `haystackd dev`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
-    /// It listens, as the process of this short id.
+    /// The bound address and the short node ID.
     Listening(SocketAddr, String),
-    /// What it waits for.
+    /// Why the daemon is not ready.
     Waits(String),
     /// Every group has a leader.
     Ready,
-    /// A signal of this name stops it.
+    /// The name of the signal that is stopping the daemon.
     Stops(String),
     /// Where the replicas are.
     Replicas(Replicas),
@@ -92,7 +92,7 @@ impl FromStr for Report {
     }
 }
 
-/// A line protocol, systemd's too, has no place for a second line.
+/// Removes line breaks, which would end a message in either protocol.
 fn one_line(text: &str) -> String {
     text.replace(['\n', '\r'], " ")
 }
@@ -123,26 +123,26 @@ impl Reporter {
         self.waits(text);
     }
 
-    /// The daemon waits for something.
+    /// Reports why the daemon is not ready.
     pub(crate) fn waits(self, text: &str) {
         notify(&[NotifyState::Status(&one_line(text))]);
         self.dev(&Report::Waits(text.to_owned()));
     }
 
-    /// The daemon serves.
+    /// Reports that the daemon is ready.
     pub(crate) fn ready(self, text: &str) {
         notify(&[NotifyState::Status(&one_line(text))]);
         self.dev(&Report::Ready);
     }
 
-    /// The daemon will stop, and takes up to `within` for what it does before.
+    /// Reports that the daemon needs up to `within` before it stops.
     pub(crate) fn leaving(self, text: &str, within: Duration) {
-        // systemd would else end it by force after TimeoutStopSec.
+        // Otherwise systemd would kill the daemon after TimeoutStopSec.
         let micros = u32::try_from(within.as_micros()).unwrap_or(u32::MAX);
         notify(&[NotifyState::ExtendTimeoutUsec(micros), NotifyState::Status(&one_line(text))]);
     }
 
-    /// The daemon stops, by a signal of this name.
+    /// Reports that `signal` is stopping the daemon.
     pub(crate) fn stopping(self, text: &str, signal: &str) {
         self.dev(&Report::Stops(signal.to_owned()));
         notify(&[NotifyState::Stopping, NotifyState::Status(&one_line(text))]);
@@ -150,19 +150,19 @@ impl Reporter {
 
     /// The configuration is being read again.
     pub(crate) fn reloading(self) {
-        // systemd wants the time, to tell this from what was said before it asked (sd_notify(3)).
+        // systemd needs the timestamp to match the notification to its reload request (sd_notify(3)).
         match NotifyState::monotonic_usec_now() {
             Ok(now) => notify(&[NotifyState::Reloading, now]),
             Err(_) => notify(&[NotifyState::Reloading]),
         }
     }
 
-    /// That is done.
+    /// Reports that the reload has finished.
     pub(crate) fn reloaded(self) {
         notify(&[NotifyState::Ready]);
     }
 
-    /// Where the replicas are has changed, perhaps.
+    /// Reports the current replica placement.
     pub(crate) fn replicas(self, map: &PartitionMap) {
         if self.to_dev {
             self.dev(&Report::Replicas(Replicas::of(map)));
@@ -177,7 +177,7 @@ impl Reporter {
     }
 }
 
-/// systemd's watchdog, which ends this process unless the event loop comes round in time.
+/// systemd's watchdog, which kills the process if the event loop hangs.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     pause: Duration,
@@ -191,12 +191,12 @@ impl Watchdog {
         sd_notify::watchdog_enabled().map(|limit| Self { pause: limit / 2, next: now })
     }
 
-    /// When a turn of the loop is needed at the latest.
+    /// When the watchdog must be reset next.
     pub(crate) const fn next(&self) -> Instant {
         self.next
     }
 
-    /// The loop has made a full turn.
+    /// Resets the watchdog if that is due. Called after each iteration.
     pub(crate) fn feed(&mut self, now: Instant) {
         if now >= self.next {
             notify(&[NotifyState::Watchdog]);

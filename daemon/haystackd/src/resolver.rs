@@ -1,4 +1,4 @@
-//! Names looked up beside the event loop, which must not wait for a DNS server.
+//! Resolves host names on a thread, so that the event loop never waits for DNS.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use mio::Waker;
 
-use crate::config::{Looked, Names};
+use crate::config::{Addresses, Names};
 
 /// The first pause between lookups. DNS often follows a host's new address within seconds of its start.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A thread that looks names up, one request at a time. It ends with its last request when this is dropped.
 pub(crate) struct Resolver {
     requests: SyncSender<()>,
-    answers: Receiver<Looked>,
+    answers: Receiver<Addresses>,
     /// When to ask again at the earliest.
     next: Instant,
     pause: Duration,
@@ -28,10 +28,10 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// Starts the thread, which wakes the event loop when it has an answer; nothing at all if no name can change.
+    /// Starts the thread, which wakes the event loop after each lookup. Returns `None` if there are no host names.
     ///
     /// # Errors
-    /// If the system has no room for a thread.
+    /// If the thread cannot be started.
     pub(crate) fn start(mut names: Names, waker: Arc<Waker>, now: Instant) -> io::Result<Option<Self>> {
         if !names.may_change() {
             return Ok(None);
@@ -42,7 +42,7 @@ impl Resolver {
         thread::Builder::new().name("resolver".to_owned()).spawn(move || {
             // Ends when the other half of either channel is gone.
             while asked.recv().is_ok() && tell.send(names.look_up()).is_ok() {
-                // It fails only with the loop, which then needs no answer.
+                // This fails only if the loop has ended.
                 let _ = waker.wake();
             }
         })?;
@@ -54,14 +54,14 @@ impl Resolver {
         if now >= self.next && (self.may_move || is_isolated()) {
             self.next = now + self.pause;
             self.pause = (self.pause * 3 / 2).min(PAUSE_MAX);
-            // One request is waiting already, or the thread is gone: nothing is lost but news of names.
+            // If a request is pending or the thread has ended, only a DNS refresh is skipped.
             if let Err(TrySendError::Full(()) | TrySendError::Disconnected(())) = self.requests.try_send(()) {
             }
         }
     }
 
-    /// An answer that has come.
-    pub(crate) fn answer(&mut self) -> Option<Looked> {
+    /// The result of a finished lookup, if any.
+    pub(crate) fn answer(&mut self) -> Option<Addresses> {
         self.answers.try_recv().ok()
     }
 }

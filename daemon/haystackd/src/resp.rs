@@ -42,7 +42,7 @@ const RESERVED_FILES: u64 = 512;
 /// The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
-/// What the event loop tells the thread.
+/// A command from the event loop to the Redis thread.
 enum Order {
     Reload { keys: KeyRing, users: Option<Users>, tls: Option<Arc<ServerConfig>> },
     Peers(Vec<Peer>, BTreeSet<NodeId>),
@@ -200,7 +200,7 @@ impl RedisPort {
         self.send(Order::Reload { keys, users, tls });
     }
 
-    /// Keeps the daemons up to date that cluster clients are sent to.
+    /// Updates the list of daemons to which cluster clients are directed.
     pub(crate) fn handle_event(&mut self, node: &Node, event: &Event) {
         match event {
             _ if self.config.cluster.is_none() => return,
@@ -237,7 +237,7 @@ impl RedisPort {
         self.send(Order::Stop);
     }
 
-    /// Waits for that. A client whose connection just ends would send its last command again.
+    /// Waits for the connections to drain. A client that is cut off would resend its last command.
     pub(crate) fn join(self) {
         self.stop();
         let _ = self.ended.recv_timeout(2 * self.config.timeout + stream::LINGER);

@@ -1,4 +1,4 @@
-//! `haystackd run`: puts the parts together, in the order that safety needs.
+//! `haystackd run`: the startup sequence.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -44,7 +44,7 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     let state_dir = resolved.state_dir.clone();
     let (format, durable) = (resolved.format, resolved.durable);
     let end = serve(resolved, source, signals, options.child_of_dev, &log).map_err(|failure| match format {
-        // For people the sentence alone, without a time stamp, is clearer.
+        // On a terminal, the plain message is clearer than a log record.
         Format::Terminal => failure,
         Format::Json => {
             crit!(log, "{failure}"; "exit_code" => failure.code());
@@ -84,7 +84,7 @@ fn load_interruptibly(source: &Source) -> Result<Resolved, Failure> {
     resolved
 }
 
-/// Serves, and says why it ended.
+/// Starts the node, and runs its event loop until it ends.
 fn serve(
     mut resolved: Resolved,
     source: Source,
@@ -93,11 +93,11 @@ fn serve(
     log: &Logger,
 ) -> Result<End, Failure> {
     if child_of_dev {
-        // It runs as `/proc/self/exe`, and `top` and `ps` would call it `exe`. If that fails, they do.
+        // Otherwise `top` and `ps` would show `exe`, since the child runs as `/proc/self/exe`.
         let _ = rustix::thread::set_name(c"haystackd");
     }
-    // The lock comes before the port, so that of two daemons by mistake the second one says the better sentence; the
-    // life is on disk before the first datagram can go out.
+    // Lock before binding, so that a duplicate daemon gets the more helpful error. The node ID is durable before the
+    // first datagram is sent.
     let (state_dir, name) = (resolved.state_dir.clone(), resolved.node.name.clone());
     let durable = resolved.durable;
     let open = move || match durable {
@@ -134,7 +134,7 @@ fn serve(
             .map(|opened| Node::durable(config, opened, clock.now(), rng, log.clone()))
     };
     let Some(node) = node else { return Ok(End::Stopped) };
-    tell_start(&resolved, &socket, log);
+    log_start(&resolved, &socket, log);
     let udp = socket.local_addr().unwrap_or(resolved.listen);
     let own = if udp.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, udp.port()).into() } else { udp };
     let access = Access { addr: own, cluster: resolved.cluster.clone(), keys: resolved.node.keys.clone() };
@@ -143,7 +143,7 @@ fn serve(
     let process = node.id();
     let shown = resolved.to_string();
     let alone = resolved.node.founders.len() == 1 && resolved.node.seeds.is_empty();
-    // A single core has nobody to wake up.
+    // Busy polling gains nothing on a single core.
     let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
     let busy_poll = if has_cores { resolved.busy_poll } else { Duration::ZERO };
     let names = resolved.names;
@@ -170,8 +170,8 @@ fn serve(
     event_loop.run()
 }
 
-/// Logs what this daemon is and what it may want.
-fn tell_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
+/// Logs the daemon's settings and any warnings about them.
+fn log_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
     let node = &resolved.node;
     info!(log, "listening";
         "addr" => %socket.local_addr().unwrap_or(resolved.listen),
@@ -202,17 +202,17 @@ fn tell_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
     }
 }
 
-/// Leaves nothing of a daemon of `dev`, whose parent may not be there to clean up: its state directory, and with the
-/// last of them the directory around it.
+/// Removes the state directory of a child of `dev`, which may have died. The last child also removes the parent
+/// directory.
 fn remove_state(state_dir: &Path) {
     let _ = std::fs::remove_dir_all(state_dir);
     if let Some(around) = state_dir.parent() {
-        // Only goes if it is empty.
+        // This fails unless the directory is empty.
         let _ = std::fs::remove_dir(around);
     }
 }
 
-/// Checks a configuration and prints what it comes to.
+/// Validates a config file, and prints the effective settings.
 pub(crate) fn check_config(file: &Path) -> Result<(), Failure> {
     let resolved = config::load(Some(file), config::Settings::default())?;
     let largest = config::Size(config::memory::largest_limit(config::memory::available()));

@@ -1,4 +1,4 @@
-//! The last word of a clean stop: what it leaves of the data.
+//! The warning about data loss or unavailability that follows a clean stop.
 
 use haystack_core::node::Outlook;
 use haystack_wire::ids::GroupId;
@@ -6,7 +6,7 @@ use haystack_wire::ids::GroupId;
 /// Most partitions that are named one by one.
 const NAMED: usize = 8;
 
-/// What to warn of, if a stop is not as good as none. `alone`: the cluster had no other daemon.
+/// The warning for a stop that loses or endangers data. `alone` means that the cluster has no other daemon.
 pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<String> {
     if alone {
         return Some("This was the only daemon of the cluster: its data is lost".to_owned());
@@ -78,13 +78,13 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_that_costs_nothing_is_not_warned_of() {
+    fn safe_stop_gives_no_warning() {
         assert_eq!(said(&[Outlook::Fine, Outlook::Fine]), "");
         assert!(sentence(true, &[]).unwrap().contains("the only daemon"));
     }
 
     #[test]
-    fn the_loss_is_told_when_it_happens_and_before_it_would() {
+    fn stop_warns_of_actual_and_imminent_data_loss() {
         let last = said(&[Outlook::Fine, Outlook::LastMajority]);
         assert!(
             last.contains("ONE MORE STOP WOULD LOSE DATA: only a bare majority remains for partition 1."),

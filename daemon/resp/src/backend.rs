@@ -21,7 +21,7 @@ use crate::reply::Reply;
 /// One part in this many of a write's time is kept for resolving its outcome.
 const RESOLVE_SHARE: u32 = 6;
 
-/// Who waits for a request.
+/// The recipient of a request's result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Owner {
     Connection(ConnectionId),
@@ -74,7 +74,7 @@ pub(crate) struct Backend {
     rng: Rng,
     flights: BTreeMap<OpId, Flight>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
-    /// With its resolution, which the cluster forgets once it has been read.
+    /// Uncertain writes by ID, with their resolutions, which the cluster reports only once.
     doubts: Cache<u64, (Ticket, Option<Answer>)>,
 }
 
@@ -209,7 +209,7 @@ impl Backend {
         }
     }
 
-    /// Takes the end of a request.
+    /// Returns the result of a finished request.
     pub(crate) fn poll(&mut self, now: Instant) -> Option<(Owner, Result<Answer, Failure>)> {
         while self.ended.is_empty() {
             let (op, outcome) = match self.client.poll_completion() {

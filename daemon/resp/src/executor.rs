@@ -38,7 +38,7 @@ pub(crate) struct Executor {
     /// Jobs whose script no interpreter has taken.
     calls: VecDeque<u64>,
     done: VecDeque<(ConnectionId, Result<Done, Failure>)>,
-    /// Of what jobs have read, written and replied.
+    /// The memory of all jobs' reads, writes and replies.
     bytes: usize,
     next_sweep: Instant,
     /// Commits that found a key changed.
@@ -159,7 +159,7 @@ impl Executor {
         (!self.jobs.is_empty()).then_some(self.next_sweep)
     }
 
-    /// Ends what is overdue without having a request in flight, which would end by itself.
+    /// Fails overdue work that has no request in flight. Requests have their own timeouts.
     pub(crate) fn handle_timeout(&mut self, now: Instant, backend: &mut Backend) {
         if self.poll_timeout().is_none_or(|at| now < at) {
             return;

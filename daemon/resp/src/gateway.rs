@@ -34,7 +34,7 @@ use connection::Connection;
 pub(crate) use local::{stateless, unknown_subcommand};
 
 /// Connections that one call of [`Gateway::run`] advances.
-const TURN_CONNECTIONS: usize = 256;
+const CONNECTIONS_BUDGET: usize = 256;
 
 /// The settings of a gateway.
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ pub enum Port {
 pub struct Stats {
     connections: u64,
     buffered_bytes: u64,
-    /// Of running commands, which closing a connection does not free.
+    /// The memory of running commands, which closing a connection does not free.
     running_bytes: u64,
     accepted: u64,
     rejected: u64,
@@ -158,7 +158,7 @@ struct Shared {
     resident_bytes: u64,
     /// The latest client that has failed to authenticate.
     refused: Option<SocketAddr>,
-    /// Everyone, if there are no users.
+    /// The unrestricted user, for a port without a users file.
     anyone: Arc<User>,
     stats: Stats,
     started: Instant,
@@ -312,7 +312,7 @@ impl Gateway {
         self.connections.get(&id).is_some_and(|connection| connection.wants_input())
     }
 
-    /// Takes bytes that a connection has sent. None mean that it sends no more, and may still read.
+    /// Handles received bytes. An empty slice means that the client has half-closed the connection.
     pub fn handle_input(&mut self, id: ConnectionId, bytes: &[u8]) {
         self.update(id, |connection, _| connection.handle_input(bytes));
         self.enforce_memory_limit();
@@ -375,7 +375,7 @@ impl Gateway {
         }
         shared.executor.handle_timeout(now, &mut shared.backend);
         self.deliver(now);
-        for _ in 0..self.runnable.len().min(TURN_CONNECTIONS) {
+        for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
             let Some(id) = self.runnable.pop_front() else { break };
             if let Some(connection) = self.connections.get_mut(&id) {
                 let has_more = connection.advance(&mut self.shared);
@@ -391,7 +391,7 @@ impl Gateway {
         self.deliver(now);
     }
 
-    /// Passes the ends of requests and units to those that wait for them.
+    /// Delivers the results of requests and units to their owners.
     fn deliver(&mut self, now: Instant) {
         loop {
             let Shared { backend, executor, .. } = &mut self.shared;

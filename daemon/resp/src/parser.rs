@@ -47,7 +47,7 @@ pub struct Parser {
     read: usize,
     /// Its words so far, relative to `start`.
     words: Vec<Range<usize>>,
-    /// Its strings that have not begun.
+    /// The number of strings that the current request still lacks.
     remaining: usize,
     /// Whether it is too large, and how many bytes of its current string are still to be discarded.
     skipping: Option<usize>,
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_input_is_named() {
+    fn malformed_input_gets_a_specific_protocol_error() {
         let long = vec![b'a'; INLINE_BYTES_MAX + 1];
         for (bytes, is_anonymous, problem) in [
             (&b"*x\r\n"[..], false, "invalid multibulk length"),

@@ -87,7 +87,7 @@ impl User {
         Ok(Self { name: name.to_owned(), token_hash, rights, prefixes })
     }
 
-    /// Everyone, on a port without a users file.
+    /// The user of all connections on a port without a users file.
     pub(crate) fn unrestricted() -> Self {
         Self {
             name: "default".to_owned(),
@@ -192,7 +192,7 @@ impl Users {
         Ok(Self(users))
     }
 
-    /// How many there are.
+    /// The number of users.
     pub fn count(&self) -> usize {
         self.0.len()
     }
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_survives_its_line_and_needs_its_own_token() {
+    fn user_line_round_trips_and_only_its_token_authenticates() {
         let prefixes = ["a/b", "a/", "x* #\"\u{e9}\n"].map(Bytes::from).to_vec();
         let user = User::new("web", b"secret", parse_rights("write,read").unwrap(), prefixes).unwrap();
         let users = Users::parse(&format!("# comment\r\n\r\n  {user} \r\n")).unwrap();

@@ -23,7 +23,7 @@ const LAST: Slot = Slot(12_000);
 /// Snapshots at most in one input: they take longer than everything else together.
 const COPIES_MAX: usize = 3;
 
-/// The life file, as it is and in each version with a good checksum: what is read is written back the same.
+/// Checks that an identity file round-trips, both unchanged and with a corrected checksum in each version.
 pub fn life(data: &[u8]) {
     let _ = Life::decode(data);
     for magic in [b"haystack-life-1\n", b"haystack-life-2\n"] {
@@ -35,7 +35,7 @@ pub fn life(data: &[u8]) {
     }
 }
 
-/// A snapshot in pieces from a replica that need not mean well.
+/// Restores a snapshot from arbitrary chunks.
 pub fn snapshot(data: &[u8]) {
     let Some((size, data)) = data.split_first() else { return };
     let id = FrozenId { index: LogIndex(1000), digest: 0 };
@@ -54,8 +54,8 @@ pub fn snapshot(data: &[u8]) {
     let _ = restore.finish();
 }
 
-/// A log of any entries. Replicas that apply it agree on every outcome and on the state, though one of them began with a
-/// snapshot of the other somewhere in the middle; whatever the leader admits is no surprise when it is applied.
+/// Applies arbitrary entries. A replica restored from a snapshot midway must agree on all outcomes and the state, and
+/// the leader's admission must agree with apply.
 pub fn store(data: &[u8]) {
     let mut reader = Reader::new(data);
     let limits = Limits { sessions: 4, memory: 1 << 16, ..Limits::default() };
@@ -184,7 +184,7 @@ fn raw(reader: &mut Reader<'_>) -> Bytes {
     Bytes::copy_from_slice(reader.take(len, "body").unwrap_or_default())
 }
 
-/// A well-formed command over few keys, values, sessions and numbers, so that they meet.
+/// A valid command drawn from few keys, values, sessions and sequence numbers, so that they collide.
 fn made_up(kind: u8, reader: &mut Reader<'_>) -> Bytes {
     let mut next = || reader.u8("field").unwrap_or(0);
     let session =
@@ -213,7 +213,7 @@ fn made_up(kind: u8, reader: &mut Reader<'_>) -> Bytes {
     })
 }
 
-/// The state, by way of its snapshot, in small pieces.
+/// Copies a store through a snapshot with small chunks.
 fn copied(from: &mut Store, index: LogIndex, limits: Limits) -> Store {
     from.thaw();
     let id = from.freeze(index);

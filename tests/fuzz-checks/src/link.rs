@@ -1,8 +1,8 @@
-//! The receive path of links: an endpoint, and a stranger with good keys and bad manners.
+//! Fuzzes an endpoint's receive path with a misbehaving remote that has valid keys.
 //!
-//! The stranger shakes hands properly (in either direction, as often as the input says) and then sends whatever the
-//! input says in datagrams that open. What must hold: whatever the endpoint sends opens and makes sense; an address
-//! that never proved itself gets no more bytes than it sent; no timer and no transmission runs for ever.
+//! The remote completes handshakes in either direction, and then sends arbitrary frames in valid datagrams. The
+//! endpoint's output must be valid, an unvalidated address must get no more bytes than it sent, and timers and
+//! transmissions must terminate.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,9 +24,9 @@ use super::wire::checksummed;
 
 const NETWORK: NetworkId = NetworkId([0x11; 16]);
 const HERE: LinkEnd = LinkEnd { node: NodeId([0xaa; 16]), boot: Boot(0) };
-/// What an input may do at most: enough for any state, and no waiting for libFuzzer.
+/// The maximum number of actions per input: enough to reach any state, yet fast.
 const STEPS_MAX: usize = 64;
-/// Wake-ups at most in one leap of time, and datagrams at most at one instant: far above what any state needs.
+/// More wake-ups or consecutive datagrams than this indicate an endless loop.
 const TURNS_MAX: usize = 20_000;
 /// Longest datagram over Ethernet's jumbo frames and IPv4, in bytes.
 const JUMBO: usize = 8972;
@@ -51,11 +51,11 @@ pub fn link(data: &[u8]) {
         duel.step(&mut input);
         duel.drain();
     }
-    // Whatever happened, the endpoint comes to rest.
+    // The endpoint must become idle after any input.
     duel.pass(Duration::from_secs(3));
 }
 
-/// Takes what it needs from the front; zeros when nothing is left.
+/// A cursor over the fuzz input that yields zeros at the end.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -69,7 +69,7 @@ impl<'a> Input<'a> {
         u16::from_be_bytes([self.byte(), self.byte()])
     }
 
-    /// So many bytes as the next byte says, or as there are.
+    /// Reads a length byte, and then up to that many bytes.
     fn bytes(&mut self) -> &'a [u8] {
         let len = usize::from(self.byte()).min(self.0.len());
         let (taken, rest) = self.0.split_at(len);
@@ -78,7 +78,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Up to four seconds; once in a while longer than any link of a client lasts in silence.
+/// A time step of up to 4 s, or occasionally one beyond a client link's idle timeout.
 fn leap(byte: u8) -> Duration {
     if byte == u8::MAX { Duration::from_secs(301) } else { Duration::from_millis(1 << (byte % 13)) }
 }
@@ -88,23 +88,23 @@ fn address(number: u8) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, 1 + (number & 3)], 7400))
 }
 
-/// What went to and came from an address.
+/// The bytes exchanged with one address.
 #[derive(Default)]
 struct Book {
     sent_by_it: usize,
     sent_to_it: usize,
-    /// The endpoint had reason to believe that somebody is there.
+    /// Whether the address is validated.
     proven: bool,
 }
 
-/// What one of the stranger's connection ids stands for.
+/// The remote's state for one connection ID.
 struct Ours {
     to_here: Sealer,
     from_here: Sealer,
     here_id: ConnectionId,
     /// Next packet number.
     next: u64,
-    /// Highest ones that arrived, ascending, without doubles.
+    /// The highest received packet numbers, ascending and unique.
     heard: Vec<u64>,
 }
 
@@ -113,15 +113,15 @@ struct Duel {
     endpoint: Endpoint,
     sealer: LongSealer,
     there: LinkEnd,
-    /// By connection id, newest last: ids are counted in twos, the lowest bit is the other end's to use.
+    /// By connection ID, newest last. IDs are even, since the lowest bit is reserved for the other end.
     ours: BTreeMap<u64, Ours>,
     last_id: u64,
-    /// The random of the HELLO under way.
+    /// The nonce of the pending HELLO.
     random_a: [u8; 16],
     answer: Option<LongHeader>,
     answer_random: [u8; 16],
     cookie: Option<Vec<u8>>,
-    /// Datagrams that the stranger sent, to be sent again.
+    /// Sent datagrams, kept for replay.
     kept: Vec<Vec<u8>>,
     books: BTreeMap<SocketAddr, Book>,
     links: Vec<LinkId>,
@@ -129,7 +129,7 @@ struct Duel {
 
 impl Duel {
     fn new(mode: u8) -> Self {
-        // Whose id is lower decides whose HELLO counts.
+        // The order of node IDs decides a simultaneous open, so try both.
         let there = LinkEnd { node: NodeId([if mode & 4 == 0 { 0xbb } else { 0x55 }; 16]), boot: Boot(0) };
         let role = if mode & 8 == 0 { Role::Peer } else { KeyRing::empty().client_role() };
         let now = Instant::from_nanos(1_000_000_000);
@@ -193,7 +193,7 @@ impl Duel {
         self.endpoint.handle_datagram(self.now, from, &mut datagram);
     }
 
-    /// Sends frames over the newest association, `leap` packet numbers on.
+    /// Sends frames on the newest association, after skipping `leap` packet numbers.
     fn say(&mut self, from: u8, leap: u64, frames: &[u8]) {
         let Some(ours) = self.ours.values_mut().next_back() else { return };
         let mut datagram = Vec::new();
@@ -231,7 +231,7 @@ impl Duel {
         self.say(0, 0, &frame);
     }
 
-    /// Sends an old datagram once more, perhaps with a bit turned.
+    /// Replays a datagram, optionally with one bit flipped.
     fn again(&mut self, which: u8, from: u8, turn: Option<u16>) {
         if self.kept.is_empty() {
             return;
@@ -281,7 +281,7 @@ impl Duel {
         }
     }
 
-    /// A whole handshake that the stranger begins; `fresh` says in the third leg that a new session begins.
+    /// Runs a handshake from the remote. `fresh` makes its CONFIRM start a new session.
     fn call_here(&mut self, from: u8, fresh: bool) {
         self.last_id += 2;
         let id = ConnectionId(self.last_id);
@@ -307,7 +307,7 @@ impl Duel {
         let (to_here, from_here) = self.derive(self.there, HERE, self.random_a, self.answer_random);
         let here_id = ConnectionId(welcome.src_cid.0 | u64::from(fresh));
         self.ours.insert(id.0, Ours { to_here, from_here, here_id, next: 0, heard: Vec::new() });
-        // From now on the stranger can prove where it is, so bytes to it are its own affair.
+        // The remote can now validate its address, so the amplification limit no longer applies.
         self.books.entry(address(from)).or_default().proven = true;
         self.say(from, 0, &[1]);
         self.drain();
@@ -339,7 +339,7 @@ impl Duel {
         out
     }
 
-    /// The endpoint calls: the stranger answers.
+    /// Answers the endpoint's HELLO.
     fn answer_call(&mut self, at: SocketAddr, hello: &LongHeader, random_a: [u8; 16]) {
         self.last_id += 2;
         let id = ConnectionId(self.last_id);
@@ -357,7 +357,7 @@ impl Duel {
         self.hand_in(at, welcome);
     }
 
-    /// Lets time pass, waking the endpoint whenever it wants.
+    /// Advances time, and fires the endpoint's timers.
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         let mut turns = 0;
@@ -371,7 +371,7 @@ impl Duel {
         self.now = end;
     }
 
-    /// Takes whatever the endpoint has to say, and answers its calls.
+    /// Drains the endpoint's output, and answers its handshakes.
     fn drain(&mut self) {
         let mut buf = Vec::new();
         let mut turns = 0;
@@ -382,7 +382,7 @@ impl Duel {
             let Some(transmit) = self.endpoint.poll_transmit(self.now, &mut buf) else { break };
             turns += 1;
             assert!(turns < TURNS_MAX, "{turns} datagrams at one instant");
-            // Over an association as long as a path can be found to take, else as any takes.
+            // Only an established association may exceed the minimum path MTU.
             let most = if matches!(peek(&buf), Ok(Peeked::Short { .. })) { JUMBO } else { 1200 };
             assert!(!buf.is_empty() && buf.len() <= most, "a datagram of {} bytes", buf.len());
             let book = self.books.entry(transmit.to).or_default();
@@ -410,7 +410,7 @@ impl Duel {
         }
     }
 
-    /// What the endpoint says opens at the other end and makes sense there.
+    /// Asserts that the remote can open and decode the endpoint's datagram.
     fn listen(&mut self, at: SocketAddr, datagram: &mut [u8]) {
         match peek(datagram).expect("the endpoint speaks the protocol") {
             Peeked::Short { dst_cid, .. } => {
@@ -436,7 +436,7 @@ impl Duel {
     }
 
     fn listen_long(&mut self, at: SocketAddr, datagram: &mut [u8]) {
-        // Answers to what the input made up may be meant for other processes: they do not open.
+        // Replies to forged datagrams may address another node ID, and then fail to open.
         let Ok(opened) = self.sealer.open(datagram) else { return };
         let (header, parameters) = (opened.header, opened.parameters);
         match header.kind {

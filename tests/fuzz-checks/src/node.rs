@@ -1,10 +1,8 @@
-//! A founded node, and what the network may hand to it: anything, damaged copies of what its peers said, and strangers
-//! with good manners on the link and bad ones above it.
+//! Feeds a node arbitrary datagrams, corrupted replays, and invalid messages over valid links.
 //!
-//! The founders are honest and stay. Another daemon, which has no part in their cluster, and a client with all rights say
-//! whatever the input says, mostly real messages with some bytes changed. What must hold: who never proved its
-//! address gets no more bytes than it sent; no timer and no transmission runs for ever; and when it is over, all groups
-//! have their leader as before.
+//! The initial members are correct and keep running. A non-member daemon and a client with all rights send mutated
+//! messages. An unvalidated address must get no more bytes than it sent, timers and transmissions must terminate, and
+//! every group must end with a leader.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,19 +27,19 @@ use haystack_wire::rng::Rng;
 
 /// All slots.
 const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
-/// What an input may do at most.
+/// The maximum number of actions per input.
 const STEPS_MAX: usize = 48;
 /// Longest datagram, in bytes: what fits into a jumbo frame over IPv4.
 const JUMBO: usize = 8972;
-/// Wake-ups, and datagrams at once, that no state needs.
+/// More wake-ups or consecutive datagrams than this indicate an endless loop.
 const TURNS_MAX: usize = 20_000;
 /// Datagrams to the node, and messages in them, that are kept to be used again.
 const KEPT_MAX: usize = 64;
 /// How many founders there are. If the input says so, one of them never starts and the others wait for it.
 const FOUNDERS: u8 = 3;
-/// One way of every datagram.
+/// The one-way network delay.
 const FLIGHT: Duration = Duration::from_millis(1);
-/// How long founding takes at most, and how long after the last offence all is well again.
+/// The time allowed for bootstrap, and for recovery after the last action.
 const SETTLED: Duration = Duration::from_secs(3);
 /// Bytes around the frames of a short datagram without a key.
 const HEADER: usize = 18;
@@ -63,7 +61,7 @@ pub fn node(data: &[u8]) {
     sim.check();
 }
 
-/// Takes what it needs from the front; zeros when nothing is left.
+/// A cursor over the fuzz input that yields zeros at the end.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -77,7 +75,7 @@ impl<'a> Input<'a> {
         usize::from(self.byte()) << 8 | usize::from(self.byte())
     }
 
-    /// As many bytes as a byte says, four times over.
+    /// Reads a length byte, and then four times that many bytes.
     fn bytes(&mut self) -> &'a [u8] {
         let len = (usize::from(self.byte()) * 4).min(self.0.len());
         let (taken, rest) = self.0.split_at(len);
@@ -86,7 +84,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Someone with good keys who is no member.
+/// A non-member with valid keys.
 struct Stranger {
     endpoint: Endpoint,
     addr: SocketAddr,
@@ -101,9 +99,9 @@ struct Cluster {
     is_founded: bool,
     /// Datagrams to the node under test, and where from.
     kept: Vec<(SocketAddr, Vec<u8>)>,
-    /// Messages that they carried whole.
+    /// The unfragmented messages in those datagrams.
     heard: Vec<Bytes>,
-    /// Bytes from and to addresses where nobody is.
+    /// Bytes from and to spoofed addresses.
     books: BTreeMap<SocketAddr, (usize, usize)>,
 }
 
@@ -112,7 +110,7 @@ fn founder(number: u8) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, 1 + number], 7400))
 }
 
-/// Where nobody is.
+/// An address without a host.
 fn nowhere(number: u8) -> SocketAddr {
     SocketAddr::from(([198, 51, 100, number & 3], 7400))
 }
@@ -195,7 +193,7 @@ impl Cluster {
         }
     }
 
-    /// A client's message over few groups, sessions, numbers and keys, so that they meet.
+    /// A client message drawn from few groups, sessions, sequence numbers and keys, so that they collide.
     fn request(&self, input: &mut Input<'_>) -> Vec<u8> {
         let kind = input.byte();
         let group = GroupId(u32::from(input.byte() & 3));
@@ -232,7 +230,7 @@ impl Cluster {
         .to_vec()
     }
 
-    /// What a daemon says: something that the node has heard from its peers, or a client's request passed on.
+    /// A recorded peer message, or a forwarded client request.
     fn peer_message(&self, input: &mut Input<'_>) -> Vec<u8> {
         let which = input.byte();
         if which & 3 == 0 {
@@ -250,7 +248,7 @@ impl Cluster {
         at.map_or_else(Vec::new, |at| self.heard[at].to_vec())
     }
 
-    /// A stranger says this, after as many changes as the input says.
+    /// Mutates `message`, and sends it from a non-member.
     fn say(&mut self, who: u8, mut message: Vec<u8>, input: &mut Input<'_>) {
         for _ in 0..input.byte() & 3 {
             let at = input.short().checked_rem(message.len());
@@ -268,7 +266,7 @@ impl Cluster {
         }
     }
 
-    /// Something that was said to the node before comes again, perhaps changed, from where it came or from elsewhere.
+    /// Replays a recorded datagram, possibly mutated or from another address.
     fn again(&mut self, input: &mut Input<'_>) {
         let which = usize::from(input.byte()).checked_rem(self.kept.len());
         let Some((from, mut datagram)) = which.map(|at| self.kept[at].clone()) else { return };
@@ -289,7 +287,7 @@ impl Cluster {
         self.nodes[0].handle_datagram(self.now, from, &mut datagram);
     }
 
-    /// Lets time pass, waking everybody when it wants.
+    /// Advances time, and fires all timers.
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         let mut turns = 0;
@@ -348,7 +346,7 @@ impl Cluster {
         } else if let Some((sent_by_it, sent_to_it)) = self.books.get_mut(&to).filter(|_| from == founder(0))
         {
             *sent_to_it += datagram.len();
-            // Founders are called, whether they are there or not.
+            // The node dials initial members even if they never send anything.
             let is_called = (0..FOUNDERS).any(|number| founder(number) == to);
             assert!(is_called || *sent_to_it <= *sent_by_it, "{to} gets more than it sent");
         }
@@ -376,7 +374,7 @@ impl Cluster {
         }
     }
 
-    /// The cluster is as it was.
+    /// Asserts that the cluster is unharmed.
     fn check(&self) {
         let node = &self.nodes[0];
         assert_eq!(node.cluster().is_some(), self.is_founded);

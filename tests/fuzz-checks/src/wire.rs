@@ -18,22 +18,22 @@ use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 use haystack_wire::seal::{Association, Envelope, LongSealer, Sealer};
 use haystack_wire::storage::{CheckpointFrame, Manifest, Record};
 
-/// What one daemon reads from another.
+/// Decodes a peer message.
 pub fn peer(data: &[u8]) {
     decodes::<PeerMessage>(data);
 }
 
-/// What a daemon reads from a client.
+/// Decodes a message from a client.
 pub fn client(data: &[u8]) {
     batched::<ClientMessage>(data);
 }
 
-/// What a client reads from a daemon.
+/// Decodes a message to a client.
 pub fn server(data: &[u8]) {
     batched::<ServerMessage>(data);
 }
 
-/// What a group reads from its log, or from a command's bytes.
+/// Decodes a log entry or a command's payload.
 pub fn command(data: &[u8]) {
     decodes::<Command>(data);
     decodes::<Call>(data);
@@ -42,14 +42,14 @@ pub fn command(data: &[u8]) {
     decodes::<Decision>(data);
 }
 
-/// What a durable node reads from its files.
+/// Decodes the values in a durable node's files.
 pub fn stored(data: &[u8]) {
     decodes::<Record>(data);
     decodes::<Manifest>(data);
     decodes::<CheckpointFrame>(data);
 }
 
-/// As [`decodes`] for what may come in batches: these end, and a message means in one what it means alone.
+/// Like [`decodes`], and checks that batches terminate and that batching does not change a message.
 fn batched<T: Clone + Encode + Decode + PartialEq + Debug>(data: &[u8]) {
     decodes::<T>(data);
     let bytes = Bytes::copy_from_slice(data);
@@ -70,7 +70,7 @@ fn batched<T: Clone + Encode + Decode + PartialEq + Debug>(data: &[u8]) {
     );
 }
 
-/// Bytes mean nothing, or something that is as long at most, as long as it says, and that means the same again.
+/// Checks that a decoded value round-trips, reports its length correctly, and does not grow when encoded.
 fn decodes<T: Encode + Decode + PartialEq + Debug>(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     let Ok(value) = decode_whole::<T>(&bytes, "message") else { return };
@@ -80,7 +80,7 @@ fn decodes<T: Encode + Decode + PartialEq + Debug>(data: &[u8]) {
     assert_eq!(decode_whole::<T>(&again, "message").as_ref(), Ok(&value));
 }
 
-/// What every datagram carries once it is open.
+/// Decodes the frames of a decrypted datagram.
 pub fn frames(data: &[u8]) {
     let frames: Vec<_> = decode_frames(data).collect();
     let good = frames.iter().filter_map(|frame| frame.as_ref().ok());
@@ -127,7 +127,7 @@ fn association(keys: &KeyRing) -> (Sealer, Sealer) {
     Sealer::derive(keys, key, &association).expect("the key is in the ring")
 }
 
-/// What the socket hands in: as it is, and with a good checksum over whatever it says.
+/// Opens a raw datagram, both unchanged and with a corrected checksum.
 pub fn datagram(data: &[u8]) {
     if let Ok(Peeked::Reset(reset)) = peek(data) {
         let token = cluster_keys().reset_token(NETWORK, reset.unknown);
@@ -187,7 +187,7 @@ fn crc32(bytes: &[u8]) -> u32 {
     })
 }
 
-/// Whatever was read can be said again, and is heard as it was said.
+/// Checks that decoded handshake parameters round-trip.
 fn answered(kind: LongKind, parameters: Parameters<'_>) {
     let mut there =
         LongSealer::new(NETWORK, THERE, Role::Peer, KeyRing::empty(), [4; 16]).expect("no key is needed");
@@ -209,7 +209,7 @@ fn answered(kind: LongKind, parameters: Parameters<'_>) {
     assert_eq!(here.open(&mut wrong).map(|opened| opened.header), Err(DropReason::Network));
 }
 
-/// A key file, as someone may have edited it.
+/// Parses a key file.
 pub fn keys(data: &[u8]) {
     let Ok(text) = core::str::from_utf8(data) else { return };
     let Ok(ring) = KeyRing::from_file_text(text) else { return };

@@ -2,7 +2,7 @@
 
 /// Returns the entry of `known` closest to `word`, if it is similar enough.
 pub fn near_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    // 0.66 takes one slip in a word of three letters, two in longer ones, and not a different word (judgement).
+    // 0.66 accepts one typo in a word of three letters and two in longer ones, but not a different word.
     let scored = known.into_iter().map(|known| (strsim::normalized_damerau_levenshtein(word, known), known));
     scored.filter(|(score, _)| *score >= 0.66).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, known)| known)
 }
@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_is_near_and_another_word_is_not() {
+    fn typo_matches_but_unrelated_word_does_not() {
         let known = ["status", "members", "events"];
         assert_eq!(near_match("statsu", known), Some("status"));
         assert_eq!(near_match("event", known), Some("events"));

@@ -1,4 +1,4 @@
-//! What the kernel has received, several datagrams at a call.
+//! Receives datagrams in batches.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -9,23 +9,22 @@ use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 
 /// Longest datagram in bytes that is taken in whole; links never send longer ones.
 const LONGEST: usize = 16 * 1024;
-/// Most bytes of datagrams that the kernel hands over as one.
-const TRAIN: usize = 64 * 1024;
-/// Between two places of the buffer: some cache lines, as else all would begin in the same few places of the cache.
+/// The maximum size of a GRO batch in bytes.
+const GRO_BYTES_MAX: usize = 64 * 1024;
+/// Padding between buffer slots, so that they do not map to the same cache sets.
 const GAP: usize = 192;
 
 /// Datagrams that were received and not yet taken. A socket is read by one of these, and by nothing else.
 #[derive(Debug)]
 pub struct Intake {
-    /// None where the system does not offer it: then one at a time.
+    /// `None` if batched receives are unsupported.
     kernel: Option<UdpSocketState>,
-    /// As long as the most that were asked for at a call: an idle daemon has little.
+    /// Grows to the largest read so far, so it stays small in an idle daemon.
     buffer: Vec<u8>,
     meta: [RecvMeta; CALL],
-    /// Whether datagrams of one sender come as one, a train. That takes larger places, so it is asked for when the first full
-    /// datagram has come.
-    trains: Option<bool>,
-    /// The place of the next datagram, and how many bytes there are taken.
+    /// Whether GRO is on. It needs larger slots, so it is requested only after the first full-size datagram.
+    batches: Option<bool>,
+    /// The slot of the next datagram, and the bytes already consumed from it.
     next: usize,
     taken: usize,
     count: usize,
@@ -34,12 +33,12 @@ pub struct Intake {
 
 impl Default for Intake {
     fn default() -> Self {
-        // What arrived before anybody looked is read without an event.
+        // Start as readable, since datagrams may have arrived before registration.
         Self {
             kernel: kernel(),
             buffer: Vec::new(),
             meta: [RecvMeta::default(); CALL],
-            trains: None,
+            batches: None,
             next: 0,
             taken: 0,
             count: 0,
@@ -79,15 +78,15 @@ impl Intake {
         Some((&mut self.buffer[start..][..bytes.min(LONGEST)], addr))
     }
 
-    /// Bytes of each place in the buffer.
+    /// The size of a buffer slot in bytes.
     fn place(&self) -> usize {
-        if self.trains == Some(true) { TRAIN } else { LONGEST }
+        if self.batches == Some(true) { GRO_BYTES_MAX } else { LONGEST }
     }
 
     /// Reads more, if all are taken and there may be any. Returns how many came.
     ///
     /// # Errors
-    /// If the system fails, or tells of one sent before that did not arrive. The next call goes on.
+    /// If the read fails or reports an ICMP error for an earlier datagram. The caller may retry.
     pub fn fill(&mut self, socket: &Socket) -> io::Result<usize> {
         if self.next < self.count || !self.readable {
             return Ok(0);
@@ -97,8 +96,8 @@ impl Intake {
             Some(_) if self.count < FEW => FEW,
             Some(_) => CALL,
         };
-        if self.trains.is_none() && self.meta[..self.count].iter().any(|meta| meta.len > FULL) {
-            self.trains = Some(self.kernel.is_some() && socket.receive_trains());
+        if self.batches.is_none() && self.meta[..self.count].iter().any(|meta| meta.len > FULL) {
+            self.batches = Some(self.kernel.is_some() && socket.enable_gro());
         }
         (self.next, self.count) = (0, 0);
         let bytes = self.place();
@@ -121,7 +120,7 @@ impl Intake {
         match received {
             Ok(count) => {
                 self.count = count;
-                // Fewer than fit: the next one to come is told by an event.
+                // A short read has drained the socket, so the next datagram raises an event.
                 self.readable = count == most;
                 let datagrams =
                     |meta: &RecvMeta| if meta.stride < meta.len { meta.len.div_ceil(meta.stride) } else { 1 };
@@ -141,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn datagrams_are_taken_once_in_their_order_and_whole() {
+    fn datagrams_are_received_once_in_order_and_intact() {
         for kernel in [true, false] {
             let (from, to) =
                 [(); 2].map(|()| Socket::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap()).into();
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn trains_are_taken_apart_before_and_after_the_kernel_hands_them_over_as_one() {
+    fn batches_are_split_into_datagrams_with_and_without_gro() {
         let (from, to) =
             [(); 2].map(|()| Socket::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap()).into();
         let (mut intake, mut outflow) = (Intake::default(), crate::Outflow::default());
@@ -190,6 +189,6 @@ mod tests {
             assert_eq!(counted, datagrams.len());
             assert!(taken == datagrams, "{count} of {full} bytes");
         }
-        assert_eq!(intake.trains, Some(longest > LONGEST), "they came as one if the kernel can do that");
+        assert_eq!(intake.batches, Some(longest > LONGEST), "they came as one if the kernel can do that");
     }
 }

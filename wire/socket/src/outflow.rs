@@ -1,5 +1,4 @@
-//! What leaves through the socket, in as few calls as the kernel allows: a call costs as much as a third of a datagram, and a
-//! datagram much more than its bytes.
+//! Sends datagrams in as few system calls as possible. A call costs about a third as much as sending a datagram.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,55 +10,54 @@ use crate::errors::{exceeds_loopback_mtu, is_mtu_probe_failure, may_be_bad_sourc
 use crate::pktinfo::send_from;
 use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 
-/// Bytes of all datagrams that travel together: what fits into the largest one of UDP over either IP.
-const BYTES_MOST: usize = 65_487;
+/// The maximum size of a GSO batch: a UDP payload that fits both IPv4 and IPv6.
+const BYTES_MAX: usize = 65_487;
 
-/// Datagrams to one address that the kernel takes as one (UDP_SEGMENT, udp(7)). All have one length, only the last
-/// may be shorter; but not after a single one that may look for the path's limit, and be refused.
+/// Datagrams to one address, sent with UDP_SEGMENT (udp(7)). All have the same length, except that the last may be
+/// shorter. A shorter one never joins a single datagram, which may be an MTU probe that the kernel refuses.
 #[derive(Clone, Copy, Debug)]
-struct Train {
+struct Batch {
     to: SocketAddr,
     /// Bytes of each datagram but the last.
     segment: usize,
-    /// Where it begins and ends among the bytes.
+    /// The batch's range in the send buffer.
     start: usize,
     end: usize,
 }
 
-impl Train {
+impl Batch {
     const fn is_single(&self) -> bool {
         self.end - self.start <= self.segment
     }
 }
 
-/// The way out.
+/// Buffers outgoing datagrams and sends them in batches.
 #[derive(Debug)]
 pub struct Outflow {
-    /// None where the kernel takes one datagram to an address at a time.
+    /// `None` if GSO is unsupported.
     offload: Option<UdpSocketState>,
-    /// Datagrams on their way into the kernel, one after another.
+    /// The pending datagrams, concatenated.
     bytes: Vec<u8>,
-    trains: Vec<Train>,
-    /// How many of the trains have left.
+    batches: Vec<Batch>,
+    /// The number of batches already sent.
     gone: usize,
 }
 
-/// What became of datagrams.
+/// The result of sending.
 #[derive(Debug, Default)]
 pub struct Departure {
-    /// How many the kernel took.
+    /// The number of datagrams that the kernel accepted.
     pub sent: u64,
-    /// How many it refused.
+    /// The number of datagrams that the kernel refused.
     pub refused: u64,
-    /// The destination and error of the last one that was not a path MTU probe.
+    /// The destination and error of the last refused datagram, ignoring path MTU probes.
     pub error: Option<(SocketAddr, io::Error)>,
 }
 
 impl Default for Outflow {
-    /// Nothing to send yet.
     fn default() -> Self {
-        let trains = Vec::with_capacity(CALL);
-        Self { offload: offload(), bytes: Vec::new(), trains, gone: 0 }
+        let batches = Vec::with_capacity(CALL);
+        Self { offload: offload(), bytes: Vec::new(), batches, gone: 0 }
     }
 }
 
@@ -69,7 +67,8 @@ impl Outflow {
         self.bytes.capacity()
     }
 
-    /// Sends the datagrams that `write` appends, each with where it goes: until it has none, or there were so many.
+    /// Sends datagrams until `write`, which appends one and returns its destination, has no more or the limit is
+    /// reached.
     pub fn send(
         &mut self,
         socket: &Socket,
@@ -80,7 +79,7 @@ impl Outflow {
         for _ in 0..most {
             let start = self.bytes.len();
             let Some(to) = write(&mut self.bytes) else { break };
-            self.couple(to, start);
+            self.enqueue(to, start);
             if self.is_full() {
                 self.depart(socket, &mut total);
             }
@@ -89,40 +88,40 @@ impl Outflow {
         total
     }
 
-    /// Puts the datagram that begins at `start` into a train: the last one, if it may.
-    fn couple(&mut self, to: SocketAddr, start: usize) {
+    /// Adds the datagram at `start` to the last batch if possible, or starts a new batch.
+    fn enqueue(&mut self, to: SocketAddr, start: usize) {
         let end = self.bytes.len();
         let (len, most) = (end - start, self.offload.as_ref().map_or(1, UdpSocketState::max_gso_segments));
-        if let Some(last) = self.trains.last_mut() {
+        if let Some(last) = self.batches.last_mut() {
             let before = last.end - last.start;
             let open = last.segment >= FULL
                 && before.is_multiple_of(last.segment)
-                && before + last.segment <= BYTES_MOST.min(last.segment * most);
+                && before + last.segment <= BYTES_MAX.min(last.segment * most);
             let may_end = || !last.is_single() || last.segment <= base_mtu(to);
             if open && to == last.to && (len == last.segment || len < last.segment && may_end()) {
                 last.end = end;
                 return;
             }
         }
-        self.trains.push(Train { to, segment: len, start, end });
+        self.batches.push(Batch { to, segment: len, start, end });
     }
 
-    /// Whether there is as much as should leave at once. There is room for two trains: a leader tells two followers the same, and
-    /// a train that is cut passes the kernel twice.
+    /// Whether to flush. The buffer holds two full batches, since a leader sends the same entries to two followers and
+    /// a split batch costs a second pass through the kernel.
     fn is_full(&self) -> bool {
-        self.trains.last().is_some_and(|last| {
+        self.batches.last().is_some_and(|last| {
             let next_end = last.end + last.segment;
-            self.trains.len() >= CALL && last.segment < FULL
-                || next_end - last.start > BYTES_MOST
-                || next_end > 2 * BYTES_MOST
+            self.batches.len() >= CALL && last.segment < FULL
+                || next_end - last.start > BYTES_MAX
+                || next_end > 2 * BYTES_MAX
         })
     }
 
     /// Sends all that is buffered.
     fn depart(&mut self, socket: &Socket, total: &mut Departure) {
-        while let Some(&first) = self.trains.get(self.gone) {
+        while let Some(&first) = self.batches.get(self.gone) {
             let source = socket.source_for(first.to);
-            // How many trains leave, and how many datagrams that is.
+            // The number of batches and of datagrams sent.
             let result = if first.is_single() {
                 let sent = match self.send_singles(socket, source) {
                     Err(error) if exceeds_loopback_mtu(&error, first.to) => {
@@ -139,8 +138,8 @@ impl Outflow {
                 Err(io::ErrorKind::Unsupported.into())
             };
             match result {
-                Ok((trains, datagrams)) => {
-                    self.gone += trains;
+                Ok((batches, datagrams)) => {
+                    self.gone += batches;
                     total.sent += datagrams as u64;
                 }
                 Err(error) if first.is_single() => {
@@ -159,26 +158,26 @@ impl Outflow {
                             total.error = Some((first.to, error));
                         }
                     }
-                    // The library has taken a path for a device that cannot send several together.
+                    // quinn-udp has mistaken a path error for a device without GSO, so enable GSO again.
                     if self.offload.as_ref().is_some_and(|state| state.max_gso_segments() == 1) {
                         self.offload = offload();
                     }
                 }
-                // A device that cannot do it, or a path that takes no datagram of this length: one by one, they show which.
-                Err(_) => self.uncouple(),
+                // Either the device lacks GSO or the datagrams exceed the path MTU. Retry them individually.
+                Err(_) => self.split_batch(),
             }
         }
         self.bytes.clear();
-        self.trains.clear();
+        self.batches.clear();
         self.gone = 0;
     }
 
     /// Sends the next single datagrams that share `source` in one call. Returns how many the kernel took.
     fn send_singles(&self, socket: &Socket, source: Option<IpAddr>) -> io::Result<usize> {
-        let rest = &self.trains[self.gone..];
+        let rest = &self.batches[self.gone..];
         let singles =
-            rest.iter().take_while(|train| train.is_single() && socket.source_for(train.to) == source);
-        let singles = singles.map(|train| (&self.bytes[train.start..train.end], train.to));
+            rest.iter().take_while(|batch| batch.is_single() && socket.source_for(batch.to) == source);
+        let singles = singles.map(|batch| (&self.bytes[batch.start..batch.end], batch.to));
         match source {
             Some(source) => socket.with_sender(|sender| send_from(sender, source, singles.clone())),
             None if rest.len() > FEW => socket.send_each::<CALL>(singles),
@@ -189,22 +188,22 @@ impl Outflow {
     /// Sends the next single datagram over a loopback interface whose MTU is too small for it.
     #[cold]
     fn send_fragmented(&self, socket: &Socket, source: Option<IpAddr>) -> io::Result<usize> {
-        let Train { to, start, end, .. } = self.trains[self.gone];
+        let Batch { to, start, end, .. } = self.batches[self.gone];
         let datagram = &self.bytes[start..end];
         let Some(source) = source else { return socket.send(datagram, to).map(|()| 1) };
         socket.with_fragmentation(|sender| send_from(sender, source, std::iter::once((datagram, to))))
     }
 
-    /// Makes each datagram of the first train that is left a train of its own.
-    fn uncouple(&mut self) {
-        let Train { to, segment, start, end } = self.trains[self.gone];
+    /// Splits the first unsent batch into single datagrams.
+    fn split_batch(&mut self) {
+        let Batch { to, segment, start, end } = self.batches[self.gone];
         let singles = (start..end).step_by(segment);
-        let singles = singles.map(|start| Train { to, segment, start, end: end.min(start + segment) });
-        self.trains.splice(self.gone..=self.gone, singles);
+        let singles = singles.map(|start| Batch { to, segment, start, end: end.min(start + segment) });
+        self.batches.splice(self.gone..=self.gone, singles);
     }
 }
 
-/// What the kernel can, if it takes several datagrams together.
+/// The kernel's offload capabilities, if it supports GSO.
 fn offload() -> Option<UdpSocketState> {
     kernel().filter(|state| state.max_gso_segments() > 1)
 }
@@ -223,18 +222,18 @@ mod tests {
         std::iter::from_fn(|| socket.recv(&mut buf).ok().map(|(len, _)| buf[..len].to_vec())).collect()
     }
 
-    fn couple(outflow: &mut Outflow, datagram: &[u8], to: SocketAddr) {
+    fn enqueue(outflow: &mut Outflow, datagram: &[u8], to: SocketAddr) {
         let start = outflow.bytes.len();
         outflow.bytes.extend_from_slice(datagram);
-        outflow.couple(to, start);
+        outflow.enqueue(to, start);
     }
 
     #[test]
-    fn all_arrive_in_order_where_they_should_whatever_joins_a_call() {
+    fn datagrams_reach_their_destinations_in_order_with_and_without_gso() {
         for offers in [true, false] {
             let (from, to) = (bind(), [bind(), bind()]);
             let addrs = [0, 1].map(|at: usize| to[at].local_addr().unwrap());
-            // Long ones, which join, and short ones, in runs to one address and to both in turns.
+            // Mix full-size and short datagrams, first in runs to one address and then alternating.
             let datagrams: Vec<(usize, Vec<u8>)> = (0..90_u8)
                 .map(|n| (usize::from((n / 7 + n / 50 * n) % 2), vec![n; if n % 5 == 4 { 40 } else { 1400 }]))
                 .collect();
@@ -261,58 +260,58 @@ mod tests {
     }
 
     #[test]
-    fn full_datagrams_to_one_address_travel_together() {
+    fn full_datagrams_to_one_address_share_a_gso_batch() {
         let here = SocketAddr::from(([127, 0, 0, 1], 1));
         let mut outflow = Outflow::default();
         if outflow.offload.is_none() {
             return;
         }
-        (0..5).for_each(|n| couple(&mut outflow, &[n; 1400], here));
-        couple(&mut outflow, &[9; 30], here);
-        assert_eq!(outflow.trains.len(), 1, "the last one may be shorter");
-        couple(&mut outflow, &[9; 30], here);
-        assert_eq!(outflow.trains.len(), 2, "and ends it");
-        couple(&mut outflow, &[0; 30], here);
-        assert_eq!(outflow.trains.len(), 3, "short ones travel alone");
-        couple(&mut outflow, &[0; 1400], here);
-        couple(&mut outflow, &[0; 1400], SocketAddr::from(([192, 0, 2, 1], 2)));
-        assert_eq!(outflow.trains.len(), 5, "another address");
-        couple(&mut outflow, &[0; 1500], SocketAddr::from(([192, 0, 2, 1], 2)));
-        assert_eq!(outflow.trains.len(), 6, "a longer one");
-        couple(&mut outflow, &[0; 1400], SocketAddr::from(([192, 0, 2, 1], 2)));
+        (0..5).for_each(|n| enqueue(&mut outflow, &[n; 1400], here));
+        enqueue(&mut outflow, &[9; 30], here);
+        assert_eq!(outflow.batches.len(), 1, "the last one may be shorter");
+        enqueue(&mut outflow, &[9; 30], here);
+        assert_eq!(outflow.batches.len(), 2, "and ends it");
+        enqueue(&mut outflow, &[0; 30], here);
+        assert_eq!(outflow.batches.len(), 3, "short ones travel alone");
+        enqueue(&mut outflow, &[0; 1400], here);
+        enqueue(&mut outflow, &[0; 1400], SocketAddr::from(([192, 0, 2, 1], 2)));
+        assert_eq!(outflow.batches.len(), 5, "another address");
+        enqueue(&mut outflow, &[0; 1500], SocketAddr::from(([192, 0, 2, 1], 2)));
+        assert_eq!(outflow.batches.len(), 6, "a longer one");
+        enqueue(&mut outflow, &[0; 1400], SocketAddr::from(([192, 0, 2, 1], 2)));
         assert_eq!(
-            outflow.trains.len(),
+            outflow.batches.len(),
             7,
             "a single one, which may look for the path's limit, is not followed by a shorter one"
         );
-        couple(&mut outflow, &[0; 1500], here);
-        couple(&mut outflow, &[0; 1400], here);
-        assert_eq!(outflow.trains.len(), 8, "unless the path surely takes it");
+        enqueue(&mut outflow, &[0; 1500], here);
+        enqueue(&mut outflow, &[0; 1400], here);
+        assert_eq!(outflow.batches.len(), 8, "unless the path surely takes it");
     }
 
     #[test]
-    fn a_second_train_is_not_cut_short_by_the_first() {
+    fn gso_size_limit_applies_per_batch() {
         let mut outflow = Outflow::default();
         for port in [1, 1, 1, 2, 2, 2] {
-            couple(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], port)));
+            enqueue(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], port)));
             assert!(!outflow.is_full());
         }
-        couple(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], 2)));
+        enqueue(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], 2)));
         assert_eq!(outflow.is_full(), outflow.offload.is_some(), "it can take no more");
-        couple(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], 3)));
+        enqueue(&mut outflow, &[0; 16_000], SocketAddr::from(([127, 0, 0, 1], 3)));
         assert!(outflow.is_full(), "there is no room for a third");
     }
 
     #[test]
-    fn what_the_kernel_refuses_together_is_sent_one_by_one() {
+    fn refused_gso_batch_is_sent_as_single_datagrams() {
         let (from, to) = (bind(), bind());
         let addr = to.local_addr().unwrap();
         let mut outflow = Outflow::default();
-        // No device here takes datagrams of this length together: two are more than a datagram of UDP holds.
-        couple(&mut outflow, &[1; 40_000], addr);
+        // Together these exceed the maximum UDP payload, so the kernel refuses the batch.
+        enqueue(&mut outflow, &[1; 40_000], addr);
         outflow.bytes.extend_from_slice(&[2; 40_000]);
-        outflow.trains[0].end = 80_000;
-        couple(&mut outflow, &[3; 10], addr);
+        outflow.batches[0].end = 80_000;
+        enqueue(&mut outflow, &[3; 10], addr);
         let mut departure = Departure::default();
         outflow.depart(&from, &mut departure);
         assert_eq!((departure.sent, departure.refused), (3, 0));
@@ -320,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_leave_from_the_address_asked_and_all_else_from_the_advertised_one_if_it_is_local() {
+    fn source_is_the_requested_address_or_else_the_local_advertised_one() {
         let cases = [([127, 0, 0, 9], [127, 0, 0, 9]), ([192, 0, 2, 1], [127, 0, 0, 1])];
         for (listen, (advertised, default)) in
             ["0.0.0.0:0", "[::]:0"].into_iter().flat_map(|l| cases.map(|c| (l, c)))
@@ -349,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_refused_holds_up_no_other() {
+    fn refused_datagram_does_not_block_later_ones() {
         let (from, to) = (bind(), bind());
         let addr = to.local_addr().unwrap();
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));

@@ -19,19 +19,17 @@ use crate::errors::exceeds_loopback_mtu;
 use crate::sources::Sources;
 use crate::spill;
 
-/// Wanted size of each socket buffer in bytes: what arrives at 1 GB/s during the longest turn of the event loop
-/// that is planned for (judgement: 8 ms).
+/// The requested size of each socket buffer in bytes: 1 GB/s during a loop iteration of 8 ms.
 pub const SOCKET_BUFFER: usize = 8 * 1024 * 1024;
-/// Datagrams that pass in one call at most: more would save little of what a call costs each.
+/// The maximum number of datagrams per system call. Larger batches save little.
 pub(crate) const CALL: usize = 16;
-/// As many as come and go where one client waits for each answer.
+/// A small batch, enough for one client with one request in flight.
 pub(crate) const FEW: usize = 4;
 
-/// Any path takes this many bytes, so that longer datagrams are full ones, after which more may follow to the same address.
-/// A shorter one ends what there was to say.
+/// The payload that every path carries. A longer datagram is probably full and followed by more to the same address.
 pub(crate) const FULL: usize = 1200;
 
-/// The socket.
+/// A UDP socket whose sends never block.
 #[derive(Debug)]
 pub struct Socket {
     inner: UdpSocket,
@@ -134,15 +132,15 @@ impl Socket {
     /// The bound address.
     ///
     /// # Errors
-    /// If the system does not tell.
+    /// If `getsockname` fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
     }
 
-    /// What the kernel granted: bytes of the receive and the send buffer, of [`SOCKET_BUFFER`] wanted.
+    /// The receive and send buffer sizes that the kernel granted, which may be less than [`SOCKET_BUFFER`].
     ///
     /// # Errors
-    /// If the system does not tell.
+    /// If `getsockopt` fails.
     pub fn buffers(&self) -> io::Result<(usize, usize)> {
         // The kernel doubles what it is asked for to hold its own bookkeeping too (socket(7)).
         let receive = sockopt::socket_recv_buffer_size(self.inner.as_fd())? / 2;
@@ -153,7 +151,7 @@ impl Socket {
     /// Receives one datagram.
     ///
     /// # Errors
-    /// If there is none, or an earlier one met one.
+    /// If no datagram is pending, or an earlier send caused an ICMP error.
     pub fn recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         let (len, from) = self.inner.recv_from(buf)?;
         Ok((len, canonical(from)))
@@ -171,9 +169,9 @@ impl Socket {
         }
     }
 
-    /// Lets the kernel hand over datagrams of one sender as one from now on (UDP_GRO, udp(7)); false if it cannot. Only
-    /// [`Socket::recv_several`] tells them apart.
-    pub(crate) fn receive_trains(&self) -> bool {
+    /// Enables UDP_GRO (udp(7)), and returns whether that worked. Only [`Socket::recv_several`] reports the segment
+    /// sizes.
+    pub(crate) fn enable_gro(&self) -> bool {
         setsockopt(&self.inner, UdpGroSegment, &true).is_ok()
     }
 
@@ -194,12 +192,11 @@ impl Socket {
         Ok(count)
     }
 
-    /// Sends the first `MOST` of some datagrams in one call, or some of them. Returns how many have left. To prepare a call takes
-    /// longer for a larger `MOST`.
+    /// Sends up to `MAX` datagrams in one call, and returns how many were sent. The setup cost grows with `MAX`.
     ///
     /// # Errors
     /// If the kernel does not take the first.
-    pub(crate) fn send_each<'d, const MOST: usize>(
+    pub(crate) fn send_each<'d, const MAX: usize>(
         &self,
         mut datagrams: impl Iterator<Item = (&'d [u8], SocketAddr)>,
     ) -> io::Result<usize> {
@@ -207,15 +204,15 @@ impl Socket {
         let Some(second) = datagrams.next() else { return self.send(first, to).map(|()| 1) };
         let mut count = 0;
         let mut all = [(first, to), second].into_iter().chain(datagrams);
-        let all: [_; MOST] = std::array::from_fn(|_| {
+        let all: [_; MAX] = std::array::from_fn(|_| {
             let next = all.next();
             count += usize::from(next.is_some());
             let (bytes, to) = next.unwrap_or((first, to));
             (IoSlice::new(bytes), self.spelled(to).as_any())
         });
-        let mut nothing: [_; MOST] = std::array::from_fn(|_| SendAncillaryBuffer::default());
+        let mut nothing: [_; MAX] = std::array::from_fn(|_| SendAncillaryBuffer::default());
         let mut each = all.iter().zip(&mut nothing);
-        let mut messages: [_; MOST] = std::array::from_fn(|_| {
+        let mut messages: [_; MAX] = std::array::from_fn(|_| {
             let ((bytes, to), nothing) = each.next().expect("there are as many");
             MMsgHdr::new_with_addr(to, std::slice::from_ref(bytes), nothing)
         });
@@ -241,7 +238,7 @@ impl Socket {
         self.with_sender(|sender| kernel.try_send(sender.into(), &transmit))
     }
 
-    /// An address as this socket wants it.
+    /// Maps an IPv4 address to IPv6 if the socket is dual-stack.
     fn spelled(&self, to: SocketAddr) -> SocketAddr {
         match to {
             SocketAddr::V4(v4) if self.mapped => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
@@ -272,8 +269,8 @@ impl mio::event::Source for Socket {
     }
 }
 
-/// What the kernel can do with several datagrams at once. The library prepares a socket for its own way of receiving, which
-/// costs every datagram more: so it is shown another one.
+/// Probes the kernel's batching support on a temporary socket, because quinn-udp sets options that slow down every
+/// receive.
 pub(crate) fn kernel() -> Option<UdpSocketState> {
     let unbound = |domain| socket2::Socket::new(domain, Type::DGRAM, Some(Protocol::UDP));
     let socket = unbound(Domain::IPV4).or_else(|_| unbound(Domain::IPV6));
@@ -303,8 +300,8 @@ fn enlarge(socket: &socket2::Socket) {
     }
 }
 
-/// Datagrams are never cut in pieces on their way: the links find out how long they may be (RFC 8899, section 3). The
-/// kernel's own guess, which a forged ICMP message can spoil, does not count.
+/// Disables IP fragmentation, since the links probe the path MTU themselves (RFC 8899, section 3). Ignores the kernel's
+/// estimate, which forged ICMP messages can lower.
 ///
 /// # Errors
 /// If the system refuses it.
@@ -326,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dual_stack_socket_speaks_both_and_shows_one_spelling() {
+    fn dual_stack_socket_serves_both_families_with_canonical_addresses() {
         let Ok(both) = Socket::bind(addr("[::]:0")) else { return };
         let port = both.local_addr().unwrap().port();
         for host in ["127.0.0.1", "[::1]"] {

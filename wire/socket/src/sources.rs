@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// Remotes per generation of the table (judgement: more than are active at once). Both together take under 7 MB.
+/// Remotes per generation of the table (more than are active at once). Both together take under 7 MB.
 const GENERATION_MAX: usize = 32 * 1024;
 
 /// The source address for each remote. `None` leaves the choice to the kernel.

@@ -73,8 +73,8 @@ impl Answers {
         found
     }
 
-    /// The one address that stands for a node: the lowest, so that all hosts choose alike. Those that only the node's own host
-    /// gives for its name come last, unless the cluster runs on loopback.
+    /// Picks a node's lowest address, so that all hosts agree. Host-local addresses come last, unless the cluster runs
+    /// on loopback.
     pub(super) fn address(&self, text: &str, listen: Option<SocketAddr>) -> Option<SocketAddr> {
         let is_networked = listen.is_none_or(|listen| !listen.ip().is_loopback());
         let is_private =

@@ -1,4 +1,4 @@
-//! The configuration file as text: keys, their lines, and what is wrong with them.
+//! Parses the config file, and records each key's line for error messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,20 +14,20 @@ use crate::error::{Problem, Problems};
 /// Keys that have a list of addresses.
 const LISTS: [&str; 2] = ["founders", "seeds"];
 
-/// Where each setting was made.
+/// The file line or flag that set each key.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     file: PathBuf,
     lines: BTreeMap<String, usize>,
     flags: Vec<&'static str>,
-    /// Keys whose values in the file mean nothing, so that they are as good as missing.
+    /// Keys with invalid values, which are treated as unset.
     broken: BTreeSet<String>,
-    /// What is wrong with the file's keys by themselves.
+    /// Unknown keys and invalid values.
     pub(super) problems: Vec<Problem>,
 }
 
 impl Places {
-    /// The same, knowing which settings the flags made.
+    /// Records which keys were set by flags.
     pub(super) fn overlaid(mut self, flags: &Settings) -> Self {
         self.flags = flags.given().collect();
         self
@@ -44,12 +44,12 @@ impl Places {
         }
     }
 
-    /// Whether `key` has a value that was told to mean nothing: that it is missing then is no news.
+    /// Whether `key` was already reported as invalid, and so must not also be reported as missing.
     pub(super) fn is_broken(&self, key: &str) -> bool {
         self.broken.contains(key) && !self.flags.contains(&key)
     }
 
-    /// What the relative path that `key` was set to is relative to: the file's directory, or for a flag the current one.
+    /// The base of a relative path in `key`: the config file's directory, or the working directory for a flag.
     pub(super) fn base(&self, key: &str) -> PathBuf {
         if self.flags.contains(&key) {
             return PathBuf::new();
@@ -61,7 +61,7 @@ impl Places {
 /// Reads the file.
 ///
 /// # Errors
-/// If it cannot be read, or is no TOML at all.
+/// If the file is unreadable or not valid TOML.
 pub(super) fn read(path: &Path) -> Result<(Settings, Places), Problems> {
     let told = |text: String| Problems(vec![Problem { place: path.display().to_string(), text }]);
     let text = haystack_input::text::read_file(path)
@@ -69,11 +69,10 @@ pub(super) fn read(path: &Path) -> Result<(Settings, Places), Problems> {
     parse(path, &text)
 }
 
-/// Understands the text of the file. What is wrong with single keys is noted in the places, so that everything else
-/// is checked too.
+/// Parses the file's text. Problems with single keys are collected in [`Places`], so that validation can continue.
 ///
 /// # Errors
-/// If it is no TOML: then what it says is anybody's guess.
+/// If the text is not valid TOML.
 pub(crate) fn parse(path: &Path, text: &str) -> Result<(Settings, Places), Problems> {
     let at = |offset: usize| format!("{}:{}", path.display(), line_of(text, offset));
     let table = DeTable::parse(text).map_err(|error| {
@@ -95,7 +94,7 @@ pub(crate) fn parse(path: &Path, text: &str) -> Result<(Settings, Places), Probl
             places.problems.push(Problem { place: at(key.span().start), text: unknown_key(name) });
             continue;
         }
-        // One by one, so that the first that is wrong does not hide the others.
+        // Deserialize each key separately, so that one error does not hide the others.
         let alone = DeTable::from_iter([(key.clone(), value.clone())]);
         let read = Settings::deserialize(toml::Deserializer::from(Spanned::new(whole.clone(), alone)));
         match read {
@@ -122,7 +121,7 @@ fn quoting_hint(line: &str) -> Option<String> {
     (is_unquoted && !LISTS.contains(&key)).then(|| format!(". Text and units need quotes: {key} = {value:?}"))
 }
 
-/// What to say about a value that its key cannot have.
+/// The error message for a value of the wrong type.
 fn wrong_type(key: &str, value: &DeValue<'_>, said: &str) -> String {
     if LISTS.contains(&key) && value.is_str() {
         return format!("expected a list, found a string. Use {key} = [\"HOST:PORT\", ...]");
@@ -149,7 +148,6 @@ fn meant(name: &str) -> Option<&'static str> {
     }
 }
 
-/// What to say about a key that does not exist.
 fn unknown_key(name: &str) -> String {
     match meant(name) {
         _ if ["port", "bind"].contains(&name) => {

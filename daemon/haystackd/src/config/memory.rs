@@ -60,7 +60,7 @@ fn limit_in_directory(read: ReadFile<'_>, dir: &Path) -> Option<u64> {
     // Under v1 this covers ancestors that a container cannot see.
     let stat = read(&dir.join("memory.stat")).unwrap_or_default();
     let inherited = stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
-    // "max" is no number, and no limit.
+    // "max" means unlimited, and is skipped because it does not parse.
     files.iter().flatten().map(|text| text.trim()).chain(inherited).filter_map(|text| text.parse().ok()).min()
 }
 

@@ -1,39 +1,35 @@
-//! Names of daemons, and the addresses that they stand for: looked up at the start, and again while the daemon runs.
+//! Resolves the configured host names again while the daemon runs.
 
 use std::net::SocketAddr;
 
 use super::dns::{self, Answers};
 use super::resolve::Host;
 
-/// What may have another address later. Only what is well-formed is in here.
+/// The configured addresses, all syntactically valid. Host names among them may resolve differently later.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
-    /// The founders.
     pub(crate) founders: Vec<String>,
-    /// The seeds.
     pub(crate) seeds: Vec<String>,
-    /// This daemon, if `advertise` is set.
     pub(crate) advertise: Option<String>,
-    /// What each seed stood for when it was last known.
+    /// The last known addresses of each seed.
     pub(crate) known: Vec<Vec<SocketAddr>>,
     /// The address that is listened on, which decides between IPv4 and IPv6.
     pub(crate) listen: Option<SocketAddr>,
 }
 
-/// What names stand for now.
+/// The result of one round of lookups.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Looked {
+pub(crate) struct Addresses {
     /// One address for each founder; empty unless all have one.
     pub(crate) founders: Vec<SocketAddr>,
-    /// All addresses of all seeds that have any, or had: of a name that cannot be looked up now, those that it had. Those of
-    /// the founders too, if not all of them have one.
+    /// The current or last known addresses of the seeds. Includes the initial members if only some of those resolve.
     pub(crate) seeds: Vec<SocketAddr>,
-    /// This daemon's own.
+    /// This daemon's address.
     pub(crate) advertise: Option<SocketAddr>,
 }
 
 impl Names {
-    /// Whether anything can change at all: addresses in numbers stay as they are.
+    /// Whether any address is a host name rather than an IP literal.
     pub(crate) fn may_change(&self) -> bool {
         self.all().any(|text| dns::is_name(text))
     }
@@ -69,11 +65,11 @@ impl Names {
     }
 
     /// Looks up all names. Blocks for at most [`dns::TIMEOUT`].
-    pub(crate) fn look_up(&mut self) -> Looked {
+    pub(crate) fn look_up(&mut self) -> Addresses {
         self.look_up_on(&Host::this())
     }
 
-    pub(super) fn look_up_on(&mut self, host: &Host) -> Looked {
+    pub(super) fn look_up_on(&mut self, host: &Host) -> Addresses {
         let answers = Answers::fetch(host.lookup, self.all(), dns::TIMEOUT);
         self.known.resize(self.seeds.len(), Vec::new());
         for (text, known) in self.seeds.iter().zip(&mut self.known) {
@@ -85,9 +81,9 @@ impl Names {
         let one = |text: &String| answers.address(text, self.listen);
         let founders: Vec<SocketAddr> = self.founders.iter().filter_map(one).collect();
         let advertise = self.own(host, &answers, &founders);
-        // One may be gone for good: the others still know the cluster.
+        // An initial member may have been removed permanently; the others then serve as seeds.
         let is_whole = founders.len() == self.founders.len();
         let (founders, others) = if is_whole { (founders, Vec::new()) } else { (Vec::new(), founders) };
-        Looked { founders, seeds: [self.known.concat(), others].concat(), advertise }
+        Addresses { founders, seeds: [self.known.concat(), others].concat(), advertise }
     }
 }

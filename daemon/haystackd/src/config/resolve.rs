@@ -24,20 +24,20 @@ use super::{INSECURE_WORDS, METRICS_PORT, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
 use crate::life;
 
-/// Least `memory_limit` in bytes: one value of the largest size that the default allows.
-const MEMORY_LIMIT_LEAST: u64 = 1 << 20;
-/// Seconds that a stop may take to empty a daemon, if nothing else is said (judgement: 60 GiB at 100 MiB/s).
+/// The minimum `memory_limit` in bytes: one value of the default maximum size.
+const MEMORY_LIMIT_MIN: u64 = 1 << 20;
+/// The default `leave_within` in seconds, enough for 60 GiB at 100 MiB/s.
 const LEAVE_WITHIN: u32 = 600;
 /// Longest `leave_within`, in seconds: an hour, about what systemd can be asked to wait for.
-const LEAVE_WITHIN_MOST: u64 = 60 * 60;
+const LEAVE_WITHIN_MAX: u64 = 60 * 60;
 /// Longest `repair_after`, in seconds: a day.
-const REPAIR_AFTER_MOST: u64 = 24 * 60 * 60;
+const REPAIR_AFTER_MAX: u64 = 24 * 60 * 60;
 /// Longest `busy_poll`, in microseconds: beyond that a wake-up is a small part of the wait.
-const BUSY_POLL_MOST: u64 = 1_000;
+const BUSY_POLL_MAX: u64 = 1_000;
 /// Longest key file in bytes, far above any real one.
 const KEY_FILE_LIMIT: u64 = 64 * 1024;
 
-/// What only the host knows, as functions so that tests can be any host.
+/// Queries about the host, which tests replace.
 pub(crate) struct Host {
     /// Addresses of a name.
     pub(crate) lookup: fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
@@ -54,7 +54,6 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// This host.
     pub(super) fn this() -> Self {
         Self {
             lookup: |name, port| (name, port).to_socket_addrs().map(Iterator::collect),
@@ -143,11 +142,11 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     }
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     if let Some(time) = settings.repair_after {
-        check.range("repair_after", millis(time), 1000, REPAIR_AFTER_MOST * 1000, format_millis);
+        check.range("repair_after", millis(time), 1000, REPAIR_AFTER_MAX * 1000, format_millis);
         (node.repair_after, node.repair_after_durable) = (time, time);
     }
     let within = settings.leave_within.unwrap_or(Duration::from_secs(LEAVE_WITHIN.into()));
-    check.range("leave_within", millis(within), 1000, LEAVE_WITHIN_MOST * 1000, format_millis);
+    check.range("leave_within", millis(within), 1000, LEAVE_WITHIN_MAX * 1000, format_millis);
     let leave_within = settings.leave_on_stop.unwrap_or_default().then_some(within);
     node.keys = keys.unwrap_or_else(KeyRing::empty);
     if let Some(partitions) = settings.partitions {
@@ -155,7 +154,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
         node.partitions = partitions;
     }
     if let Some(Size(limit)) = settings.memory_limit {
-        check.range("memory_limit", limit, MEMORY_LIMIT_LEAST, u64::MAX, |n| Size(n).to_string());
+        check.range("memory_limit", limit, MEMORY_LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
         node.memory_limit = limit;
     } else {
         node.memory_limit = super::memory::default_limit((host.memory)());
@@ -171,7 +170,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
         node.read_lease = Duration::from_millis(u64::from(millis));
     }
     let busy_poll = settings.busy_poll.unwrap_or_default();
-    check.range("busy_poll", u64::from(busy_poll), 0, BUSY_POLL_MOST, |n| format!("{n}us"));
+    check.range("busy_poll", u64::from(busy_poll), 0, BUSY_POLL_MAX, |n| format!("{n}us"));
     let busy_poll = Duration::from_micros(u64::from(busy_poll));
     let levels = check.parsed("log_level", settings.log_level.as_deref());
     let format = check.parsed("log_format", settings.log_format.as_deref());
@@ -198,7 +197,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     })
 }
 
-/// The check under way: collects what is wrong.
+/// Collects the problems that validation finds.
 pub(super) struct Check<'a> {
     host: &'a Host,
     answers: Answers,
@@ -206,7 +205,7 @@ pub(super) struct Check<'a> {
     problems: Vec<Problem>,
     /// How many of the problems depend on DNS or on this host's addresses, and so may clear without an edit.
     transient: usize,
-    /// Founders without an address, one of which may be this daemon: problems only before the founding.
+    /// Initial members that do not resolve, possibly including this daemon. They are errors only before bootstrap.
     absent: Vec<Problem>,
     /// Whether there are seeds and no founders.
     joins: bool,
@@ -228,7 +227,7 @@ impl Check<'_> {
 
     fn end(mut self, node: &Config) -> Result<(), Failure> {
         if self.problems.is_empty() {
-            // Everything it checks was checked above, with its place; this holds the two together.
+            // Catches any rule of the core that the checks above have missed.
             if let Err(error) = node.check() {
                 self.wrong("configuration", error.to_string());
             }
@@ -288,7 +287,7 @@ impl Check<'_> {
         }
     }
 
-    /// Addresses of each seed, as many as are found: a seed that has none now may have one later.
+    /// Resolves the seeds. An unresolved seed is not an error, since it may resolve later.
     fn seeds(&mut self, names: &[String], listen: SocketAddr) -> Vec<Vec<SocketAddr>> {
         if names.len() > FOUNDERS_LIMIT {
             self.wrong("seeds", format!("too many seeds ({}): the maximum is {FOUNDERS_LIMIT}", names.len()));
@@ -386,8 +385,8 @@ impl Check<'_> {
         Some(addr)
     }
 
-    /// The founders, if each has an address. Who belongs to a cluster already needs them no more, as one may have been gone
-    /// for years: those that are left are seeds then.
+    /// Returns the initial members and extra seeds. A cluster member tolerates initial members that no longer resolve,
+    /// and uses the remaining ones as seeds.
     fn present(&mut self, found: Vec<SocketAddr>, belongs: bool) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         if !belongs {
             self.transient += self.absent.len();

@@ -15,7 +15,7 @@ use super::resolve::Check;
 use super::tls::{self, Invalid, Tls};
 use super::{INSECURE_WORDS, Settings, quoted};
 
-/// The ports where an address names none.
+/// The default ports.
 pub(crate) const DEFAULT_PORT: u16 = 6379;
 pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 7379;
 const TIMEOUT_MIN_MS: u64 = 100;

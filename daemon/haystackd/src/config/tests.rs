@@ -14,7 +14,7 @@ use super::resolve::{Host, resolve_on};
 use super::*;
 use crate::error::Problems;
 
-/// A host with a DNS of its own.
+/// A fake host with fixed DNS records.
 fn host() -> Host {
     Host {
         lookup: |name, port| {
@@ -57,18 +57,18 @@ fn cluster_key() -> String {
 }
 
 #[test]
-fn what_a_running_daemon_cannot_take_up_is_named() {
+fn reload_lists_changed_keys_that_need_a_restart() {
     let text = "founders = [\"127.0.0.1\"]\n";
     let shown = load_text(text).unwrap().to_string();
-    let later = |more: &str| load_text(&format!("{text}{more}")).unwrap().settled_at_start(&shown);
+    let later = |more: &str| load_text(&format!("{text}{more}")).unwrap().keys_needing_restart(&shown);
     assert!(later("seeds = [\"127.0.0.1:7401\"]\nlog_level = \"debug\"").is_empty());
     assert_eq!(later("zone = \"z\"\nmemory_limit = \"1GiB\""), ["memory_limit", "zone"]);
     let shown = load_text(&format!("{text}zone = \"a # 1\"")).unwrap().to_string();
-    assert_eq!(load_text(&format!("{text}zone = \"a # 2\"")).unwrap().settled_at_start(&shown), ["zone"]);
+    assert_eq!(load_text(&format!("{text}zone = \"a # 2\"")).unwrap().keys_needing_restart(&shown), ["zone"]);
 }
 
 #[test]
-fn the_smallest_file_has_a_default_for_everything_else() {
+fn minimal_config_uses_defaults() {
     let resolved = load_text("founders = [\"127.0.0.1\"]").unwrap();
     assert_eq!(resolved.listen, "127.0.0.1:7400".parse().unwrap());
     assert_eq!(resolved.node.advertise, resolved.listen);
@@ -79,7 +79,7 @@ fn the_smallest_file_has_a_default_for_everything_else() {
 }
 
 #[test]
-fn one_file_does_for_all_hosts() {
+fn same_config_file_works_on_all_hosts() {
     let (_dir, key) = key_file(&cluster_key(), 0o600);
     let file = format!(
         "listen = \"[::]:7400\"\nfounders = [\"n1\", \"n2:7400\", \"10.0.0.3:7400\"]\ncluster = \"blue\"\n\
@@ -97,7 +97,7 @@ fn one_file_does_for_all_hosts() {
 }
 
 #[test]
-fn what_check_config_prints_reads_back_alike() {
+fn check_config_output_round_trips() {
     let resolved =
         load_text("founders = [\"127.0.0.1\"]\nname = \"a \\\"b\\\"\"\nlog_level = \"info,links=debug\"");
     let printed = resolved.unwrap().to_string();
@@ -105,7 +105,7 @@ fn what_check_config_prints_reads_back_alike() {
     assert_eq!(again.to_string(), printed);
 }
 
-/// Wrong files, the place that must be told, and a part of the cure.
+/// Invalid files, each with the location and part of the remedy that its error must contain.
 const WRONG: &[(&str, &str, &str)] = &[
     ("name = \"a\"\nfoundrs = []", "h.toml:2", "did you mean `founders`"),
     ("\n\nkey-file = \"k\"", "h.toml:3", "did you mean `key_file`"),
@@ -154,19 +154,19 @@ const WRONG: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn every_mistake_is_told_with_its_place_and_its_cure() {
-    for (text, place, cure) in WRONG {
+fn config_errors_include_location_and_remedy() {
+    for (text, place, remedy) in WRONG {
         let failure = load_text(text).expect_err(text);
         assert_eq!(failure.code(), 78, "{text}: {failure}");
         let Failure::Config(Problems(problems)) = &failure else { panic!("{failure:?}") };
         let told =
-            problems.iter().any(|problem| problem.place.starts_with(place) && problem.text.contains(cure));
+            problems.iter().any(|problem| problem.place.starts_with(place) && problem.text.contains(remedy));
         assert!(told, "{text}\n-> {failure}");
     }
 }
 
 #[test]
-fn all_mistakes_are_told_at_once() {
+fn all_config_errors_are_reported_together() {
     let text = "founders = [\"n1\", \"n1\"]\nlisten = \"x\"\npartitions = 0\nlog_format = \"xml\"";
     let told = load_text(text).unwrap_err().to_string();
     assert!(
@@ -186,17 +186,17 @@ fn all_mistakes_are_told_at_once() {
 }
 
 #[test]
-fn a_list_that_is_written_as_a_text_is_told_how_to_write_it() {
+fn string_instead_of_list_error_shows_list_syntax() {
     for key in ["founders", "seeds"] {
         let told = load_text(&format!("{key} = \"127.0.0.1:7400\"")).unwrap_err().to_string();
-        let cure =
+        let remedy =
             format!("h.toml:1: {key}: expected a list, found a string. Use {key} = [\"HOST:PORT\", ...]");
-        assert!(told.starts_with(&cure), "{told}");
+        assert!(told.starts_with(&remedy), "{told}");
     }
 }
 
 #[test]
-fn a_name_without_an_address_is_another_failure_than_a_wrong_one() {
+fn unresolved_name_is_a_transient_failure() {
     let text = "founders = [\"n2\", \"gone.example\"]\nlisten = \"0.0.0.0\"\ninsecure_listen_without_key = \"yes-i-know\"";
     let failure = load_text(text).unwrap_err();
     assert_eq!(failure.code(), 75, "{failure}");
@@ -205,7 +205,7 @@ fn a_name_without_an_address_is_another_failure_than_a_wrong_one() {
 }
 
 #[test]
-fn a_founder_that_is_gone_keeps_no_member_of_the_cluster_from_starting() {
+fn member_starts_although_an_initial_member_does_not_resolve() {
     let text = "founders = [\"n2\", \"n3\", \"gone.example\"]\nlisten = \"0.0.0.0\"\n\
                 insecure_listen_without_key = \"yes-i-know\"\nstate_dir = \"/member\"";
     let mut resolved = load_text(text).unwrap();
@@ -219,9 +219,9 @@ fn a_founder_that_is_gone_keeps_no_member_of_the_cluster_from_starting() {
     assert_eq!(load_text(&silent).unwrap().node.seeds, [], "its life file knows where the others were");
 }
 
-/// systemd does not start it again after a wrong configuration.
+/// systemd does not restart the daemon after a permanent config error.
 #[test]
-fn a_daemon_whose_own_name_has_no_address_now_has_no_wrong_configuration() {
+fn unresolved_own_name_is_not_a_permanent_config_error() {
     for place in
         ["listen = \"0.0.0.0\"", "listen = \"10.0.0.2\"", "listen = \"0.0.0.0\"\nadvertise = \"10.0.0.2\""]
     {
@@ -234,7 +234,7 @@ fn a_daemon_whose_own_name_has_no_address_now_has_no_wrong_configuration() {
 }
 
 #[test]
-fn without_a_key_only_this_host_is_served_unless_said_in_so_many_words() {
+fn non_loopback_listener_needs_a_key_or_the_insecure_setting() {
     let open = "founders = [\"n2\"]\nlisten = \"0.0.0.0\"";
     assert!(load_text(open).is_err());
     assert!(load_text(&format!("{open}\ninsecure_listen_without_key = \"yes-i-know\"")).is_ok());
@@ -270,7 +270,7 @@ fn flags_win_over_the_file_and_are_named_in_messages() {
 }
 
 #[test]
-fn a_relative_path_is_relative_to_what_names_it() {
+fn relative_paths_resolve_against_config_dir_or_working_dir() {
     let text = "founders = [\"127.0.0.1\"]\nstate_dir = \"state\"";
     let (written, places) = parse(Path::new("/etc/haystack/h.toml"), text).unwrap();
     let (again, same) = parse(Path::new("/etc/haystack/h.toml"), text).unwrap();
@@ -282,7 +282,7 @@ fn a_relative_path_is_relative_to_what_names_it() {
 }
 
 #[test]
-fn keys_flags_and_their_places_are_one_list() {
+fn every_key_is_accepted_as_a_flag_and_in_the_file() {
     let value = |key| if ["durable", "leave_on_stop"].contains(&key) { "true" } else { "1" };
     let flags = KEYS.iter().map(|&key| format!("--{}={}", key.replace('_', "-"), value(key)));
     let full = Settings::from_iter_safe(["run".to_owned()].into_iter().chain(flags)).unwrap();
@@ -293,7 +293,7 @@ fn keys_flags_and_their_places_are_one_list() {
     let flags: Vec<String> =
         app.p.opts.iter().filter_map(|opt| opt.s.long.map(|l| l.replace('-', "_"))).collect();
     assert_eq!(flags, KEYS);
-    // The file takes the same keys: an unknown one would be refused, a known one of the wrong type is told as such.
+    // A type error, rather than an unknown-key error, shows that the file accepts the key.
     for key in KEYS {
         let (_, places) = parse(Path::new("h.toml"), &format!("{key} = [[1]]")).unwrap();
         let problems = places.problems;
@@ -303,7 +303,7 @@ fn keys_flags_and_their_places_are_one_list() {
 }
 
 #[test]
-fn sizes_are_read_as_people_write_them() {
+fn sizes_parse_with_and_without_units() {
     for (text, size) in
         [("0", 0), ("17", 17), ("4KiB", 4 << 10), ("64 MiB", 64 << 20), ("3GiB", 3 << 30), ("5B", 5)]
     {
@@ -316,7 +316,7 @@ fn sizes_are_read_as_people_write_them() {
 }
 
 #[test]
-fn a_configuration_that_cannot_be_read_is_named() {
+fn unreadable_config_error_names_the_file() {
     let failure = load(Some(Path::new("/nonexistent/h.toml")), Settings::default()).unwrap_err();
     assert!(failure.to_string().contains("/nonexistent/h.toml: cannot read the configuration"), "{failure}");
     assert_eq!(Places::default().of("listen"), "listen");
@@ -397,7 +397,7 @@ fn a_seed_whose_name_cannot_be_looked_up_now_keeps_its_addresses() {
 }
 
 #[test]
-fn a_joiner_that_listens_everywhere_must_say_where_it_is() {
+fn joining_node_on_wildcard_address_requires_advertise() {
     let (_dir, key) = key_file(&cluster_key(), 0o600);
     let text = format!("seeds = [\"n1\"]\nlisten = \"[::]\"\nkey_file = \"{key}\"");
     let Err(Failure::Config(problems)) = load_text(&text) else { panic!("taken") };
@@ -405,7 +405,7 @@ fn a_joiner_that_listens_everywhere_must_say_where_it_is() {
 }
 
 #[test]
-fn addresses_in_numbers_are_never_looked_up_again() {
+fn ip_literals_are_never_resolved_again() {
     let resolved = load_text("founders = [\"127.0.0.1\"]\nseeds = [\"127.0.0.1:7500\"]").unwrap();
     assert!(!resolved.names.may_change());
 }

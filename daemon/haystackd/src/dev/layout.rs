@@ -14,7 +14,7 @@ use crate::cli::Dev;
 use crate::error::Failure;
 use crate::life;
 
-/// Most daemons of a local cluster (judgement: far more than there is to learn from on one host).
+/// The maximum number of daemons in a local cluster.
 pub(super) const NODES_LIMIT: u16 = 16;
 /// The file in a data directory that holds its [`Layout`].
 const FILE: &str = "dev.toml";
@@ -43,7 +43,7 @@ impl Layout {
             });
             bound.map_err(|source| Failure::Listen { addr, source })
         };
-        // All are held until all are known: with port 0 the system would else give one of them twice.
+        // Keep all sockets open until the last is bound, or the kernel could assign a port twice.
         layout.ports.iter_mut().map(bind).collect::<Result<Vec<_>, _>>()?;
         Ok(layout)
     }

@@ -1,4 +1,4 @@
-//! One daemon of a local cluster: a child process that reports by lines and ends when its pipe does.
+//! One daemon of a local cluster: a child process that reports on standard output and exits when its input closes.
 
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
@@ -18,10 +18,9 @@ use crate::report::{Report, signal_name};
 /// nine each, take less than 48 KiB.
 const LINE_LIMIT: usize = 64 * 1024;
 
-/// How a daemon of the local cluster is doing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It waits for something.
+    /// Not ready, with the reason.
     Waits(String),
     /// All partitions have a leader, as it sees them.
     Ready,
@@ -34,21 +33,18 @@ pub(super) enum State {
 pub(super) struct Member {
     /// Its name: `n1`, `n2`, ...
     pub(super) name: String,
-    /// Its address.
     pub(super) addr: SocketAddr,
-    /// How it is doing.
     pub(super) state: State,
-    /// Where the replicas are, as it last told.
+    /// The replica placement that the daemon reported last.
     pub(super) replicas: Option<Replicas>,
-    /// Its process, as replicas name it; empty before it listens.
+    /// The short node ID; empty until the daemon listens.
     pub(super) id: String,
     /// Whether it was ready once.
     pub(super) was_ready: bool,
     process: Child,
-    /// Held open as long as the daemon should run. It ends with this process however that ends, and the daemon with
-    /// it.
+    /// The daemon exits when this pipe closes, so it cannot outlive `dev`.
     lifeline: Option<ChildStdin>,
-    /// The signal that stopped it, as far as it told.
+    /// The stop signal that the daemon reported.
     stopped_by: Option<String>,
     reports: Receiver,
     line: Vec<u8>,
@@ -134,12 +130,10 @@ impl Member {
         })
     }
 
-    /// The process's number.
     pub(super) fn pid(&self) -> u32 {
         self.process.id()
     }
 
-    /// Whether its process is there.
     pub(super) fn runs(&self) -> bool {
         !matches!(self.state, State::Ended(_))
     }
@@ -178,12 +172,12 @@ impl Member {
         self.line.clear();
     }
 
-    /// Whether somebody wanted it to end.
+    /// Whether the daemon was stopped deliberately.
     pub(super) const fn was_stopped(&self) -> bool {
         self.stopped_by.is_some()
     }
 
-    /// How its process ended, for people; nothing if it has not.
+    /// Describes the process's exit, or returns `None` while it runs.
     pub(super) fn how_it_ended(&self) -> Option<String> {
         match self.state {
             State::Ended(status) => Some(how(status, self.stopped_by.as_deref())),
@@ -191,7 +185,7 @@ impl Member {
         }
     }
 
-    /// Tells the daemon to end at once: with the whole cluster ending there is nobody to hand anything to.
+    /// Makes the daemon exit without a leader transfer, since the whole cluster is stopping.
     pub(super) fn end(&mut self) {
         self.lifeline = None;
     }
@@ -209,7 +203,7 @@ impl Member {
 /// Adds a flag that has a value.
 fn flag(command: &mut Command, name: &str, value: Option<impl AsRef<std::ffi::OsStr>>) {
     if let Some(value) = value {
-        // As one word, so that a value that begins with a dash is none the less a value.
+        // Use `--name=value`, so that the value may start with a dash.
         let mut word = std::ffi::OsString::from(name);
         word.push("=");
         word.push(value);
@@ -217,7 +211,7 @@ fn flag(command: &mut Command, name: &str, value: Option<impl AsRef<std::ffi::Os
     }
 }
 
-/// How a process ended, for people; `stopped_by` is the signal that it told to have stopped it.
+/// Describes an exit status. `stopped_by` is the stop signal that the daemon reported.
 fn how(status: ExitStatus, stopped_by: Option<&str>) -> String {
     match (status.code(), status.signal()) {
         (Some(0), _) => match stopped_by {

@@ -53,7 +53,7 @@ impl Ports {
     /// cluster key, so a cluster with a key has one only on request.
     pub(super) fn of(options: &Dev, udp: &[SocketAddr]) -> Result<Self, Failure> {
         let (count, is_default) = (udp.len() as u16, udp[0].port() == DEFAULT_PORT);
-        // All are held until all are known, so that they differ. Requested ports come first, as a default may be among them.
+        // Keep all listeners open, so that the ports differ. Bind requested ports first, since one may equal a default.
         let request = |flag, port: Option<u16>| port.map(|port| reserve(flag, port, count)).transpose();
         let standalone = request(RESP_FLAG, options.resp_port)?;
         let cluster = request(CLUSTER_FLAG, options.resp_cluster_port)?;
@@ -78,7 +78,7 @@ impl Ports {
         Ok(Self { _held: held.collect::<io::Result<_>>().map_err(failure())?, standalone, cluster, metrics })
     }
 
-    /// The lines that tell how to use them.
+    /// Instructions for connecting to these ports.
     pub(super) fn advice(&self) -> String {
         let ports = |addrs: &[SocketAddr]| {
             addrs.iter().map(|addr| addr.port().to_string()).collect::<Vec<_>>().join(", ")

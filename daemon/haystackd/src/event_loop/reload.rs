@@ -1,4 +1,4 @@
-//! The configuration read again, by SIGHUP: what can change in a daemon that runs does, and the rest is named.
+//! Reloads the configuration on SIGHUP, and logs the changed keys that need a restart.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,9 +17,8 @@ use crate::resolver::Resolver;
 /// Where the configuration comes from.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
-    /// The file, if there is one.
     pub(crate) file: Option<PathBuf>,
-    /// The flags over it.
+    /// Flags, which override the file.
     pub(crate) flags: Settings,
 }
 
@@ -37,14 +36,14 @@ impl Source {
 #[derive(Debug, Default)]
 pub(super) struct Reload {
     under_way: Option<Receiver<Result<Resolved, Failure>>>,
-    /// Whether it may have changed since that began.
+    /// Whether another reload was requested during this one.
     again: bool,
     /// Whether the latest reload has left the previous configuration in force.
     pub(super) has_failed: bool,
 }
 
 impl EventLoop {
-    /// Has a thread read the configuration, since names may take long.
+    /// Loads the configuration on a thread, since DNS may be slow.
     pub(super) fn begin_reload(&mut self) {
         if self.reload.under_way.is_some() {
             self.reload.again = true;
@@ -55,7 +54,7 @@ impl EventLoop {
         let (source, waker) = (self.parts.source.clone(), Arc::clone(&self.waker));
         let read = move || {
             let _ = tell.send(source.load());
-            // It fails only with the loop, which then needs no answer.
+            // This fails only if the loop has ended.
             let _ = waker.wake();
         };
         match thread::Builder::new().name("configuration".to_owned()).spawn(read) {
@@ -66,14 +65,14 @@ impl EventLoop {
         }
     }
 
-    /// Takes up the configuration, if it has been read.
+    /// Applies the reloaded configuration once it is ready.
     pub(super) fn take_reload(&mut self, now: Instant) {
         let Some(read) = self.reload.under_way.as_ref().and_then(|told| told.try_recv().ok()) else { return };
         self.reload.under_way = None;
         if core::mem::take(&mut self.reload.again) {
             return self.begin_reload();
         }
-        let outcome = read.and_then(|resolved| self.take_up(now, resolved));
+        let outcome = read.and_then(|resolved| self.apply_reload(now, resolved));
         self.end_reload(&outcome);
     }
 
@@ -89,9 +88,9 @@ impl EventLoop {
         self.parts.reporter.reloaded();
     }
 
-    /// Takes up what can change now; gives the keys that cannot.
-    fn take_up(&mut self, now: Instant, mut new: Resolved) -> Result<Vec<String>, Failure> {
-        let mut later = new.settled_at_start(&self.parts.shown);
+    /// Applies the reloadable settings, and returns the changed keys that need a restart.
+    fn apply_reload(&mut self, now: Instant, mut new: Resolved) -> Result<Vec<String>, Failure> {
+        let mut later = new.keys_needing_restart(&self.parts.shown);
         let started = &self.parts.names;
         let follows_name = started.may_move() && started.advertise == new.names.advertise;
         later.retain(|key| key != "key_file" && !(key == "advertise" && follows_name));

@@ -45,7 +45,7 @@ impl EventLoop {
         }
     }
 
-    /// Standard input ended or said something: `haystackd dev` never says anything.
+    /// Handles an event on standard input. `haystackd dev` never writes to the pipe, and closes it to stop the daemon.
     pub(super) fn on_parent(&mut self) {
         let Some(parent) = &mut self.parent else { return };
         let mut ignored = [0; 64];
@@ -106,7 +106,7 @@ impl EventLoop {
         }
     }
 
-    /// The node holds nothing any more, or cannot leave.
+    /// Handles the result of moving the node's replicas away.
     pub(super) fn on_leaves(&mut self, outcome: Result<(), String>) {
         match outcome {
             Ok(()) => info!(self.parts.log, "drain complete"),

@@ -32,7 +32,7 @@ pub(crate) fn interruptible<T: Send + 'static>(
 /// Like [`interruptible`], but calls `on_wait` every [`SLOW_DISK`] instead of logging.
 ///
 /// # Errors
-/// The same.
+/// As for [`interruptible`].
 pub(crate) fn interruptible_with<T: Send + 'static>(
     signals: &mut Signals,
     mut on_wait: impl FnMut(),
@@ -58,7 +58,7 @@ pub(crate) fn interruptible_with<T: Send + 'static>(
         }
     };
     if reload {
-        // The event loop handles it.
+        // Raise the signal again for the event loop.
         signal_hook::low_level::raise(SIGHUP).map_err(Failure::system("defer a reload"))?;
     }
     result.map(Some)

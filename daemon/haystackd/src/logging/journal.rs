@@ -1,6 +1,6 @@
 //! Logs to systemd's journal with their fields, over its native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL).
 //!
-//! `journalctl HAYSTACK_PEER=1f2e3d4c` then finds all that was said of a peer, and `--output json` gives it to programs.
+//! This allows queries such as `journalctl HAYSTACK_PEER=1f2e3d4c`.
 
 use core::fmt;
 use std::io;
@@ -13,17 +13,17 @@ use super::component;
 
 /// Where the journal listens.
 const SOCKET: &str = "/run/systemd/journal/socket";
-/// Longest value of a field in bytes (judgement): all fields must fit into one datagram of 200 KiB.
+/// Longest value of a field in bytes: all fields must fit into one datagram of 200 KiB.
 const VALUE_LIMIT: usize = 16 << 10;
 
-/// Whether standard error goes to the journal, as systemd tells who it starts: `JOURNAL_STREAM=DEVICE:INODE`.
+/// Whether standard error is the stream that systemd names in `JOURNAL_STREAM=DEVICE:INODE`.
 pub(super) fn takes_stderr() -> bool {
     let Ok(told) = std::env::var("JOURNAL_STREAM") else { return false };
-    // Whoever is started by a service inherits the variable, and perhaps another standard error.
+    // A service's child inherits the variable even if its standard error is redirected.
     rustix::fs::fstat(io::stderr()).is_ok_and(|stat| told == format!("{}:{}", stat.st_dev, stat.st_ino))
 }
 
-/// A way to the journal: a socket, and where the journal's is.
+/// An unconnected socket, and the path of the journal's socket.
 #[derive(Debug)]
 pub(super) struct Journal(UnixDatagram, PathBuf);
 
@@ -31,13 +31,13 @@ impl Journal {
     /// Connects.
     ///
     /// # Errors
-    /// If nobody listens.
+    /// If the journal is not listening.
     pub(super) fn connect() -> io::Result<Self> {
         Self::connect_to(Path::new(SOCKET))
     }
 
     fn connect_to(path: &Path) -> io::Result<Self> {
-        // Only to see that somebody listens: a connection would not outlive the journal's socket.
+        // Connect only as a probe: a connected socket would break if the journal's socket were recreated.
         UnixDatagram::unbound()?.connect(path)?;
         Ok(Self(UnixDatagram::unbound()?, path.to_owned()))
     }
@@ -51,12 +51,12 @@ impl Drain for Journal {
         let fields = |kv: &dyn KV| {
             let mut fields = Fields::default();
             kv.serialize(record, &mut fields).map_err(io::Error::other)?;
-            // slog gives the last one first.
+            // slog yields fields in reverse order.
             fields.0.reverse();
             Ok::<_, io::Error>(fields.0)
         };
         let own = fields(&record.kv())?;
-        // Who looks at lines sees the message only.
+        // Repeat the fields in the message, which is all that `journalctl` shows by default.
         let mut message = record.msg().to_string();
         for (key, value) in &own {
             message += &format!(", {key}: {value}");
@@ -74,7 +74,7 @@ impl Drain for Journal {
     }
 }
 
-/// The level as syslog counts.
+/// The syslog priority of a level.
 const fn priority(level: Level) -> &'static str {
     match level {
         Level::Critical => "2",
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_has_its_fields_and_a_message_that_tells_all() {
+    fn journal_entry_has_fields_and_repeats_them_in_the_message() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
         let journald = UnixDatagram::bind(&path).unwrap();

@@ -1,4 +1,4 @@
-//! The numbers in the text format of Prometheus, under names that follow its conventions.
+//! Encodes metrics in the Prometheus text format, following its naming conventions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,31 +17,31 @@ use crate::footprint::process_bytes;
 
 pub(super) use prometheus_text::CONTENT_TYPE;
 
-/// Counters of links that go down too: they are of now.
+/// The link counters that are exported as gauges.
 const GAUGES: [&str; 2] = ["links", "half_open"];
-/// The part whose counters are all of now.
+/// The component whose values are all gauges.
 const MEMORY: &str = "memory";
-/// Counters whose names lack their unit where the convention wants it.
+/// Counters that are renamed to end in their unit.
 const RENAMED: [(&str, &str); 2] = [("bytes_in", "received_bytes"), ("bytes_out", "sent_bytes")];
 
-/// The labels of a metric that there is one of.
+/// The empty label set.
 const PLAIN: [(&str, &str); 0] = [];
 
 /// Name and meaning of a gauge, and how it is read.
 type Gauge<Of> = (&'static str, &'static str, fn(&Of) -> f64);
 
-/// Writes snapshots, and remembers what counters must not fall below.
+/// Encodes snapshots, and keeps counters monotonic.
 #[derive(Debug, Default)]
 pub(super) struct Exposition {
-    /// By part and name: the count as last told by the node, and the sum of all that it grew by.
+    /// By component and name: the last reported value, and the sum of all increases.
     grown: BTreeMap<(&'static str, &'static str), (u64, u64)>,
 }
 
 impl Exposition {
-    /// The whole text.
+    /// Encodes a snapshot.
     ///
     /// # Errors
-    /// None that is known: a label that could not be written.
+    /// If a label cannot be encoded.
     pub(super) fn encode(&mut self, mut snapshot: Snapshot) -> Result<String, fmt::Error> {
         for of in &mut snapshot.measures.counters {
             if !is_gauge(of.part, &of.counter) {
@@ -55,7 +55,8 @@ impl Exposition {
         Ok(text)
     }
 
-    /// A replica that leaves takes its counts with it, and Prometheus would take that for a restart.
+    /// Sums a counter's increases. The raw value falls when a replica leaves, which Prometheus would treat as a
+    /// restart.
     fn grow(&mut self, part: &'static str, counter: &Counter) -> u64 {
         let (last, sum) = self.grown.entry((part, counter.name)).or_default();
         *sum += counter.count.saturating_sub(*last);
@@ -184,7 +185,7 @@ impl Families<'_> {
         })
     }
 
-    /// A counter under the name that its part gave it.
+    /// Writes one of a component's counters.
     fn counted(&mut self, part: &str, counter: &Counter) -> Result<(), fmt::Error> {
         let renamed = RENAMED.iter().find(|(name, _)| *name == counter.name);
         let name = format!("{part}_{}", renamed.map_or(counter.name, |(_, name)| name));
@@ -213,7 +214,7 @@ impl Families<'_> {
     }
 
     fn peers(&mut self, peers: &[PeerMetrics]) -> Result<(), fmt::Error> {
-        // Of a restarted daemon there may be two for a moment, the old process and the new one.
+        // A restarted peer may briefly appear twice under one name, so add its node ID.
         let labels: Vec<_> =
             peers.iter().map(|peer| [("peer", peer.name.clone()), ("process", peer.node.short())]).collect();
         let gauges: [Gauge<PeerMetrics>; 3] = [
@@ -270,7 +271,6 @@ impl Families<'_> {
     }
 }
 
-/// Whether it tells how things are now, and not how often something happened.
 fn is_gauge(part: &str, counter: &Counter) -> bool {
     part == MEMORY || part == "link" && GAUGES.contains(&counter.name)
 }

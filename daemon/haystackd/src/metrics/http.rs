@@ -1,7 +1,6 @@
 //! As much of HTTP/1.1 as a scrape needs: one GET per connection.
 //!
-//! A server library that starts a thread per connection would let whoever opens enough of them end the daemon, and
-//! with it its data.
+//! A server with a thread per connection would let a connection flood crash the daemon and lose its data.
 
 use std::io::{self, Read};
 
@@ -13,7 +12,6 @@ const HEADERS_LIMIT: usize = 64;
 const POLICY: &str = "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nContent-Security-Policy: default-src 'self'; \
                       base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'\r\n";
 
-/// What is asked for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Request {
     /// The path, without what follows a question mark.
@@ -22,7 +20,7 @@ pub(super) struct Request {
     pub(super) head: bool,
 }
 
-/// What is answered.
+/// An HTTP response.
 #[derive(Debug)]
 pub(super) struct Answer {
     /// The status code.
@@ -34,7 +32,7 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// A sentence for people.
+    /// A plain-text response.
     pub(super) fn text(status: u16, body: &str) -> Self {
         Self { status, kind: "text/plain; charset=utf-8", body: body.to_owned() }
     }
@@ -73,7 +71,7 @@ pub(super) fn read(from: &mut impl Read, received: &mut Vec<u8>) -> io::Result<R
     }
 }
 
-/// Understands a request; `None` if there must be more of it.
+/// Parses a request. Returns `None` if it is incomplete.
 fn parse(bytes: &[u8]) -> Option<Result<Request, Answer>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_LIMIT];
     let mut request = httparse::Request::new(&mut headers);
@@ -96,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_understood_however_it_is_cut() {
+    fn request_parses_only_once_complete() {
         let whole = b"GET /metrics?x=1 HTTP/1.1\r\nHost: a\r\nAccept: */*\r\n\r\n";
         for cut in 0..whole.len() {
             assert!(parse(&whole[..cut]).is_none(), "{cut}");
@@ -108,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_answered_with_what_is_wrong() {
+    fn invalid_request_gets_the_matching_error_status() {
         let refused = |bytes: &[u8]| read(&mut &bytes[..], &mut Vec::new()).unwrap().unwrap_err().status;
         assert_eq!(refused(b"POST /metrics HTTP/1.1\r\n\r\n"), 405);
         assert_eq!(refused(b"\x16\x03\x01\x02\r\n\r\n"), 400);
@@ -117,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_has_the_length_and_not_the_body() {
+    fn head_response_has_content_length_but_no_body() {
         let said = Answer::text(200, "ok\n").encode(true);
         assert!(said.contains("Content-Length: 3\r\n") && said.ends_with("\r\n\r\n"), "{said}");
     }

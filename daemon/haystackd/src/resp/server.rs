@@ -27,11 +27,11 @@ const WAKER: Token = Token(WORKERS - 1);
 const SOCKET: Token = Token(WORKERS - 2);
 const LISTENERS: Token = Token(WORKERS - 3);
 
-/// What one iteration does at most, so that nothing waits long for anything else.
-const TURN_DATAGRAMS: usize = 1024;
-const TURN_ACCEPTS: usize = 64;
-const TURN_READS: usize = 256;
-const TURN_HANDSHAKES: usize = 4;
+/// Work budgets per iteration, so that no source starves another.
+const DATAGRAMS_BUDGET: usize = 1024;
+const ACCEPTS_BUDGET: usize = 64;
+const READS_BUDGET: usize = 256;
+const HANDSHAKES_BUDGET: usize = 4;
 const READ_BYTES: usize = 64 << 10;
 /// How long accepting pauses after it has failed, as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -126,7 +126,7 @@ impl Server {
                     Token(id) => self.handle_event(ConnectionId(id as u64), event),
                 }
             }
-            self.turn(now);
+            self.step(now);
             *stats.lock().unwrap_or_else(PoisonError::into_inner) = self.gateway.stats();
         }
         let now = self.clock.now();
@@ -177,15 +177,15 @@ impl Server {
         self.schedule_read(id);
     }
 
-    fn turn(&mut self, now: Instant) {
+    fn step(&mut self, now: Instant) {
         self.receive(now);
         if self.accept_at.is_some_and(|at| at <= now) {
             self.accept(now);
         }
-        for _ in 0..self.readable.len().min(TURN_READS) {
+        for _ in 0..self.readable.len().min(READS_BUDGET) {
             self.readable.pop_front().into_iter().for_each(|id| self.read(id));
         }
-        for _ in 0..self.handshaking.len().min(TURN_HANDSHAKES) {
+        for _ in 0..self.handshaking.len().min(HANDSHAKES_BUDGET) {
             self.handshaking.pop_front().into_iter().for_each(|id| self.read(id));
         }
         let now = self.clock.now();
@@ -207,8 +207,8 @@ impl Server {
     }
 
     fn receive(&mut self, now: Instant) {
-        for _ in 0..TURN_DATAGRAMS {
-            // An error tells of an earlier datagram that was lost, which the links repair.
+        for _ in 0..DATAGRAMS_BUDGET {
+            // An error refers to an earlier lost datagram, which the link retransmits.
             if self.intake.fill(&self.socket).is_ok() {
                 let Some((datagram, from)) = self.intake.take() else { return };
                 self.gateway.client().handle_datagram(now, from, datagram);
@@ -218,7 +218,7 @@ impl Server {
 
     fn transmit(&mut self) {
         let now = self.clock.now();
-        self.outflow.send(&self.socket, TURN_DATAGRAMS, |out| {
+        self.outflow.send(&self.socket, DATAGRAMS_BUDGET, |out| {
             let datagram = self.gateway.client().append_transmit(now, out);
             self.has_unsent = datagram.is_some();
             datagram.map(|datagram| datagram.to)
@@ -228,7 +228,7 @@ impl Server {
     fn accept(&mut self, now: Instant) {
         self.accept_at = None;
         for at in 0..self.listeners.len() {
-            for count in 1..=TURN_ACCEPTS {
+            for count in 1..=ACCEPTS_BUDGET {
                 let (port, listener) = &self.listeners[at];
                 match listener.accept() {
                     Ok((socket, _)) => drop(self.admit(*port, socket)),
@@ -239,7 +239,7 @@ impl Server {
                         return self.accept_at = Some(now + ACCEPT_PAUSE);
                     }
                 }
-                self.accept_at = self.accept_at.or((count == TURN_ACCEPTS).then_some(now));
+                self.accept_at = self.accept_at.or((count == ACCEPTS_BUDGET).then_some(now));
             }
         }
     }

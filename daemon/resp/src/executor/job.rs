@@ -48,9 +48,9 @@ enum Phase {
 #[derive(Debug, Default)]
 struct Evaluation {
     view: View,
-    /// Of the finished units.
+    /// The results of the finished units.
     results: Vec<Done>,
-    /// Of the current unit's finished steps.
+    /// The replies of the current unit's finished steps.
     replies: Vec<Reply>,
     reply_bytes: usize,
     /// The positions of the units that have written.
@@ -63,7 +63,7 @@ struct Evaluation {
 pub(super) struct Job {
     id: u64,
     units: Vec<Unit>,
-    /// With whether their values are needed.
+    /// Each key, and whether its value is needed.
     keys: BTreeMap<Bytes, bool>,
     writes: bool,
     deadline: Instant,
@@ -117,12 +117,12 @@ impl Job {
         matches!(self.phase, Phase::Evaluating)
     }
 
-    /// Whether nothing of it can be applied.
+    /// Whether no write of this job can still be applied.
     pub(super) const fn may_abandon(&self) -> bool {
         !matches!(self.phase, Phase::Committing)
     }
 
-    /// With the positions of those that have written in the last evaluation.
+    /// Returns the units, and the indexes of those that wrote in the last evaluation.
     pub(super) fn into_units(self) -> (Vec<Unit>, Vec<usize>) {
         (self.units, self.evaluation.writers)
     }

@@ -86,7 +86,7 @@ impl Unit {
         self.steps.iter().filter_map(|step| if let Step::Op(op) = step { Some(op) } else { None })
     }
 
-    /// The native transaction that does it all. Several keys are read without one, which would lock them.
+    /// The equivalent native transaction, if any. Multi-key reads use none, since it would lock the keys.
     pub(super) fn transaction(&self) -> Option<Transaction> {
         let fits = |step: &Step| match step {
             Step::Op(op) => {

@@ -15,7 +15,7 @@ use crate::parser::{Parsed, Parser, ProtocolError};
 use crate::reply::Reply;
 
 /// Commands that one connection may begin before the others get their turn.
-const TURN_COMMANDS: usize = 64;
+const COMMANDS_BUDGET: usize = 64;
 /// Unsent bytes from which no further command runs, as long as the input has room.
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// Input that is read ahead while commands run. Beyond it, TCP slows the client down.
@@ -52,7 +52,7 @@ enum Life {
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) port: Port,
-    /// The local and the remote one.
+    /// The local and the remote address.
     pub(super) addresses: (SocketAddr, SocketAddr),
     pub(super) session: Session,
     life: Life,
@@ -271,7 +271,7 @@ impl Connection {
 
     /// Begins commands until one must wait. Returns whether it stopped only to let other connections run.
     pub(super) fn advance(&mut self, shared: &mut Shared) -> bool {
-        for _ in 0..TURN_COMMANDS {
+        for _ in 0..COMMANDS_BUDGET {
             if self.awaited.is_some() {
                 return false;
             }

@@ -20,7 +20,7 @@ pub(crate) fn unknown_subcommand(words: &[Bytes], supported: &str) -> Reply {
     Reply::error(format!("ERR unknown subcommand '{}'. Supported here: {supported}", echoed(&words[1])))
 }
 
-/// Those that scripts may call too.
+/// Answers the local commands that need no connection state, which scripts may call too.
 pub(crate) fn stateless(local: Local, words: &[Bytes], unix_ms: u64) -> Result<Reply, Reply> {
     match (local, &words[1..]) {
         (Local::Ping, []) => Ok(Reply::Status("PONG".into())),

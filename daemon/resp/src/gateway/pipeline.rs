@@ -25,9 +25,9 @@ enum Division {
     ByCommand,
 }
 
-/// What a unit may cost.
+/// The work budget of a unit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Allowance {
+pub(super) struct Budget {
     /// A transaction locks its partitions one after the other, and must end well within the timeout.
     pub(super) partitions: usize,
     /// Whether the gateway has time to read every key twice.
@@ -91,18 +91,18 @@ impl Run {
     pub(super) fn next_unit(
         &mut self,
         map: Option<&PartitionMap>,
-        allowance: Allowance,
+        budget: Budget,
     ) -> impl Iterator<Item = &Op> {
         let count = match map {
             Some(map) if self.ops.len() > 1 && self.division != Division::ByCommand => {
-                self.unit_len(map, allowance)
+                self.unit_len(map, budget)
             }
             _ => 1,
         };
         self.ops.iter().take(count)
     }
 
-    fn unit_len(&mut self, map: &PartitionMap, allowance: Allowance) -> usize {
+    fn unit_len(&mut self, map: &PartitionMap, budget: Budget) -> usize {
         let mut partitions: BTreeSet<Option<GroupId>> = BTreeSet::new();
         let mut add = |op: &Op| {
             op.for_each_key(|key, _| partitions.extend([map.group_of(slot_of(key))]));
@@ -114,11 +114,11 @@ impl Run {
         let (len, partitions) = (self.ops.len(), self.ops.iter().map(add).last().unwrap_or(0));
         let only_reads = !self.ops.iter().any(Op::writes);
         // A transaction costs two entries per partition.
-        let is_cheaper = len >= 2 * partitions && (only_reads || partitions <= allowance.partitions);
-        if is_cheaper || only_reads && allowance.is_idle && len >= SPANNING_READS_MIN {
+        let is_cheaper = len >= 2 * partitions && (only_reads || partitions <= budget.partitions);
+        if is_cheaper || only_reads && budget.is_idle && len >= SPANNING_READS_MIN {
             return len;
         }
         self.division = Division::ByPartition;
-        self.unit_len(map, allowance)
+        self.unit_len(map, budget)
     }
 }

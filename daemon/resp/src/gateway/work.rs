@@ -8,7 +8,7 @@ use haystack_wire::message::data::Query;
 use haystack_wire::slot::slot_of;
 
 use super::connection::{Connection, Request};
-use super::pipeline::Allowance;
+use super::pipeline::Budget;
 use super::{Port, Shared};
 use crate::backend::{Doubt, Failure, Owner};
 use crate::executor::{Done, Step, Unit};
@@ -24,7 +24,7 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 const IDLE_REQUESTS: usize = 16;
 /// A transaction that is made of a pipeline locks at most this many partitions.
 const PIPELINE_PARTITIONS_MAX: usize = 64;
-/// That transaction, and one `SCAN`, may take one part in this many of the timeout.
+/// A pipeline's transaction, or one `SCAN`, may use the timeout divided by this.
 const TIMEOUT_SHARE: u32 = 3;
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(super) enum Work {
 #[derive(Debug)]
 pub(super) enum Form {
     Single,
-    /// The first so many commands of the run.
+    /// This many commands from the front of the pipeline.
     Run(usize),
     Exec,
     Watch,
@@ -53,7 +53,7 @@ pub(super) enum Form {
         source: Bytes,
         stores: bool,
     },
-    /// The second step.
+    /// The second step of `SCRIPT LOAD`.
     Store(String),
 }
 
@@ -63,7 +63,7 @@ pub(super) enum Awaited {
     Walk(Box<Walk>),
     Resolve,
     Map(Request),
-    /// The doubt with this id is being resolved, so that its write cannot follow this work.
+    /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
     Fence(u64, Box<Work>),
 }
 
@@ -111,11 +111,11 @@ impl Connection {
         let (client, timeout) = (&shared.backend.client, shared.config.timeout);
         let rounds =
             (timeout / TIMEOUT_SHARE).as_micros() / client.answer_time().smoothed().as_micros().max(1);
-        let allowance = Allowance {
+        let budget = Budget {
             partitions: (rounds as usize).clamp(1, PIPELINE_PARTITIONS_MAX),
             is_idle: shared.backend.in_flight() < IDLE_REQUESTS,
         };
-        let steps: Vec<Step> = self.run.next_unit(client.map(), allowance).cloned().map(Step::Op).collect();
+        let steps: Vec<Step> = self.run.next_unit(client.map(), budget).cloned().map(Step::Op).collect();
         (self.deadline, self.running_bytes) = (shared.now + timeout, self.run.bytes());
         let form = Form::Run(steps.len());
         self.begin(shared, Work::Unit(self.unit(steps), form), u64::MAX);
@@ -184,7 +184,7 @@ impl Connection {
         }
     }
 
-    /// Takes the end of a request of the connection's own.
+    /// Handles the result of a request that bypassed the executor.
     pub(super) fn handle_answer(&mut self, shared: &mut Shared, outcome: Result<Answer, Failure>) {
         match (self.awaited.take(), outcome) {
             (Some(Awaited::Walk(mut walk)), outcome) => {
@@ -230,7 +230,7 @@ impl Connection {
         }
     }
 
-    /// Takes the end of a unit.
+    /// Handles the result of a unit.
     pub(super) fn handle_done(&mut self, shared: &mut Shared, done: Result<Done, Failure>) {
         let Some(Awaited::Unit(form)) = self.awaited.take() else { return };
         match (form, done) {

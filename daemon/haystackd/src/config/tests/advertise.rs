@@ -7,7 +7,7 @@ fn load(text: &str) -> Result<Resolved, Failure> {
 }
 
 #[test]
-fn a_name_stands_for_loopback_only_among_loopback_peers() {
+fn host_name_is_advertised_as_loopback_only_to_loopback_peers() {
     for (name, seed, expected) in [
         ("self", "n3", "10.0.0.2:7400"),
         ("self", "127.0.0.1:7401", "127.0.1.1:7400"),
@@ -31,7 +31,7 @@ fn a_literal_loopback_address_cannot_join_another_host() {
 }
 
 #[test]
-fn a_founder_without_advertise_follows_its_entry() {
+fn initial_member_without_advertise_follows_its_dns_record() {
     let mut names = load("founders = ['n2', 'n3']").unwrap().names;
     let moved = Host { owns: |ip| ip == IpAddr::from([10, 0, 0, 12]), ..host() };
     assert_eq!(names.look_up_on(&moved).advertise, None, "DNS is late");

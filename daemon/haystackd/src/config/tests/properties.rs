@@ -1,11 +1,11 @@
-//! What holds for any text, in the words of the fuzz target.
+//! Runs the fuzz target's checks on generated config files.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::KEYS;
 
-/// Keys with values that are right by themselves, and mostly together.
+/// Values that are valid individually, and in most combinations.
 const RIGHT: &[(&str, &[&str])] = &[
     ("founders", &["[\"127.0.0.1\"]", "[\"n1\", \"10.0.0.2:7500\"]"]),
     ("seeds", &["[\"127.0.0.1:7401\", \"gone.example\"]", "[\"fd00::7\", \"n6\"]"]),
@@ -27,7 +27,7 @@ const RIGHT: &[(&str, &[&str])] = &[
     ("log_format", &["\"json\""]),
 ];
 
-/// Files of right lines, with a wrong one in some.
+/// Files of valid lines, some with one arbitrary line added.
 fn files() -> impl Strategy<Value = String> {
     let line = |(key, values): &(&'static str, &'static [&'static str])| {
         let key = *key;
@@ -50,7 +50,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_file_is_shown_as_one_that_says_the_same_or_its_mistakes_are_told(file in files(), noise in "\\PC*") {
+    fn any_config_round_trips_or_reports_located_errors(file in files(), noise in "\\PC*") {
         crate::fuzz::config(file.as_bytes());
         crate::fuzz::config(noise.as_bytes());
     }

@@ -11,8 +11,8 @@ use super::{EventLoop, Parts, Phase};
 use crate::stopped;
 
 impl EventLoop {
-    /// Passes on what the node has to tell.
-    pub(super) fn tell(&mut self) {
+    /// Drains and reports the node's events.
+    pub(super) fn report_events(&mut self) {
         while let Some(event) = self.parts.node.poll_event() {
             if let Some(redis) = &mut self.parts.redis {
                 redis.handle_event(&self.parts.node, &event);
@@ -26,7 +26,7 @@ impl EventLoop {
                 }
                 Event::NotReady(reason) => {
                     let was_ready = std::mem::take(&mut self.ready);
-                    // A stop gives leadership away: that is no news.
+                    // A stopping node gives up leadership, so its loss of readiness is expected.
                     if self.phase == Phase::Running {
                         if was_ready {
                             warn!(log, "not ready"; "reason" => %reason);
@@ -38,7 +38,7 @@ impl EventLoop {
                 }
                 Event::AwaitingRepair => self.on_awaiting_repair(),
                 Event::HandingOver => info!(log, "stopping: transferring leadership"),
-                Event::Standing { standing, waits_for } => self.tell_standing(standing, &waits_for),
+                Event::Standing { standing, waits_for } => self.report_phase(standing, &waits_for),
                 Event::Peer { node, addr, up } => {
                     debug!(log, "peer link changed"; "peer" => self.parts.node.name_of(node), "addr" => %addr, "up" => up);
                 }
@@ -51,7 +51,7 @@ impl EventLoop {
                     }
                     log_cluster_event(log, &self.parts.node, &event);
                 }
-                // For checkers; what people want to know of views is told as an event of the cluster.
+                // Only the simulator's checkers use these. View changes are logged as cluster events.
                 Event::Applied { .. } | Event::View(_) | Event::Sent(_) => {}
                 Event::Exit(exit) => self.exit = Some(exit),
                 Event::Leaves(outcome) => self.on_leaves(outcome),
@@ -73,7 +73,7 @@ impl EventLoop {
         }
     }
 
-    fn tell_standing(&self, standing: Standing, waits_for: &str) {
+    fn report_phase(&self, standing: Standing, waits_for: &str) {
         let Parts { reporter, log, .. } = &self.parts;
         match (standing, waits_for) {
             (Standing::Standby, _) => {
