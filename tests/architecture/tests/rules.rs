@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Crates and what of this workspace they may depend on. Other `tests/*` may see everything.
+/// The allowed workspace dependencies of each crate. Other test crates are unrestricted.
 const DIRECTIONS: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("daemon/core", &["haystack-wire"]),
@@ -60,7 +60,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
 /// Parts of the core that route through `node` and `group`, and so never name each other.
 const SIBLINGS: &[&str] = &["membership", "election", "broadcast", "store", "directory"];
 
-/// What deciding code may not touch, and what to use instead.
+/// APIs that protocol code must not use, each with its replacement.
 const BANNED: &[(&str, &str)] = &[
     ("Instant::now", "take `now: Instant` as an argument"),
     ("SystemTime", "no decision rests on the wall clock"),
@@ -166,7 +166,7 @@ fn every_dependency_is_used() {
 }
 
 #[test]
-fn deciding_crates_have_no_io_dependency() {
+fn protocol_crates_have_no_io_dependency() {
     let mut breaches = Vec::new();
     for dir in ["wire", "daemon/core", "daemon/resp"] {
         let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
@@ -184,7 +184,7 @@ fn deciding_crates_have_no_io_dependency() {
 }
 
 #[test]
-fn siblings_of_the_core_do_not_know_each_other() {
+fn core_components_do_not_import_each_other() {
     let mut breaches = Vec::new();
     for part in SIBLINGS {
         let dir = root().join("daemon/core/src").join(part);
@@ -208,7 +208,7 @@ fn siblings_of_the_core_do_not_know_each_other() {
 }
 
 #[test]
-fn deciding_code_touches_no_clock_no_randomness_no_socket() {
+fn protocol_code_touches_no_clock_no_randomness_no_socket() {
     let mut breaches = Vec::new();
     for dir in ["wire/src", "daemon/core/src", "daemon/resp/src", "tools/client/src/core", "tests/kit/src"] {
         for path in sources(&root().join(dir)) {
@@ -247,9 +247,9 @@ fn structopt_comes_without_color() {
     assert!(structopt.get("features").is_none(), "its color feature drags in unmaintained crates");
 }
 
-/// Tests, faults, planted mistakes, schedules and drills, by the names that `docs/internals/faults.md` has in its tables.
+/// Tests, faults, mutations, schedules and drills, by the names that `docs/internals/faults.md` has in its tables.
 #[test]
-fn what_the_simulators_document_names_exists() {
+fn names_in_the_fault_catalog_exist() {
     let mut known = BTreeSet::new();
     for dir in ["wire", "daemon", "tools", "tests"] {
         for path in sources(&root().join(dir)) {

@@ -1,9 +1,9 @@
 //! Checks the contents of the golden state directory, which the storage targets mutate.
 //!
 //! Every later release must open `daemon/core/tests/golden/format-1`, so never regenerate it; a new format gets a new
-//! directory. It is the disk
-//! of one of three nodes. The cluster had two partitions and wrote `key-0` to `key-39`. The node was killed twice; then the
-//! changes in [`expected`] were made, and partition 1 was split. Those changes and the split are only in the log.
+//! directory. It is the disk of one of three nodes. The cluster had two partitions and wrote `key-0` to `key-39`. The
+//! node was killed twice; then the changes in [`expected`] were made, and partition 1 was split. Those changes and the
+//! split are only in the log.
 
 use std::collections::BTreeMap;
 
