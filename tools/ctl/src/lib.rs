@@ -63,7 +63,7 @@ fn disable_core_dumps() {
 fn tell(failure: &Failure, json: bool) -> Exit {
     say(&failure.message);
     if json {
-        // That it cannot be written changes nothing about how the command ended.
+        // A failure to print the error does not change the exit status.
         drop(output::json(&failure.to_json()));
     }
     failure.exit
