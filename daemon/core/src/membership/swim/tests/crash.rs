@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use haystack_wire::message::membership::MemberState;
 
-use super::super::{Output, Timing};
+use super::super::Timing;
 use super::harness::{Harness, SECOND, SwimSim, addr, seconds};
 
 /// From the crash to the last survivor's word: a round of probes at worst, the probe itself, the suspicion at its
@@ -55,13 +55,16 @@ fn members_are_known_by_their_addresses_dead_or_alive() {
 
 #[test]
 fn a_crash_is_confirmed_under_loss() {
-    let mut sim = SwimSim::formed(2, 5);
-    sim.network.faults.loss = 0.3;
-    sim.network.faults.duplication = 0.05;
-    sim.run(seconds(60));
-    sim.crash(4);
-    let took = sim.until(seconds(200), |sim| sim.declared_dead(4)).expect("nobody sees the crash");
-    assert!(took <= 2 * bound(5), "{took:?}");
+    for loss in [0.1, 0.3] {
+        for seed in 0..20 {
+            let mut sim = lossy(seed, loss, 5);
+            sim.network.faults.duplication = 0.05;
+            sim.run(seconds(60));
+            sim.crash(4);
+            let took = sim.until(2 * bound(5), |sim| sim.declared_dead(4));
+            assert!(took.is_some(), "loss {loss}, seed {seed}: the crash was not detected in time");
+        }
+    }
 }
 
 /// Among three, where one may crash and the other two have only each other to tell, the longest suspicion is 24 s.
@@ -103,33 +106,6 @@ fn nobody_dies_of_loss_in_days() {
         let refuted: u64 = (0..nodes).map(|node| sim.counter(node, "refuted")).sum();
         println!("{nodes} nodes: {refuted} refuted, deaths {:?}", sim.deaths());
         assert_eq!(sim.deaths(), []);
-    }
-}
-
-#[test]
-#[ignore = "prints how long crashes take to be known under loss"]
-fn detection_under_loss() {
-    for (loss, nodes) in [(0.0, 5), (0.1, 5), (0.3, 5), (0.0, 128), (0.3, 128)] {
-        let mut took = Vec::new();
-        for seed in 0..20 {
-            let mut sim = lossy(seed, loss, nodes);
-            sim.run(seconds(60));
-            sim.reset();
-            sim.crash(nodes - 1);
-            let start = sim.now;
-            sim.until(seconds(300), |sim| sim.declared_dead(nodes - 1)).unwrap();
-            let said = sim.nodes.iter().flat_map(|node| &node.outputs);
-            let dead = said.filter(|(_, output)| matches!(output, Output::Dead(_)));
-            took.push((dead.map(|(at, _)| *at - start).min(), sim.now - start));
-        }
-        let firsts: std::collections::BTreeSet<_> = took.iter().map(|(first, _)| *first).collect();
-        let lasts: std::collections::BTreeSet<_> = took.iter().map(|(_, last)| *last).collect();
-        let middle = |set: Vec<Duration>| (set[set.len() / 2], set[set.len() - 1]);
-        let firsts = middle(firsts.into_iter().flatten().collect());
-        println!(
-            "{nodes} nodes, loss {loss}: first {firsts:?}, all {:?}",
-            middle(lasts.into_iter().collect())
-        );
     }
 }
 
