@@ -16,16 +16,16 @@
 //! | 10 messages of at most 256 KiB | `Log::chunk_end` |
 //!
 //! # Views
-//! A view ends with a stop-sign, and the next one goes on in the same log: [`Broadcast::enter`]. What was decided
-//! before is there in the logs of a majority of its replicas, and the others are made equal as any follower is. A
-//! replica without it may promise and vote, since it says truly that it accepted nothing in this view, but it cannot
-//! lead: of all promised logs the best would lack what the views before have decided.
+//! A stop-sign ends a view, and the next view continues the same log: [`Broadcast::enter`]. A majority of the new view
+//! holds all earlier decided entries; the others sync like any follower. A replica that lacks them may vote, since it
+//! truthfully reports that it accepted nothing in this view. It cannot lead, since the log that it adopts could lack
+//! them too.
 //!
-//! Learners get the log like followers, from the leader that was told of them, and are never counted.
+//! The leader replicates to learners as to followers, but they never count towards a majority.
 //!
-//! # Promises that are lent
-//! A leader may ask a follower to promise nobody else another ballot for a while ([`Broadcast::lend`]): rule 1 with a delay,
-//! which takes nothing from safety. A Prepare that comes meanwhile is answered when it is over.
+//! # Leases
+//! A follower that grants a lease ([`Broadcast::lend`]) defers other candidates' Prepares until it expires. This is
+//! safe: to rule 1 it is only a message delay.
 //!
 //! # Driving it
 //!
@@ -81,10 +81,10 @@ pub use durable::{Shortage, Vote};
 pub use stored::StoredLog;
 pub use types::{Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Role};
 
-/// The longest that a leader is excused by what waits on its links (judgement: 4 MiB at 4 Mbit/s).
+/// Maximum extra time for a leader to make progress behind a link backlog: 4 MiB at 4 Mbit/s.
 const BACKLOG_MOST: Duration = Duration::from_secs(8);
 
-/// The longest that a leader is excused by links that are full of what other groups send (judgement: 30 MB at 4 Mbit/s).
+/// Maximum time for a leader to make progress while other groups fill its links: 30 MB at 4 Mbit/s.
 const CROWDED_MOST: Duration = Duration::from_secs(60);
 
 /// A replica's part in the broadcast of one view of one group. See the [module](self).
@@ -93,7 +93,7 @@ pub struct Broadcast {
     me: NodeId,
     /// Whether this replica votes; a learner does not.
     votes: bool,
-    /// The other replicas that vote, in order, and behind them the learners that a leader has been told of.
+    /// The other voters, sorted, followed on a leader by its learners.
     peers: Vec<NodeId>,
     /// How many of the peers vote.
     voters: usize,
@@ -112,19 +112,19 @@ pub struct Broadcast {
     part: Part,
     snapshots: Snapshots,
     outputs: VecDeque<Output>,
-    /// Whom to tell, with the next flush, that a higher ballot is promised here.
+    /// Peers that get a Nack at the next flush.
     nacks: Vec<NodeId>,
     told: Role,
-    /// The last time handed in.
+    /// The latest time passed by the caller.
     clock: Instant,
-    /// When something that this replica leads or tries to lead last went forward, or had nowhere to go.
+    /// When this leader or candidate last made progress or was idle.
     progress_at: Instant,
-    /// How long what waits on the links takes before the next message of this group.
+    /// Queueing delay on the links for this group's next message.
     backlog: Duration,
-    /// When a link that had no room for a message to a voter last had some again.
+    /// When a full link to a voter last became writable.
     crowded_at: Option<Instant>,
-    /// Adoptions in a row whose source fell silent, up to a bound. Each makes the next one more patient: over a slow path a large entry
-    /// takes longer than an election timeout, and would be asked for again and again.
+    /// Consecutive stalled adoptions, capped. Each doubles the next timeout, since a large entry on a slow path can
+    /// take longer than an election timeout.
     stalled: u32,
     counters: Box<Counters>,
 }
@@ -266,13 +266,13 @@ impl Broadcast {
         }
     }
 
-    /// Whether links go on and yet have no room for this group. Another leader would have no more.
+    /// Whether the links are draining but too full for this group. A new leader would not help.
     fn is_crowded(&self, now: Instant) -> bool {
         self.crowded_at.is_some_and(|at| now.saturating_since(at) < 2 * self.limits.stall)
     }
 
-    /// Tells how long what waits on the links to a majority takes before anything that is sent now: the groups of two
-    /// nodes share a link. Another leader would have to wait behind it as well.
+    /// Sets the queueing delay on the links to a majority, which all groups share. It extends the progress timeout,
+    /// since a new leader would face the same delay.
     pub fn set_backlog(&mut self, backlog: Duration) {
         self.backlog = backlog.min(BACKLOG_MOST);
     }
@@ -307,7 +307,7 @@ impl Broadcast {
             return Err(ProposeError::Stopped);
         }
         let waiting = self.log.weight_from(self.decided);
-        // Nothing else would ever end a view that is always busy.
+        // A stop-sign bypasses the in-flight limit, or a busy view could never end.
         let ends = entry.kind == EntryKind::StopSign;
         if waiting > 0 && waiting + log::weight(&entry) > self.limits.inflight && !ends {
             self.counters.overloaded += 1;
@@ -358,7 +358,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// Takes what a heartbeat or its ack told of another replica, and repairs what was lost. It never acknowledges.
+    /// Uses a peer's heartbeat state to detect lost messages. It never counts as an acknowledgement (rule 6).
     pub fn observe(&mut self, now: Instant, from: NodeId, seen: Observed) {
         let Some(peer) = self.peer(from) else { return };
         self.heard(now, peer);
@@ -426,7 +426,6 @@ impl Broadcast {
     }
 
     fn peer(&self, node: NodeId) -> Option<usize> {
-        // They are a few.
         self.peers.iter().position(|peer| *peer == node)
     }
 
@@ -439,7 +438,7 @@ impl Broadcast {
         self.outputs.push_back(Output::Send { to: vec![to], message });
     }
 
-    /// Remembers to tell `to` once in this turn what is promised here.
+    /// Queues at most one Nack to `to` for the next flush.
     fn nack(&mut self, to: NodeId) {
         self.counters.drop_old_ballot += 1;
         if !self.nacks.contains(&to) {
@@ -503,7 +502,7 @@ impl Broadcast {
         }
     }
 
-    /// Ends every change: the invariants hold, and a new role is told.
+    /// Runs after every state change: checks the invariants and reports a new role.
     fn settle(&mut self, now: Instant) {
         self.clock = self.clock.max(now);
         assert!(self.accepted_round <= self.promised, "nothing is accepted above the promise");

@@ -22,10 +22,10 @@
 //!   three exchanges, which fit into the two rounds that others are patient.
 //! - **Patience starts again with every higher ballot** that a replica learns of: its maker gets two rounds to
 //!   show that it works.
-//! - **Questions are repeated within a round**, under the same nonce, to replicas that answered lately: a single
-//!   lost datagram decides nothing. At 5 % loss an exchange fails in a round about once in ten thousand.
-//! - **A stall condemns nobody.** A round that was judged more than half a period late and came out badly is not
-//!   counted, once in a row, and a replica whose round is overdue no longer claims that it is happy.
+//! - **Requests are retransmitted within a round**, with the same nonce, to recently responsive replicas. At 5 % loss,
+//!   about one exchange in ten thousand fails.
+//! - **A local stall is not blamed on peers.** A failed round that ends over half a period late is ignored, but not
+//!   twice in a row. A replica whose round is overdue does not report itself happy.
 //! - **A healthy leader wins a stranded replica back.** A replica that promised a ballot above the leader's (its
 //!   candidate was cut off, or died) can never follow it again. Deposing the leader for that would be the old
 //!   mistake of the rejoiner that inflated its term; instead the leader itself, after two rounds, moves to a
@@ -51,12 +51,10 @@
 //! cut took longer than three election timeouts of the four allowed.
 //!
 //! # Rest
-//! After three rounds in which everybody answered and was happy with one leader, a replica rests: the next round comes
-//! with the next second. That the others are still there is then known from what their nodes send each other anyway, ten
-//! times a second: whoever was not heard for longer than that is *doubted* ([`Election::doubt`]), and a replica that doubts
-//! does at once what it always did, and claims no more to be happy by the word of whom it doubts. So a dead leader is
-//! replaced as soon as without rest. A replica's own troubles end its rest too, and a question tells whether its asker's
-//! last round was bad, which ends that of all others.
+//! After three rounds in which all replicas were happy with one leader, a replica runs only one round per second. Node
+//! heartbeats, ten per second, cover the gaps: if one is missed, [`Election::doubt`] resumes normal rounds and stops
+//! vouching for that peer, so failover is no slower. A local problem also ends quiescence, as does a request flagged
+//! with a failed round.
 //!
 //! # Reads
 //! A read round is a question of its own under a new nonce, and is confirmed when a majority has answered that
@@ -66,18 +64,18 @@
 //! lowest asks for a reliable answer, so that one lost datagram does not delay reads until the next round.
 //!
 //! # Leases
-//! With [`Config::lease`] a leader's questions also ask for the follower's promise to be *lent*: for so long it promises
-//! nobody else another ballot. While a majority lends, this replica counted, nobody else can decide anything, and reads
-//! need no round. What makes that true whatever happens to messages and processes:
+//! With [`Config::lease`], the leader's heartbeats request a lease, during which the follower promises no other
+//! candidate. With leases from a majority, itself included, no other leader can decide, so reads need no round. This is
+//! safe because:
 //!
 //! - the leader counts from when it first sent the question, the follower from after it has read it;
 //! - the leader counts on three quarters of the time only: clocks may run a third apart. That is far more than
 //!   crystals differ (0.01 %) and than a clock is slewed (8.3 % by chrony at most);
 //! - both clocks count the time that a machine is suspended (not that for which its host freezes it: see `read_lease` in
 //!   `haystackd.toml`);
-//! - a leader that hands over gives back everything first, and asks for no lease in that ballot again;
-//! - a replica that is about to take over, or knows of a higher ballot, lends nothing any more, so that a leader that
-//!   answers and gets nothing done cannot stay by that. Takeovers wait until what this replica has lent is over.
+//! - a leader releases all leases before a transfer, and requests no more in that ballot;
+//! - a replica that is about to take over, or knows a higher ballot, grants no more leases, so a stuck leader can be
+//!   replaced. A takeover waits for the granted lease to expire.
 //!
 //! # Cost
 //! An idle round is two messages sent and two handled per other replica, without any allocation: answers live in
@@ -121,25 +119,24 @@ const ROUND_TRIPS: u32 = 4;
 const QUARTERS: u32 = 4;
 /// Longest period, whatever round trip is reported: the delay that the failure detectors assume at most.
 const PERIOD_LIMIT: Duration = Duration::from_secs(10);
-/// Rounds of the configured length, answered soon enough for half the period, after which a period that late answers have
-/// taught is halved.
+/// A period lengthened by late responses is halved after this many fast rounds, counted in configured round lengths.
 const QUICK_ROUNDS: u16 = 64;
-/// How often it is looked whether a long round, which slow times have taught, may end already.
+/// Interval between checks of whether a lengthened round can end early.
 const GLANCE: Duration = Duration::from_secs(1);
-/// Unhappy rounds in which everyone is asked more often, to hear of a new leader soon; then it is the state of
-/// things and not worth the traffic.
+/// Number of unhappy rounds with extra requests, to find a new leader quickly. Longer outages do not justify the
+/// traffic.
 const HURRY_ROUNDS: u8 = 8;
 /// Highest round number taken from others. A replica makes a new one per takeover, so that higher ones can only
 /// be broken; believing them would leave no room for the next.
 const N_LIMIT: u64 = 1 << 62;
-/// Bits of nonces that tell something: an urgent question, and one whose asker's last round was bad.
+/// Nonce flags: the request needs a reliable response; the sender's last round failed.
 const URGENT: u64 = 0b01;
 const WORRIED: u64 = 0b10;
 const NONCE_BITS: u32 = 2;
-/// Nonces without them.
+/// Mask for a nonce's counter, without the flags.
 const NONCE_MASK: u64 = u64::MAX >> NONCE_BITS;
 
-/// What an election needs to know for its life, which is that of a view.
+/// Election settings for one view.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This replica.
@@ -150,8 +147,8 @@ pub struct Config {
     pub priority: u32,
     /// Shortest period of rounds; 100 ms by default in the node's configuration.
     pub round: Duration,
-    /// For how long a leader asks for promises to be lent, in whole milliseconds up to
-    /// [`LEASE_MOST`](haystack_wire::message::election::LEASE_MOST); 0: not at all, and every read takes a round.
+    /// The lease that a leader requests, in whole milliseconds up to
+    /// [`LEASE_MOST`](haystack_wire::message::election::LEASE_MOST). Zero disables leases.
     pub lease: Duration,
     /// Rules broken on purpose: empty but in tests.
     pub mutations: Mutations,
@@ -176,7 +173,7 @@ pub struct State {
     pub progressing: bool,
     /// Whether it may take over; false while it stands down on purpose.
     pub may_lead: bool,
-    /// Until when it has lent its promise to another replica, or keeps still for other reasons.
+    /// Until when a lease, granted or presumed, prevents this replica from campaigning.
     pub lent: Option<Instant>,
 }
 
@@ -217,14 +214,14 @@ pub enum Output {
         /// The ballot.
         ballot: Ballot,
     },
-    /// Promise nobody but this leader another ballot, for so long after the end of this turn.
+    /// Grant the leader a lease, starting at the end of this loop iteration.
     Lend {
         /// The leader.
         to: NodeId,
         /// For how long.
         length: Duration,
     },
-    /// The leader of this ballot needs nothing of what it was lent any more.
+    /// The leader of this ballot has released its lease.
     GivenBack {
         /// The ballot.
         ballot: Ballot,
@@ -238,9 +235,9 @@ pub enum Output {
     },
     /// Another replica answered.
     Observed {
-        /// Who.
+        /// The responder.
         from: NodeId,
-        /// What it said.
+        /// Its log state.
         seen: Observed,
     },
     /// The trusted leader changed.
@@ -265,7 +262,7 @@ pub struct Election {
     stats: Stats,
     /// Slowest round trip of the fastest majority.
     rtt: Duration,
-    /// Shortest period that late answers have taught, and the rounds since that could have been half as long.
+    /// The minimum period learned from late responses, and the number of fast rounds since.
     learned: (Duration, u16),
     /// The highest ballot known, this replica's own claim with n = 0 included.
     highest: Ballot,
@@ -289,7 +286,7 @@ pub struct Election {
     closes: Instant,
     /// When unanswered questions are repeated.
     repeat: Option<Instant>,
-    /// The next look whether this round takes too long.
+    /// The next check of whether this round can end early.
     glance: Option<Glance>,
     /// When to take over, unless something changes before.
     takeover: Option<Instant>,
@@ -297,7 +294,7 @@ pub struct Election {
     void: bool,
     /// Rounds in a row in which everybody was happy.
     content: u8,
-    /// Whether it rests: no round is open, and the next begins at `closes`.
+    /// Whether the replica is quiescent: no round is open, and the next starts at `closes`.
     rests: bool,
     /// Whether a majority answered the last judged round.
     quorum_connected: bool,
@@ -381,7 +378,7 @@ impl Election {
     pub fn handle_timeout(&mut self, now: Instant, state: &State) {
         self.note(now, state);
         if self.takeover.is_some_and(|at| at <= now) {
-            // What was lent may end a little after the time that was foreseen: it counts from when that was said.
+            // A lease starts when its grant is sent, so it may outlast the scheduled takeover.
             self.takeover = state.lent;
             if state.lent.is_none()
                 && self.may_take_over(state)
@@ -424,7 +421,7 @@ impl Election {
             return nonce;
         }
         self.stats.reads_abandoned += self.reads.open(self.asked);
-        // The question is reliable, but what a link had to say may have ended with it.
+        // Even a reliable request is lost if its link is replaced.
         self.repeat.get_or_insert(now + if self.rests { self.period } else { self.period / QUARTERS });
         let ask = self.question(nonce, state);
         for peer in self.peers.iter().filter(|peer| peer.silent < SILENT_ROUNDS) {
@@ -434,7 +431,7 @@ impl Election {
         nonce
     }
 
-    /// Takes over at once: whoever ended the view before has named this replica to lead this one.
+    /// Takes over at once, as the leader designated by the previous view.
     pub fn claim(&mut self, now: Instant, state: &State) {
         self.note(now, state);
         if state.may_lead && state.lent.is_none() && state.leads().is_none() {
@@ -443,8 +440,8 @@ impl Election {
         self.tell_trust(state);
     }
 
-    /// As a leader that stops on purpose: asks `to` to take over at once. Choose one that [`Election::answers`]; if
-    /// it does not take over, another may be asked; what was lent in this ballot is given back in any case.
+    /// Transfers leadership to `to`, which should be responsive ([`Election::answers`]). May be retried with another
+    /// replica. Always releases this ballot's leases.
     pub fn hand_over(&mut self, now: Instant, state: &State, to: NodeId) {
         self.note(now, state);
         if let (Some(ballot), Some(_)) = (state.leads(), self.peers.get(to)) {
@@ -482,7 +479,7 @@ impl Election {
         node == self.config.me || self.peers.get(node).is_some_and(|peer| peer.answered >= self.fresh)
     }
 
-    /// Two periods and the greatest jitter: how long the lack of a leader is borne at most, once it is seen.
+    /// The longest wait from noticing a missing leader to a takeover: two periods plus the maximum jitter.
     pub fn election_timeout(&self) -> Duration {
         self.period * u32::from(PATIENCE) + self.jitter()
     }

@@ -18,8 +18,8 @@ use crate::mutation::mutated;
 /// How often [`Limits::stall`](super::Limits::stall) is doubled at most.
 const STALLS_MOST: u32 = 4;
 
-/// What a promise says of the promiser's log. It stays true until the promiser takes the candidate's Sync or
-/// promises someone else, so that it may be counted however late it comes.
+/// The log described by a Promise. It changes only on the candidate's Sync or a higher promise, so a late Promise is
+/// safe to count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Promised {
     pub(super) accepted_round: Ballot,
@@ -43,7 +43,7 @@ pub(super) struct Candidate {
     /// By peer: the promises that count.
     promises: Vec<Option<Promised>>,
     phase: Phase,
-    /// What was begun with a source that then fell silent.
+    /// A stalled adoption, kept in case its source responds again.
     aside: Option<Box<Adoption>>,
     /// When to send Prepare and Pull again.
     retry: Retry,
@@ -179,8 +179,8 @@ impl Broadcast {
         }
     }
 
-    /// Rule 2: with a majority of promises, the log with the greatest (accepted_round, len). The own log is
-    /// promised too, and is the cheapest to adopt.
+    /// Rule 2: picks the log with the greatest (accepted_round, len) among a majority of promises. Majorities
+    /// intersect, so that log holds every decided entry. The local log wins ties, since it needs no transfer.
     fn choose(&mut self, now: Instant) {
         let Part::Candidate(candidate) = &self.part else { return };
         let count = 1 + candidate.promises.iter().flatten().count();
@@ -244,8 +244,8 @@ impl Broadcast {
             && candidate.ballot == ballot
             && let Some(adoption) = candidate.aside.take_if(|adoption| adoption.source == peer)
         {
-            // The source was only slow, and answers as long as its promise stands. Nobody else has promised since, or the
-            // choice would have been made again.
+            // Resuming is safe: the source replies only while its promise holds, and any newer promise would have
+            // triggered a new choice.
             candidate.promises[peer] = Some(adoption.promised);
             candidate.phase = Phase::Adopting(*adoption);
         }
@@ -297,8 +297,8 @@ impl Broadcast {
         }
     }
 
-    /// Pulls on at once, but for a snapshot that is still being fetched: that waits for the retry timer, which
-    /// also keeps the source from letting the snapshot go.
+    /// Pulls the next chunk. If only the snapshot is missing, the retry timer sends the Pull instead, which keeps the
+    /// snapshot alive at the source.
     fn send_pull_unless_whole(&mut self) {
         if let Part::Candidate(Candidate { phase: Phase::Adopting(adoption), .. }) = &self.part
             && adoption.staged.next() < adoption.staged.end
@@ -325,8 +325,8 @@ impl Broadcast {
         true
     }
 
-    /// Rule 2, when the source stalls: its promise no longer counts, unless it answers after all, and the choice is made
-    /// again, among a majority only.
+    /// Rule 2: ignores a stalled source's promise until it responds again. The new choice needs a majority without it,
+    /// or decided entries could be lost.
     fn disregard_source(&mut self, now: Instant) {
         let forgets = !mutated!(self, StalledPromiseCounts);
         let until = Some(now + self.stall());
@@ -384,7 +384,7 @@ impl Broadcast {
         }
     }
 
-    /// A higher ballot was promised elsewhere: this replica's own is over. That alone makes nobody a candidate.
+    /// Steps down if a peer has promised a higher ballot. A Nack never starts a campaign.
     pub(super) fn on_nack(&mut self, promised: Ballot) {
         let deposed = match &self.part {
             Part::Follower(_) => false,
@@ -396,8 +396,8 @@ impl Broadcast {
         }
     }
 
-    /// Rule 2, the promiser's side. A leader's own ballot in a Pull is a follower's word of how much of a Sync it
-    /// has staged.
+    /// Serves a candidate's Pull (rule 2). On a leader, a Pull in its own ballot instead reports how much of a Sync the
+    /// follower has staged.
     pub(super) fn on_pull(&mut self, now: Instant, peer: usize, ballot: Ballot, from: LogIndex) {
         if let Part::Leader(leader) = &self.part
             && leader.ballot == ballot
@@ -421,7 +421,7 @@ impl Broadcast {
             && *position == from
             && now < *until
         {
-            // The candidate grows impatient, but what it pulls is large: a second answer would only make it wait longer.
+            // The previous reply may still be in flight, and a duplicate would delay the candidate further.
             self.counters.drop_repeated += 1;
             return;
         }

@@ -1,4 +1,4 @@
-//! From one view to the next: who votes, who learns, and where the log goes on.
+//! View changes and learners.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ impl Broadcast {
     /// Takes part in a later view from now on, and in this one no more. `start` is where the log of that view begins,
     /// `chain` its chained hash there.
     ///
-    /// If the own log reaches to `start` and has that hash, all of it is decided. Else its end may be of a leader that
-    /// was overtaken, and what is not known to be decided here is dropped: a majority of the new view has it.
+    /// If the local log has that hash at `start`, it is decided up to there. Otherwise its undecided suffix may come
+    /// from a deposed leader and is dropped. This is safe because a majority of the new view has the whole log.
     ///
     /// The outputs must have been taken before.
     pub fn enter(&mut self, now: Instant, replicas: &[NodeId], start: LogIndex, chain: u64) {
@@ -54,8 +54,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// As a replica that was just made: begins with everything that the views before have decided, as its state machine
-    /// does.
+    /// Starts a new replica's log at `start`. Its state machine already holds all earlier entries.
     pub fn begin_at(&mut self, start: LogIndex, chain: u64) {
         assert!(self.is_empty(), "only a new replica begins anywhere");
         self.log.reset(start, chain);
@@ -64,13 +63,13 @@ impl Broadcast {
         self.applied = start;
     }
 
-    /// Takes all that is here for decided, which nobody but an administrator may want.
+    /// Marks the whole local log as decided. Only for forced recovery, since it bypasses rule 7.
     pub fn decide_all(&mut self, now: Instant) {
         self.set_decided(self.len());
         self.settle(now);
     }
 
-    /// The log goes on at `start`, with nothing between: everything before is applied.
+    /// Moves the log forward to `start`. All existing entries must be applied.
     pub fn leap(&mut self, start: LogIndex, chain: u64) {
         assert!(
             self.applied == self.len() && start >= self.len(),
@@ -93,7 +92,7 @@ impl Broadcast {
         self.log.base()
     }
 
-    /// As leader: these are sent the log too, without being counted. Who is not named any more is not.
+    /// Replaces the leader's set of learners.
     pub fn set_learners(&mut self, now: Instant, learners: &[NodeId]) {
         let Part::Leader(leader) = &mut self.part else { return };
         if self.peers[self.voters..] == *learners {
@@ -128,7 +127,7 @@ impl Broadcast {
         self.snapshots.forget_pulls(self.voters);
     }
 
-    /// As leader: up to where `node` has the log of this leader's ballot, be it a learner.
+    /// The log length that a follower or learner has acknowledged in this leader's ballot.
     pub fn accepted_by(&self, node: NodeId) -> Option<LogIndex> {
         let Part::Leader(leader) = &self.part else { return None };
         if node == self.me {
@@ -137,8 +136,8 @@ impl Broadcast {
         leader.peers[self.peer(node)?].acked
     }
 
-    /// As leader: asks `node` for a word of how far it is. A learner that gave none for `patience` may have let go of
-    /// what it had, and is begun with anew; if it has not, it says so.
+    /// Probes `node` for its progress. A learner that was silent for `patience` may have discarded its state, so its
+    /// catch-up restarts.
     pub fn ask_after(&mut self, now: Instant, node: NodeId, patience: Duration) {
         let Some(at) = self.peer(node) else { return };
         let Part::Leader(leader) = &mut self.part else { return };
@@ -152,8 +151,8 @@ impl Broadcast {
         }
     }
 
-    /// As leader: the weight of what `node` lacks of what is decided, for of the rest under load everybody lacks much; none if it must get a snapshot first, or was
-    /// silent for `patience`.
+    /// The weight of the decided entries that `node` lacks, or `None` if it needs a snapshot or was silent for
+    /// `patience`. Undecided entries are excluded, since every follower lags on those under load.
     pub fn lacks(&self, now: Instant, node: NodeId, patience: Duration) -> Option<u64> {
         let Part::Leader(leader) = &self.part else { return None };
         if node == self.me {

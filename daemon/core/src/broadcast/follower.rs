@@ -44,7 +44,7 @@ pub(super) struct SyncPiece {
     pub(super) decided: LogIndex,
 }
 
-/// State that dies with the promise it belongs to.
+/// Follower state for one promised ballot.
 #[derive(Debug, Default)]
 pub(super) struct Follower {
     /// The Sync under way, with the leader's decided index.
@@ -59,16 +59,17 @@ pub(super) struct Follower {
     synced_more: bool,
     pull_due: bool,
     promise_due: bool,
-    /// The own length when the leader was last seen to be further: a tail that stays short was lost.
+    /// The local length when a heartbeat last showed a longer leader log. If it is unchanged at the next one, Accepts
+    /// were lost.
     short_at: Option<LogIndex>,
-    /// Whether the leader was seen to wait although this replica has promised: something was lost if it is again.
+    /// Whether the last heartbeat found this replica promised but not synced. Twice in a row indicates a lost message.
     waits: bool,
-    /// What a candidate pulled last, and until when the answer may be on its way.
+    /// The index of the candidate's last Pull, and until when the reply may be in flight.
     pub(super) pulled: Option<(LogIndex, Instant)>,
 }
 
 impl Follower {
-    /// Says again, with the next flush, whatever there is to say.
+    /// Schedules a retransmission of the reply to the leader.
     pub(super) const fn repeat(&mut self, to_leader: bool) {
         self.ack_due |= to_leader;
         self.pull_due |= to_leader;
@@ -88,7 +89,7 @@ impl Follower {
         if self.gap.get(&piece.first).is_some_and(|there| there.end() >= piece.end()) {
             return true;
         }
-        // Room is made at the far end: what is near joins the log first.
+        // Evict the highest indexes, which are needed last.
         while self.gap_weight + size > most {
             match self.gap.last_key_value() {
                 Some((last, _)) if *last > piece.first => {
@@ -121,7 +122,7 @@ impl Follower {
 }
 
 impl Broadcast {
-    /// Rule 1.
+    /// Rule 1: promises only a higher ballot. A repeated Prepare resets nothing, so duplicates are safe.
     pub(super) fn on_prepare(&mut self, now: Instant, from: NodeId, ballot: Ballot) {
         if ballot.node != from {
             self.counters.drop_misrouted += 1;
@@ -137,12 +138,12 @@ impl Broadcast {
         } else if self.accepted_round < ballot {
             self.send_promise();
         } else if let Part::Follower(follower) = &mut self.part {
-            // The candidate has led since: what it wants now is to know how far this log goes.
+            // This replica has already synced in this ballot, so the leader needs an Accepted, not a Promise.
             follower.ack_due = true;
         }
     }
 
-    /// Follows `promised`: everything of the ballot before dies, but for snapshots at hand.
+    /// Becomes a follower of `promised`, dropping the previous ballot's state except fetched snapshots.
     pub(super) fn follow(&mut self) {
         if !matches!(self.part, Part::Follower(_)) {
             self.counters.deposed += 1;
@@ -177,7 +178,7 @@ impl Broadcast {
         false
     }
 
-    /// Rule 5.
+    /// Rule 5: appends only after this ballot's Sync. The log is then a prefix of the leader's and needs no truncation.
     pub(super) fn on_accept(&mut self, from: NodeId, ballot: Ballot, piece: AcceptPiece, decided: LogIndex) {
         if !self.admits(from, ballot) {
             return;
@@ -252,12 +253,12 @@ impl Broadcast {
         }
     }
 
-    /// Rule 7, on a follower: only in the ballot that the log belongs to.
+    /// Rule 7: advances `decided`. Safe only in the log's own ballot, where the log is a prefix of the leader's.
     fn learn_decided(&mut self, decided: LogIndex) {
         self.set_decided(decided.min(self.len()).max(self.decided));
     }
 
-    /// Rule 7: what is decided, when the leader has nothing else to send.
+    /// Handles a standalone update of the decided index (rule 7).
     pub(super) fn on_decided(&mut self, from: NodeId, ballot: Ballot, decided: LogIndex) {
         if !self.admits(from, ballot) {
             return;
@@ -269,7 +270,8 @@ impl Broadcast {
         }
     }
 
-    /// Rule 4.
+    /// Rule 4: stages a Sync and applies it atomically. A partial log with the new `accepted_round` could win an
+    /// adoption while lacking decided entries.
     pub(super) fn on_sync(&mut self, from: NodeId, ballot: Ballot, piece: SyncPiece) {
         if !self.admits(from, ballot) {
             return;
@@ -368,7 +370,7 @@ impl Broadcast {
         self.learn_decided(decided);
     }
 
-    /// What the leader's heartbeats show to be lost: what was decided, a tail, a Promise.
+    /// Detects a lost Decided, Accept or Promise from the leader's heartbeat.
     pub(super) fn follower_observes(&mut self, _now: Instant, from: NodeId, seen: Observed) {
         let ballot = self.promised;
         let Part::Follower(follower) = &mut self.part else { return };

@@ -13,14 +13,14 @@ use super::types::{Limits, Observed, Output};
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
-/// Bytes per second of the slowest line on which a leader keeps its role while it sends entries as large as they may be
-/// (judgement: 4 Mbit/s).
+/// The lowest bandwidth, in bytes per second, at which a leader can send maximum-size entries without being deposed: 4
+/// Mbit/s.
 const SLOW_LINE: u64 = 500_000;
 
 /// A group is busy if one announcement covers this many entries.
 const BUSY_ENTRIES: u64 = 3;
 
-/// How long so many bytes are on their way over the slowest line.
+/// Transmission time of `bytes` at [`SLOW_LINE`].
 pub(super) fn flight(bytes: u64) -> Duration {
     Duration::from_micros(bytes * 1_000_000 / SLOW_LINE)
 }
@@ -113,8 +113,8 @@ impl Peer {
 }
 
 impl Broadcast {
-    /// What the next message to any follower with a vote may take on its way: another leader would have to send it as
-    /// well, and be deposed in its turn.
+    /// Worst-case transmission time of the next message to a voter. It extends the progress timeout, since a new leader
+    /// would have to send it too.
     pub(super) fn time_of_flight(&self, leader: &Leader) -> Duration {
         let under_way = leader.peers[..self.voters].iter().filter_map(|peer| match &peer.flow {
             Flow::Open(stream) => Some((stream.confirmed, stream.next)),
@@ -128,8 +128,8 @@ impl Broadcast {
         flight(bytes.unwrap_or_default())
     }
 
-    /// Whether a follower with a vote is being given the state. What waits for its acknowledgement is no reason for another
-    /// leader, who would have as much to give, and could not even read before the end of that.
+    /// Whether a voter is fetching a snapshot. This counts as progress: a new leader would repeat the transfer, and
+    /// serve no reads meanwhile.
     pub(super) fn is_copied(&self, now: Instant, leader: &Leader) -> bool {
         let copies = |peer: &Peer| {
             let needs = matches!(&peer.flow, Flow::Open(stream) if stream.on_snapshot());
@@ -138,7 +138,7 @@ impl Broadcast {
         leader.peers[..self.voters].iter().any(copies)
     }
 
-    /// Another replica asks for a part of the state that is frozen here.
+    /// Records that a peer requested a snapshot chunk.
     pub fn note_copy(&mut self, now: Instant, by: NodeId) {
         if let (Some(peer), Part::Leader(leader)) = (self.peer(by), &mut self.part) {
             leader.peers[peer].copies = Some(now);
@@ -189,7 +189,8 @@ impl Broadcast {
             }
         }
         if promised.decided > self.log.len() && self.durability.is_none() {
-            // Rule 3. It cannot be as long as every rule is kept, and costs nothing to refuse.
+            // By rules 2 and 3, no follower has decided more than the leader holds. Step down rather than overwrite
+            // decided entries.
             self.counters.gave_up += 1;
             self.step_down(now);
             return;
@@ -198,7 +199,8 @@ impl Broadcast {
         self.plan(now, peer);
     }
 
-    /// Rule 6: cumulative, the maximum counts, and only of this leader's own ballot.
+    /// Rule 6: keeps each follower's highest acknowledgement in this ballot. One from another ballot may cover entries
+    /// that were since replaced.
     pub(super) fn on_accepted(&mut self, now: Instant, peer: usize, ballot: Ballot, ack: Acknowledged) {
         let Part::Leader(leader) = &mut self.part else {
             self.counters.drop_not_leading += 1;
@@ -228,7 +230,7 @@ impl Broadcast {
         let own =
             if mutated!(self, OwnVoteUnsynced) { self.len() } else { self.synced_len().unwrap_or_default() };
         let Part::Leader(leader) = &self.part else { return };
-        // In a view of a few replicas the dumb way is the fast one: for each length, count who has it.
+        // Quadratic counting is fastest for a few replicas.
         let voters =
             if mutated!(self, LearnerCounts) { &leader.peers[..] } else { &leader.peers[..self.voters] };
         let reached = |length: LogIndex| {
@@ -263,10 +265,10 @@ impl Broadcast {
     pub(super) fn leader_observes(&mut self, now: Instant, peer: usize, seen: Observed) {
         let Part::Leader(leader) = &mut self.part else { return };
         let follower = &mut leader.peers[peer];
-        // What was sent just now may not have arrived when this was seen.
+        // A recent message may have been in flight when the peer sent this heartbeat.
         let patient = now.saturating_since(follower.sent) < self.limits.retry_min;
         let lost = match &follower.flow {
-            // A higher promise is the election's affair.
+            // The election handles peers with a higher promise.
             Flow::Unpromised => seen.promised <= leader.ballot,
             Flow::Waiting => {
                 self.plan(now, peer);
@@ -295,7 +297,7 @@ impl Broadcast {
         }
     }
 
-    /// Tells followers what is decided that would not hear of it soon.
+    /// Sends the decided index to followers that no Accept will inform soon.
     fn announce(&mut self, now: Instant) {
         self.release_decided();
         let (decided, ends) = (self.decided, self.stopped());
@@ -305,10 +307,10 @@ impl Broadcast {
         for (peer, follower) in leader.peers.iter_mut().enumerate().filter(|(_, peer)| peer.is_stale(decided))
         {
             match &mut follower.flow {
-                // The next view waits for it.
+                // The next view cannot start until followers learn that the stop-sign is decided.
                 Flow::Open(stream) if ends => stream.announce(),
                 _ => {
-                    // It may overtake entries: what is beyond those that are surely there is told again.
+                    // Decided may overtake Accepts, so count it as sent only up to the acknowledged length.
                     follower.decided_sent = follower.acked.map_or(decided, |acked| acked.min(decided));
                     follower.sent = now;
                     to.push(self.peers[peer]);

@@ -1,7 +1,7 @@
-//! Promises that are lent: for a while a replica promises no ballot of anybody but the leader that asked for it.
+//! The follower's side of read leases: until a lease expires, only the holder's ballots are promised.
 //!
-//! The leader then knows without asking that nobody else decides anything. What is lent ends on this replica's own clock,
-//! counted from when the answer that says so leaves: an earlier reading of the clock may be older than the question.
+//! A leader with leases from a majority thus knows that no other leader can decide. A lease runs on the local clock
+//! from when the grant is sent, since an earlier clock reading could predate the request.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ use haystack_wire::ids::{Ballot, NodeId};
 use super::Broadcast;
 use crate::mutation::mutated;
 
-/// To whom the own promise is lent.
+/// The lease that this replica has granted.
 #[derive(Debug, Default)]
 pub(super) struct Lent {
     /// The leader.
     to: Option<NodeId>,
-    /// Asked for in this turn, and counted from its end.
+    /// Duration requested in this loop iteration. It starts at the flush.
     asked: Duration,
-    /// Until then at the least.
+    /// The earliest expiry.
     until: Instant,
-    /// The highest ballot that was to be promised meanwhile, and who asked.
+    /// Sender and ballot of the highest deferred Prepare.
     waits: Option<(NodeId, Ballot)>,
 }
 
 impl Broadcast {
-    /// Promises no ballot of others than `to`, which must own what is promised, for `length` after the end of this turn.
+    /// Grants `to`, which must own the promised ballot, a lease of `length` from the next flush.
     pub fn lend(&mut self, to: NodeId, length: Duration) {
         if self.lent.to != Some(to) {
             self.lent = Lent { to: Some(to), ..Lent::default() };
@@ -34,7 +34,7 @@ impl Broadcast {
         self.counters.lent += 1;
     }
 
-    /// The leader of `ballot` gives back what it was lent in it, for good.
+    /// Ends the lease that the leader of `ballot` has released.
     pub fn give_back(&mut self, now: Instant, ballot: Ballot) {
         if ballot == self.promised && self.lent.to == Some(ballot.node) {
             self.lent.asked = Duration::ZERO;
@@ -49,7 +49,7 @@ impl Broadcast {
         self.still_until = self.still_until.max(until);
     }
 
-    /// Until when no other ballot than one of `but`'s may be promised, if there is such a time.
+    /// Until when a lease blocks promises to the candidate `but`, if at all.
     pub fn lent_until(&self, now: Instant, but: NodeId) -> Option<Instant> {
         let lent = if self.lent.to == Some(but) { now } else { self.lent.until.max(now + self.lent.asked) };
         let until = lent.max(self.still_until);
@@ -61,7 +61,7 @@ impl Broadcast {
         self.lent.to.map(|_| self.lent.until)
     }
 
-    /// A Prepare that has to wait, if it has to.
+    /// Defers a Prepare if a lease blocks it, and returns whether it did.
     pub(super) fn must_wait(&mut self, now: Instant, from: NodeId, ballot: Ballot) -> bool {
         let waits = self.lent_until(now, from).is_some();
         if waits && self.lent.waits.is_none_or(|(_, before)| before < ballot) {
@@ -71,7 +71,7 @@ impl Broadcast {
         waits
     }
 
-    /// Promises what had to wait, if it need not any more.
+    /// Handles the deferred Prepare once the lease has ended.
     pub(super) fn promise_waiting(&mut self, now: Instant) {
         if let Some((from, ballot)) =
             self.lent.waits.take_if(|_| self.lent.until.max(self.still_until) <= now)
@@ -85,7 +85,7 @@ impl Broadcast {
         self.lent.waits.map(|_| self.lent.until.max(self.still_until))
     }
 
-    /// The turn ends, and the answers leave.
+    /// Starts the requested lease, just before the grant is sent.
     pub(super) fn flush_lent(&mut self, now: Instant) {
         let asked = std::mem::take(&mut self.lent.asked);
         if asked > Duration::ZERO {
@@ -93,7 +93,7 @@ impl Broadcast {
         }
     }
 
-    /// A view ends, and with it what was lent to its leaders: whoever ended it leads no more, or counts on nothing.
+    /// Drops the lease at the end of a view, whose leader no longer relies on it.
     pub(super) fn forget_lent(&mut self) {
         self.lent = Lent::default();
     }

@@ -22,7 +22,7 @@ pub(super) fn weight(entry: &Entry<impl AsRef<[u8]>>) -> u64 {
 #[derive(Debug)]
 struct Record {
     place: Place,
-    /// Bytes there before the body.
+    /// Length of the header before the body.
     head: u8,
     kind: EntryKind,
     /// Chain of the log up to and with this entry.
@@ -193,14 +193,14 @@ impl Log {
         };
     }
 
-    /// Drops the first entries, as long as `goes` says so of an entry's index and the weights below it and below the next. It must
-    /// not say so of any behind one that stays.
+    /// Drops leading entries while `goes` holds for their index and cumulative weight range. It must hold only for a
+    /// prefix.
     pub(super) fn compact_while(&mut self, goes: impl Fn(LogIndex, Range<u64>) -> bool) {
         let goes = |count: usize| {
             let index = self.start + (count as u64 - 1);
             self.record(index).is_some_and(|record| goes(index, self.weight_below(index)..record.end_weight))
         };
-        // Exponential search: one goes, or hundreds, which are in no cache any more.
+        // Exponential search: the prefix may be one entry, or hundreds that are no longer cached.
         let (mut count, mut step) = (0, 1);
         while goes(count + step) {
             (count, step) = (count + step, count + step);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_sign_is_forgotten_only_when_it_is_cut_off() {
+    fn stop_sign_is_cleared_only_by_truncating_it() {
         let mut log = log_of(&[1, 2]);
         log.append(Entry { kind: EntryKind::StopSign, body: Bytes::new() });
         assert_eq!(log.stop(), Some(LogIndex(2)));
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn short_entries_keep_nothing_of_the_buffer_that_they_came_in() {
+    fn short_entries_do_not_retain_receive_buffer() {
         let buffer = encode_whole(&Entries::from_iter([entry(10), entry(10_000)]));
         let mut log = Log::new(LogIndex::ZERO);
         log.append(Entry { kind: EntryKind::Command, body: buffer.slice(..10) });
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_holds_what_a_list_would_in_little_more_than_its_weight() {
+    fn log_matches_vec_model_with_bounded_memory_overhead() {
         let mut rng = Rng::from_u64(1);
         let mut log = Log { pages: Pages::about_to_wrap(), ..Log::new(LogIndex::ZERO) };
         // From the log's start on.

@@ -16,17 +16,17 @@ const PAGE_LEAST: usize = 256;
 /// Bytes of a page at most, but for one that is filled at once.
 const PAGE: usize = 16 << 10;
 
-/// Where something lies.
+/// A byte range within a page.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
-    /// Counted round: far fewer are there at one time.
+    /// Page number. Wrapping is safe, since far fewer pages exist at once.
     page: u32,
     start: u32,
     end: u32,
 }
 
 impl Place {
-    /// Some of its bytes.
+    /// A subrange, relative to this range's start.
     pub(super) const fn part(self, range: Range<usize>) -> Self {
         Self { start: self.start + range.start as u32, end: self.start + range.end as u32, ..self }
     }
@@ -54,7 +54,7 @@ impl Page {
     }
 }
 
-/// Bytes in the order in which they came, without a gap. What came at once lies in one page.
+/// A queue of pages. A single append never spans two pages.
 #[derive(Debug, Default)]
 pub(super) struct Pages {
     pages: VecDeque<Page>,
@@ -76,7 +76,7 @@ impl Pages {
         self.write(value.encoded_len(), |page| value.encode(page))
     }
 
-    /// Appends bytes that have arrived; many of them stay where they are.
+    /// Appends received bytes. Large buffers are kept without copying.
     pub(super) fn keep(&mut self, bytes: &Bytes) -> Place {
         if bytes.len() >= arena::LONG {
             return self.turn(Page::Whole(bytes.clone()));
@@ -94,7 +94,7 @@ impl Pages {
             fill(page);
             return Place { page: number, start, end: page.len() as u32 };
         }
-        // A second one of the kind might leave half of a page unused.
+        // Packing long values could leave half a page unused.
         let is_long = len > PAGE / 4;
         let before = self.pages.back().map_or(0, |page| page.bytes().len());
         let room = if is_long { len } else { (2 * before).clamp(PAGE_LEAST.max(len), PAGE) };
@@ -103,7 +103,7 @@ impl Pages {
         self.turn(if is_long { Page::Whole(page.into()) } else { Page::Packed(page) })
     }
 
-    /// Goes on with another page, and gives the place of what is in it.
+    /// Appends a page and returns the location of its contents.
     fn turn(&mut self, page: Page) -> Place {
         if let Some(Page::Packed(last)) = self.pages.back_mut() {
             last.shrink_to_fit();
@@ -160,7 +160,7 @@ impl Pages {
         self.pages.truncate(at + 1);
         let page = self.pages[at].bytes();
         if place.range().end < page.len() {
-            // A copy, or a little would keep the memory of all.
+            // Copy, so that a short prefix does not retain the whole buffer.
             self.pages[at] = Page::Packed(page[..place.range().end].to_vec());
         }
     }
@@ -168,7 +168,7 @@ impl Pages {
 
 #[cfg(test)]
 impl Pages {
-    /// None yet, and their numbers soon begin again.
+    /// An empty queue whose page numbers are about to wrap.
     pub(super) fn about_to_wrap() -> Self {
         Self { first: u32::MAX - 20, ..Self::default() }
     }

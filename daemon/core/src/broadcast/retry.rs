@@ -20,7 +20,7 @@ impl Retry {
         Self { at: None, pause: limits.retry_min, fired: false }
     }
 
-    /// As after so many pauses that proved too short.
+    /// A timer that has already backed off `doublings` times.
     pub(super) fn after(limits: &Limits, doublings: u32) -> Self {
         Self { pause: (limits.retry_min * (1 << doublings)).min(limits.retry_max), ..Self::new(limits) }
     }
@@ -30,7 +30,7 @@ impl Retry {
         self.at.get_or_insert(now + self.pause);
     }
 
-    /// An answer came: starts anew if something is still `outstanding`, else rests.
+    /// Handles a response: restarts the timer if messages are `outstanding`, and stops it otherwise.
     pub(super) fn answered(&mut self, now: Instant, limits: &Limits, outstanding: bool) {
         if !self.fired || !outstanding {
             self.pause = limits.retry_min;

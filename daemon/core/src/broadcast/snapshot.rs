@@ -16,7 +16,7 @@ pub(super) struct Snapshots {
     /// Asked for with `Freeze`, at this applied index.
     freezing: Option<LogIndex>,
     frozen: Option<Frozen>,
-    /// Where another replica's newcomers go on, with help from this one.
+    /// The index from which the log is kept for learners that fetch a shared snapshot.
     shared: Option<LogIndex>,
     /// Pulls that wait for a snapshot: at most one per peer.
     pulls: Vec<(usize, Ballot, LogIndex)>,
@@ -38,7 +38,7 @@ impl Snapshots {
         self.fetched
     }
 
-    /// Keeps the frozen state: someone is still at it.
+    /// Postpones the expiry of a snapshot that is still in use.
     pub(super) fn touch(&mut self, now: Instant) {
         if let Some(frozen) = &mut self.frozen {
             frozen.used = now;
@@ -50,7 +50,7 @@ impl Snapshots {
         self.pulls.retain(|(peer, ..)| *peer < first);
     }
 
-    /// Nothing is wanted of anybody: who offered it did so in a view that is over. What is at hand stays.
+    /// Cancels the fetch at the end of a view. A complete snapshot is kept.
     pub(super) fn forget_wanted(&mut self) {
         self.wanted = None;
     }
@@ -70,7 +70,7 @@ impl Snapshots {
         (id.index >= log.start() && log.stop().is_none_or(|stop| id.index <= stop)).then_some(id)
     }
 
-    /// Below what the log must be kept for snapshots.
+    /// The first log index that snapshot transfers still need.
     fn hold(&self) -> Option<LogIndex> {
         let frozen = self.frozen.map(|frozen| frozen.id.index);
         self.freezing.into_iter().chain(frozen).chain(self.shared).min()
@@ -78,8 +78,8 @@ impl Snapshots {
 }
 
 impl Broadcast {
-    /// Keeps the log from here on, as long as that is not too much: newcomers that another replica leads to a snapshot can
-    /// then go on with it if this one comes to lead.
+    /// Retains the log from `from`, within limits, so that learners can finish with a shared snapshot if this replica
+    /// becomes leader.
     pub const fn share(&mut self, from: Option<LogIndex>) {
         self.snapshots.shared = from;
     }
@@ -97,7 +97,7 @@ impl Broadcast {
     }
 
     fn compact(&mut self) {
-        // Many at a time: to look at the oldest entry is to wait for memory.
+        // Compact in batches, since reading the oldest entry is a cache miss.
         if self.log_bytes() < self.limits.tail_min.saturating_add(self.limits.tail_min / 16) {
             return;
         }
@@ -172,7 +172,7 @@ impl Broadcast {
         })
     }
 
-    /// Lets the frozen state go. Whoever was to get it waits for another.
+    /// Releases the frozen snapshot. Its receivers wait for a new one.
     pub(super) fn thaw(&mut self) {
         let Some(frozen) = self.snapshots.frozen.take() else { return };
         self.counters.thawed += 1;
@@ -220,8 +220,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// The state machine has let `snapshot` go by itself: it is offered to nobody any more, and whoever was to get
-    /// it is planned for anew.
+    /// The state machine has dropped `snapshot`. Stops offering it and plans new Syncs for its receivers.
     pub fn snapshot_dropped(&mut self, now: Instant, snapshot: SnapshotId) {
         if self.snapshots.frozen.is_some_and(|frozen| frozen.id == snapshot) {
             self.thaw();
@@ -229,7 +228,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// A Sync or an adoption stands on `snapshot`, which `from` has.
+    /// Fetches the snapshot that a Sync or an adoption needs from `from`.
     pub(super) fn want(&mut self, from: NodeId, snapshot: SnapshotId) {
         if self.snapshots.fetched == Some(snapshot) || self.snapshots.wanted == Some((from, snapshot)) {
             return;
@@ -256,8 +255,8 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// The source no longer has `snapshot`, or what came was not it. The next piece of the Sync or the adoption
-    /// that stands on it asks again, or names a newer one.
+    /// The fetch failed or did not verify. The next chunk of the Sync or adoption restarts it, or names a newer
+    /// snapshot.
     pub fn snapshot_lost(&mut self, now: Instant, snapshot: SnapshotId) {
         if self.snapshots.wanted.is_some_and(|(_, wanted)| wanted == snapshot) {
             self.snapshots.wanted = None;
@@ -273,7 +272,7 @@ impl Broadcast {
         self.thaw();
         self.snapshots.freezing = None;
         self.snapshots.fetched = None;
-        // What was to be applied or frozen of the replaced log is not there any more.
+        // Pending Decided and Freeze outputs refer to the replaced log.
         self.outputs.retain(|output| !matches!(output, Output::Decided { .. } | Output::Freeze));
         self.log.reset(snapshot.index, snapshot.chain);
         self.note_replaced();
@@ -282,7 +281,7 @@ impl Broadcast {
         self.outputs.push_back(Output::Install { snapshot });
     }
 
-    /// Lets a frozen state go that nobody asks after any more.
+    /// Releases an idle frozen snapshot.
     pub(super) fn snapshot_timeout(&mut self, now: Instant) {
         let Some(frozen) = self.snapshots.frozen else { return };
         if now.saturating_since(frozen.used) < self.limits.patience {

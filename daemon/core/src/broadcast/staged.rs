@@ -7,7 +7,7 @@ use haystack_wire::message::broadcast::Entries;
 use super::log::{Log, weight};
 use crate::digest;
 
-/// How a piece fitted.
+/// The result of staging a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
     /// It brought something new.
@@ -16,7 +16,7 @@ pub(super) enum Fit {
     Repeated,
     /// It lies beyond what is there.
     Gap,
-    /// It would be too much.
+    /// The staging limit would be exceeded.
     Full,
     /// It does not continue the local log.
     Foreign,
@@ -44,7 +44,7 @@ impl Staged {
         Self { snapshot: None, base, end, pieces: Vec::new(), chains: Vec::new(), chain, weight: 0 }
     }
 
-    /// Stands on a snapshot.
+    /// Starts staging the entries that follow `snapshot`.
     pub(super) const fn on_snapshot(snapshot: SnapshotId, end: LogIndex) -> Self {
         Self {
             snapshot: Some(snapshot),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_fit_in_any_repetition_but_never_leave_a_hole() {
+    fn duplicate_chunks_are_tolerated_and_gaps_rejected() {
         let mut staged = Staged::on_log(LogIndex(2), chain_of([0, 1]), LogIndex(6));
         let mut take = |first: u8, values: &[u8], most| {
             let entries = values.iter().map(|value| entry(*value)).collect();
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn another_log_is_no_continuation() {
+    fn chunk_with_different_chain_hash_is_rejected() {
         let mut staged = Staged::on_log(LogIndex(1), chain_of([0]), LogIndex(6));
         assert_eq!(
             staged.take(LogIndex(1), chain_of([9]), &Entries::from_iter([entry(1)]), 1000),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_counts_once_it_is_at_hand() {
+    fn staging_is_incomplete_until_snapshot_is_fetched() {
         let id = SnapshotId { index: LogIndex(3), digest: 7, chain: chain_of([0, 1, 2]) };
         let mut staged = Staged::on_snapshot(id, LogIndex(4));
         assert_eq!(staged.take(LogIndex(3), id.chain, &Entries::from_iter([entry(3)]), 1000), Fit::Extended);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_gets_each_entry_once_of_pieces_that_overlap_overflow_and_go_too_far() {
+    fn overlapping_and_oversized_chunks_append_each_entry_once() {
         let of = |values: core::ops::Range<u8>| values.map(entry).collect::<Entries>();
         let mut staged = Staged::on_log(LogIndex::ZERO, digest::EMPTY, LogIndex(8));
         let five = 5 * weight(&entry(0));

@@ -16,14 +16,14 @@ use crate::mutation::mutated;
 pub(super) enum Flow {
     /// It has not promised this ballot: it is sent Prepare.
     Unpromised,
-    /// It needs a snapshot: one that is not frozen yet, or that was let go because nothing came from it. It is
-    /// sent Prepare, and planned for when it is heard from.
+    /// The follower needs a snapshot that is not frozen yet or has expired. It gets Prepares, and a new Sync when it
+    /// responds.
     Waiting,
     /// It is sent the log.
     Open(Stream),
 }
 
-/// A position in the log that moves towards its end.
+/// The replication progress of one follower.
 #[derive(Debug)]
 pub(super) struct Stream {
     /// The Sync under way.
@@ -36,7 +36,7 @@ pub(super) struct Stream {
     poke: bool,
     /// Nothing more until an answer to the poke comes.
     held: bool,
-    /// The missing position that `next` went back to, so that it goes there once.
+    /// The last gap that `next` was rewound to. Prevents retransmitting it twice.
     rewound: Option<LogIndex>,
 }
 
@@ -48,7 +48,7 @@ struct Plan {
     snapshot: Option<SnapshotId>,
 }
 
-/// A message to be made, the same for every follower it is equal for.
+/// Describes a message, so that followers at the same position can share it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Outgoing {
     plan: Option<Plan>,
@@ -69,15 +69,15 @@ impl Stream {
         self.snapshot().is_some()
     }
 
-    /// Nothing came back for a while: one message that will be answered, and no flood behind it. It asks where the
-    /// follower is before anything is sent twice: a large entry may still be on its way.
+    /// After a timeout, sends one probe and pauses the stream. Retransmitting at once could duplicate a large entry in
+    /// flight.
     pub(super) const fn probe(&mut self) {
         self.poke = true;
         self.rewound = None;
         self.held = self.plan.is_some();
     }
 
-    /// What the next message is about: a question is the Sync's, also if Accepts were sent behind it.
+    /// The index of the next message. A probe refers to the pending Sync, even if Accepts followed it.
     fn position(&self) -> LogIndex {
         let end = self.plan.filter(|_| self.held).map(|plan| plan.end);
         end.map_or(self.next, |end| end.min(self.next))
@@ -94,7 +94,8 @@ impl Stream {
     }
 }
 
-/// Rule 3: where the follower's log may begin to differ from the adopted one.
+/// Rule 3: where the follower's log may start to differ. Logs of the same round agree on their common length; otherwise
+/// only the decided prefix is certain.
 fn sync_start(promised: &Promised, leader: &Leader, len: LogIndex, without_min: bool) -> LogIndex {
     if promised.accepted_round != leader.adopted_round {
         return promised.decided;
@@ -155,20 +156,19 @@ impl Broadcast {
         if more {
             follower.retry.answered(now, &self.limits, true);
             if peer < self.voters {
-                // A newcomer's progress decides nothing.
+                // Only a voter's progress counts, since a learner cannot help to decide.
                 self.progress_at = now;
             }
         } else if stream.held {
-            // The answer to a probe is the truth: what was sent above was lost, or what seemed confirmed was said of an
-            // earlier Sync, and came late.
+            // A probe reply is authoritative: later chunks were lost, or `confirmed` came from a delayed reply to an
+            // earlier Sync.
             stream.next = from;
         }
         if more || stream.held {
             stream.confirmed = from;
         }
         stream.next = stream.next.max(stream.confirmed);
-        // More than before may have been said ahead of the question, which is then answered next; or this was the answer to
-        // both. So it is asked again: a question is short.
+        // A reply that shows progress may predate the probe or answer it. Probes are cheap, so send another.
         stream.held &= more && from < stream.next.min(plan.end);
         stream.poke |= stream.held;
         if plan.snapshot.is_some() {
@@ -309,7 +309,7 @@ impl Broadcast {
         let Flow::Open(stream) = &follower.flow else { return None };
         let (first, len) = (stream.position(), self.len());
         let plan = stream.plan.filter(|plan| first < plan.end || stream.poke && first == plan.end);
-        // Behind a snapshot nothing can be accepted before it is installed; behind other Syncs it can, at once.
+        // Accepts may be pipelined after a Sync, unless the follower must first install a snapshot.
         let limit = match plan.or(stream.plan.filter(|plan| plan.snapshot.is_some())) {
             Some(plan) => plan.end,
             None => len,

@@ -1,4 +1,4 @@
-//! The broadcast by rule, at random over a small deterministic network, and with planted mistakes.
+//! Broadcast tests: per rule, under random faults, and with mutations.
 
 mod decide;
 mod flow;

@@ -1,4 +1,4 @@
-//! What the broadcast is told, what it tells, and its limits.
+//! Configuration, limits, inputs and outputs of the broadcast.
 
 use std::time::Duration;
 
@@ -75,7 +75,7 @@ impl Default for Limits {
     }
 }
 
-/// Who is who, and the bounds.
+/// The view's replicas and limits.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This replica.
@@ -144,7 +144,7 @@ pub enum ProposeError {
     Overloaded,
 }
 
-/// What the composer must do, in this order.
+/// Actions that the caller must perform in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send the same message to each. Losing, repeating, delaying or reordering it is safe; if a link refuses it,
@@ -171,9 +171,9 @@ pub enum Output {
     /// Fetch this snapshot's chunks, and call `snapshot_fetched` or `snapshot_lost`. It replaces an earlier Fetch;
     /// chunks already at hand of the same snapshot stay good, whoever they came from.
     Fetch {
-        /// Who has it.
+        /// The snapshot source.
         from: NodeId,
-        /// What.
+        /// The snapshot to fetch.
         snapshot: SnapshotId,
     },
     /// Replace the state machine by this fetched snapshot now, before any other call: `applied()` is already its

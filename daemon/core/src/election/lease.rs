@@ -1,4 +1,4 @@
-//! The leader's lease: which promises are lent to it, and until when it may count on them.
+//! The leader's side of read leases.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::mutation::mutated;
 
 /// Questions whose time is remembered. A lease takes fewer rounds; an answer to an older question counts for nothing.
 const ASKED_MOST: usize = 64;
-/// Of four parts of a lease, those that the leader counts on.
+/// The leader uses only this many quarters of a lease, to allow for clock drift.
 const SURE_QUARTERS: u32 = 3;
 
 /// What a leader knows of its own lease.
@@ -21,15 +21,15 @@ const SURE_QUARTERS: u32 = 3;
 pub(super) struct Lease {
     /// When questions were first sent.
     asked: VecDeque<(Seq, Instant)>,
-    /// The ballot in which everything was given back.
+    /// The ballot in which this leader released its leases.
     given_back: Ballot,
-    /// The ballot whose leader has given back what this replica lent.
+    /// The ballot whose leader released this replica's grant.
     taken_back: Ballot,
 }
 
 impl Election {
-    /// Whether this replica leads and nobody else can decide anything at `now`: reads need no round. `now` must have been
-    /// read from the clock after everything came that is answered by it.
+    /// Whether this leader holds leases from a majority, so that reads need no round. Any new leader would need a
+    /// promise from one of that majority. `now` must be sampled after the reads arrived.
     pub fn has_lease(&mut self, now: Instant, state: &State) -> bool {
         self.note(now, state);
         let Some(ballot) = state.leads() else { return false };
@@ -54,8 +54,8 @@ impl Election {
         }
     }
 
-    /// The lease that a question asks for, in milliseconds. Who has not adopted the log yet asks for none: candidates that take
-    /// turns would bind one replica each, and never a majority.
+    /// The lease to request, in milliseconds. Candidates request none: rivals could each bind one replica, and none
+    /// reach a majority.
     pub(super) fn wanted_lease(&self, state: &State) -> u16 {
         let may_ask = |ballot: &Ballot| {
             let kept = *ballot != self.lease.given_back || mutated!(self.config, LeaseGivenBackKept);
@@ -64,10 +64,10 @@ impl Election {
         if state.leads().as_ref().is_some_and(may_ask) { self.config.lease.as_millis() as u16 } else { 0 }
     }
 
-    /// Whether this replica lends its promise as `ask` wants.
+    /// Whether this replica grants the requested lease.
     pub(super) fn lends(&self, from: NodeId, ask: &Heartbeat, state: &State) -> bool {
         let leader = from == ask.ballot.node && ask.ballot == state.promised && ask.ballot == self.highest;
-        // A question may be overtaken by the word that nothing more is needed.
+        // A release may overtake an earlier request.
         ask.lease > 0 && leader && self.takeover.is_none() && self.lease.taken_back != ask.ballot
     }
 
@@ -94,7 +94,7 @@ impl Election {
         }
     }
 
-    /// Counts on nothing that was lent in `ballot` any more, and says so to all but `to`, which is told otherwise.
+    /// Releases the leases of `ballot` and notifies all peers except `to`, which gets HandOver.
     pub(super) fn give_back(&mut self, ballot: Ballot, to: NodeId) {
         if self.config.lease == Duration::ZERO {
             return;

@@ -14,7 +14,6 @@ pub(super) const SILENT_ROUNDS: u8 = 4;
 /// Another replica.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// Who.
     pub(super) node: NodeId,
     /// The newest question of ours that it answered.
     pub(super) answered: Seq,
@@ -24,7 +23,7 @@ pub(super) struct Peer {
     late: (Seq, Seq),
     /// Rounds in a row without its answer.
     pub(super) silent: u8,
-    /// The first question of ours whose answer counts again for what we tell others, since it was silent.
+    /// After a silence, the first request whose response lets this replica vouch for the peer again.
     pub(super) doubted: Seq,
     /// Its promise in that answer.
     pub(super) promised: Ballot,
@@ -32,9 +31,9 @@ pub(super) struct Peer {
     pub(super) leader: Ballot,
     /// Whether it was happy.
     pub(super) happy: bool,
-    /// When the newest question was first sent by whose answer it lends its promise to the ballot we lead in.
+    /// The start of the peer's latest lease in this ballot: when its request was first sent.
     pub(super) lends: Option<Instant>,
-    /// Where it last accepted, its log length and its decided index: told on, never judged here.
+    /// Its accepted round, log length and decided index, for the broadcast.
     position: (Ballot, LogIndex, LogIndex),
 }
 
@@ -73,10 +72,10 @@ impl Peer {
         self.answered >= round || self.late.1 == round
     }
 
-    /// Takes up an answer to question `seq`, unless it tells nothing that a newer or equal one has not told.
+    /// Records a response to request `seq`, unless it is stale or a duplicate.
     ///
-    /// A question may be answered twice with different truths, since questions are repeated within a round.
-    /// Promises only grow, which orders the two; a word of happiness stands until the next question.
+    /// A retransmitted request can get two different responses. Promises only grow, which orders them. `happy` stays
+    /// set until the next request.
     pub(super) fn take(&mut self, seq: Seq, ack: &HeartbeatAck) -> bool {
         let position = (ack.accepted_round, ack.len, ack.decided);
         let news = seq > self.answered

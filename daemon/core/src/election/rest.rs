@@ -1,4 +1,4 @@
-//! Rest: fewer rounds while nothing is wrong. See the module's documentation.
+//! Quiescence: a healthy group runs fewer rounds.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
@@ -8,21 +8,20 @@ use super::peers::Peer;
 use super::rounds::next_close;
 use super::{Election, State};
 
-/// Rounds in a row in which all must have been well.
+/// Consecutive healthy rounds before quiescence.
 const CONTENT_ROUNDS: u8 = 3;
-/// Between two rounds of a replica that rests.
+/// Interval between rounds during quiescence.
 const REST: Duration = Duration::from_secs(1);
 
 impl Election {
-    /// Another replica's node was not heard for longer than its heartbeats are apart: if this replica rests, it looks at
-    /// once who leads, and takes nobody's word from before.
+    /// Handles a missed node heartbeat: ends quiescence and distrusts the peer's earlier responses.
     pub fn doubt(&mut self, now: Instant, node: NodeId, state: &State) {
         self.note(now, state);
         self.end_rest(now, Some(node), state);
         self.tell_trust(state);
     }
 
-    /// Ends the rest if something is wrong with this replica itself: to be called whenever that may be so.
+    /// Ends quiescence if this replica is unhealthy. Call it after every state change.
     pub fn look(&mut self, now: Instant, state: &State) {
         let inputs = (state.promised, state.leading, state.progressing, state.may_lead);
         if self.looked != Some(inputs) {
@@ -53,7 +52,7 @@ impl Election {
 
     /// Leaves rounds out until the next second, if all is well.
     pub(super) fn begins_rest(&mut self, now: Instant) -> bool {
-        // Slow times are forgotten by rounds.
+        // A lengthened period shrinks only while rounds run.
         let quick = self.period < REST && self.learned.0 <= self.config.round;
         // A leader renews its lease with every round.
         let renews = self.leading.is_some() && !self.config.lease.is_zero();
@@ -61,14 +60,14 @@ impl Election {
         if begins {
             self.stats.rests += 1;
             self.rests = true;
-            // Reads may wait whose questions were lost.
+            // Pending reads may need a retransmission.
             self.repeat = (!self.reads.is_empty()).then(|| now + self.period);
             self.closes = next_close(now, REST);
         }
         begins
     }
 
-    /// Begins a round at once, if it rests. Until `doubted` has answered it, its word from before is told to nobody.
+    /// Ends quiescence and starts a round. Does not vouch for `doubted` until it responds.
     pub(super) fn end_rest(&mut self, now: Instant, doubted: Option<NodeId>, state: &State) {
         if !self.rests {
             return;
@@ -88,7 +87,7 @@ impl Election {
         }
     }
 
-    /// Reads whose answers were lost wait for the next round: it comes now.
+    /// Starts the next round early for reads whose responses were lost.
     pub(super) fn look_after_reads(&mut self, now: Instant, state: &State) {
         self.repeat = None;
         if !self.reads.is_empty() {

@@ -11,10 +11,10 @@ use super::{
     PATIENCE, PERIOD_LIMIT, QUARTERS, QUICK_ROUNDS, ROUND_TRIPS, State, URGENT, WORRIED,
 };
 
-/// A look at a long round, and what there is to see.
+/// A round-trip measurement that may end a lengthened round early.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Glance {
-    /// When it is.
+    /// When the result is checked.
     pub(super) at: Instant,
     /// A question that was asked [`GLANCE`] before.
     asked: Seq,
@@ -37,7 +37,7 @@ impl Election {
         self.end_rest_unless_well(now, state);
     }
 
-    /// Takes up a ballot. A higher one gives its maker time: patience starts again.
+    /// Records a ballot. A higher one restarts the takeover wait, so that its candidate has time to succeed.
     fn learn(&mut self, ballot: Ballot) {
         if ballot <= self.highest {
             return;
@@ -107,8 +107,8 @@ impl Election {
         self.peers.iter().any(|peer| peer.answered >= since && peer.happy && peer.leader >= self.highest)
     }
 
-    /// From which question on answers may be claimed to others as the state of things: the last judged round and
-    /// the present one, unless the end of the present one is overdue.
+    /// The oldest request whose responses may back a report of being happy. Covers the previous and the current round,
+    /// unless the current one is overdue.
     fn claimable(&self, now: Instant) -> Seq {
         if now > self.closes + self.period {
             Seq::MAX
@@ -126,7 +126,7 @@ impl Election {
         }
         self.learn(ask.ballot);
         if ask.nonce & WORRIED != 0 {
-            // A leader that is not sure of itself is not vouched for.
+            // Stop vouching for a leader whose own last round failed.
             self.end_rest(now, Some(from).filter(|from| *from == state.promised.node), state);
         }
         let since = self.claimable(now);
@@ -297,7 +297,7 @@ impl Election {
         let (learned, quick) = self.learned;
         if let Some(reached) = self.reached {
             let soon = (reached - self.opened) * ROUND_TRIPS <= self.period / 2;
-            // A long round counts for as many short ones: slow times are forgotten as soon, however slow they were.
+            // Weight the round by its length, so that recovery time does not depend on the period.
             let rounds = self.period.as_nanos() / self.config.round.as_nanos();
             let rounds = u16::try_from(rounds).unwrap_or(QUICK_ROUNDS).clamp(1, QUICK_ROUNDS);
             let quick = if soon && learned > Duration::ZERO { quick + rounds } else { quick };
@@ -314,7 +314,7 @@ impl Election {
     fn judge_leader(&mut self, now: Instant, happy: bool, state: &State) {
         let Some(ballot) = state.leads() else { return };
         let stranding = |peer: &Peer| peer.answered >= self.round && peer.promised > ballot;
-        // Who was to take over did not: leases come back with a new ballot.
+        // After a failed leadership transfer, leases require a new ballot.
         let kept = self.has_given_back(ballot);
         let strands = happy && state.may_lead && (kept || self.peers.iter().any(stranding));
         self.stranded = if strands { self.stranded.saturating_add(1) } else { 0 };
@@ -349,7 +349,7 @@ impl Election {
         }
     }
 
-    /// The newest question tells how long answers take by now.
+    /// Starts measuring the round trip of the latest request.
     fn next_glance(&self, now: Instant) -> Glance {
         Glance { at: now + GLANCE, asked: self.asked, took: None }
     }
@@ -358,7 +358,7 @@ impl Election {
     pub(super) fn glances(&mut self, now: Instant, state: &State) -> bool {
         let Some(glance) = self.glance.filter(|glance| glance.at <= now) else { return false };
         if let Some(took) = glance.took {
-            // What late answers have taught is out of date. Twice as long as needed, so that it is not taught again at once.
+            // Shrink the learned period, with a factor of two as hysteresis.
             self.learned.0 = self.learned.0.min(took * ROUND_TRIPS * 2);
         }
         let too_long = self.stretched() * 2 < self.period;
@@ -366,7 +366,7 @@ impl Election {
             self.stats.rounds_void += 1;
             self.open_round(now, state);
         } else {
-            // The answers to the question of the round may be those of slow times.
+            // Use a new nonce, since responses to the old one may still be delayed.
             self.asked += 1;
             self.note_asked(now);
             self.glance = Some(self.next_glance(now));
@@ -375,8 +375,8 @@ impl Election {
         too_long
     }
 
-    /// Asks again those whose answer is missing, for the round or for a read, or whose answer is soon to be another:
-    /// everyone who is not happy yet while this replica is not, for a while.
+    /// Retransmits unanswered round and read requests. A newly unhappy replica also polls unhappy peers, whose state
+    /// may change soon.
     pub(super) fn repeat_questions(&mut self, now: Instant, state: &State) {
         let hurry = self.unhappy < HURRY_ROUNDS && !self.happy(self.fresh, state);
         let (oldest, newest) = self.reads.span().unwrap_or_default();

@@ -114,7 +114,7 @@ fn rule_7_decided_is_what_a_majority_has_in_this_ballot() {
 
 #[test]
 fn rule_7_entries_of_earlier_rounds_are_decided_by_this_ballots_acknowledgements() {
-    // Faults 1: an old entry is not decided by being on a majority, but by this ballot's acknowledgements.
+    // An old entry is decided only by acknowledgements in this ballot, even if a majority holds it.
     let mut solo = Solo::follower(3, &[1, 2]);
     solo.lead(5);
     solo.hear(1, promise(ballot(5, 0), ballot(1, 1), 2, 0));
@@ -163,8 +163,7 @@ fn rule_9_nothing_follows_a_stop_sign() {
 }
 
 #[test]
-fn rule_9_a_decided_stop_sign_is_told_until_it_is_known() {
-    // Faults 7: the stop-sign's decide was lost and never sent again.
+fn rule_9_stop_sign_decision_is_resent_until_followers_know_it() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let mine = ballot(1, 0);
     solo.core.propose(Entry { kind: EntryKind::StopSign, body: Bytes::new() }).unwrap();

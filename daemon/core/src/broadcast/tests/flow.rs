@@ -22,7 +22,7 @@ fn a_group_of_one_decides_with_the_flush() {
 }
 
 #[test]
-fn one_turn_is_one_accept_for_all_followers_and_covers_only_what_is_new() {
+fn flush_sends_one_shared_accept_with_only_new_entries() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let said = solo.propose(&[1, 2, 3]);
     assert_eq!(said, [(vec![1, 2], accept(MINE, &[1, 2, 3], 0, 0))]);
@@ -58,7 +58,7 @@ fn replies_wait_for_nothing_but_a_majority() {
 }
 
 #[test]
-fn followers_hear_soon_what_is_decided_even_if_nothing_else_goes_out() {
+fn idle_leader_announces_decided_index() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.propose(&[1]);
     assert!(solo.hear(1, accepted(MINE, 1)).is_empty());
@@ -76,7 +76,7 @@ fn followers_hear_soon_what_is_decided_even_if_nothing_else_goes_out() {
 }
 
 #[test]
-fn a_window_bounds_what_is_on_its_way_to_a_slow_follower_and_to_no_other() {
+fn full_window_blocks_only_the_slow_follower() {
     let mut solo = Solo::leader(3, 1, Limits { window: 10_000, chunk: 2000, ..Limits::default() });
     let mut slow = 0;
     for round in 1..=50 {
@@ -103,7 +103,7 @@ fn a_followers_credit_narrows_its_window() {
 }
 
 #[test]
-fn what_is_in_flight_is_bounded_and_refused_before_it_is_appended() {
+fn proposal_over_inflight_limit_is_refused_without_appending() {
     let mut solo = Solo::leader(3, 1, Limits { inflight: 3 * (100 + ENTRY_OVERHEAD), ..Limits::default() });
     (0..3).for_each(|_| assert!(solo.core.propose(big(100)).is_ok()));
     assert_eq!(solo.core.propose(big(0)), Err(ProposeError::Overloaded));
@@ -117,7 +117,7 @@ fn what_is_in_flight_is_bounded_and_refused_before_it_is_appended() {
 
 #[test]
 fn a_long_round_trip_repeats_no_entry() {
-    // Faults 37: endless resending of what is already there. Here nothing is lost, but answers take 450 ms.
+    // Nothing is lost, but replies take 450 ms.
     let mut solo = Solo::leader(3, 1, Limits { announce: Duration::from_secs(60), ..Limits::default() });
     let mut total = 0;
     let mut sent = Vec::new();
@@ -184,7 +184,7 @@ fn a_heartbeat_repairs_a_lost_tail_a_lost_sync_and_a_lost_promise() {
 }
 
 #[test]
-fn a_followers_own_view_of_the_leaders_heartbeat_repairs_too() {
+fn follower_detects_loss_from_leader_heartbeat() {
     let mut solo = Solo::follower(3, &[1, 2]);
     let one = ballot(1, 1);
     assert!(solo.observe(1, one, one, 4).is_empty(), "the tail may be on its way");
@@ -197,7 +197,7 @@ fn a_followers_own_view_of_the_leaders_heartbeat_repairs_too() {
 }
 
 #[test]
-fn a_link_that_takes_messages_again_is_made_good_at_once() {
+fn writable_link_triggers_immediate_repair() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.propose(&[1, 2]);
     solo.hear(1, accepted(MINE, 2));
@@ -296,7 +296,7 @@ fn a_follower_behind_the_log_gets_a_snapshot_and_then_the_tail() {
 }
 
 #[test]
-fn who_comes_to_lead_can_go_on_with_a_snapshot_that_was_shared() {
+fn new_leader_can_reuse_shared_snapshot() {
     let limits = Limits { tail_min: 0, tail_lagging: 0, ..Limits::default() };
     let mut solo = Solo::with(3, limits);
     solo.lead(1);
@@ -374,7 +374,7 @@ fn a_transfer_under_way_is_not_cut_short_by_the_next_laggard() {
 }
 
 #[test]
-fn a_state_behind_the_stop_sign_is_not_offered() {
+fn snapshot_past_stop_sign_is_not_offered() {
     let limits = Limits { tail_min: 0, tail_lagging: 0, ..Limits::default() };
     let mut solo = Solo::with(3, limits);
     solo.lead(1);
@@ -391,7 +391,7 @@ fn a_state_behind_the_stop_sign_is_not_offered() {
 }
 
 #[test]
-fn strangers_and_nonsense_are_counted_and_change_nothing() {
+fn unknown_senders_and_invalid_messages_are_counted_and_ignored() {
     let mut solo = Solo::follower(3, &[1]);
     let stranger = haystack_wire::ids::NodeId([99; 16]);
     solo.core.handle_message(solo.now, stranger, prepare(Ballot { n: 9, priority: 0, node: stranger }));
@@ -417,7 +417,7 @@ fn a_nack_alone_makes_nobody_a_candidate_and_only_a_higher_one_deposes() {
 }
 
 #[test]
-fn tiny_limits_hold_together() {
+fn tiny_limits_are_consistent() {
     let limits = tiny();
     assert!(limits.stage > limits.tail_transfer + limits.inflight);
     let limits = Limits::default();
@@ -426,7 +426,7 @@ fn tiny_limits_hold_together() {
 }
 
 #[test]
-fn a_leader_progresses_unless_what_it_sent_waits_for_an_election_timeout() {
+fn leader_is_stalled_after_election_timeout_without_decision() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let stall = Limits::default().stall;
     solo.wait(stall * 10);

@@ -306,7 +306,7 @@ impl BroadcastSim {
         assert!(entries.len() <= 1 || weight <= self.config.limits.chunk, "rule 10");
     }
 
-    /// BAL, LOG, MEM.
+    /// Checks a replica's ballot, log and memory invariants.
     fn check(&mut self, node: usize) {
         let Some(replica) = &mut self.nodes[node] else { return };
         let core = &replica.core;

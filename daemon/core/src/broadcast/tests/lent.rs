@@ -1,4 +1,4 @@
-//! Promises that are lent.
+//! The follower's side of read leases.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use super::solo::{Solo, prepare, promise};
 const LENGTH: Duration = Duration::from_millis(300);
 const MOMENT: Duration = Duration::from_millis(1);
 
-/// A follower of node 1 that has just lent its promise.
+/// A follower that has just granted node 1 a lease.
 fn lender() -> Solo {
     let mut solo = Solo::follower(3, &[10, 11]);
     solo.core.lend(id(1), LENGTH);
-    // It stands still between reading the clock and saying so.
+    // The process stalls between reading the clock and sending the grant.
     solo.now += LENGTH;
     assert!(solo.say().is_empty());
     solo
 }
 
 #[test]
-fn a_lent_promise_stands_until_it_is_over_and_then_the_highest_that_asked_is_answered() {
+fn lease_defers_prepares_and_highest_is_promised_at_expiry() {
     let mut solo = lender();
     assert!(solo.hear(2, prepare(ballot(5, 2))).is_empty());
     assert!(solo.hear(0, prepare(ballot(4, 0))).is_empty());
@@ -33,7 +33,7 @@ fn a_lent_promise_stands_until_it_is_over_and_then_the_highest_that_asked_is_ans
 }
 
 #[test]
-fn who_has_lent_its_promise_does_not_take_over() {
+fn replica_does_not_campaign_during_granted_lease() {
     let mut solo = lender();
     assert!(solo.lead(5).is_empty());
     assert_eq!(solo.core.role(), Role::Follower { leader: ballot(1, 1) });
@@ -42,14 +42,14 @@ fn who_has_lent_its_promise_does_not_take_over() {
 }
 
 #[test]
-fn the_leader_itself_may_go_on_to_another_ballot() {
+fn lease_holder_may_raise_its_ballot() {
     let mut solo = lender();
     assert_eq!(solo.hear(1, prepare(ballot(5, 1))).len(), 1);
     assert!(solo.hear(2, prepare(ballot(6, 2))).is_empty(), "it is still lent");
 }
 
 #[test]
-fn what_is_given_back_is_free_at_once_and_only_in_that_ballot() {
+fn release_ends_lease_only_for_matching_ballot() {
     let mut solo = lender();
     assert!(solo.hear(2, prepare(ballot(5, 2))).is_empty());
     solo.core.give_back(solo.now, ballot(0, 1));

@@ -1,4 +1,4 @@
-//! Every planted mistake is noticed, by the same random runs that pass without it.
+//! The random runs must detect every mutation.
 
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
@@ -11,7 +11,7 @@ thread_local! {
     static EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `run` without a word about its panic, and tells that.
+/// Runs `run` silently and returns its panic message, if any.
 fn violation(run: impl FnOnce()) -> Option<String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -46,10 +46,10 @@ fn caught(what: &str, mutations: Mutations, adjust: impl Fn(&mut Chaos)) {
 }
 
 #[test]
-fn every_planted_mistake_is_noticed() {
+fn every_mutation_is_detected() {
     for mutation in Mutation::BROADCAST {
         match mutation {
-            // Needs an old acknowledgement at the right moment: among the rules.
+            // Needs a precisely timed stale acknowledgement, so a rule 6 test covers it.
             Mutation::AckWithoutBallot => {}
             Mutation::BallotReused => {
                 caught("BallotReused", Mutations::only(mutation), |chaos| chaos.reuse = true);

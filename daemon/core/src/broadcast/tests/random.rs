@@ -203,7 +203,7 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
     }
     println!("{count} seeds, {decided} entries decided, {sum:#?}");
     assert!(decided as u64 > 20 * count, "the faults leave room for decisions");
-    // What correct peers and these limits exclude is named here, and has its test among the rules.
+    // Counters that correct peers cannot reach with these limits. Directed tests cover them.
     let excluded = [
         "drop_stranger",
         "drop_misrouted",
@@ -211,7 +211,7 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
         "drop_stage_full",
         "drop_unpromised",
         "drop_sync_below_decided",
-        // One view only: those that follow are the business of groups.
+        // The group tests cover view changes.
         "views",
         "views_behind",
         "learners_renewed",
@@ -233,6 +233,6 @@ fn utob_holds_for_many_more_seeds() {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn same_seed_reproduces_run() {
     assert_eq!(run(7, Mutations::none(), |_| ()), run(7, Mutations::none(), |_| ()));
 }

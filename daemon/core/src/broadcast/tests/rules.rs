@@ -1,4 +1,4 @@
-//! Directed schedules, by number of the rule that they hold.
+//! Directed tests of replication rules 1 to 5.
 
 use haystack_wire::ids::Ballot;
 use haystack_wire::message::broadcast::BroadcastMessage as Message;
@@ -37,7 +37,6 @@ fn rule_1_a_candidate_promises_itself_first() {
 
 #[test]
 fn rule_1_a_late_prepare_resets_nothing() {
-    // Faults 8: a stale promise record after a repeated Prepare.
     let mut solo = Solo::follower(3, &[10, 11]);
     assert_eq!(solo.hear(1, prepare(ballot(1, 1))).len(), 1);
     let said = solo.hear(1, prepare(ballot(1, 1)));
@@ -214,7 +213,7 @@ fn rule_4_a_sync_is_taken_whole_or_not_at_all() {
 }
 
 #[test]
-fn rule_4_a_late_word_of_an_earlier_sync_does_not_hold_up_the_present_one() {
+fn rule_4_late_reply_to_earlier_sync_does_not_stall_current_sync() {
     let first = |said: &Said| match said[..] {
         [(ref to, Message::Sync { first, .. })] if to[..] == [2] => first.0,
         _ => panic!("{said:?}"),
@@ -225,7 +224,7 @@ fn rule_4_a_late_word_of_an_earlier_sync_does_not_hold_up_the_present_one() {
     let said = solo.hear(2, promise(ballot(9, 0), NEVER, 0, 0));
     assert_eq!(first(&said), 0);
     solo.hear(1, accepted(ballot(9, 0), 4));
-    // Said when more was staged, of a Sync that another one has replaced since.
+    // A delayed progress report for a superseded Sync.
     solo.hear(2, Message::Pull { ballot: ballot(9, 0), from: at(3) });
     let probe: Said = solo
         .wait(Limits::default().retry_min * 2)
@@ -258,7 +257,7 @@ fn rule_4_within_a_round_a_sync_only_extends() {
 }
 
 #[test]
-fn rule_4_what_is_staged_dies_with_the_promise_but_a_fetched_snapshot_stays() {
+fn rule_4_new_promise_drops_staged_entries_but_keeps_snapshot() {
     let mut solo = Solo::follower(3, &[1]);
     let log = [1, 2, 3, 4, 5, 6];
     solo.hear(2, prepare(ballot(2, 2)));
@@ -339,7 +338,7 @@ fn rule_5_a_gap_is_buffered_asked_for_and_filled() {
 }
 
 #[test]
-fn rule_5_the_gap_buffer_is_bounded_and_keeps_what_is_near() {
+fn rule_5_full_gap_buffer_keeps_lowest_indexes() {
     let log: Vec<u64> = (0..40).collect();
     let mut solo = Solo::with(3, tiny());
     solo.follows(ballot(1, 1), &log[..1]);

@@ -1,5 +1,4 @@
-//! Slow lines and large entries: what is under way is not sent twice, what was overtaken is told again, and only a leader that
-//! gets on keeps its role.
+//! Retransmission and leader progress with slow links and large entries.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use super::solo::{MINE, Solo, accepted, at, big, prepare, promise, sent_to};
 
 #[test]
 fn a_large_entry_of_a_sync_that_is_slow_is_sent_once() {
-    // Faults 37 again: over a slow line one entry takes longer than the pause before a question.
+    // On a slow link, one entry takes longer than the probe timeout.
     let mut solo = Solo::new(3);
     solo.follows(ballot(1, 1), &[]);
     let limits = Limits::default();
@@ -31,7 +30,7 @@ fn a_large_entry_of_a_sync_that_is_slow_is_sent_once() {
 }
 
 #[test]
-fn a_leader_has_time_for_what_is_large() {
+fn large_entry_extends_progress_timeout() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let stall = Limits::default().stall;
     solo.core.propose(big(1 << 20)).unwrap();
@@ -43,7 +42,7 @@ fn a_leader_has_time_for_what_is_large() {
 }
 
 #[test]
-fn a_leader_has_time_for_what_other_groups_have_sent_before() {
+fn link_backlog_extends_progress_timeout() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let stall = Limits::default().stall;
     solo.core.propose(entry(1)).unwrap();
@@ -59,7 +58,7 @@ fn a_leader_has_time_for_what_other_groups_have_sent_before() {
 }
 
 #[test]
-fn a_leader_has_time_while_links_have_no_room_for_its_group() {
+fn full_links_extend_progress_timeout() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let stall = Limits::default().stall;
     solo.core.propose(entry(1)).unwrap();
@@ -74,7 +73,7 @@ fn a_leader_has_time_while_links_have_no_room_for_its_group() {
 }
 
 #[test]
-fn what_a_candidate_pulls_again_while_it_is_on_its_way_is_sent_once() {
+fn repeated_pull_is_ignored_while_reply_is_in_flight() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.core.propose(big(1 << 20)).unwrap();
     solo.say();
@@ -91,7 +90,7 @@ fn what_a_candidate_pulls_again_while_it_is_on_its_way_is_sent_once() {
 }
 
 #[test]
-fn one_answer_to_a_piece_and_the_question_behind_it_is_followed_by_another_question() {
+fn single_reply_to_chunk_and_probe_triggers_another_probe() {
     let mut solo = Solo::with(3, Limits { chunk: 70, ..Limits::default() });
     solo.follows(ballot(1, 1), &[]);
     solo.follows(ballot(2, 2), &[1, 2, 3, 4]);
@@ -107,7 +106,7 @@ fn one_answer_to_a_piece_and_the_question_behind_it_is_followed_by_another_quest
 }
 
 #[test]
-fn what_is_decided_is_told_again_to_who_had_not_accepted_it() {
+fn decided_index_is_resent_to_follower_that_lacked_the_entry() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.propose(&[1]);
     solo.propose(&[2]);
@@ -123,7 +122,7 @@ fn what_is_decided_is_told_again_to_who_had_not_accepted_it() {
 }
 
 #[test]
-fn a_newcomer_that_gets_on_keeps_no_leader_that_decides_nothing() {
+fn learner_progress_does_not_count_as_leader_progress() {
     let mut solo = Solo::leader(3, 1, Limits { chunk: 70, window: 70, ..Limits::default() });
     solo.applies = false;
     let log: Vec<u64> = (1..=9).collect();

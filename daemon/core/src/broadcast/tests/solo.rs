@@ -22,7 +22,7 @@ pub(super) struct Solo {
     pub(super) applies: bool,
 }
 
-/// What was said, and to whom.
+/// Sent messages with their receivers.
 pub(super) type Said = Vec<(Vec<usize>, BroadcastMessage)>;
 
 pub(super) fn at(index: u64) -> LogIndex {
@@ -160,7 +160,7 @@ impl Solo {
         self.say()
     }
 
-    /// Takes a message, in a turn of its own.
+    /// Delivers a message and flushes.
     pub(super) fn hear(&mut self, from: usize, message: BroadcastMessage) -> Said {
         self.core.handle_message(self.now, id(from), message);
         self.say()
@@ -199,7 +199,7 @@ impl Solo {
         said
     }
 
-    /// Ends the turn.
+    /// Flushes and returns the sent messages.
     pub(super) fn say(&mut self) -> Said {
         self.core.flush(self.now);
         let mut said = Said::new();

@@ -139,7 +139,7 @@ fn the_chained_cut_with_a_dead_end_finds_one_leader() {
 }
 
 #[test]
-fn a_bridge_of_three_groups_leads() {
+fn only_replica_bridging_three_network_partitions_leads() {
     for seed in 0..40 {
         // Three pairs and one bridge: only the bridge has a majority of seven.
         let mut sim = ElectionSim::start(seed, 7);
@@ -210,7 +210,7 @@ fn an_isolated_replica_returns_without_deposing_the_leader() {
 }
 
 #[test]
-fn a_stranded_replica_is_won_back_by_the_leader_itself() {
+fn leader_raises_ballot_to_regain_replica_with_higher_promise() {
     for seed in 0..40 {
         let mut sim = ElectionSim::start(seed, 3);
         let leader = sim.settle();
@@ -289,7 +289,7 @@ fn a_hand_over_results_in_the_new_leader_within_two_round_trips() {
             replica.election.hand_over(now, &replica.state, super::harness::node(to));
             sim.flush(leader);
             let took = sim.run_until(ms(100), |sim| sim.active_leader() == Some(to)).expect("no hand-over");
-            // The word, Prepare, Promise, Sync: two round trips of at most 1 ms.
+            // HandOver, Prepare, Promise, Sync: two round trips of at most 1 ms.
             assert!(took <= ms(2), "{count} replicas, seed {seed}: {took:?}");
             sim.run(ms(10_000));
             assert_eq!(sim.shared.leads.len(), 2, "{count} replicas, seed {seed}");
@@ -298,7 +298,7 @@ fn a_hand_over_results_in_the_new_leader_within_two_round_trips() {
 }
 
 #[test]
-fn long_links_are_survived_too() {
+fn failover_works_on_high_latency_links() {
     for seed in 0..60 {
         let count = [3, 5][seed as usize % 2];
         let mut sim = ElectionSim::start(seed, count);
@@ -371,7 +371,7 @@ fn changing_cuts_stalls_and_deaths_are_survived_once_they_end() {
 }
 
 #[test]
-fn slow_times_are_forgotten_within_seconds() {
+fn period_recovers_within_seconds_after_high_latency() {
     for seed in 0..20 {
         let mut sim = ElectionSim::start(seed, 3);
         sim.settle();

@@ -46,7 +46,7 @@ fn many_read_rounds_are_confirmed_once_each_and_in_order() {
     assert_eq!(nonces.len(), 1000);
 }
 
-/// Its question ended with the links, and the next round of these slow times is 10 s away.
+/// The request is lost with its link, and high latency has put the next round 10 s away.
 #[test]
 fn a_read_whose_question_was_lost_is_asked_again_before_the_round_ends() {
     let mut bench = Bench::new(3).follows(3, 0);
@@ -77,7 +77,7 @@ fn a_read_whose_question_was_lost_is_asked_again_before_the_round_ends() {
 }
 
 #[test]
-fn who_does_not_lead_gets_no_confirmation() {
+fn non_leader_read_is_never_confirmed() {
     let mut sim = ElectionSim::start(4, 3);
     let leader = sim.settle();
     let follower = (leader + 1) % 3;
@@ -234,7 +234,7 @@ fn repeated_answers_of_one_replica_are_no_majority() {
 }
 
 #[test]
-fn a_new_leadership_of_the_same_replica_owes_nothing_to_the_old() {
+fn responses_from_previous_leadership_confirm_no_reads() {
     let (mut sim, leader, others) = led();
     let (now, old) = (sim.now, sim.nodes[leader].state);
     let nonce = sim.nodes[leader].election.read_round(now, &old);
@@ -283,7 +283,7 @@ fn asked_urgently(election: &mut Election) -> Vec<NodeId> {
 }
 
 #[test]
-fn a_replica_that_speaks_again_is_asked_reliably_again() {
+fn recovered_peer_gets_reliable_requests_again() {
     let (mut sim, leader, others) = led();
     sim.connect(|a, b| a != others[0] && b != others[0]);
     sim.run(ms(2000));

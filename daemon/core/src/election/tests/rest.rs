@@ -1,4 +1,4 @@
-//! Rounds that are left out while nothing is wrong, and what ends that.
+//! Entering and leaving quiescence.
 
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::election::{Heartbeat, HeartbeatAck, HeartbeatBody};
@@ -36,7 +36,7 @@ fn asked(bench: &mut Bench, urgently: bool) -> usize {
 }
 
 #[test]
-fn the_next_round_comes_with_the_next_second() {
+fn quiescent_replica_runs_one_round_per_second() {
     let mut bench = resting(1);
     let next = bench.election.poll_timeout().unwrap();
     assert!(next >= bench.now + ms(500) && next.as_nanos().is_multiple_of(1_000_000_000));
@@ -49,7 +49,7 @@ fn the_next_round_comes_with_the_next_second() {
 }
 
 #[test]
-fn who_doubts_its_leader_asks_at_once_and_vouches_for_it_only_when_it_has_answered() {
+fn silent_leader_is_polled_and_not_vouched_for_until_it_responds() {
     let mut bench = resting(1);
     bench.election.doubt(bench.now, node(1), &bench.state);
     bench.drain();
@@ -61,7 +61,7 @@ fn who_doubts_its_leader_asks_at_once_and_vouches_for_it_only_when_it_has_answer
 }
 
 #[test]
-fn only_worried_questions_end_the_rest_of_others() {
+fn only_requests_flagged_with_failed_round_end_quiescence() {
     for (nonce, rests) in [(0b100, true), (0b110, false)] {
         let mut bench = resting(1);
         let ask =
@@ -72,7 +72,7 @@ fn only_worried_questions_end_the_rest_of_others() {
 }
 
 #[test]
-fn a_leader_that_gets_nothing_done_does_not_rest() {
+fn stalled_leader_is_not_quiescent() {
     let mut bench = resting(0);
     bench.state.progressing = false;
     bench.election.look(bench.now, &bench.state);
@@ -81,7 +81,7 @@ fn a_leader_that_gets_nothing_done_does_not_rest() {
 }
 
 #[test]
-fn reads_whose_answers_are_lost_do_not_wait_for_the_end_of_a_rest() {
+fn read_with_lost_responses_is_retried_during_quiescence() {
     let mut bench = resting(0);
     let nonce = bench.election.read_round(bench.now, &bench.state);
     bench.drain();
@@ -96,7 +96,7 @@ fn reads_whose_answers_are_lost_do_not_wait_for_the_end_of_a_rest() {
 }
 
 #[test]
-fn reads_whose_questions_were_lost_before_a_rest_do_not_wait_for_its_end() {
+fn read_lost_before_quiescence_is_retried_during_it() {
     let mut bench = resting(0);
     bench.now = bench.election.poll_timeout().unwrap();
     bench.tick();
@@ -113,7 +113,7 @@ fn reads_whose_questions_were_lost_before_a_rest_do_not_wait_for_its_end() {
 }
 
 #[test]
-fn one_answer_to_a_read_does_not_make_up_for_the_others() {
+fn read_is_retried_after_minority_response() {
     let mut bench = resting_among(5, 0);
     let nonce = bench.election.read_round(bench.now, &bench.state);
     let ack = HeartbeatAck {

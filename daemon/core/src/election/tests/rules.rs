@@ -11,7 +11,7 @@ use crate::election::{N_LIMIT, Output};
 use crate::stats::Counter;
 
 #[test]
-fn an_answer_says_how_things_stand_at_that_moment() {
+fn heartbeat_response_reports_current_state() {
     let mut bench = Bench::new(3).follows(3, 1);
     let answer = bench.answer_to(2, ballot(4, 2));
     let state = bench.state;
@@ -86,7 +86,7 @@ fn an_ask_a_promise_and_an_answer_each_raise_the_next_ballot() {
 }
 
 #[test]
-fn every_higher_ballot_renews_the_patience() {
+fn higher_ballot_restarts_takeover_wait() {
     let mut bench = Bench::new(3).follows(3, 1);
     for n in 4..40 {
         bench.ack(2, ballot(n, 2), false);
@@ -126,7 +126,7 @@ fn about_to_take_over() -> Bench {
 }
 
 #[test]
-fn what_is_heard_in_the_jitter_counts() {
+fn messages_during_jitter_can_cancel_takeover() {
     let finish = |mut bench: Bench| {
         bench.now = bench.election.takeover.unwrap();
         bench.tick();
@@ -150,7 +150,7 @@ fn what_is_heard_in_the_jitter_counts() {
 }
 
 #[test]
-fn happiness_with_a_leader_of_the_past_stops_nobody() {
+fn peer_happy_with_old_leader_does_not_block_takeover() {
     let mut bench = Bench::new(3).follows(9, 1);
     for _ in 0..5 {
         bench.ack(2, ballot(3, 2), true);
@@ -176,7 +176,7 @@ fn a_takeover_asks_everybody_at_once() {
 }
 
 #[test]
-fn nobody_leads_beyond_the_highest_credible_number() {
+fn takeover_never_exceeds_ballot_limit() {
     let mut bench = Bench::new(3).follows(N_LIMIT, 1);
     for _ in 0..10 {
         bench.ack(2, bench.state.promised, false);
@@ -186,7 +186,7 @@ fn nobody_leads_beyond_the_highest_credible_number() {
 }
 
 #[test]
-fn a_replica_that_stands_down_does_not_found() {
+fn ineligible_replica_does_not_lead_at_bootstrap() {
     let mut bench = Bench::new(3);
     bench.state.may_lead = false;
     for _ in 0..10 {
@@ -202,7 +202,7 @@ fn a_replica_that_stands_down_does_not_found() {
 }
 
 #[test]
-fn a_stranded_replica_is_given_two_rounds_and_nothing_by_a_leader_that_stands_down() {
+fn leader_outbids_higher_promise_after_two_rounds_unless_standing_down() {
     for may_lead in [true, false] {
         let mut bench = Bench::new(3).follows(3, 0);
         bench.state.leading = Some(ballot(3, 0));
@@ -219,7 +219,7 @@ fn a_stranded_replica_is_given_two_rounds_and_nothing_by_a_leader_that_stands_do
 }
 
 #[test]
-fn a_role_in_a_ballot_that_is_promised_no_more_is_no_role() {
+fn leader_role_is_ignored_after_higher_promise() {
     let mut bench = Bench::new(3).follows(5, 1);
     bench.state.leading = Some(ballot(3, 0));
     let nonce = bench.election.read_round(bench.now, &bench.state);
@@ -312,7 +312,7 @@ fn a_stuck_leader_that_is_connected_does_not_take_over_from_itself() {
 }
 
 #[test]
-fn an_overdue_replica_claims_nothing() {
+fn replica_with_overdue_round_does_not_report_happy() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     bench.ack(1, ballot(3, 0), true);
@@ -330,7 +330,7 @@ fn an_overdue_replica_claims_nothing() {
 }
 
 #[test]
-fn what_was_heard_before_a_long_stall_is_claimed_no_more_after_it() {
+fn responses_from_before_long_stall_expire() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     bench.ack(1, ballot(3, 0), true);
@@ -342,7 +342,7 @@ fn what_was_heard_before_a_long_stall_is_claimed_no_more_after_it() {
 }
 
 #[test]
-fn lasting_lateness_is_judged_all_the_same() {
+fn consecutive_late_rounds_are_still_evaluated() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     for _ in 0..8 {
@@ -401,7 +401,7 @@ fn only_a_leader_hands_over_and_only_to_a_replica() {
 }
 
 #[test]
-fn what_no_replica_can_have_sent_is_dropped_and_counted() {
+fn invalid_messages_are_dropped_and_counted() {
     let mut bench = Bench::new(3).follows(3, 1);
     let (nonce, good) = (bench.nonce(), ballot(3, 1));
     bench.handle(7, HeartbeatBody::Answer(ack(nonce, good, true)));
@@ -451,7 +451,7 @@ fn within_a_round_later_promises_replace_earlier_ones_whatever_the_order_of_arri
 }
 
 #[test]
-fn a_word_of_happiness_stands_for_its_round() {
+fn happy_response_holds_for_whole_round() {
     let mut bench = Bench::new(3).follows(3, 1);
     bench.ack(1, ballot(3, 1), true);
     let mut later = ack(bench.nonce(), ballot(3, 1), false);
@@ -466,7 +466,7 @@ fn a_word_of_happiness_stands_for_its_round() {
 }
 
 #[test]
-fn anything_at_all_is_survived_within_bounds() {
+fn random_input_causes_no_panic_or_unbounded_growth() {
     let mut rng = Rng::from_u64(5);
     let mut bench = Bench::new(5).follows(3, 1);
     for turn in 0..50_000u64 {

@@ -83,7 +83,7 @@ fn rounds_take_four_round_trips_or_the_configured_time() {
 }
 
 #[test]
-fn a_long_round_ends_soon_after_slow_times() {
+fn lengthened_round_ends_early_when_latency_drops() {
     let mut bench = Bench::new(3).follows(3, 1);
     bench.election.set_rtt(ms(2500));
     bench.end_round();
@@ -167,7 +167,7 @@ fn another_leads_when_the_preferred_replica_is_not_there() {
 }
 
 #[test]
-fn staggered_starts_found_once_a_majority_is_there_and_late_comers_follow() {
+fn staggered_start_elects_at_majority_and_late_replicas_follow() {
     for seed in 0..50 {
         let mut sim = ElectionSim::with_starts(seed, &[ms(0), ms(700 + seed), ms(3000), ms(3900), ms(9000)]);
         sim.run(ms(2900));
@@ -201,7 +201,7 @@ fn everybody_trusts_the_leader_and_counts_the_living() {
 }
 
 #[test]
-fn stalls_of_observers_condemn_nobody() {
+fn follower_stalls_cause_no_takeover() {
     for seed in 0..20 {
         let mut sim = ElectionSim::start(seed, 3);
         let leader = sim.settle();
@@ -246,7 +246,7 @@ fn idle_replicas_cost_two_messages_a_second_per_pair_and_direction_and_no_memory
 }
 
 #[test]
-fn the_dead_and_lasting_trouble_are_asked_about_once_per_round() {
+fn lasting_outage_costs_one_request_per_peer_and_round() {
     // One of three is dead; or three of five are, and the others can do nothing about it.
     for (count, dead) in [(3, 1), (5, 3)] {
         let mut sim = ElectionSim::start(1, count);
@@ -288,7 +288,7 @@ fn spurious_timeouts_are_no_ops() {
 }
 
 #[test]
-fn a_leader_that_dies_after_a_jam_is_not_missed_for_longer_than_others() {
+fn earlier_congestion_does_not_delay_failover() {
     for seed in 0..10 {
         let mut sim = ElectionSim::start(seed, 3);
         sim.settle();
