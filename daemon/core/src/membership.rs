@@ -1,4 +1,4 @@
-//! Who is there: gossip for everybody (SWIM), and below it a fast detector between nodes that share a group.
+//! Cluster membership: SWIM gossip among all nodes, and a fast failure detector among nodes that share a group.
 
 pub mod detector;
 pub mod swim;

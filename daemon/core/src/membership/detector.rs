@@ -13,7 +13,7 @@
 //!
 //! A silence of more than 10 s is a cut, and raises no floor: a partition must not leave the detector slow.
 //!
-//! # How
+//! # Algorithm
 //! Each node sends each peer a heartbeat ([`Beat`]) every 100 ms, with a sequence number. Any packet of a peer counts
 //! as a sign of life. The timeout is D = max(floor, n h + srtt + 4 rttvar), where n is the number of heartbeats whose
 //! loss in a row is expected once a year at the loss that is measured: 5, 7, 9, 12, 16 at 1, 5, 10, 20, 30 %, at most
@@ -26,10 +26,10 @@
 //! A heartbeat says how long ago its sender last heard the receiver. If A's packets do not reach B, B suspects A, and
 //! A learns from B's heartbeats that B does not hear it: [`Output::OneWay`].
 //!
-//! # A process that was not running
-//! blames nobody. The driver reads its sockets before it lets timeouts be judged; the detector notices by its own
-//! heartbeat timer that it was late by more than half a heartbeat, and adds the lateness to the time of every peer: all instants
-//! inside are of a clock that stands still while the process does.
+//! # Local stalls
+//! A local stall must not cause suspicions. The caller drains its sockets before handling timeouts. If the heartbeat
+//! timer fires over half an interval late, the detector subtracts the delay from its internal clock, called *waking
+//! time*.
 //!
 //! # Use
 //! The election takes suspicions as hints. Nothing that must be safe may rest on them.
@@ -54,25 +54,25 @@ pub use stats::Stats;
 
 /// Most peers that a detector watches: the members that a membership is planned for (docs/reference/limits.md).
 pub const PEERS_LIMIT: usize = 1_024;
-/// Raised floors of peers no longer watched that are remembered, in peers.
+/// Maximum number of former peers whose raised minimum timeout is remembered.
 pub const FLOORS_LIMIT: usize = 1_024;
 /// The longest delay assumed. Longer silences are cuts (docs/internals/membership.md#failure-detection).
 pub const DELAY_LIMIT: Duration = Duration::from_secs(10);
-/// Shortest distance of heartbeats: links exempt 20 datagrams a second and peer from congestion control, and ticks
-/// may lie half a heartbeat apart.
+/// Minimum heartbeat interval. Links exempt 20 datagrams per second and peer from congestion control, and ticks may be
+/// half an interval apart.
 pub const HEARTBEAT_LEAST: Duration = Duration::from_millis(100);
-/// Longest "last heard from you" that a heartbeat tells.
+/// Cap on a heartbeat's echo: the time since its sender last heard the receiver.
 pub const ECHO_LIMIT: Duration = Duration::from_secs(60);
 
-/// The times of a detector.
+/// Intervals and timeouts of the detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DetectorTiming {
-    /// Distance of heartbeats, h; at least [`HEARTBEAT_LEAST`].
+    /// The heartbeat interval h, at least [`HEARTBEAT_LEAST`].
     pub heartbeat: Duration,
-    /// Least timeout of a peer about which no mistake was made.
+    /// The initial minimum timeout.
     pub floor: Duration,
-    /// By how much a mistake raises the floor of its peer. (Judgement: one hiccup must not cost much, and a peer that
-    /// stalls 2 s at a time should be understood after less than ten.)
+    /// How much a false suspicion raises the peer's minimum timeout. One costs little, yet fewer than ten adapt to 2 s
+    /// stalls.
     pub step: Duration,
     /// Highest floor.
     pub floor_limit: Duration,
@@ -89,7 +89,7 @@ impl Default for DetectorTiming {
     }
 }
 
-/// What a detector wants done, or tells.
+/// Actions and events for the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send a heartbeat, as a fair-loss datagram of class 0.
@@ -101,10 +101,9 @@ pub enum Output {
     },
     /// The peer is suspected to have crashed.
     Suspect(NodeId),
-    /// It is not, after all.
+    /// The suspicion is withdrawn.
     Restore(NodeId),
-    /// Whether the peer hears this node, by what it says itself, has changed. Not told again by a suspicion, during
-    /// which nothing is known of it: what was told last stands until the peer's echo says otherwise.
+    /// The peer reports that it has stopped or resumed hearing this node. A suspicion leaves this state unchanged.
     OneWay {
         /// The peer.
         node: NodeId,
@@ -121,9 +120,9 @@ pub enum Output {
 pub struct Detector {
     timing: DetectorTiming,
     peers: BTreeMap<NodeId, Peer>,
-    /// When each peer's silence is looked at next, in waking time; suspected ones are not in it.
+    /// The next timeout check of each unsuspected peer, in waking time.
     checks: BTreeSet<(Instant, NodeId)>,
-    /// Raised floors of those not watched now.
+    /// Raised minimum timeouts of former peers.
     floors: BTreeMap<NodeId, Duration>,
     outputs: VecDeque<Output>,
     stats: Stats,
@@ -131,7 +130,7 @@ pub struct Detector {
     next_beat: Option<Instant>,
     /// How long this process was not running.
     stalled: Duration,
-    /// Until when this is counted.
+    /// The time up to which `stalled` is accounted.
     credited: Instant,
     /// Waking time at the latest call: the driver's time without `stalled`. Never goes back.
     awake: Instant,
@@ -202,7 +201,7 @@ impl Detector {
         self.alive(awake, from);
     }
 
-    /// Takes a heartbeat. The packet that it came in may have been told by [`Detector::heard`] before, or not.
+    /// Handles a heartbeat, whether or not its packet was reported to [`Detector::heard`].
     pub fn handle(&mut self, now: Instant, from: NodeId, beat: Beat) {
         let awake = self.wake(now);
         let woken = self.woken + self.timing.heartbeat;
@@ -211,7 +210,7 @@ impl Detector {
             return;
         };
         self.stats.beats_heard += 1;
-        // What a stalled process missed is what did not fit its socket's buffer any more: the newest.
+        // A gap after a local stall is socket buffer overflow, not path loss.
         let excused = peer.excused || peer.suspected || peer.beat_at <= woken;
         let arrival = peer.loss.arrive(beat.sequence, excused);
         peer.set_timeout(self.timing.heartbeat);
@@ -229,7 +228,7 @@ impl Detector {
         }
     }
 
-    /// Takes what the peer's link measures.
+    /// Records the link's round-trip estimate.
     pub fn path(&mut self, node: NodeId, srtt: Duration, rttvar: Duration) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.path = srtt.saturating_add(rttvar.saturating_mul(4)).min(DELAY_LIMIT);
@@ -237,8 +236,8 @@ impl Detector {
         self.advance_check(node);
     }
 
-    /// Notes that another process, with a sequence of its own, speaks under the peer's identity now: the peer was
-    /// restarted with its durable state. Floor and loss belong to the path, and stay.
+    /// Resets the heartbeat sequence of a restarted durable peer. The minimum timeout and loss describe the path, and
+    /// are kept.
     pub fn restarted(&mut self, now: Instant, node: NodeId) {
         let awake = self.wake(now);
         let Some(peer) = self.peers.get_mut(&node) else { return };
@@ -311,8 +310,7 @@ impl Detector {
         &self.stats
     }
 
-    /// Waking time now. Notices and credits lateness; the heartbeats' timer shows it, whose instants only this
-    /// detector sets.
+    /// Returns the waking time, after subtracting any stall that an overdue heartbeat timer reveals.
     fn wake(&mut self, now: Instant) -> Instant {
         let late = self.next_beat.map_or(Duration::ZERO, |due| now - due.max(self.credited));
         if late > self.timing.heartbeat / 2 {
@@ -378,8 +376,8 @@ impl Detector {
         self.outputs.push_back(Output::Restore(node));
     }
 
-    /// Looks at the peer's silence earlier, if its timeout became shorter. Later is left to [`Detector::judge`], so
-    /// that a packet of a peer moves nothing.
+    /// Moves the peer's check earlier if its timeout shrank. [`Detector::judge`] postpones checks lazily, so packets
+    /// move no timers.
     fn advance_check(&mut self, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let deadline = peer.deadline();
@@ -405,7 +403,7 @@ impl Detector {
 
     fn take_echo(&mut self, awake: Instant, node: NodeId, heard_ms: Option<u32>) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        // The loss in the peer's direction is not known here: the most patience there is, lest a lossy path flap.
+        // Outbound loss is unknown, so assume the worst to avoid flapping.
         let patience = peer.timeout.max(self.timing.heartbeat * ROW_MOST + peer.path);
         let hears = heard_ms.is_some_and(|age| Duration::from_millis(u64::from(age)) <= patience);
         let deaf = !hears && (peer.deaf || awake - peer.since.max(self.woken) > patience);

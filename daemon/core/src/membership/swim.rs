@@ -1,9 +1,9 @@
 //! Membership by gossip: SWIM with Lifeguard.
 //!
-//! Every node probes one member each second, in an order that changes with every round; who does not answer three
-//! direct tries nor three others' is suspected, and declared dead unless it refutes. News ride on the back of what is
-//! sent anyway, and on rounds of gossip while there are any. What gossip misses, a comparison of hashes finds. Dead
-//! members and seeds are asked for ever whether they are back, so that the parts of a cluster always find together.
+//! Each node probes one member per second, in an order shuffled every round. A member that fails three direct and three
+//! indirect pings is suspected, then declared dead unless it refutes. Updates are piggybacked and gossiped, and
+//! anti-entropy repairs any that are missed. Dead members and seeds are retried indefinitely, so a split cluster
+//! reconnects.
 //!
 //! Nothing here changes a group's voters: a suspicion is a hint.
 
@@ -41,7 +41,7 @@ use sync::Sync;
 use table::{Record, Table};
 use timers::{Timer, Timers};
 
-/// A call of `handle_timeout` that is this late comes from a process that stood still.
+/// A timeout that is handled this late indicates a local stall.
 const STOOD_STILL: Duration = Duration::from_millis(250);
 
 /// One node's view of who is in its cluster.
@@ -58,22 +58,22 @@ pub struct Swim {
     timers: Timers,
     flights: BTreeMap<u64, Flight>,
     next_flight: u64,
-    /// Probes for others and of predecessors among the flights.
+    /// Number of pending probes made on behalf of other members.
     relays: usize,
     successions: usize,
-    /// Testimonies that answers refuted: who answered, and its successor that is none.
+    /// Disproved succession claims: (live predecessor, claimant).
     refuted: VecDeque<(NodeId, NodeId)>,
     health: u32,
     beacon: Beacon,
-    /// How often the beacon is still to be sent for its own sake.
+    /// Remaining sends of the beacon even if no updates are queued.
     beacon_sends: u32,
     gossiping: bool,
     sync: Sync,
     presence: Presence,
-    /// Pairs of one name, and when to look at them again.
+    /// Pairs of members with the same name, and when to recheck them.
     doubles: VecDeque<(Instant, NodeId, NodeId)>,
     reported: BTreeSet<Conflict>,
-    /// Rounds that are left of saying farewell.
+    /// Remaining rounds of the leave announcement.
     leaving: Option<u32>,
     silent: bool,
     outputs: VecDeque<Output>,
@@ -105,7 +105,7 @@ impl Swim {
             cluster: config.cluster,
             founders_hash: config.founders_hash,
             succeeds: config.succeeds,
-            // Answers to an earlier life must not count.
+            // Start at random, so that Acks meant for a previous process do not match.
             next_flight: rng.u64() >> 32,
             rng,
             queue: Queue::default(),
@@ -167,7 +167,7 @@ impl Swim {
         }
         if from == self.me.node {
             self.counters.drop_self += 1;
-            // A seed may be this node's own address by another name, and a predecessor's is its own.
+            // A node can reach itself through a seed alias or a predecessor's address.
             let is_for_seed = matches!(gossip.body, GossipBody::Join { .. }) || gossip.body == ANNOUNCEMENT;
             if from_addr != self.me.addr && !is_for_seed {
                 self.report(Conflict::Identity { node: from, addr: from_addr });
@@ -229,7 +229,7 @@ impl Swim {
         }
     }
 
-    /// What became due. A call too early does nothing.
+    /// Runs the expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         let late = self.timers.first().map_or(Duration::ZERO, |due| now.saturating_since(due));
         if late >= STOOD_STILL {
@@ -263,7 +263,7 @@ impl Swim {
         self.timers.first()
     }
 
-    /// The next thing to do or know.
+    /// The next action or event.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -278,7 +278,7 @@ impl Swim {
         self.table.iter().map(|record| &record.member)
     }
 
-    /// Whether one of all these has this address.
+    /// Whether a live or dead member has this address.
     pub fn is_member_at(&self, addr: SocketAddr) -> bool {
         self.me.addr == addr || self.table.is_addr(addr)
     }
@@ -327,7 +327,7 @@ impl Swim {
         self.start_gossip(now);
     }
 
-    /// The addresses to join at, anew. At most [`SEEDS_MOST`] count.
+    /// Replaces the seeds, keeping at most [`SEEDS_MOST`].
     pub fn set_seeds(&mut self, now: Instant, mut seeds: Vec<SocketAddr>) {
         seeds.truncate(SEEDS_MOST);
         let new = seeds.iter().any(|seed| !self.sync.seeds.contains(seed));
@@ -345,7 +345,7 @@ impl Swim {
         }
     }
 
-    /// Says farewell to a few members, several times, and is silent afterwards.
+    /// Announces this node's departure for several rounds, then stops sending.
     pub fn leave(&mut self, now: Instant) {
         if self.leaving.is_none() && !self.silent {
             self.me.state = MemberState::Left;
@@ -372,7 +372,7 @@ impl Swim {
         self.timers.set(now + self.timing.gossip_period, Timer::Leave);
     }
 
-    /// `node` is proven to have ended, whatever it says: a successor testified, or the directory recorded it.
+    /// Permanently removes `node`, whose exit was proved by a successor or recorded by the directory.
     pub fn gone(&mut self, now: Instant, node: NodeId) {
         if node == self.me.node {
             return;
@@ -392,7 +392,7 @@ impl Swim {
         self.table.tombstone(node).is_some_and(|tombstone| tombstone.proven)
     }
 
-    /// What the link to `node` measured.
+    /// Records the link's round-trip estimate.
     pub fn link_state(&mut self, node: NodeId, srtt: Duration, rttvar: Duration) {
         if let Some(record) = self.table.get_mut(node) {
             record.path = Some((srtt, rttvar));
@@ -440,7 +440,7 @@ impl Swim {
     fn gossip(&mut self, now: Instant) {
         self.gossiping = false;
         let some = self.table.next_live(self.timing.gossip_fanout);
-        // With nobody there the news wait for somebody.
+        // Without a receiver, updates stay queued.
         if some.is_empty() || self.leaving.is_some() {
             return;
         }
@@ -456,7 +456,7 @@ impl Swim {
         }
     }
 
-    /// To a member at its own address, with what else there is to say.
+    /// Sends to a member's recorded address, with piggybacked updates.
     fn tell(&mut self, node: NodeId, body: GossipBody, updates: Vec<Update>, reliable: bool) {
         let Some(record) = self.table.get(node) else { return };
         let (to, state) = (record.member.addr, record.member.state);
@@ -469,15 +469,14 @@ impl Swim {
         Gossip { cluster: Some(self.cluster), from: self.me.node, beacon: self.beacon, body, updates }
     }
 
-    /// To one that is no member, or not there: without the word of the directory, which has any length, so that no
-    /// answer is longer than its question.
+    /// Sends to an unknown node or address. Omits the variable-length beacon to prevent amplification.
     fn send_stranger(&mut self, to: SocketAddr, node: NodeId, body: GossipBody, updates: Vec<Update>) {
         let beacon = Beacon::default();
         let gossip = Gossip { cluster: Some(self.cluster), from: self.me.node, beacon, body, updates };
         self.send(to, Some(node), gossip, false);
     }
 
-    /// Puts as many news on the back of `gossip` as fit, to one that is in this `state`.
+    /// Piggybacks as many updates as fit, for a receiver in `state`.
     fn load(&mut self, gossip: &mut Gossip, state: MemberState) {
         if self.queue.is_empty() || state >= MemberState::Dead {
             return;
@@ -485,8 +484,8 @@ impl Swim {
         let room = GOSSIP_LIMIT.saturating_sub(gossip.encoded_len());
         // From 64 on, their count takes a second byte.
         let count = (UPDATES_LIMIT - 1).saturating_sub(gossip.updates.len());
-        // What one is told that may have ended counts as told to nobody: among three, all the sends of an accusation
-        // would be spent on the accused.
+        // Only sends to alive members count. Otherwise, in a three-node cluster, the suspect could use up all sends of
+        // its suspicion.
         let sends = (state == MemberState::Alive).then(|| self.timing.sends_among(self.live()));
         self.queue.take(room, count, sends, &mut gossip.updates);
     }

@@ -1,23 +1,23 @@
-//! How many heartbeats of a peer get lost, and how many in a row its silence must outlast.
+//! Estimates a peer's heartbeat loss, and how many consecutive losses to tolerate.
 //!
 //! Integers only: the timeouts of a simulated run are the same on every machine.
 
 /// Heartbeats that the measurement remembers: about 51 s of them at ten a second. At 30 % loss the measured loss is
 /// then within two percentage points two times out of three, which moves the timeout by less than 0.2 s.
 const WINDOW: u32 = WORDS as u32 * 64;
-/// The same in machine words.
+/// The window size in 64-bit words.
 const WORDS: usize = 8;
-/// Heartbeats that are presumed before the first, with their loss in millionths; each that is expected takes the
-/// place of one. So one early loss is not taken for heavy loss, and heavy loss causes no mistakes before it is known.
+/// The prior: a number of heartbeats and their loss in ppm, replaced one by one by real samples. It avoids both
+/// overreacting to an early loss and false suspicions before loss is measured.
 const PRESUMED: (u32, u32) = (32, 100_000);
 /// The newest heartbeats, which are looked at by themselves to notice quickly that loss has begun: about 6 s.
 const RECENT: u32 = 64;
 /// Longest gap that is loss: the heartbeats of 10 s, the longest delay assumed. A longer one is a cut, or nonsense.
 const GAP_LIMIT: u64 = 100;
 
-/// Fewest lost heartbeats in a row that are suspicious, however small the loss.
+/// Minimum number of consecutive losses before a suspicion.
 pub(super) const ROW_LEAST: u32 = 5;
-/// Most that are waited for, however great the loss.
+/// Maximum number of consecutive losses before a suspicion.
 pub(super) const ROW_MOST: u32 = 20;
 /// Greatest loss, in millionths, for which 5, 6, ... heartbeats in a row are enough: e^(-ln(7 * 3.15e7) / n), so that
 /// at independent loss a row that long comes once in a year. Seven rows begin each second at 30 % loss.
@@ -55,7 +55,7 @@ impl Loss {
         self.known = None;
     }
 
-    /// Takes an arrival. With `excused`, a gap before it is not loss.
+    /// Records a heartbeat. If `excused`, a preceding gap does not count as loss.
     pub(super) fn arrive(&mut self, sequence: u64, excused: bool) -> Arrival {
         let Some((newest, base)) = self.known else {
             self.known = Some((sequence, sequence));
@@ -95,8 +95,7 @@ impl Loss {
         self.len = (self.len + lost + 1).min(WINDOW);
     }
 
-    /// The loss in millionths: that of all remembered heartbeats, or the least that the newest make likely (two
-    /// standard deviations below their share), whichever is more.
+    /// The loss in ppm: the greater of the whole window's rate and the recent rate minus two standard deviations.
     pub(super) fn ppm(&self) -> u32 {
         let lost = self.len - self.bits.iter().map(|word| word.count_ones()).sum::<u32>();
         let (presumed, their_loss) = PRESUMED;
@@ -189,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn excused_and_absurd_gaps_are_no_loss() {
+    fn excused_and_oversized_gaps_do_not_count_as_loss() {
         let mut loss = Loss::default();
         (0..600).for_each(|sequence| _ = loss.arrive(sequence, false));
         assert_eq!(loss.arrive(700, true), Arrival::Newest { excused: true });

@@ -15,7 +15,7 @@ pub(super) struct Peer {
     pub(super) ever: bool,
     /// Whether it is suspected.
     pub(super) suspected: bool,
-    /// When its silence is looked at next, at the latest when it is to be suspected. Meaningless while it is.
+    /// The next timeout check, no later than the deadline. Unused while the peer is suspected.
     pub(super) check: Instant,
     /// The silence after which it is suspected.
     pub(super) timeout: Duration,
@@ -27,11 +27,11 @@ pub(super) struct Peer {
     pub(super) sent: u64,
     /// What of its heartbeats arrived.
     pub(super) loss: Loss,
-    /// Whether a gap before its next heartbeat is no loss, since a suspicion lies in it.
+    /// Whether the next sequence gap spans a suspicion, and so does not count as loss.
     pub(super) excused: bool,
     /// When its newest heartbeat came.
     pub(super) beat_at: Instant,
-    /// Since when it is heard without a suspicion: its echo says nothing about this node before it had the time to.
+    /// The start of the current unsuspected period. The peer's echo is ignored until it has had time to hear this node.
     pub(super) since: Instant,
     /// Whether, by its echo, it does not hear this node.
     pub(super) deaf: bool,

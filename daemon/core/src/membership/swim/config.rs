@@ -1,4 +1,4 @@
-//! What a membership is told at its start, and its bounds.
+//! SWIM configuration and limits.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -10,7 +10,7 @@ use haystack_wire::message::membership::Meta;
 pub const MEMBERS_MOST: usize = 1023;
 /// Most dead members that are remembered to be asked whether they are back; the longest dead are forgotten first.
 pub const DEAD_MOST: usize = 1024;
-/// Most tombstones of members that left; the oldest are forgotten first (judgement: four whole clusters a day).
+/// Maximum number of tombstones, enough for four full clusters per day. The oldest are evicted.
 pub const TOMBSTONES_MOST: usize = 4096;
 /// Most updates that wait to be spread: one for each member, and the accusers of some. The most often sent are dropped.
 pub const QUEUE_MOST: usize = 2048;
@@ -18,8 +18,7 @@ pub const QUEUE_MOST: usize = 2048;
 pub const RELAYS_MOST: usize = 256;
 /// Most probes of predecessors at once.
 pub const SUCCESSIONS_MOST: usize = 64;
-/// Most testimonies that are remembered as refuted; the oldest are forgotten first (judgement: each is a copied state
-/// directory that somebody started).
+/// Maximum number of disproved succession claims, each from a copied state directory. The oldest are evicted.
 pub const REFUTED_MOST: usize = 256;
 /// Most seeds that are kept.
 pub const SEEDS_MOST: usize = 64;
@@ -27,11 +26,10 @@ pub const SEEDS_MOST: usize = 64;
 pub const DOUBLES_MOST: usize = 64;
 /// Most conflicts that are remembered as reported.
 pub const REPORTED_MOST: usize = 64;
-/// Highest incarnation and boot that are believed: one refutation each microsecond for nine years. Leaves room to
-/// refute, and to count on without overflow.
+/// The highest accepted incarnation or boot. It allows one refutation per microsecond for nine years, without overflow.
 pub const INCARNATION_MOST: u64 = 1 << 48;
-/// Most that the words of third parties may raise an incarnation or boot at once; more is believed of the member
-/// alone, so that nobody else makes it run out of them.
+/// The largest increase of an incarnation or boot accepted from a third party, so that it cannot exhaust a member's
+/// range.
 pub const LEAP_MOST: u64 = 1 << 16;
 /// Most datagrams of records that answer one page of a digest.
 pub const PAGES_MOST: usize = 8;
@@ -65,9 +63,9 @@ pub struct Timing {
     pub gossip_fanout: usize,
     /// How often an update is sent, times the rounded-up decimal logarithm of the number of nodes.
     pub piggyback: u32,
-    /// Between two comparisons with a random member.
+    /// Interval between anti-entropy exchanges with a random member.
     pub digest_period: Duration,
-    /// Between two questions to a dead member or a seed that is no live member.
+    /// Interval between attempts to reach a dead member or vacant seed address.
     pub ask_period: Duration,
     /// Between two attempts to join, at first.
     pub join_period: Duration,
@@ -135,12 +133,12 @@ impl Timing {
     }
 }
 
-/// A membership's beginning.
+/// Startup configuration of a SWIM node.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This process.
     pub node: NodeId,
-    /// Its persisted life.
+    /// The node's persisted boot number.
     pub boot: Boot,
     /// The address that others reach it at.
     pub addr: SocketAddr,
@@ -148,7 +146,7 @@ pub struct Config {
     pub versions: (u8, u8),
     /// Its configured name.
     pub name: String,
-    /// Its metadata. Tags that do not fit stay behind.
+    /// The node's metadata. Tags that do not fit are omitted.
     pub meta: Meta,
     /// The cluster that it belongs to.
     pub cluster: ClusterId,

@@ -1,4 +1,4 @@
-//! What is believed of what others say.
+//! Validates membership updates and merges them into the table.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, NodeId};
@@ -9,7 +9,7 @@ use super::table::{Suspicion, Tombstone};
 use super::timers::Timer;
 use super::{Conflict, Output, Swim};
 
-/// How many tell a suspect in each period, about.
+/// Approximate maximum number of nodes that notify a suspect per period.
 const HEARINGS_MOST: f64 = 32.0;
 
 impl Swim {
@@ -31,7 +31,7 @@ impl Swim {
             self.on_own_name(now, from, whom, state, addr);
             return;
         }
-        // A third party's word: only the member itself may leap.
+        // Only the member itself may raise its incarnation by a large step.
         let (boot, incarnation) = match self.table.get(whom.node).map(|record| record.accused()) {
             Some(known) if known.boot == whom.boot => (known.boot, known.incarnation),
             Some(known) => (known.boot, 0),
@@ -44,7 +44,7 @@ impl Swim {
             self.counters.drop_forged += 1;
             return;
         }
-        // Who hears nobody takes everybody for dead. From one who is in doubt, a verdict is at most a suspicion.
+        // A node that receives nothing declares all peers dead, so a suspect's Dead report counts only as a suspicion.
         let standing = self.table.get(from).map(|record| record.member.state);
         let accuses = matches!(state, MemberState::Suspect | MemberState::Dead);
         if accuses && standing.is_some_and(|standing| standing >= MemberState::Dead) {
@@ -76,7 +76,7 @@ impl Swim {
         self.later_boot
     }
 
-    /// Somebody speaks of this node.
+    /// Handles an update about this node.
     fn on_own_name(
         &mut self,
         now: Instant,
@@ -110,7 +110,7 @@ impl Swim {
                     self.health = (self.health + 1).min(self.timing.health_most);
                     self.raise_incarnation(now, whom.incarnation);
                 } else {
-                    // It was refuted before; the word has not got everywhere.
+                    // Already refuted, but the refutation has not reached every member.
                     self.spread(now, Update::Member(self.me.clone()));
                 }
                 let word = Update::Member(self.me.clone());
@@ -129,7 +129,7 @@ impl Swim {
         }
     }
 
-    /// This node's own word gets newer than what was said of incarnation `heard`.
+    /// Raises this node's incarnation above `heard`, which overrides accusations up to that incarnation.
     pub(super) fn raise_incarnation(&mut self, now: Instant, heard: u64) {
         let raised = heard.max(self.me.incarnation) + 1;
         if raised > INCARNATION_MOST {
@@ -142,7 +142,7 @@ impl Swim {
         self.spread(now, Update::Member(self.me.clone()));
     }
 
-    /// A member is alive, its own word says.
+    /// Merges a member's Alive record.
     fn greet(&mut self, now: Instant, from: NodeId, member: Member) {
         let node = member.node;
         if let Some(tombstone) = self.table.tombstone(node) {
@@ -197,7 +197,7 @@ impl Swim {
         }
         self.table.insert(now, member.clone(), &mut self.rng);
         self.note_name(now, &member);
-        // A newcomer hears of many that everybody else knows.
+        // A joining node need not gossip records that the cluster already has.
         if from == member.node || self.sync.settled(now) {
             self.spread(now, Update::Member(member.clone()));
         } else if !self.queue.is_empty() {
@@ -295,8 +295,8 @@ impl Swim {
         self.tell(node, GossipBody::Delta, accusation.into_iter().collect(), true);
     }
 
-    /// How often each that holds a suspicion tells the suspect, which so gets to refute wherever its word was lost:
-    /// rarer in a large cluster, so that all together are no flood.
+    /// Interval at which a suspect is notified, so that it can repeat a lost refutation. Grows with the cluster to
+    /// bound traffic.
     fn hearing(&self) -> core::time::Duration {
         self.timing.period.mul_f64((self.live() as f64 / HEARINGS_MOST).max(1.0))
     }
@@ -317,7 +317,7 @@ impl Swim {
             member.state = MemberState::Dead;
         });
         self.counters.died += 1;
-        // If it is back one day, so is the other one of its name.
+        // Forget its name conflict, so that it is reported again if the member returns.
         self.reported.retain(|conflict| {
             !matches!(conflict, Conflict::Name { first, second, .. } if *first == node || *second == node)
         });
@@ -326,7 +326,7 @@ impl Swim {
         self.if_alone(now);
     }
 
-    /// A member's life is over for good.
+    /// Replaces a departed member with a tombstone.
     pub(super) fn end(&mut self, now: Instant, whom: Accused, proven: bool) {
         let node = whom.node;
         let known =
@@ -348,8 +348,8 @@ impl Swim {
         self.calm(node);
         self.drop_flights(known.map(|(.., flights)| flights).unwrap_or_default());
         self.table.bury(node, tombstone);
-        // Who has not met it may be the one that decides about it, or the only one that hears its farewell. What is
-        // proven of one that nobody met, the directory tells everybody.
+        // Spread even an unknown member's departure: this node may be the coordinator, or the only receiver. The
+        // directory announces proven exits of unknown members.
         if met || !proven {
             self.spread(now, Update::Left { whom });
         }

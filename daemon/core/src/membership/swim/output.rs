@@ -1,4 +1,4 @@
-//! What a membership says to the node around it, and what it counts.
+//! SWIM outputs and counters.
 
 use core::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use haystack_wire::message::membership::{Beacon, Gossip, Member};
 
 use crate::stats::counters;
 
-/// What is to be done or known. Each call makes a bounded number of them; they are taken out after every call.
+/// Actions and events, which the caller drains after every call. Each call produces a bounded number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// A gossip to send.
@@ -29,7 +29,7 @@ pub enum Output {
     Suspect(NodeId),
     /// A member did not refute in time, or has a successor. It may come back.
     Dead(NodeId),
-    /// A member left, whether it was met or not, or one that lived is proven to have ended. It does not come back.
+    /// A member left, even if previously unknown, or a live one is proven to have exited. This is permanent.
     Left(NodeId),
     /// `old`, which no longer answers, has a successor in its state directory. Follows its `Dead`.
     Succeeded {
@@ -38,20 +38,20 @@ pub enum Output {
         /// The process that lives in its state directory now.
         by: NodeId,
     },
-    /// A newer word of the directory group was heard.
+    /// A newer directory beacon arrived.
     Beacon {
-        /// All that is known now.
+        /// The merged beacon.
         beacon: Beacon,
         /// Who said it.
         from: NodeId,
     },
-    /// Two cannot both be right.
+    /// A conflict was detected.
     Conflict(Conflict),
     /// A reported conflict no longer exists.
     Resolved(Conflict),
 }
 
-/// What an administrator must settle.
+/// A conflict that an administrator must resolve.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Conflict {
     /// Another cluster runs under the same name and key.
@@ -79,12 +79,12 @@ pub enum Conflict {
     },
     /// A process says that it lives in the state directory of one that still answers: a copied state directory.
     StateDirectory {
-        /// The one that answers.
+        /// The supposed predecessor, which still responds.
         old: NodeId,
         /// The one that claims to succeed it.
         new: NodeId,
     },
-    /// The others took this process for gone for good; `by` said so. Only a new identity helps.
+    /// The cluster has permanently removed this node, which needs a new ID to rejoin.
     Gone {
         /// Who said so.
         by: NodeId,

@@ -12,7 +12,7 @@ use super::config::RELAYS_MOST;
 use super::table::Record;
 use super::timers::Timer;
 
-/// Low bits of a sequence number that tell the tries of one probe apart, so that an answer measures its own.
+/// Low sequence bits that number a probe's attempts, so that each Ack gives an exact round-trip sample.
 const TRY_BITS: u32 = 2;
 /// Direct tries of a probe at most.
 const TRIES_MOST: u32 = 1 << TRY_BITS;
@@ -49,12 +49,12 @@ pub(super) enum Purpose {
         /// Those of them that said that it does not answer them either.
         nacks: Vec<NodeId>,
     },
-    /// For another, who waits at `addr` for an answer to its question.
+    /// An indirect probe for the member at `addr`.
     Relay { addr: SocketAddr, sequence: u64 },
 }
 
 impl Flight {
-    /// All tries are to be made again, and all others asked again.
+    /// Restarts the direct and indirect attempts.
     fn again(&mut self) {
         self.tries.clear();
         if let Purpose::Succession { helpers, nacks, .. } = &mut self.purpose {
@@ -65,7 +65,7 @@ impl Flight {
 }
 
 impl Swim {
-    /// How long a try waits: what the path takes, in bounds.
+    /// The timeout of one attempt: the clamped round-trip estimate.
     fn try_wait(&self, target: NodeId) -> Duration {
         let path = self.table.get(target).and_then(|record| record.path);
         let wait = path.map_or(self.timing.try_ceiling, |(srtt, rttvar)| srtt.saturating_add(4 * rttvar));
@@ -77,7 +77,7 @@ impl Swim {
         if self.leaving.is_some() {
             return;
         }
-        // At most every other probe, so that the others are looked after too.
+        // Predecessors get at most every second probe, so that other members are still checked.
         let predecessor = self.live_predecessor().filter(|_| self.counters.probes.is_multiple_of(2));
         let target = predecessor.or_else(|| self.table.next_target(&mut self.rng));
         let Some(target) = target else { return };
@@ -156,7 +156,7 @@ impl Swim {
         self.send(addr, Some(target), gossip, false);
     }
 
-    /// What a member must refute.
+    /// The Suspect or Dead update that the member must refute, if any.
     pub(super) fn accusation(record: &Record) -> Option<Update> {
         let whom = record.accused();
         match record.member.state {
@@ -169,11 +169,11 @@ impl Swim {
         }
     }
 
-    /// The direct tries failed: others try. Tells whether there are any.
+    /// Starts indirect probes after the direct ones failed. Returns whether there are helpers.
     fn ask_helpers(&mut self, now: Instant, id: u64) -> bool {
         let Some(flight) = self.flights.get(&id) else { return false };
         let (target, addr, wait, begun) = (flight.target, flight.addr, flight.wait, flight.begun);
-        // Whoever claims to succeed another is no witness of its end.
+        // The claimed successor cannot verify its own claim.
         let claimant = if let Purpose::Succession { by, .. } = flight.purpose { Some(by) } else { None };
         let count = self.timing.indirect + usize::from(claimant.is_some());
         let mut chosen = self.table.some_live(&mut self.rng, count, Some(target));
@@ -186,7 +186,7 @@ impl Swim {
             let body = GossipBody::PingReq { sequence: id << TRY_BITS, target, addr };
             self.tell(*helper, body, Vec::new(), false);
         }
-        // Helpers have two tries, over paths of their own; at full speed the period's rest is theirs.
+        // Allow time for the helpers' two attempts, or the rest of the probe period if that is longer.
         let due = (begun + self.timing.period * (self.health + 1)).max(now + 3 * wait);
         if let Some(flight) = self.flights.get_mut(&id) {
             if let Purpose::Probe { helpers, .. } | Purpose::Succession { helpers, .. } = &mut flight.purpose
@@ -229,8 +229,8 @@ impl Swim {
         Some(flight)
     }
 
-    /// A packet of the link to `node` came at `at` that was above all before. It answers what was asked before that. A
-    /// predecessor's last words may still have been on their way: its probe wants an answer, and begins anew.
+    /// A fresh link packet from `node` completes the probes started before `at`. A predecessor's probe restarts
+    /// instead, since the packet may predate its exit.
     pub fn heard(&mut self, at: Instant, node: NodeId) {
         let flights = self.table.get(node).map(|record| record.flights.clone()).unwrap_or_default();
         for id in flights {
@@ -243,7 +243,7 @@ impl Swim {
         }
     }
 
-    /// All probes of a member that ended.
+    /// Cancels the probes of a departed member.
     pub(super) fn drop_flights(&mut self, flights: Vec<u64>) {
         for id in flights {
             self.drop_flight(id);
@@ -286,7 +286,7 @@ impl Swim {
         };
         let state = known.member.state;
         let updates = Self::accusation(known).into_iter().collect();
-        // It names this node, so somebody knows it.
+        // A ping with this node's ID shows that the cluster knows it.
         self.sync.note_known(now);
         let mut ack = self.compose(GossipBody::Ack { sequence, of: None }, updates);
         self.load(&mut ack, state);
@@ -301,7 +301,7 @@ impl Swim {
             return;
         };
         if of.is_some() && matches!(flight.purpose, Purpose::Succession { .. }) {
-            // It may have been heard over a link only: last words again.
+            // The helper may have seen only a delayed link packet, so restart the check.
             flight.again();
             return;
         }
@@ -327,7 +327,7 @@ impl Swim {
         target: NodeId,
         addr: SocketAddr,
     ) {
-        // It is told where it is known to be: whoever repeats its question from elsewhere gets no answer there.
+        // Reply to the recorded address, so that a replayed request cannot redirect traffic.
         let Some(asker) = self.table.get(from).map(|record| record.member.addr) else {
             self.counters.drop_unknown += 1;
             return;
@@ -359,7 +359,7 @@ impl Swim {
     }
 }
 
-/// A round trip, smoothed as in RFC 9002. A link knows better.
+/// Smooths a round-trip sample as in RFC 9002. A link's estimate takes precedence.
 fn measure(record: &mut Record, sample: Duration) {
     if record.linked {
         return;

@@ -1,4 +1,4 @@
-//! News that ride on the back of messages, the least often sent first.
+//! The queue of piggybacked updates, least often sent first.
 
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,9 +9,9 @@ use haystack_wire::message::membership::Update;
 
 use super::config::QUEUE_MOST;
 
-/// Whom news are of, and, for a suspicion, who accuses: only the newest of each is kept.
+/// An update's member and, for a suspicion, its accuser. Only the newest update per subject is kept.
 type Subject = (NodeId, Option<NodeId>);
-/// How often it was sent, and which is newer.
+/// Sort key: send count, then newest first.
 type Turn = (u32, Reverse<u64>);
 
 struct Item {
@@ -20,7 +20,7 @@ struct Item {
     len: usize,
 }
 
-/// Updates that wait to be sent so many times.
+/// Updates with transmissions remaining.
 #[derive(Default)]
 pub(super) struct Queue {
     turns: BTreeMap<Turn, Item>,
@@ -28,7 +28,7 @@ pub(super) struct Queue {
     count: u64,
 }
 
-/// Most entries that one message looks at: those that do not fit must not make a message dear.
+/// Maximum number of entries scanned per message, which bounds the cost of those that do not fit.
 const LOOKS_MOST: usize = 64;
 
 impl Queue {
@@ -41,7 +41,7 @@ impl Queue {
         self.turns.len()
     }
 
-    /// News of a member replace all older news of it.
+    /// Queues an update, replacing those that it supersedes.
     pub(super) fn push(&mut self, update: Update) {
         let subject = match &update {
             Update::Suspect { whom, by } => (whom.node, Some(*by)),
@@ -73,7 +73,7 @@ impl Queue {
         }
     }
 
-    /// Nothing more is to be said of `node`.
+    /// Drops all updates about `node`.
     pub(super) fn forget(&mut self, node: NodeId) {
         while let Some((subject, _)) = self.subjects.range((node, None)..).next()
             && subject.0 == node
@@ -82,8 +82,8 @@ impl Queue {
         }
     }
 
-    /// As many updates as fit `room` bytes and `count`, each of which is sent at most `sends` times in all; without
-    /// `sends` it does not count.
+    /// Takes up to `count` updates within `room` bytes. Each is dropped after `sends` transmissions; with `None`, this
+    /// one is not counted.
     pub(super) fn take(&mut self, mut room: usize, count: usize, sends: Option<u32>, out: &mut Vec<Update>) {
         let mut taken = Vec::new();
         for (turn, item) in self.turns.iter().take(LOOKS_MOST) {

@@ -1,8 +1,8 @@
-//! Processes that say that they live in the state directory of others: proof that those ended, or a copied directory.
+//! Verifies a process's claim to have succeeded others in its state directory.
 //!
-//! A process begins after it got hold of its state directory, so whoever lived there before has ended by then. An answer
-//! to a question that was asked after the successor was heard shows that the directory is a copy, and that holds for
-//! ever: the testimony proves nothing any more, however silent its subject is later.
+//! A process starts only after locking the directory, so its true predecessors have exited. An Ack to a ping sent after
+//! the claim proves that the directory is a copy. The claim is then never trusted again, even if the original goes
+//! silent.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
@@ -12,8 +12,7 @@ use super::probe::Purpose;
 use super::{Conflict, Output, Swim};
 
 impl Swim {
-    /// `by` lives in the state directory of these, or says so. Each is asked: who does not answer, neither this node
-    /// nor most of those that try for it, is more than silent.
+    /// Probes the claimed predecessors of `by`. One that responds neither directly nor to most helpers has exited.
     pub fn succeeded(&mut self, now: Instant, by: NodeId, predecessors: &[NodeId]) {
         for old in predecessors.iter().copied().filter(|old| *old != by) {
             if old == self.me.node {
@@ -24,8 +23,7 @@ impl Swim {
         }
     }
 
-    /// Whether `by`, which succeeds `predecessors`, is known not to succeed `old`: an answer showed that its state
-    /// directory is a copy, or that of a process which it succeeds.
+    /// Whether a claim to succeed `old` was disproved for `by` or one of its `predecessors`.
     fn disbelieves(&mut self, old: NodeId, by: NodeId, predecessors: &[NodeId]) -> bool {
         let liar = |(answered, new): &(NodeId, NodeId)| {
             *answered == old && (*new == by || predecessors.contains(new))
@@ -47,7 +45,7 @@ impl Swim {
         self.refuted.push_back((old, new));
     }
 
-    /// `old` answers although `new` lives in what it says is its state directory.
+    /// Records that `old` responded, which disproves the claim of `new`.
     pub(super) fn refute(&mut self, old: NodeId, new: NodeId) {
         self.remember_refuted(old, new);
         if new == self.me.node {
@@ -56,13 +54,13 @@ impl Swim {
         self.report(Conflict::StateDirectory { old, new });
     }
 
-    /// Testimonies that answers refuted: who answered, and its successor that is none.
+    /// Disproved succession claims: (live predecessor, claimant).
     pub fn refuted(&self) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
         self.refuted.iter().copied()
     }
 
-    /// A predecessor of this very process that passes for alive. It is asked before all others: if it answers, this
-    /// process lives in a copy and must not testify.
+    /// A predecessor of this process that is still listed as alive. It is probed first: an Ack means that this process
+    /// runs on a copy and must drop its claim.
     pub(super) fn live_predecessor(&self) -> Option<NodeId> {
         let idle = |node: &&NodeId| {
             self.table.get(**node).is_some_and(|record| record.live() && record.flights.is_empty())
@@ -84,7 +82,7 @@ impl Swim {
         }
         let addr = record.member.addr;
         self.successions += 1;
-        // Long enough for a living one to be heard on its link, whatever is lost: who is silent is given up for good.
+        // The verdict is permanent, so wait long enough to hear a live node on a lossy link.
         let wait = self.timing.try_ceiling * (self.health + 1);
         self.launch(
             now,
@@ -95,8 +93,8 @@ impl Swim {
         );
     }
 
-    /// A predecessor has not answered this node. If there are others, most of those that were asked must say the same:
-    /// their silence says nothing, for it may be this node that is cut off.
+    /// Concludes an unanswered predecessor probe. Most helpers must have sent Nack, since their silence could mean that
+    /// this node is isolated.
     pub(super) fn predecessor_silent(&mut self, now: Instant, id: u64) {
         let Some(flight) = self.drop_flight(id) else { return };
         let Purpose::Succession { by, helpers, nacks } = flight.purpose else { return };

@@ -1,4 +1,4 @@
-//! Joining, comparing with others what is known, and asking the lost whether they are back.
+//! Joining, anti-entropy, and reconnecting to dead members.
 
 use core::net::SocketAddr;
 use std::collections::BTreeSet;
@@ -19,26 +19,26 @@ use super::timers::Timer;
 
 /// Seeds that are asked at once.
 const SEEDS_AT_ONCE: usize = 3;
-/// Attempts to join before they get rarer (judgement: nodes that start together are up within these).
+/// Join attempts before backing off, enough for nodes that start together.
 const EAGER_TRIES: u32 = 20;
-/// Comparisons that may change nothing before they wait for the next regular one: an answer may be lost.
+/// Anti-entropy retries without a change before waiting for the regular interval. Covers lost replies.
 const RESYNCS: u32 = 4;
-/// Dead members that are looked at for one whose address nobody has taken.
+/// Maximum number of dead members scanned for one whose address is not reused.
 const DEAD_LOOKS: usize = 32;
-/// How long after joining what others tell is taken for known to everybody.
+/// How long after joining a node assumes that received records need no further gossip.
 const SETTLING: core::time::Duration = core::time::Duration::from_secs(5);
 
-/// How long after joining a node compares each second.
+/// How long after joining anti-entropy runs every second.
 const YOUTH: core::time::Duration = core::time::Duration::from_secs(30);
 
-/// How this node stands to the rest.
+/// Join and anti-entropy state.
 pub(super) struct Sync {
     pub(super) seeds: Vec<SocketAddr>,
-    /// When anybody of the cluster was heard.
+    /// When any member was last heard.
     pub(super) heard: Option<Instant>,
-    /// Whether nobody was for a while.
+    /// Whether no member was heard recently.
     pub(super) lonely: bool,
-    /// Since when somebody is known to know this node.
+    /// When another member first showed that it knows this node.
     joined: Option<Instant>,
     joining: bool,
     tries: u32,
@@ -50,7 +50,7 @@ pub(super) struct Sync {
     /// Comparisons that changed nothing, and the hash that they found.
     fruitless: u32,
     hash: u64,
-    /// Records sent in the period since then, in datagrams.
+    /// Start of the rate-limit period, and record datagrams sent in it.
     pages: (Instant, u32),
 }
 
@@ -75,7 +75,7 @@ impl Default for Sync {
 }
 
 impl Sync {
-    /// Somebody knows this node whom it knows too.
+    /// Marks this node as joined, since a known member knows it.
     pub(super) fn note_known(&mut self, now: Instant) {
         self.joined.get_or_insert(now);
     }
@@ -94,7 +94,7 @@ impl Swim {
         }
     }
 
-    /// Nobody is left: the cluster may have moved to where the seeds are now.
+    /// Rejoins through the seeds if no live member remains, since the cluster may have moved.
     pub(super) fn if_alone(&mut self, now: Instant) {
         if self.table.live() == 0 {
             self.sync.joined = None;
@@ -136,7 +136,7 @@ impl Swim {
             |succeeds, padding| GossipBody::Join { succeeds, founders_hash: self.founders_hash, padding };
         let mut gossip = self.compose(join(Vec::new(), 0), vec![Update::Member(self.me.clone())]);
         let room = (GOSSIP_LIMIT - gossip.encoded_len()) / 16;
-        // Two bytes are kept for their count and that of the padding.
+        // Reserve two bytes for the lengths of the predecessor list and the padding.
         let most = room.saturating_sub(1).min(SUCCEEDS_LIMIT);
         let succeeds: Vec<_> = self.succeeds.iter().take(most).copied().collect();
         gossip.body = join(succeeds.clone(), 0);
@@ -193,9 +193,8 @@ impl Swim {
         self.send_stranger(addr, node, GossipBody::Delta, vec![Update::Left { whom }]);
     }
 
-    /// Whether the sender of `gossip` may be asked who it is, if it is no member: it sent more than that takes, and no
-    /// answer. So two that do not know each other do not ask each other for ever, nor does one whose word of itself is
-    /// not believed get a second question.
+    /// Whether an unknown sender may be asked to identify itself. Its message must be larger than that request and not
+    /// a reply, which prevents amplification and endless exchanges.
     pub(super) fn may_be_invited(gossip: &Gossip) -> bool {
         let introduces = |update: &Update| matches!(update, Update::Member(own) if own.node == gossip.from);
         match &gossip.body {
@@ -222,7 +221,7 @@ impl Swim {
         }
     }
 
-    /// Compares with a random member.
+    /// Starts anti-entropy with a random member.
     pub(super) fn compare(&mut self, now: Instant) {
         self.timers.set(now + self.timing.digest_period, Timer::Digest);
         self.table.expire(now);
@@ -236,7 +235,7 @@ impl Swim {
         }
     }
 
-    /// Compares soon again, for a difference takes more than one page.
+    /// Schedules an early anti-entropy exchange, since a difference may span several pages.
     fn resync_soon(&mut self, now: Instant) {
         if !self.sync.resyncing {
             self.sync.resyncing = true;
@@ -246,7 +245,8 @@ impl Swim {
         }
     }
 
-    /// Nodes that start together know little to tell each other: for a while, each compares often.
+    /// Whether this node joined recently. Nodes that start together have incomplete tables, and need frequent
+    /// anti-entropy.
     fn young(&self, now: Instant) -> bool {
         self.sync.joined.is_none_or(|since| now < since + YOUTH)
     }
@@ -295,7 +295,7 @@ impl Swim {
         seed.inspect(|seed| self.ask_to_join(*seed)).is_some()
     }
 
-    /// Whether `from` may ask for more than a stranger. It knows this node, so this node has joined.
+    /// Whether `from` is a known member. If so, its request also shows that this node has joined.
     fn acquainted(&mut self, now: Instant, from: NodeId) -> bool {
         let known = self.table.get(from).is_some();
         if known {
@@ -306,7 +306,7 @@ impl Swim {
         known
     }
 
-    /// An answer to a member at its own address, with what it must refute.
+    /// Replies to a member's recorded address, including any accusation against it.
     fn answer(&mut self, node: NodeId, body: GossipBody) {
         let accusation = self.table.get(node).and_then(Self::accusation);
         self.tell(node, body, accusation.into_iter().collect(), true);
@@ -329,7 +329,7 @@ impl Swim {
             return;
         }
         let own = self.table.hashes();
-        // The emptiest parts first: there is most to learn, and many fit a page.
+        // Emptiest buckets first: they lack the most, and many fit in one page.
         let mut differing: Vec<_> = (0..BUCKETS)
             .filter(|part| own[*part] != hashes[*part])
             .map(|part| (self.entries_of(part), part))
@@ -360,7 +360,7 @@ impl Swim {
         self.resync_soon(now);
     }
 
-    /// Members of a part, the live ones first.
+    /// The members of a digest bucket, live ones first.
     pub(super) fn entries_of(&self, part: usize) -> Vec<DigestEntry> {
         let entry = |whom: Accused, state| DigestEntry {
             node: whom.node,
@@ -388,7 +388,7 @@ impl Swim {
                 self.weigh(now, from, entry, &mut give, &mut pull);
             }
         }
-        // From a random part on, so that what many ask for comes to them in pieces that differ.
+        // Start at a random bucket, so that truncated replies cover different records.
         let start = self.rng.below(BUCKETS as u64) as usize;
         for part in (0..BUCKETS).map(|part| (part + start) % BUCKETS).filter(|part| parts >> part & 1 == 1) {
             let unnamed = self.table.part(part).filter(|record| record.live());
@@ -405,7 +405,7 @@ impl Swim {
         }
     }
 
-    /// One member as `from` sees it, against what is known here.
+    /// Reconciles one digest entry of `from` with the local table.
     fn weigh(
         &mut self,
         now: Instant,
@@ -416,7 +416,7 @@ impl Swim {
     ) {
         let whom = Accused { node: entry.node, boot: entry.boot, incarnation: entry.incarnation };
         if whom.node == self.me.node {
-            // What is believed of this node is learned like every accusation.
+            // An entry about this node is refuted like any other accusation.
             match entry.state {
                 MemberState::Alive => {}
                 MemberState::Suspect | MemberState::Dead => {
@@ -454,14 +454,15 @@ impl Swim {
         } else if order.is_gt() && there {
             pull.push(whom.node);
         } else if here && !there {
-            // After a partition each side has buried the other: the dead get a chance to refute.
+            // After a network partition each side lists the other as dead. Only suspect the member, so that it can
+            // refute.
             self.learn(now, from, Update::Suspect { whom, by: from });
         } else if order.is_eq() && there && !here {
             give.extend(Self::testimony(record, self.me.node));
         }
     }
 
-    /// What this node says of a member to one who believes otherwise.
+    /// The update that corrects a peer's outdated entry for this member.
     fn testimony(record: &Record, me: NodeId) -> Option<Update> {
         if record.live() {
             Some(Update::Member(record.member.clone()))
@@ -490,7 +491,7 @@ impl Swim {
         self.hand_out(now, from, give);
     }
 
-    /// Records in as many datagrams as may be.
+    /// Sends records, within the datagram limits.
     fn hand_out(&mut self, now: Instant, to: NodeId, updates: Vec<Update>) {
         let room = GOSSIP_LIMIT - self.compose(GossipBody::Delta, Vec::new()).encoded_len() - 1;
         let (mut page, mut left, mut pages) = (Vec::new(), room, 0);

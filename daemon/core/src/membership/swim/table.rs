@@ -1,4 +1,4 @@
-//! The members that are known, in every order that is asked for without going through all of them.
+//! The member table and its indexes.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -19,7 +19,7 @@ pub(super) struct Suspicion {
     pub(super) deadline: Instant,
     /// When the suspect is told next, or the deadline.
     pub(super) next: Instant,
-    /// Who accuses, the first one first.
+    /// The accusers, in order of arrival.
     pub(super) accusers: Vec<NodeId>,
 }
 
@@ -50,17 +50,17 @@ impl Record {
     }
 }
 
-/// What is left of a member that left.
+/// The record of a departed member.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tombstone {
     pub(super) boot: Boot,
     pub(super) incarnation: u64,
     pub(super) until: Instant,
-    /// Proven to have ended: no later life of it is believed either.
+    /// Whether the exit is proven, in which case later boots are rejected too.
     pub(super) proven: bool,
 }
 
-/// The part of a digest that a member is in.
+/// A member's digest bucket.
 pub(super) fn part_of(node: NodeId) -> usize {
     usize::from(node.0[0] >> 2)
 }
@@ -86,7 +86,7 @@ pub(super) struct Table {
     /// Live members in the order of their probes, and some that died since it was made.
     order: Vec<NodeId>,
     next: usize,
-    /// Where the next round of gossip goes on.
+    /// The position in `order` of the next gossip target.
     gossip: usize,
     stale: usize,
     /// Exclusive or over the live members of each part, this node among them.
@@ -113,7 +113,7 @@ impl Table {
         table
     }
 
-    /// Takes a live member into its part's hash, or out of it.
+    /// Toggles a live member in its bucket's XOR hash.
     pub(super) fn toggle(&mut self, whom: Accused) {
         self.hashes[part_of(whom.node)] ^= hash_of(whom);
     }
@@ -122,7 +122,7 @@ impl Table {
         self.records.get(&node)
     }
 
-    /// For what no other order depends on: path, flights, suspicion.
+    /// Only for fields that no index depends on: path, flights and suspicion.
     pub(super) fn get_mut(&mut self, node: NodeId) -> Option<&mut Record> {
         self.records.get_mut(&node)
     }
@@ -140,7 +140,7 @@ impl Table {
         self.addrs.contains_key(&addr)
     }
 
-    /// Whether it is a live member's, or a dead one's, which may come back. Dead ones are gone through: mostly there are few.
+    /// Whether a live or dead member has this address. Scans the dead, which are usually few.
     pub(super) fn is_addr(&self, addr: SocketAddr) -> bool {
         let has_it = |node| self.records.get(node).is_some_and(|record| record.member.addr == addr);
         self.is_live_addr(addr) || self.dead.iter().any(|(_, node)| has_it(node))
@@ -197,7 +197,7 @@ impl Table {
         debug_assert!(self.records.contains_key(&node));
     }
 
-    /// Changes a member in whatever way.
+    /// Modifies a member and updates the indexes.
     pub(super) fn change(
         &mut self,
         now: Instant,
@@ -262,7 +262,7 @@ impl Table {
         }
     }
 
-    /// Takes those that died out of the order.
+    /// Removes dead members from the probe order.
     fn tidy(&mut self) {
         let before = self.order.len();
         let passed = core::mem::take(&mut self.next);
@@ -272,7 +272,7 @@ impl Table {
         }
         for (at, node) in old.into_iter().enumerate() {
             let Some(record) = self.records.get_mut(&node) else { continue };
-            // One that was forgotten and met again is there twice.
+            // A member that was evicted and re-added appears twice.
             if record.live() && !record.in_order {
                 record.in_order = true;
                 self.next += usize::from(at < passed);
@@ -299,7 +299,7 @@ impl Table {
         None
     }
 
-    /// Up to `count` live members, everybody in turn: draws would leave out some in a small cluster.
+    /// Up to `count` live members, round-robin. Random picks would miss some in a small cluster.
     pub(super) fn next_live(&mut self, count: usize) -> Vec<NodeId> {
         let mut some = Vec::new();
         // At least half of the order is live.
@@ -336,7 +336,7 @@ impl Table {
         some
     }
 
-    /// The first dead member after the one at `after` that nobody took the place of, in a round; looks at so many.
+    /// The next dead member after `after` whose address is not reused. Wraps around, and scans at most `looks` entries.
     pub(super) fn next_dead(&self, after: (Instant, NodeId), looks: usize) -> Option<(Instant, NodeId)> {
         use core::ops::Bound::{Excluded, Unbounded};
         let rest = self.dead.range((Excluded(after), Unbounded));
@@ -368,7 +368,7 @@ impl Table {
         record
     }
 
-    /// A new life begins.
+    /// Removes the tombstone of a node that has restarted.
     pub(super) fn exhume(&mut self, node: NodeId) {
         if let Some(tombstone) = self.tombstones.remove(&node) {
             self.tombstones_by_age.remove(&(tombstone.until, node));

@@ -1,4 +1,4 @@
-//! What is due when.
+//! SWIM's timer queue.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ pub(super) enum Timer {
 }
 
 impl Timer {
-    /// Whether it judges others by their silence.
+    /// Whether this timer treats a peer's silence as failure.
     fn judges(self) -> bool {
         matches!(self, Self::Flight(_) | Self::Suspicion(_))
     }
@@ -55,8 +55,8 @@ impl Timers {
         self.0.pop_first().map(|(_, timer)| timer)
     }
 
-    /// After this process stood still: what others may have said meanwhile is not read yet, so all judgements wait
-    /// for as long as it stood. Gives the new times of suspicions.
+    /// Postpones failure timers after a local stall, since replies may still be unread. Returns the new suspicion
+    /// times.
     pub(super) fn postpone(&mut self, by: core::time::Duration) -> Vec<(NodeId, Instant)> {
         let (judging, rest): (BTreeSet<_>, _) = self.0.iter().copied().partition(|(_, timer)| timer.judges());
         self.0 = rest;

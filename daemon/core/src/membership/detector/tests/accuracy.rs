@@ -55,7 +55,7 @@ fn the_timeout_follows_the_loss_up_and_down() {
 }
 
 #[test]
-fn mistakes_come_to_an_end_and_the_floor_never_falls() {
+fn false_suspicions_stop_and_minimum_timeout_never_falls() {
     // A direction that goes silent for 3 s again and again: delay, loss or a scheduler, the detector cannot know.
     let mut sim = detectors(1, 2);
     sim.run(ms(5_000));
@@ -79,7 +79,7 @@ fn mistakes_come_to_an_end_and_the_floor_never_falls() {
 }
 
 #[test]
-fn the_floor_has_a_limit_and_outlives_a_peers_absence() {
+fn minimum_timeout_is_capped_and_survives_peer_removal() {
     let mut sim = detectors(1, 2);
     sim.run(ms(5_000));
     for silence in (0..60).map(|turn| (600 + 200 * turn).min(9_900)) {
@@ -98,7 +98,7 @@ fn the_floor_has_a_limit_and_outlives_a_peers_absence() {
 }
 
 #[test]
-fn a_cut_of_more_than_ten_seconds_raises_no_floor() {
+fn outage_over_ten_seconds_does_not_raise_minimum_timeout() {
     let mut sim = detectors(1, 3);
     sim.run(ms(5_000));
     sim.network.isolated.insert(0);
@@ -130,7 +130,7 @@ fn gaps_inside_a_suspicion_are_no_loss() {
 }
 
 #[test]
-fn a_pause_of_this_process_blames_nobody() {
+fn local_pause_causes_no_suspicion() {
     for pause in [60, 400, 700, 2_000, 9_000, 45_000] {
         let mut sim = detectors(pause, 3);
         sim.network.faults.loss = 0.05;
@@ -148,7 +148,7 @@ fn a_pause_of_this_process_blames_nobody() {
 }
 
 #[test]
-fn a_pause_during_which_everything_was_lost_blames_nobody() {
+fn local_pause_with_total_loss_causes_no_suspicion() {
     let mut sim = detectors(1, 3);
     sim.run(ms(60_000));
     sim.pause(0, ms(2_000));

@@ -1,10 +1,10 @@
-//! EPFD1, strong completeness: who crashed is suspected, soon, and for ever.
+//! EPFD1, strong completeness: a crashed process is soon suspected permanently.
 
 use super::harness::{Kind, detectors, ms, suspects};
 use crate::membership::detector::DetectorTiming;
 
 #[test]
-fn who_crashed_is_suspected_by_everyone_for_ever() {
+fn crashed_node_is_permanently_suspected_by_all_peers() {
     for (loss, most) in [(0.0, 700), (0.01, 700), (0.05, 900), (0.1, 1_200), (0.2, 1_500), (0.3, 1_900)] {
         for seed in 0..5 {
             let mut sim = detectors(seed, 5);
@@ -46,7 +46,7 @@ fn a_detection_is_bounded_whatever_was_measured_before() {
 }
 
 #[test]
-fn silence_never_puts_off_its_own_detection() {
+fn peer_silence_does_not_extend_its_timeout() {
     let mut sim = detectors(1, 2);
     sim.network.faults.loss = 0.3;
     sim.run(ms(60_000));

@@ -1,4 +1,4 @@
-//! Single rules, by hand.
+//! Unit tests of one detector with scripted input.
 
 use haystack_wire::Instant;
 use haystack_wire::message::membership::Beat;
@@ -42,7 +42,7 @@ fn a_new_peer_gets_a_full_timeout_of_grace() {
 }
 
 #[test]
-fn the_first_word_of_a_peer_is_no_mistake_corrected() {
+fn late_first_contact_is_not_counted_as_false_suspicion() {
     let mut detector = detector(1);
     run(&mut detector, at(950));
     assert!(detector.suspects(id(1)));
@@ -69,7 +69,7 @@ fn any_packet_is_a_sign_of_life_and_a_stale_heartbeat_is_none() {
 }
 
 #[test]
-fn the_path_counts_and_a_shorter_timeout_takes_effect_at_once() {
+fn timeout_includes_round_trip_and_shrinks_immediately() {
     let mut detector = detector(1);
     (1..=32).for_each(|sequence| detector.handle(at(10), id(1), Beat { sequence, heard_ms: None }));
     detector.path(id(1), ms(80), ms(30));
@@ -96,7 +96,7 @@ fn at_most_twenty_heartbeats_a_second_whenever_it_is_woken() {
             let most = [3, 40, 130, 700][rng.below(4) as usize];
             now += ms(rng.below(most));
             if rng.chance(0.2) {
-                // Comes and goes: a new peer's first heartbeat must not come on top.
+                // Removing and re-adding a peer must not exceed the heartbeat rate.
                 detector.set_peers(now, std::iter::empty());
                 detector.set_peers(now, [id(1), id(2)].into_iter());
             }
@@ -133,7 +133,7 @@ fn heartbeats_are_regular_and_say_when_the_peer_was_heard() {
 }
 
 #[test]
-fn a_restarted_peer_counts_anew() {
+fn peer_restart_resets_heartbeat_sequence() {
     let mut detector = detector(1);
     (1..1_000).for_each(|sequence| detector.handle(at(0), id(1), Beat { sequence, heard_ms: None }));
     detector.restarted(at(10), id(1));

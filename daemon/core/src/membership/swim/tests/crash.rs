@@ -7,8 +7,8 @@ use haystack_wire::message::membership::MemberState;
 use super::super::Timing;
 use super::harness::{Harness, SECOND, SwimSim, addr, seconds};
 
-/// From the crash to the last survivor's word: a round of probes at worst, the probe itself, the suspicion at its
-/// longest, and its spreading.
+/// Worst-case time until all survivors detect a crash: a probe round, the probe, the longest suspicion and
+/// dissemination.
 fn bound(nodes: usize) -> Duration {
     let timing = Timing::default();
     let round = if nodes <= 8 { seconds(nodes as u64) } else { 4 * SECOND };
@@ -67,9 +67,9 @@ fn a_crash_is_confirmed_under_loss() {
     }
 }
 
-/// Among three, where one may crash and the other two have only each other to tell, the longest suspicion is 24 s.
+/// With three nodes, a suspicion lasts 24 s unless the two survivors confirm each other's.
 #[test]
-fn an_accusation_under_loss_is_not_spent_on_the_accused() {
+fn survivors_confirm_each_others_suspicion_under_loss() {
     for seed in 0..300 {
         let mut sim = lossy(seed, 0.3, 3);
         sim.run(seconds(20));
@@ -88,7 +88,7 @@ fn lossy(seed: u64, loss: f64, nodes: usize) -> SwimSim {
 }
 
 #[test]
-fn nobody_dies_of_loss() {
+fn packet_loss_causes_no_false_deaths() {
     for seed in 0..2 {
         let mut sim = lossy(seed, 0.3, 5);
         sim.run(seconds(2 * 3600));
@@ -99,7 +99,7 @@ fn nobody_dies_of_loss() {
 
 #[test]
 #[ignore = "minutes of work: days at 30 % loss without a perfect link to help"]
-fn nobody_dies_of_loss_in_days() {
+fn days_of_packet_loss_cause_no_false_deaths() {
     for (seed, nodes) in [(1, 5), (2, 5), (3, 5), (4, 3), (5, 2), (6, 9)] {
         let mut sim = lossy(seed, 0.3, nodes);
         sim.run(seconds(24 * 3600));
@@ -121,14 +121,14 @@ fn a_suspect_that_lives_refutes_and_is_alive_everywhere() {
     assert!(sim.complete());
     assert_eq!(sim.deaths(), []);
     assert!(sim.nodes[4].swim.me().incarnation > 0);
-    // A cut in one direction with one other is got round.
+    // Indirect probes bypass a one-way cut between two nodes.
     sim.network.cut(4, 0);
     sim.run(seconds(600));
     assert_eq!(sim.deaths(), []);
 }
 
 #[test]
-fn a_node_that_hears_nobody_kills_nobody() {
+fn death_reports_from_node_with_inbound_cut_are_ignored() {
     for seed in 0..4 {
         let mut sim = SwimSim::formed(10 + seed, 5);
         let deaf = sim.id(4);
@@ -143,7 +143,7 @@ fn a_node_that_hears_nobody_kills_nobody() {
 }
 
 #[test]
-fn a_node_that_nobody_hears_dies_and_comes_back() {
+fn node_with_outbound_cut_is_declared_dead_and_rejoins() {
     let mut sim = SwimSim::formed(15, 5);
     sim.network.connect(5, |from, _| from != 4);
     assert!(
@@ -156,7 +156,7 @@ fn a_node_that_nobody_hears_dies_and_comes_back() {
 }
 
 #[test]
-fn a_process_that_stood_still_buries_nobody_and_comes_back() {
+fn paused_node_declares_no_deaths_and_rejoins() {
     let mut sim = SwimSim::formed(4, 5);
     for pause in [3, 20, 90] {
         sim.reset();

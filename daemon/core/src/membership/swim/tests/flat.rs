@@ -26,7 +26,7 @@ fn idle(nodes: usize) -> (f64, f64) {
 }
 
 #[test]
-fn with_nothing_happening_the_traffic_is_the_probes_and_flat() {
+fn idle_traffic_per_node_is_independent_of_cluster_size() {
     for nodes in [5, 32, 128] {
         let (messages, bytes) = idle(nodes);
         // A ping and an ack each second, and a digest each thirty.
@@ -37,7 +37,7 @@ fn with_nothing_happening_the_traffic_is_the_probes_and_flat() {
 
 #[test]
 #[ignore = "half a minute of work: the same at full size"]
-fn with_nothing_happening_the_traffic_is_flat_to_512_nodes() {
+fn idle_traffic_per_node_is_constant_up_to_512_nodes() {
     let (messages, bytes) = idle(512);
     assert!((2.0..2.1).contains(&messages) && bytes <= 160.0, "{messages} messages, {bytes} bytes");
     let mut sim = SwimSim::formed(2, 512);

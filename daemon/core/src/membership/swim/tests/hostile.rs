@@ -1,4 +1,4 @@
-//! Bytes and words of strangers and liars.
+//! Forged, malformed and unsolicited gossip.
 
 use core::net::SocketAddr;
 
@@ -54,7 +54,7 @@ fn forged_incarnations_kill_nobody() {
 }
 
 #[test]
-fn the_verdict_of_a_suspect_is_at_most_a_suspicion() {
+fn death_report_from_suspect_counts_only_as_suspicion() {
     let mut sim = SwimSim::formed(8, 5);
     sim.network.isolated.insert(1);
     let suspected = |sim: &SwimSim| sim.sees(0, 1) == Some(MemberState::Suspect);
@@ -69,7 +69,7 @@ fn the_verdict_of_a_suspect_is_at_most_a_suspicion() {
 }
 
 #[test]
-fn a_lie_within_reach_is_refuted() {
+fn plausible_false_accusation_is_refuted() {
     let mut sim = SwimSim::formed(2, 5);
     let whom = Accused { node: sim.id(4), boot: Boot(0), incarnation: 60_000 };
     sim.inject(addr(1), addr(0), from(sim.id(1), GossipBody::Delta, vec![Update::Dead { whom }]));
@@ -79,7 +79,7 @@ fn a_lie_within_reach_is_refuted() {
 }
 
 #[test]
-fn who_has_no_incarnation_left_says_so() {
+fn exhausted_incarnations_are_reported() {
     let mut sim = SwimSim::formed(3, 3);
     let node = sim.id(2);
     let whom = Accused { node, boot: Boot(0), incarnation: INCARNATION_MOST };
@@ -164,13 +164,13 @@ fn a_stranger_gets_no_more_bytes_than_it_sent() {
 }
 
 #[test]
-fn a_repeated_request_to_probe_is_answered_where_its_sender_is() {
+fn replayed_probe_request_is_answered_at_recorded_address() {
     let mut sim = SwimSim::formed(5, 3);
     let (asker, target) = (sim.id(1), sim.id(2));
     let request = GossipBody::PingReq { sequence: 1, target, addr: addr(2) };
     let swim = &mut sim.nodes[0].swim;
     swim.handle(sim.now, addr(66), from(asker, request, vec![]));
-    // The target stays silent, so that the asker is told that, too.
+    // The target stays silent, so the requester also gets a Nack.
     let (mut told, mut now) = (0, sim.now);
     for _ in 0..200 {
         while let Some(output) = swim.poll_output() {
@@ -198,7 +198,7 @@ fn answers(sim: &mut SwimSim, gossip: Gossip) -> Vec<GossipBody> {
 }
 
 #[test]
-fn a_stranger_is_asked_who_it_is_unless_it_was_or_can_be_no_member() {
+fn unknown_sender_is_asked_to_identify_only_if_it_could_join() {
     let mut sim = SwimSim::formed(9, 3);
     let member = stranger(&mut sim, 66);
     let whom = Accused { node: sim.id(0), boot: Boot(0), incarnation: 0 };
@@ -211,14 +211,14 @@ fn a_stranger_is_asked_who_it_is_unless_it_was_or_can_be_no_member() {
     assert_eq!(answers(&mut sim, from(member.node, invitation(), vec![])), []);
     let nowhere = Update::Member(Member { addr: SocketAddr::from(([10, 0, 0, 9], 0)), ..member.clone() });
     assert_eq!(answers(&mut sim, from(member.node, GossipBody::Delta, vec![nowhere])), []);
-    // A farewell is the last word.
+    // A leave announcement gets no reply.
     let left = Update::Left { whom: Accused { node: member.node, ..whom } };
     assert_eq!(answers(&mut sim, from(member.node, GossipBody::Leave, vec![left])), []);
     assert_eq!(answers(&mut sim, from(member.node, digest(), vec![])), []);
 }
 
 #[test]
-fn a_member_that_is_asked_who_it_is_says_so() {
+fn member_answers_identity_request_with_its_record() {
     let mut sim = SwimSim::formed(10, 3);
     let me = sim.nodes[0].swim.me().clone();
     let invitation = from(sim.id(1), GossipBody::Pull { nodes: vec![] }, vec![]);
@@ -230,7 +230,7 @@ fn a_member_that_is_asked_who_it_is_says_so() {
 }
 
 #[test]
-fn a_process_without_a_cluster_learns_which_one_this_is_and_nothing_else_happens() {
+fn node_without_cluster_only_learns_cluster_id() {
     let mut sim = SwimSim::formed(6, 3);
     let member = stranger(&mut sim, 50);
     let body = GossipBody::Join { succeeds: vec![], founders_hash: 0, padding: 500 };
@@ -245,7 +245,7 @@ fn a_process_without_a_cluster_learns_which_one_this_is_and_nothing_else_happens
 
 /// Any message that decodes, with identities that mean something here.
 #[test]
-fn no_bytes_stop_a_node() {
+fn arbitrary_messages_cause_no_panic() {
     let mut sim = SwimSim::formed(7, 4);
     let mut rng = Rng::from_u64(7);
     let ids: Vec<_> = (0..4).map(|node| sim.id(node)).collect();

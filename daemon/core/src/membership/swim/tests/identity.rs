@@ -1,4 +1,4 @@
-//! Restarts, farewells, and two that cannot both be right.
+//! Restarts, departures and identity conflicts.
 
 use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::membership::{Accused, GossipBody, Member, MemberState, Update};
@@ -56,7 +56,7 @@ fn a_copy_is_not_believed_when_the_original_pauses_later() {
     let new = config.node;
     let copy = sim.start(config);
     sim.run(seconds(5));
-    // Everybody whom it is linked with hears of it, and again.
+    // The copy repeats its succession claim to its peers.
     let testify = |sim: &mut SwimSim| {
         for node in [0, 1, 2, 3] {
             sim.act(node, |swim, now| swim.succeeded(now, new, &[old]));
@@ -71,7 +71,7 @@ fn a_copy_is_not_believed_when_the_original_pauses_later() {
     sim.crash(copy);
     let mut config = sim.config(40);
     config.succeeds = vec![new, old];
-    // Of a later life in the copied directory too.
+    // A later process in the copied directory is distrusted too.
     sim.start(config);
     sim.run(seconds(40));
     assert!(!succeeded(&sim, old));
@@ -79,7 +79,7 @@ fn a_copy_is_not_believed_when_the_original_pauses_later() {
 }
 
 #[test]
-fn who_lives_in_a_copied_directory_finds_out_and_testifies_no_more() {
+fn node_on_copied_directory_drops_its_succession_claim() {
     let mut sim = SwimSim::formed(13, 5);
     let old = sim.id(4);
     let mut config = sim.config(40);
@@ -92,7 +92,7 @@ fn who_lives_in_a_copied_directory_finds_out_and_testifies_no_more() {
 }
 
 #[test]
-fn a_copy_that_joins_where_the_original_is_not_heard_ends_nobody() {
+fn copy_cannot_evict_original_through_peer_cut_off_from_it() {
     for seed in 20..30 {
         let mut sim = SwimSim::formed(seed, 5);
         let old = sim.id(4);
@@ -110,7 +110,7 @@ fn a_copy_that_joins_where_the_original_is_not_heard_ends_nobody() {
 }
 
 #[test]
-fn nobody_ends_by_the_silence_of_those_who_might_know() {
+fn silent_helpers_do_not_confirm_predecessor_exit() {
     let mut sim = SwimSim::formed(14, 5);
     let old = sim.id(4);
     // One is cut off from all others, and has not noticed yet.
@@ -135,7 +135,7 @@ fn a_graceful_leave_spreads_and_never_comes_back() {
     assert!(took.expect("the farewell does not spread") <= seconds(5));
     sim.run(2 * SECOND);
     let before = sim.nodes[7].sent;
-    // Its old word, and its own traffic, change nothing any more.
+    // Neither its old record nor its own messages revive the node.
     for node in 0..7 {
         let (from, to) = (sim.nodes[(node + 1) % 7].addr, sim.nodes[node].addr);
         let swim = &sim.nodes[(node + 1) % 7].swim;
@@ -151,7 +151,7 @@ fn a_graceful_leave_spreads_and_never_comes_back() {
 }
 
 #[test]
-fn who_is_gone_stays_gone_and_learns_it() {
+fn removed_node_stays_removed_and_is_notified() {
     let mut sim = SwimSim::formed(4, 5);
     let gone = sim.id(4);
     sim.act(0, |swim, now| swim.gone(now, gone));
@@ -162,7 +162,7 @@ fn who_is_gone_stays_gone_and_learns_it() {
 }
 
 #[test]
-fn a_late_farewell_does_not_undo_a_removal() {
+fn late_leave_does_not_undo_removal() {
     let mut sim = SwimSim::formed(9, 3);
     let whom = Accused { node: NodeId([7; 16]), boot: Boot(5), incarnation: 0 };
     sim.act(0, |swim, now| swim.gone(now, whom.node));
@@ -173,7 +173,7 @@ fn a_late_farewell_does_not_undo_a_removal() {
 }
 
 #[test]
-fn the_farewell_of_one_that_was_never_met_is_told_once() {
+fn leave_of_unknown_member_is_reported_once() {
     let mut sim = SwimSim::formed(9, 3);
     let whom = Accused { node: NodeId([7; 16]), boot: Boot(0), incarnation: 0 };
     for _ in 0..2 {
@@ -183,7 +183,7 @@ fn the_farewell_of_one_that_was_never_met_is_told_once() {
     }
     let said: Vec<_> = sim.nodes[0].outputs.iter().map(|(_, output)| output).collect();
     assert_eq!(said, [&Output::Left(whom.node)]);
-    // What the directory says of one that nobody met is no news of the members.
+    // The directory's removal of an unknown node produces no event.
     sim.act(0, |swim, now| swim.gone(now, NodeId([8; 16])));
     assert_eq!(sim.nodes[0].outputs.len(), 1);
 }
@@ -204,7 +204,7 @@ fn tombstones_end_after_a_day() {
 }
 
 #[test]
-fn a_name_that_two_bear_is_reported() {
+fn duplicate_name_is_reported() {
     let mut sim = SwimSim::formed(6, 4);
     let mut config = sim.config(9);
     config.name = "n2".to_owned();
@@ -215,7 +215,7 @@ fn a_name_that_two_bear_is_reported() {
     for node in 0..5 {
         assert_eq!(sim.conflicts(node), std::slice::from_ref(&conflict));
     }
-    // Whoever forgets it with the death of one hears of it again when that one is back.
+    // The conflict is reported again after one of the two dies and returns.
     sim.network.isolated.insert(2);
     sim.run(seconds(120));
     assert_eq!(sim.sees(0, 2), Some(MemberState::Dead));
@@ -226,7 +226,7 @@ fn a_name_that_two_bear_is_reported() {
 }
 
 #[test]
-fn another_address_or_life_of_an_identity_is_reported() {
+fn same_id_with_other_address_or_boot_is_reported() {
     let mut sim = SwimSim::formed(7, 4);
     let copy = |me: &Member, boot, host| Member { boot: Boot(boot), addr: addr(host), ..me.clone() };
     for (at, boot) in [(1, 0), (2, 1)] {
@@ -244,7 +244,7 @@ fn another_address_or_life_of_an_identity_is_reported() {
 }
 
 #[test]
-fn a_later_life_of_one_identity_takes_the_place_of_the_earlier() {
+fn later_boot_replaces_earlier_boot() {
     let mut sim = SwimSim::formed(8, 4);
     let node = sim.id(3);
     sim.crash(3);
@@ -258,7 +258,7 @@ fn a_later_life_of_one_identity_takes_the_place_of_the_earlier() {
         })
     };
     assert!(sim.until(seconds(5), back).is_some());
-    // What is said of the earlier life is no news of the later.
+    // An accusation of the earlier boot does not affect the later one.
     let whom = Accused { node, boot: Boot(0), incarnation: 5 };
     let stale =
         sim.nodes[0].swim.compose(GossipBody::Delta, vec![Update::Dead { whom }, Update::Left { whom }]);

@@ -1,4 +1,4 @@
-//! Partitions, moves, and clusters that are none of each other's business.
+//! Network partitions, address changes and foreign clusters.
 
 use haystack_wire::ids::{Ballot, ClusterId, Epoch, HistoryId, ViewId};
 use haystack_wire::message::membership::{Beacon, GOSSIP_LIMIT, MemberState};
@@ -27,7 +27,7 @@ fn a_partition_of_an_hour_heals_by_itself() {
 }
 
 #[test]
-fn parts_without_seeds_heal_too() {
+fn network_partition_heals_without_seeds() {
     let mut sim = SwimSim::formed(5, 4);
     for node in 0..4 {
         sim.act(node, |swim, now| swim.set_seeds(now, Vec::new()));
@@ -71,7 +71,7 @@ fn two_clusters_with_each_others_seeds_never_merge() {
 }
 
 #[test]
-fn a_wish_to_join_is_no_proof_that_its_sender_knows_this_node() {
+fn receiving_join_request_does_not_mark_node_as_joined() {
     let mut sim = SwimSim::empty(11);
     sim.network.cut(0, 1);
     for (host, seed) in [(0, 1), (1, 0)] {
@@ -80,17 +80,17 @@ fn a_wish_to_join_is_no_proof_that_its_sender_knows_this_node() {
         sim.start(config);
     }
     assert!(sim.until(seconds(2), |sim| sim.sees(0, 1).is_some()).is_some());
-    // From now on all depends on the one that was asked, and that nobody has answered.
+    // From here on, only the node that received the join request can establish contact.
     sim.act(1, |swim, now| swim.set_seeds(now, Vec::new()));
     sim.network.heal();
     assert!(sim.until(seconds(3), SwimSim::complete).is_some());
 }
 
 #[test]
-fn who_joined_through_one_that_forgets_it_becomes_known_to_all() {
+fn joining_node_becomes_known_although_its_seed_fails() {
     for seed in 13..16 {
         let mut sim = SwimSim::formed(seed, 4);
-        // The only one that was asked tells nobody, and ends.
+        // The only contacted seed exits before it can gossip the join.
         sim.network.connect(4, |from, _| from != 0);
         let mut config = sim.config(4);
         config.seeds = vec![addr(0)];
@@ -104,7 +104,7 @@ fn who_joined_through_one_that_forgets_it_becomes_known_to_all() {
 }
 
 #[test]
-fn a_seed_that_others_found_stops_looking_for_others() {
+fn seed_stops_joining_once_members_know_it() {
     let mut sim = SwimSim::empty(12);
     for (host, seed) in [(0, 9), (1, 0)] {
         let mut config = sim.config(host);
