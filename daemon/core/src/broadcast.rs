@@ -46,7 +46,7 @@ mod durable;
 mod enter;
 mod follower;
 mod leader;
-mod lent;
+mod lease;
 mod log;
 mod pages;
 mod retry;
@@ -71,7 +71,7 @@ use adopt::Candidate;
 use durable::Durability;
 use follower::Follower;
 use leader::Leader;
-use lent::Lent;
+use lease::GrantedLease;
 use log::Log;
 use snapshot::Snapshots;
 use staged::Staged;
@@ -101,9 +101,9 @@ pub struct Broadcast {
     mutations: Mutations,
     promised: Ballot,
     accepted_round: Ballot,
-    lent: Lent,
+    lent: GrantedLease,
     /// Nothing is promised before this time, for the sake of leases that this replica does not know of.
-    still_until: Instant,
+    no_promises_until: Instant,
     /// `None` in memory mode.
     durability: Option<Durability>,
     log: Log,
@@ -144,7 +144,7 @@ impl Broadcast {
     /// A replica that has nothing: nothing promised, nothing accepted, no log.
     pub fn new(config: Config, now: Instant) -> Self {
         let Config { me, replicas, start, limits, mutations } = config;
-        let (votes, peers) = enter::seats(me, &replicas);
+        let (votes, peers) = enter::voting_peers(me, &replicas);
         Self {
             me,
             votes,
@@ -154,8 +154,8 @@ impl Broadcast {
             mutations,
             promised: Ballot::default(),
             accepted_round: Ballot::default(),
-            lent: Lent::default(),
-            still_until: Instant::ZERO,
+            lent: GrantedLease::default(),
+            no_promises_until: Instant::ZERO,
             durability: me.is_durable().then(Durability::default),
             log: Log::new(start),
             decided: LogIndex::ZERO,
@@ -385,7 +385,7 @@ impl Broadcast {
         self.handle_timeout(now);
     }
 
-    /// Does what is due. A call too early does nothing.
+    /// Runs the expired timers. A call too early does nothing.
     pub fn handle_timeout(&mut self, now: Instant) {
         match &self.part {
             Part::Follower(_) => {}
@@ -407,7 +407,7 @@ impl Broadcast {
         earliest([part, self.snapshots.poll_timeout(&self.limits), self.waiting_until()])
     }
 
-    /// Ends a turn: one Accept per follower for everything proposed since the last, one Accepted for everything
+    /// Ends a loop iteration: one Accept per follower for everything proposed since the last, one Accepted for everything
     /// accepted since. An idle turn sends nothing.
     pub fn flush(&mut self, now: Instant) {
         match &self.part {
@@ -416,7 +416,7 @@ impl Broadcast {
             Part::Leader(_) => self.flush_leader(now),
         }
         self.flush_nacks();
-        self.flush_lent(now);
+        self.flush_lease(now);
         self.settle(now);
     }
 

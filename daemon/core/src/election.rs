@@ -18,7 +18,7 @@
 //!
 //! - **Nonces and one answer per replica.** Counting repeated answers let a leader with one of four links lead on.
 //! - **Good news at once, bad news at the end of a round.** An answer makes a replica happy the moment it
-//!   comes; unhappiness is judged only when a round is over. A new leader is therefore seen to work within
+//!   comes; unhappiness is evaluated only when a round is over. A new leader is therefore seen to work within
 //!   three exchanges, which fit into the two rounds that others are patient.
 //! - **Patience starts again with every higher ballot** that a replica learns of: its maker gets two rounds to
 //!   show that it works.
@@ -33,31 +33,31 @@
 //! - **A leader that is not happy for two rounds steps down** only if it knows a higher ballot or has lost its
 //!   quorum. A stuck leader stays, unhappy, until others see that and take over.
 //!
-//! # Founding
-//! While nobody has ever led, questions and answers carry each replica's claim as a ballot with n = 0. The highest
+//! # Bootstrap
+//! While nobody has ever led, requests and answers carry each replica's claim as a ballot with n = 0. The highest
 //! claim (the highest priority) leads as soon as all replicas have answered, or after the usual two rounds;
 //! a replica that knows of a higher claim waits two rounds more.
 //!
 //! # Timing
-//! A period is the configured round, or four slowest-majority round trips if that is more, so that a question can
+//! A period is the configured round, or four slowest-majority round trips if that is more, so that a request can
 //! be asked again twice within its round. If a majority answers, but only after the rounds, the round is not
-//! counted and the period doubles by itself. A round that slow times have made long ends without a judgement once
+//! counted and the period doubles by itself. A round that high latencies have made long ends without a judgement once
 //! the round trip is short again: else a leader that dies after a jam of seconds would be missed for half a
 //! minute. An *election timeout* is two periods and the greatest jitter of half a period, so ten round trips.
 //! Rounds end on multiples of the period on the node's own clock: those of all groups end together and their
 //! heartbeats share datagrams. A fault shows at the end of the second round after it at the latest, a follower's
-//! word of happiness that was true before it fades within as long again, and then come two rounds of patience: in
+//! report of being happy that was true before it fades within as long again, and then come two rounds of patience: in
 //! simulations with 100 ms a dead leader is replaced after 0.36 s in the median and within 0.6 s at worst, and no
 //! cut took longer than three election timeouts of the four allowed.
 //!
-//! # Rest
+//! # Quiescence
 //! After three rounds in which all replicas were happy with one leader, a replica runs only one round per second. Node
 //! heartbeats, ten per second, cover the gaps: if one is missed, [`Election::doubt`] resumes normal rounds and stops
 //! vouching for that peer, so failover is no slower. A local problem also ends quiescence, as does a request flagged
 //! with a failed round.
 //!
 //! # Reads
-//! A read round is a question of its own under a new nonce, and is confirmed when a majority has answered that
+//! A read round is a request of its own under a new nonce, and is confirmed when a majority has answered that
 //! nonce *or a later one* while promised to the leader's ballot: each of these answers was made after the read
 //! arrived. An answer to an earlier nonce never counts (reused nonces gave stale reads elsewhere).
 //! Nonces are a random start, new for every election, plus a count, and two bits that tell the others something; the
@@ -68,7 +68,7 @@
 //! candidate. With leases from a majority, itself included, no other leader can decide, so reads need no round. This is
 //! safe because:
 //!
-//! - the leader counts from when it first sent the question, the follower from after it has read it;
+//! - the leader counts from when it first sent the request, the follower from after it has read it;
 //! - the leader counts on three quarters of the time only: clocks may run a third apart. That is far more than
 //!   crystals differ (0.01 %) and than a clock is slewed (8.3 % by chrony at most);
 //! - both clocks count the time that a machine is suspended (not that for which its host freezes it: see `read_lease` in
@@ -87,8 +87,8 @@
 
 mod lease;
 mod peers;
+mod quiescence;
 mod reads;
-mod rest;
 mod rounds;
 mod stats;
 #[cfg(test)]
@@ -106,23 +106,23 @@ use crate::mutation::Mutations;
 use lease::Lease;
 use peers::{Peers, SILENT_ROUNDS, Seq};
 use reads::Reads;
-use rounds::Glance;
+use rounds::RttCheck;
 pub use stats::Stats;
 
 /// Rounds without a happy answer before a takeover, and of unhappiness before a leader steps down.
 const PATIENCE: u8 = 2;
-/// Rounds that a replica waits at founding when it knows of one with a higher priority.
-const FOUNDING_PATIENCE: u8 = 4;
-/// Round trips per period: a question, and two repetitions whose answers still come in time.
+/// Rounds that a replica waits at bootstrap when it knows of one with a higher priority.
+const BOOTSTRAP_PATIENCE: u8 = 4;
+/// Round trips per period: a request, and two repetitions whose answers still come in time.
 const ROUND_TRIPS: u32 = 4;
-/// Parts of a period after which unanswered questions are repeated, and in which a stretched period is counted.
+/// Parts of a period after which unanswered requests are repeated, and in which a stretched period is counted.
 const QUARTERS: u32 = 4;
 /// Longest period, whatever round trip is reported: the delay that the failure detectors assume at most.
 const PERIOD_LIMIT: Duration = Duration::from_secs(10);
 /// A period lengthened by late responses is halved after this many fast rounds, counted in configured round lengths.
 const QUICK_ROUNDS: u16 = 64;
 /// Interval between checks of whether a lengthened round can end early.
-const GLANCE: Duration = Duration::from_secs(1);
+const RTT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of unhappy rounds with extra requests, to find a new leader quickly. Longer outages do not justify the
 /// traffic.
 const HURRY_ROUNDS: u8 = 8;
@@ -143,7 +143,7 @@ pub struct Config {
     pub me: NodeId,
     /// The replicas of the view, this one included.
     pub replicas: Vec<NodeId>,
-    /// Preference for leading: the highest leads first at founding, and wins among ballots of one round.
+    /// Preference for leading: the highest leads first at bootstrap, and wins among ballots of one round.
     pub priority: u32,
     /// Shortest period of rounds; 100 ms by default in the node's configuration.
     pub round: Duration,
@@ -266,15 +266,15 @@ pub struct Election {
     learned: (Duration, u16),
     /// The highest ballot known, this replica's own claim with n = 0 included.
     highest: Ballot,
-    /// Rounds from this question on began after `highest` last rose.
+    /// Rounds from this request on began after `highest` last rose.
     rise: Seq,
     /// Random start of the nonces.
     base: u64,
-    /// The newest question.
+    /// The newest request.
     asked: Seq,
-    /// The question of the present round; 0 before the first.
+    /// The request of the present round; 0 before the first.
     round: Seq,
-    /// The question of the last judged round: answers from here on are fresh.
+    /// The request of the last evaluated round: answers from here on are fresh.
     fresh: Seq,
     /// Length of the present round's period.
     period: Duration,
@@ -282,21 +282,21 @@ pub struct Election {
     opened: Instant,
     /// When a majority had answered it.
     reached: Option<Instant>,
-    /// When the present round is judged.
+    /// When the present round is evaluated.
     closes: Instant,
-    /// When unanswered questions are repeated.
+    /// When unanswered requests are repeated.
     repeat: Option<Instant>,
     /// The next check of whether this round can end early.
-    glance: Option<Glance>,
+    rtt_check: Option<RttCheck>,
     /// When to take over, unless something changes before.
     takeover: Option<Instant>,
-    /// Whether the last round was too late to be judged.
+    /// Whether the last round was too late to be evaluated.
     void: bool,
     /// Rounds in a row in which everybody was happy.
     content: u8,
     /// Whether the replica is quiescent: no round is open, and the next starts at `closes`.
     rests: bool,
-    /// Whether a majority answered the last judged round.
+    /// Whether a majority answered the last evaluated round.
     quorum_connected: bool,
     /// Unhappy rounds in a row.
     unhappy: u8,
@@ -342,7 +342,7 @@ impl Election {
             reached: None,
             closes: now,
             repeat: None,
-            glance: None,
+            rtt_check: None,
             takeover: None,
             void: false,
             content: 0,
@@ -374,7 +374,7 @@ impl Election {
         self.tell_trust(state);
     }
 
-    /// Does what is due. Calls before [`Election::poll_timeout`] do nothing.
+    /// Runs the expired timers. Calls before [`Election::poll_timeout`] do nothing.
     pub fn handle_timeout(&mut self, now: Instant, state: &State) {
         self.note(now, state);
         if self.takeover.is_some_and(|at| at <= now) {
@@ -393,19 +393,24 @@ impl Election {
                 self.judge(now, state);
             }
             // A judgement that ended in a takeover has begun the next round already.
-            if self.closes <= now && !self.begins_rest(now) {
+            if self.closes <= now && !self.try_quiesce(now) {
                 self.open_round(now, state);
             }
             self.found(now, state);
-        } else if !self.glances(now, state) && self.repeat.is_some_and(|at| at <= now) {
-            if self.rests { self.look_after_reads(now, state) } else { self.repeat_questions(now, state) }
+        } else if !self.shorten_round(now, state) && self.repeat.is_some_and(|at| at <= now) {
+            if self.rests { self.retry_reads(now, state) } else { self.repeat_questions(now, state) }
         }
         self.tell_trust(state);
     }
 
     /// When [`Election::handle_timeout`] is due. Changes only within calls, but not with every answer.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        earliest([Some(self.closes), self.repeat, self.glance.map(|glance| glance.at), self.takeover])
+        earliest([
+            Some(self.closes),
+            self.repeat,
+            self.rtt_check.map(|rtt_check| rtt_check.at),
+            self.takeover,
+        ])
     }
 
     /// Begins a read round now and returns its nonce, which is newer than all before. If this replica leads, and a
@@ -445,7 +450,7 @@ impl Election {
     pub fn hand_over(&mut self, now: Instant, state: &State, to: NodeId) {
         self.note(now, state);
         if let (Some(ballot), Some(_)) = (state.leads(), self.peers.get(to)) {
-            self.give_back(ballot, to);
+            self.release_leases(ballot, to);
             self.outputs.push_back(Output::Send {
                 to,
                 body: HeartbeatBody::HandOver { ballot },

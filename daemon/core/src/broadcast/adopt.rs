@@ -27,7 +27,7 @@ pub(super) struct Promised {
     pub(super) decided: LogIndex,
 }
 
-/// A piece of a promised log.
+/// A chunk of a promised log.
 #[derive(Debug)]
 pub(super) struct Piece {
     pub(super) first: LogIndex,
@@ -233,7 +233,7 @@ impl Broadcast {
         self.send(source, message);
     }
 
-    /// A piece of the log to adopt: staged, never written before all of it is here.
+    /// A chunk of the log to adopt: staged, never written before all of it is here.
     pub(super) fn on_pull_reply(&mut self, now: Instant, peer: usize, ballot: Ballot, piece: Piece) {
         let decided = self.decided;
         let Part::Candidate(candidate) = &mut self.part else {

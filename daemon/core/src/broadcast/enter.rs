@@ -12,7 +12,7 @@ use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
 /// Whether `me` votes among `replicas`, and the others that do, in order.
-pub(super) fn seats(me: NodeId, replicas: &[NodeId]) -> (bool, Vec<NodeId>) {
+pub(super) fn voting_peers(me: NodeId, replicas: &[NodeId]) -> (bool, Vec<NodeId>) {
     let mut others: Vec<NodeId> = replicas.iter().copied().filter(|replica| *replica != me).collect();
     others.sort_unstable();
     others.dedup();
@@ -39,11 +39,11 @@ impl Broadcast {
         self.truncate(end);
         self.log.begin_view(start);
         self.note_new_view();
-        (self.votes, self.peers) = seats(self.me, replicas);
+        (self.votes, self.peers) = voting_peers(self.me, replicas);
         self.voters = self.peers.len();
         self.promised = Ballot::default();
         self.accepted_round = Ballot::default();
-        self.forget_lent();
+        self.forget_lease();
         self.part = Part::Follower(Follower::default());
         self.nacks.clear();
         self.snapshots.forget_pulls(0);

@@ -32,7 +32,7 @@ impl AcceptPiece {
     }
 }
 
-/// A piece of a Sync.
+/// A chunk of a Sync.
 #[derive(Debug)]
 pub(super) struct SyncPiece {
     pub(super) base: LogIndex,
@@ -105,7 +105,7 @@ impl Follower {
         true
     }
 
-    /// The first buffered piece, if it is no longer behind a gap.
+    /// The first buffered chunk, if it is no longer behind a gap.
     fn reachable(&mut self, len: LogIndex) -> Option<AcceptPiece> {
         if *self.gap.first_key_value()?.0 > len {
             return None;
@@ -309,7 +309,7 @@ impl Broadcast {
         self.complete_sync();
     }
 
-    /// Stages a piece under (ballot, from, end). A leader's plans for one follower only grow, so an older one is
+    /// Stages a chunk under (ballot, from, end). A leader's plans for one follower only grow, so an older one is
     /// a late message.
     fn stage(&mut self, from: NodeId, piece: SyncPiece) {
         let SyncPiece { base, end, snapshot, first, chain, entries, decided } = piece;
@@ -391,7 +391,7 @@ impl Broadcast {
         }
     }
 
-    /// Answers a leader's messages of this turn: one cumulative Accepted (rule 6), or how much of a Sync is staged.
+    /// Answers a leader's messages of this loop iteration: one cumulative Accepted (rule 6), or how much of a Sync is staged.
     pub(super) fn flush_follower(&mut self) {
         let end = self.len();
         let (as_voter, as_learner) = (mutated!(self, AcceptUnsynced), mutated!(self, LearnerUnsynced));

@@ -25,7 +25,7 @@ impl Retry {
         Self { pause: (limits.retry_min * (1 << doublings)).min(limits.retry_max), ..Self::new(limits) }
     }
 
-    /// Something is on its way: starts the timer unless it runs.
+    /// Something is in flight: starts the timer unless it runs.
     pub(super) fn arm(&mut self, now: Instant) {
         self.at.get_or_insert(now + self.pause);
     }

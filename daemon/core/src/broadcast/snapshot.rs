@@ -187,7 +187,7 @@ impl Broadcast {
         }
     }
 
-    /// The answer to [`Output::Freeze`]: the applied state at `snapshot.index` is frozen and can be read in pieces. It may
+    /// The answer to [`Output::Freeze`]: the applied state at `snapshot.index` is frozen and can be read in chunks. It may
     /// be an earlier one that was frozen before, if the log reaches back to it.
     /// It may come late, and is then answered by [`Output::Thaw`].
     ///
@@ -238,7 +238,7 @@ impl Broadcast {
         self.outputs.push_back(Output::Fetch { from, snapshot });
     }
 
-    /// All of `snapshot` is at hand, and verified. It is installed with the Sync or the adoption it belongs to, in
+    /// All of `snapshot` is available, and verified. It is installed with the Sync or the adoption it belongs to, in
     /// no other way (rule 4).
     pub fn snapshot_fetched(&mut self, now: Instant, snapshot: SnapshotId) {
         if self.snapshots.wanted.is_none_or(|(_, wanted)| wanted != snapshot) {

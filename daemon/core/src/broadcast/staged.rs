@@ -1,4 +1,4 @@
-//! What replaces the end of a log in one step, collected piece by piece (rules 2 and 4).
+//! What replaces the end of a log in one step, collected chunk by chunk (rules 2 and 4).
 
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::SnapshotId;

@@ -316,7 +316,7 @@ impl Broadcast {
         };
         let sent = self.log.weight_between(stream.confirmed, first);
         let window = self.limits.window.min(follower.credit);
-        // With nothing on its way, one message always may go, however large its entry.
+        // With nothing in flight, one message always may go, however large its entry.
         let room = if sent == 0 { u64::MAX } else { window.saturating_sub(sent) };
         let mut last = self.log.chunk_end(first, limit.max(first), self.limits.chunk.min(room));
         if stream.held || self.log.weight_between(first, last) > room {

@@ -3,7 +3,7 @@
 mod decide;
 mod flow;
 mod harness;
-mod lent;
+mod lease;
 #[cfg(feature = "mutations")]
 mod mutations;
 mod random;

@@ -21,7 +21,7 @@ pub const HEADER_BYTES: u64 = 512;
 pub struct Limits {
     /// Weight of the entries in one message, unless it carries a single one (rule 10: 256 KiB with the header).
     pub chunk: u64,
-    /// Weight that may be on its way to one follower, unacknowledged (the class 1 window of a link).
+    /// Weight that may be in flight to one follower, unacknowledged (the class 1 window of a link).
     pub window: u64,
     /// Weight of Accepts that a follower holds behind a gap.
     pub gap: u64,
@@ -31,7 +31,7 @@ pub struct Limits {
     pub tail_min: u64,
     /// Weight of applied entries that a leader keeps for a follower that lags and is heard from.
     pub tail_lagging: u64,
-    /// Weight of applied entries that are kept while a snapshot is on its way to someone. A transfer that takes
+    /// Weight of applied entries that are kept while a snapshot is in flight to someone. A transfer that takes
     /// longer than writing so much begins anew (counted as `outrun`): a slow follower never holds up the others.
     pub tail_transfer: u64,
     /// Weight of entries staged for one Sync or one adoption. Above `tail_transfer` + `inflight`.
@@ -169,7 +169,7 @@ pub enum Output {
         snapshot: SnapshotId,
     },
     /// Fetch this snapshot's chunks, and call `snapshot_fetched` or `snapshot_lost`. It replaces an earlier Fetch;
-    /// chunks already at hand of the same snapshot stay good, whoever they came from.
+    /// chunks already available of the same snapshot stay good, whoever they came from.
     Fetch {
         /// The snapshot source.
         from: NodeId,

@@ -11,20 +11,20 @@ use super::peers::Seq;
 use super::{Election, Output, State};
 use crate::mutation::mutated;
 
-/// Questions whose time is remembered. A lease takes fewer rounds; an answer to an older question counts for nothing.
+/// Requests whose time is remembered. A lease takes fewer rounds; an answer to an older request counts for nothing.
 const ASKED_MOST: usize = 64;
 /// The leader uses only this many quarters of a lease, to allow for clock drift.
-const SURE_QUARTERS: u32 = 3;
+const USABLE_QUARTERS: u32 = 3;
 
 /// What a leader knows of its own lease.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// When questions were first sent.
+    /// When requests were first sent.
     asked: VecDeque<(Seq, Instant)>,
     /// The ballot in which this leader released its leases.
-    given_back: Ballot,
+    released: Ballot,
     /// The ballot whose leader released this replica's grant.
-    taken_back: Ballot,
+    released_by_leader: Ballot,
 }
 
 impl Election {
@@ -33,18 +33,18 @@ impl Election {
     pub fn has_lease(&mut self, now: Instant, state: &State) -> bool {
         self.note(now, state);
         let Some(ballot) = state.leads() else { return false };
-        let given_back = self.lease.given_back == ballot && !mutated!(self.config, LeaseGivenBackKept);
-        if self.config.lease == Duration::ZERO || given_back {
+        let released = self.lease.released == ballot && !mutated!(self.config, LeaseGivenBackKept);
+        if self.config.lease == Duration::ZERO || released {
             return false;
         }
-        let quarters = if mutated!(self.config, LeaseWithoutDrift) { 4 } else { SURE_QUARTERS };
+        let quarters = if mutated!(self.config, LeaseWithoutDrift) { 4 } else { USABLE_QUARTERS };
         let sure = self.config.lease / 4 * quarters;
         let has = self.peers.majority(|peer| peer.lends.is_some_and(|asked| now < asked + sure));
         self.stats.reads_leased += u64::from(has);
         has
     }
 
-    /// Remembers when the newest question was sent.
+    /// Remembers when the newest request was sent.
     pub(super) fn note_asked(&mut self, now: Instant) {
         if self.config.lease > Duration::ZERO {
             if self.lease.asked.len() == ASKED_MOST {
@@ -58,7 +58,7 @@ impl Election {
     /// reach a majority.
     pub(super) fn wanted_lease(&self, state: &State) -> u16 {
         let may_ask = |ballot: &Ballot| {
-            let kept = *ballot != self.lease.given_back || mutated!(self.config, LeaseGivenBackKept);
+            let kept = *ballot != self.lease.released || mutated!(self.config, LeaseGivenBackKept);
             *ballot == self.highest && *ballot == state.accepted_round && kept
         };
         if state.leads().as_ref().is_some_and(may_ask) { self.config.lease.as_millis() as u16 } else { 0 }
@@ -68,12 +68,12 @@ impl Election {
     pub(super) fn lends(&self, from: NodeId, ask: &Heartbeat, state: &State) -> bool {
         let leader = from == ask.ballot.node && ask.ballot == state.promised && ask.ballot == self.highest;
         // A release may overtake an earlier request.
-        ask.lease > 0 && leader && self.takeover.is_none() && self.lease.taken_back != ask.ballot
+        ask.lease > 0 && leader && self.takeover.is_none() && self.lease.released_by_leader != ask.ballot
     }
 
     /// Whether this leader has given up its lease in `ballot`, to be followed by another.
-    pub(super) fn has_given_back(&self, ballot: Ballot) -> bool {
-        self.config.lease > Duration::ZERO && self.lease.given_back == ballot
+    pub(super) fn has_released(&self, ballot: Ballot) -> bool {
+        self.config.lease > Duration::ZERO && self.lease.released == ballot
     }
 
     pub(super) fn count_for_lease(
@@ -95,11 +95,11 @@ impl Election {
     }
 
     /// Releases the leases of `ballot` and notifies all peers except `to`, which gets HandOver.
-    pub(super) fn give_back(&mut self, ballot: Ballot, to: NodeId) {
+    pub(super) fn release_leases(&mut self, ballot: Ballot, to: NodeId) {
         if self.config.lease == Duration::ZERO {
             return;
         }
-        self.lease.given_back = ballot;
+        self.lease.released = ballot;
         for peer in self.peers.iter().filter(|peer| peer.node != to) {
             let body = HeartbeatBody::GiveBack { ballot };
             self.outputs.push_back(Output::Send { to: peer.node, body, urgent: true });
@@ -108,7 +108,7 @@ impl Election {
 
     pub(super) fn take_back(&mut self, from: NodeId, ballot: Ballot) {
         if ballot.node == from {
-            self.lease.taken_back = ballot;
+            self.lease.released_by_leader = ballot;
             self.outputs.push_back(Output::GivenBack { ballot });
         }
     }

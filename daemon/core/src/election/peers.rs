@@ -15,11 +15,11 @@ pub(super) const SILENT_ROUNDS: u8 = 4;
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeId,
-    /// The newest question of ours that it answered.
+    /// The newest request of ours that it answered.
     pub(super) answered: Seq,
-    /// The newest question of ours that it answered while promised to the ballot we lead in.
+    /// The newest request of ours that it answered while promised to the ballot we lead in.
     pub(super) confirmed: Seq,
-    /// The newest question of ours that it answered only after its round, and the round in which it did.
+    /// The newest request of ours that it answered only after its round, and the round in which it did.
     late: (Seq, Seq),
     /// Rounds in a row without its answer.
     pub(super) silent: u8,
@@ -67,7 +67,7 @@ impl Peer {
         }
     }
 
-    /// Whether it answered in this round, be it to a question of an earlier one.
+    /// Whether it answered in this round, be it to a request of an earlier one.
     pub(super) fn speaks(&self, round: Seq) -> bool {
         self.answered >= round || self.late.1 == round
     }

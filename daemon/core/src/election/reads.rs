@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::peers::{Peers, Seq};
 
-/// Most read rounds that are open at once. At one per wake-up and 100 ms to a majority, that is ten thousand
+/// Maximum number of read rounds that are open at once. At one per wake-up and 100 ms to a majority, that is ten thousand
 /// wake-ups per second; beyond, the oldest is left to be covered by its successors.
 pub(super) const READ_ROUNDS_LIMIT: usize = 1024;
 
@@ -27,9 +27,9 @@ impl Reads {
 
     /// The oldest round that a majority has confirmed, taken out.
     ///
-    /// An answer to a later question was made later too, so it confirms every round before: a lost answer
+    /// An answer to a later request was made later too, so it confirms every round before: a lost answer
     /// is made good by any later one. Answers confirmed to an earlier leadership cannot count, for all its
-    /// questions are older than the rounds that are open now.
+    /// requests are older than the rounds that are open now.
     pub(super) fn confirmed(&mut self, peers: &Peers) -> Option<Seq> {
         let oldest = *self.open.front()?;
         if !peers.majority(|peer| peer.confirmed >= oldest) {

@@ -1,4 +1,4 @@
-//! Rounds: questions, answers, and what is concluded from them.
+//! Rounds: requests, answers, and what is concluded from them.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, NodeId};
@@ -7,16 +7,16 @@ use haystack_wire::time::Duration;
 
 use super::peers::{Peer, SILENT_ROUNDS, Seq};
 use super::{
-    Election, FOUNDING_PATIENCE, GLANCE, HURRY_ROUNDS, N_LIMIT, NONCE_BITS, NONCE_MASK, Observed, Output,
-    PATIENCE, PERIOD_LIMIT, QUARTERS, QUICK_ROUNDS, ROUND_TRIPS, State, URGENT, WORRIED,
+    BOOTSTRAP_PATIENCE, Election, HURRY_ROUNDS, N_LIMIT, NONCE_BITS, NONCE_MASK, Observed, Output, PATIENCE,
+    PERIOD_LIMIT, QUARTERS, QUICK_ROUNDS, ROUND_TRIPS, RTT_CHECK_INTERVAL, State, URGENT, WORRIED,
 };
 
 /// A round-trip measurement that may end a lengthened round early.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Glance {
+pub(super) struct RttCheck {
     /// When the result is checked.
     pub(super) at: Instant,
-    /// A question that was asked [`GLANCE`] before.
+    /// A request that was asked [`RTT_CHECK_INTERVAL`] before.
     asked: Seq,
     /// How long a majority took to answer it.
     took: Option<Duration>,
@@ -61,15 +61,15 @@ impl Election {
 
     /// The nonce of the present round.
     pub(super) fn round_nonce(&self) -> u64 {
-        self.calm_nonce(self.round)
+        self.routine_nonce(self.round)
     }
 
-    /// The nonce of a question that is not urgent.
-    fn calm_nonce(&self, seq: Seq) -> u64 {
+    /// The nonce of a request that is not urgent.
+    fn routine_nonce(&self, seq: Seq) -> u64 {
         self.nonce(seq, if self.content == 0 { WORRIED } else { 0 })
     }
 
-    /// The question of a nonce, if it was ever asked.
+    /// The request of a nonce, if it was ever asked.
     fn seq(&self, nonce: u64) -> Option<Seq> {
         let seq = (nonce >> NONCE_BITS).wrapping_sub(self.base) & NONCE_MASK;
         (1..=self.asked).contains(&seq).then_some(seq)
@@ -86,7 +86,7 @@ impl Election {
         })
     }
 
-    /// Whether this replica is happy, by answers to questions from `since` on.
+    /// Whether this replica is happy, by answers to requests from `since` on.
     pub(super) fn happy(&self, since: Seq, state: &State) -> bool {
         self.happy_by(|peer| peer.answered >= since, state)
     }
@@ -102,7 +102,7 @@ impl Election {
         leader.n > 0 && self.peers.get(leader.node).is_some_and(works)
     }
 
-    /// Whether a replica that answered a question from `since` on was happy, and knew all leaders that we know.
+    /// Whether a replica that answered a request from `since` on was happy, and knew all leaders that we know.
     pub(super) fn hears_happy(&self, since: Seq) -> bool {
         self.peers.iter().any(|peer| peer.answered >= since && peer.happy && peer.leader >= self.highest)
     }
@@ -127,7 +127,7 @@ impl Election {
         self.learn(ask.ballot);
         if ask.nonce & WORRIED != 0 {
             // Stop vouching for a leader whose own last round failed.
-            self.end_rest(now, Some(from).filter(|from| *from == state.promised.node), state);
+            self.end_quiescence(now, Some(from).filter(|from| *from == state.promised.node), state);
         }
         let since = self.claimable(now);
         let counts = |peer: &Peer| peer.answered >= since.max(peer.doubted);
@@ -177,10 +177,10 @@ impl Election {
         if self.reached.is_none() && self.peers.majority(|peer| peer.answered >= self.round) {
             self.reached = Some(now);
         }
-        if let Some(Glance { at, asked, took: took @ None }) = &mut self.glance
+        if let Some(RttCheck { at, asked, took: took @ None }) = &mut self.rtt_check
             && self.peers.majority(|peer| peer.answered >= *asked)
         {
-            *took = Some((now + GLANCE).saturating_since(*at));
+            *took = Some((now + RTT_CHECK_INTERVAL).saturating_since(*at));
         }
         if !self.rests
             && self.reads.is_empty()
@@ -226,7 +226,7 @@ impl Election {
         self.lead(now, state);
     }
 
-    /// At founding, the highest claim leads as soon as all have answered that nobody ever led.
+    /// At bootstrap, the highest claim leads as soon as all have answered that nobody ever led.
     pub(super) fn found(&mut self, now: Instant, state: &State) {
         let first = self.highest.n == 0
             && self.highest.node == self.config.me
@@ -237,10 +237,10 @@ impl Election {
         }
     }
 
-    /// Whether a takeover is due by the rounds judged so far.
+    /// Whether a takeover is due by the rounds evaluated so far.
     pub(super) fn may_take_over(&self, state: &State) -> bool {
         let hopeful = self.highest.n == 0 && self.highest.node != self.config.me;
-        let patience = if hopeful { FOUNDING_PATIENCE } else { PATIENCE };
+        let patience = if hopeful { BOOTSTRAP_PATIENCE } else { PATIENCE };
         let another = state.leads() != Some(self.highest);
         state.may_lead && another && self.quorum_connected && self.leaderless >= patience
     }
@@ -281,7 +281,7 @@ impl Election {
         } else if round >= self.rise {
             self.leaderless = self.leaderless.saturating_add(1);
         }
-        let well = happy && self.all_are_well(state);
+        let well = happy && self.all_are_healthy(state);
         self.content = if well { self.content.saturating_add(1) } else { 0 };
         self.judge_leader(now, happy, state);
         if self.takeover.is_none() && self.may_take_over(state) {
@@ -315,7 +315,7 @@ impl Election {
         let Some(ballot) = state.leads() else { return };
         let stranding = |peer: &Peer| peer.answered >= self.round && peer.promised > ballot;
         // After a failed leadership transfer, leases require a new ballot.
-        let kept = self.has_given_back(ballot);
+        let kept = self.has_released(ballot);
         let strands = happy && state.may_lead && (kept || self.peers.iter().any(stranding));
         self.stranded = if strands { self.stranded.saturating_add(1) } else { 0 };
         if self.stranded >= PATIENCE {
@@ -338,7 +338,7 @@ impl Election {
         self.reached = self.peers.majority(|_| false).then_some(now);
         self.closes = next_close(now, self.period);
         self.repeat = Some(now + self.period / QUARTERS);
-        self.glance = (self.period > GLANCE).then(|| self.next_glance(now));
+        self.rtt_check = (self.period > RTT_CHECK_INTERVAL).then(|| self.next_rtt_check(now));
         self.ask_all(self.round_nonce(), state);
     }
 
@@ -350,14 +350,14 @@ impl Election {
     }
 
     /// Starts measuring the round trip of the latest request.
-    fn next_glance(&self, now: Instant) -> Glance {
-        Glance { at: now + GLANCE, asked: self.asked, took: None }
+    fn next_rtt_check(&self, now: Instant) -> RttCheck {
+        RttCheck { at: now + RTT_CHECK_INTERVAL, asked: self.asked, took: None }
     }
 
     /// Begins a new round instead of one that is more than twice as long as the round trip asks for by now.
-    pub(super) fn glances(&mut self, now: Instant, state: &State) -> bool {
-        let Some(glance) = self.glance.filter(|glance| glance.at <= now) else { return false };
-        if let Some(took) = glance.took {
+    pub(super) fn shorten_round(&mut self, now: Instant, state: &State) -> bool {
+        let Some(rtt_check) = self.rtt_check.filter(|rtt_check| rtt_check.at <= now) else { return false };
+        if let Some(took) = rtt_check.took {
             // Shrink the learned period, with a factor of two as hysteresis.
             self.learned.0 = self.learned.0.min(took * ROUND_TRIPS * 2);
         }
@@ -369,8 +369,8 @@ impl Election {
             // Use a new nonce, since responses to the old one may still be delayed.
             self.asked += 1;
             self.note_asked(now);
-            self.glance = Some(self.next_glance(now));
-            self.ask_all(self.calm_nonce(self.asked), state);
+            self.rtt_check = Some(self.next_rtt_check(now));
+            self.ask_all(self.routine_nonce(self.asked), state);
         }
         too_long
     }
@@ -380,7 +380,7 @@ impl Election {
     pub(super) fn repeat_questions(&mut self, now: Instant, state: &State) {
         let hurry = self.unhappy < HURRY_ROUNDS && !self.happy(self.fresh, state);
         let (oldest, newest) = self.reads.span().unwrap_or_default();
-        let body = self.question(self.calm_nonce(self.round.max(newest)), state);
+        let body = self.question(self.routine_nonce(self.round.max(newest)), state);
         let mut repeated = 0;
         for peer in self.peers.iter().filter(|peer| peer.silent < SILENT_ROUNDS) {
             if peer.answered < self.round || peer.confirmed < oldest || hurry && !peer.happy {

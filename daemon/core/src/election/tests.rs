@@ -3,7 +3,7 @@
 mod bench;
 mod faults;
 mod harness;
+mod quiescence;
 mod reads;
-mod rest;
 mod rules;
 mod stable;

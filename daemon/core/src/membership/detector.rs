@@ -52,7 +52,7 @@ use loss::{Arrival, ROW_MOST};
 use peer::Peer;
 pub use stats::Stats;
 
-/// Most peers that a detector watches: the members that a membership is planned for (docs/reference/limits.md).
+/// Maximum number of peers that a detector watches: the members that a membership is planned for (docs/reference/limits.md).
 pub const PEERS_LIMIT: usize = 1_024;
 /// Maximum number of former peers whose raised minimum timeout is remembered.
 pub const FLOORS_LIMIT: usize = 1_024;
@@ -245,7 +245,7 @@ impl Detector {
         peer.since = awake;
     }
 
-    /// Does what is due. Spurious calls do nothing.
+    /// Runs the expired timers. Spurious calls do nothing.
     ///
     /// If the caller comes late by more than half a heartbeat, it must have handed in all that its sockets held, by
     /// [`Detector::heard`] and [`Detector::handle`], before; the lateness is credited to every peer.

@@ -42,7 +42,7 @@ use table::{Record, Table};
 use timers::{Timer, Timers};
 
 /// A timeout that is handled this late indicates a local stall.
-const STOOD_STILL: Duration = Duration::from_millis(250);
+const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// One node's view of who is in its cluster.
 pub struct Swim {
@@ -71,7 +71,7 @@ pub struct Swim {
     sync: Sync,
     presence: Presence,
     /// Pairs of members with the same name, and when to recheck them.
-    doubles: VecDeque<(Instant, NodeId, NodeId)>,
+    name_clashes: VecDeque<(Instant, NodeId, NodeId)>,
     reported: BTreeSet<Conflict>,
     /// Remaining rounds of the leave announcement.
     leaving: Option<u32>,
@@ -120,7 +120,7 @@ impl Swim {
             gossiping: false,
             sync: Sync::default(),
             presence: Presence::default(),
-            doubles: VecDeque::new(),
+            name_clashes: VecDeque::new(),
             reported: BTreeSet::new(),
             leaving: None,
             silent: false,
@@ -232,7 +232,7 @@ impl Swim {
     /// Runs the expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         let late = self.timers.first().map_or(Duration::ZERO, |due| now.saturating_since(due));
-        if late >= STOOD_STILL {
+        if late >= STALL_THRESHOLD {
             for (node, next) in self.timers.postpone(late) {
                 let suspicion = self.table.get_mut(node).and_then(|record| record.suspicion.as_mut());
                 if let Some(suspicion) = suspicion {

@@ -56,7 +56,7 @@ pub(super) enum Event {
     Fetched(NodeId, SnapshotId),
 }
 
-/// All replicas, what is on its way between them, and the one history that all must agree on.
+/// All replicas, what is in flight between them, and the one history that all must agree on.
 pub(super) struct BroadcastSim {
     pub(super) rng: Rng,
     pub(super) now: Instant,

@@ -115,7 +115,7 @@ fn decided_index_is_resent_to_follower_that_lacked_the_entry() {
     let decided = Message::Decided { ballot: MINE, decided: at(2) };
     let announce = Limits::default().announce;
     assert_eq!(solo.wait(announce), [(vec![1, 2], decided.clone())]);
-    // It overtook the second entry on its way to replica 2.
+    // It overtook the second entry in flight to replica 2.
     solo.hear(2, accepted(MINE, 2));
     assert_eq!(solo.wait(announce), [(vec![2], decided)]);
     assert!(solo.wait(Duration::from_secs(60)).is_empty());

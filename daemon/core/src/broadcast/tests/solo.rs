@@ -45,7 +45,7 @@ pub(super) fn accept(ballot: Ballot, log: &[u64], first: usize, decided: u64) ->
     }
 }
 
-/// The piece `log[first..last]` of a Sync of `log[base..]`.
+/// The chunk `log[first..last]` of a Sync of `log[base..]`.
 pub(super) fn sync(ballot: Ballot, log: &[u64], base: usize, first: usize, last: usize) -> BroadcastMessage {
     BroadcastMessage::Sync {
         ballot,

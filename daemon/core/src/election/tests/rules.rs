@@ -318,7 +318,7 @@ fn replica_with_overdue_round_does_not_report_happy() {
     bench.ack(1, ballot(3, 0), true);
     bench.end_round();
     assert!(bench.answer_to(1, Ballot::default()).happy);
-    // A stall: the question is answered before the timeout is judged.
+    // A stall: the request is answered before the timeout is evaluated.
     bench.now = bench.election.closes + ROUND;
     let answer = bench.answer_to(1, Ballot::default());
     assert!(!answer.happy && !answer.quorum_connected);

@@ -11,7 +11,7 @@ fn minutes(count: u64) -> Duration {
     Duration::from_secs(60 * count)
 }
 
-/// Ten minutes of one configuration, after founding: no second takeover and nobody steps down.
+/// Ten minutes of one configuration, after bootstrap: no second takeover and nobody steps down.
 fn assert_no_churn(mut sim: ElectionSim, name: &str) {
     let leader = sim.settle();
     sim.run(minutes(10));

@@ -6,40 +6,40 @@ use core::time::Duration;
 use haystack_wire::ids::{Boot, ClusterId, NodeId};
 use haystack_wire::message::membership::Meta;
 
-/// Most live members that are known besides this one; more are a counted drop. The map holds as many nodes.
+/// Maximum number of live members that are known besides this one; more are a counted drop. The map holds as many nodes.
 pub const MEMBERS_MOST: usize = 1023;
-/// Most dead members that are remembered to be asked whether they are back; the longest dead are forgotten first.
+/// Maximum number of dead members that are remembered to be asked whether they are back; the longest dead are forgotten first.
 pub const DEAD_MOST: usize = 1024;
 /// Maximum number of tombstones, enough for four full clusters per day. The oldest are evicted.
 pub const TOMBSTONES_MOST: usize = 4096;
-/// Most updates that wait to be spread: one for each member, and the accusers of some. The most often sent are dropped.
+/// Maximum number of updates that wait to be spread: one for each member, and the accusers of some. The most often sent are dropped.
 pub const QUEUE_MOST: usize = 2048;
-/// Most probes on behalf of others at once.
+/// Maximum number of probes on behalf of others at once.
 pub const RELAYS_MOST: usize = 256;
-/// Most probes of predecessors at once.
+/// Maximum number of probes of predecessors at once.
 pub const SUCCESSIONS_MOST: usize = 64;
 /// Maximum number of disproved succession claims, each from a copied state directory. The oldest are evicted.
 pub const REFUTED_MOST: usize = 256;
-/// Most seeds that are kept.
+/// Maximum number of seeds that are kept.
 pub const SEEDS_MOST: usize = 64;
-/// Most pairs of members with one name that are watched at once.
+/// Maximum number of pairs of members with one name that are watched at once.
 pub const DOUBLES_MOST: usize = 64;
-/// Most conflicts that are remembered as reported.
+/// Maximum number of conflicts that are remembered as reported.
 pub const REPORTED_MOST: usize = 64;
 /// The highest accepted incarnation or boot. It allows one refutation per microsecond for nine years, without overflow.
 pub const INCARNATION_MOST: u64 = 1 << 48;
 /// The largest increase of an incarnation or boot accepted from a third party, so that it cannot exhaust a member's
 /// range.
 pub const LEAP_MOST: u64 = 1 << 16;
-/// Most datagrams of records that answer one page of a digest.
+/// Maximum number of datagrams of records that answer one page of a digest.
 pub const PAGES_MOST: usize = 8;
-/// Most datagrams of records in each period of gossip, to everybody: 160 kB/s.
+/// Maximum number of datagrams of records in each period of gossip, to everybody: 160 kB/s.
 pub const PAGES_PER_PERIOD: u32 = 32;
 
 /// Times and counts. The defaults follow SWIM (Das et al. 2002), Lifeguard (Dadgar et al. 2017).
 #[derive(Clone, Debug)]
 pub struct Timing {
-    /// Between two probes at full health.
+    /// Interval between probes at full health.
     pub period: Duration,
     /// Shortest wait for an answer to a direct try.
     pub try_floor: Duration,
@@ -55,9 +55,9 @@ pub struct Timing {
     pub suspicion: Duration,
     /// How many times longer a suspicion is that nobody confirms.
     pub suspicion_stretch: u32,
-    /// Most independent confirmations that shorten a suspicion.
+    /// Maximum number of independent confirmations that shorten a suspicion.
     pub confirmations: usize,
-    /// Between two rounds of gossip while there is news.
+    /// Interval between rounds of gossip while there are updates.
     pub gossip_period: Duration,
     /// Members that a round of gossip goes to.
     pub gossip_fanout: usize,
@@ -67,7 +67,7 @@ pub struct Timing {
     pub digest_period: Duration,
     /// Interval between attempts to reach a dead member or vacant seed address.
     pub ask_period: Duration,
-    /// Between two attempts to join, at first.
+    /// Interval between attempts to join, at first.
     pub join_period: Duration,
     /// How long a member that left is remembered as such.
     pub tombstone: Duration,

@@ -28,7 +28,7 @@ impl Swim {
             return;
         }
         if whom.node == self.me.node {
-            self.on_own_name(now, from, whom, state, addr);
+            self.on_update_about_self(now, from, whom, state, addr);
             return;
         }
         // Only the member itself may raise its incarnation by a large step.
@@ -57,9 +57,9 @@ impl Swim {
         }
         match update {
             Update::Member(member) => match state {
-                MemberState::Alive => self.greet(now, from, member),
+                MemberState::Alive => self.merge_alive(now, from, member),
                 MemberState::Suspect => {
-                    self.greet(now, from, Member { state: MemberState::Alive, ..member });
+                    self.merge_alive(now, from, Member { state: MemberState::Alive, ..member });
                     self.suspect(now, whom, from);
                 }
                 MemberState::Dead => self.die(now, whom),
@@ -77,7 +77,7 @@ impl Swim {
     }
 
     /// Handles an update about this node.
-    fn on_own_name(
+    fn on_update_about_self(
         &mut self,
         now: Instant,
         from: NodeId,
@@ -143,14 +143,14 @@ impl Swim {
     }
 
     /// Merges a member's Alive record.
-    fn greet(&mut self, now: Instant, from: NodeId, member: Member) {
+    fn merge_alive(&mut self, now: Instant, from: NodeId, member: Member) {
         let node = member.node;
         if let Some(tombstone) = self.table.tombstone(node) {
             if tombstone.proven || member.boot <= tombstone.boot {
                 self.counters.drop_left += 1;
                 return;
             }
-            self.table.exhume(node);
+            self.table.remove_tombstone(node);
         }
         let Some(known) = self.table.get(node) else {
             self.meet(now, from, member);
@@ -173,7 +173,7 @@ impl Swim {
             return;
         }
         let old = known.member.clone();
-        self.calm(node);
+        self.clear_suspicion(node);
         self.spread(now, Update::Member(member.clone()));
         self.table.change(now, node, &mut self.rng, |known| *known = member.clone());
         self.note_name(now, &member);
@@ -207,7 +207,7 @@ impl Swim {
     }
 
     /// Ends a suspicion without a verdict.
-    fn calm(&mut self, node: NodeId) {
+    fn clear_suspicion(&mut self, node: NodeId) {
         let suspicion = self.table.get_mut(node).and_then(|record| record.suspicion.take());
         if let Some(suspicion) = suspicion {
             self.timers.cancel(suspicion.next, Timer::Suspicion(node));
@@ -234,7 +234,7 @@ impl Swim {
             self.counters.drop_full += 1;
             return;
         }
-        self.calm(node);
+        self.clear_suspicion(node);
         self.table.change(now, node, &mut self.rng, |member| {
             member.incarnation = whom.incarnation;
             member.state = MemberState::Suspect;
@@ -310,7 +310,7 @@ impl Swim {
             return;
         }
         let flights = record.flights.clone();
-        self.calm(node);
+        self.clear_suspicion(node);
         self.drop_flights(flights);
         self.table.change(now, node, &mut self.rng, |member| {
             member.incarnation = whom.incarnation;
@@ -339,15 +339,15 @@ impl Swim {
             return;
         }
         let until = now + self.timing.tombstone;
-        // A late farewell must not undo a removal, or the node's next boot would be accepted.
+        // A late leave message must not undo a removal, or the node's next boot would be accepted.
         let is_proven = proven || before.is_some_and(|before| before.proven);
         let tombstone =
             Tombstone { boot: whom.boot, incarnation: whom.incarnation, until, proven: is_proven };
         let met = known.is_some();
         let live = known.as_ref().is_some_and(|(_, live, _)| *live);
-        self.calm(node);
+        self.clear_suspicion(node);
         self.drop_flights(known.map(|(.., flights)| flights).unwrap_or_default());
-        self.table.bury(node, tombstone);
+        self.table.add_tombstone(node, tombstone);
         // Spread even an unknown member's departure: this node may be the coordinator, or the only receiver. The
         // directory announces proven exits of unknown members.
         if met || !proven {
@@ -375,18 +375,20 @@ impl Swim {
 
     fn watch_names(&mut self, now: Instant, one: NodeId, other: NodeId) {
         let pair = (one.min(other), one.max(other));
-        if self.doubles.len() < DOUBLES_MOST && !self.doubles.iter().any(|(_, a, b)| (*a, *b) == pair) {
+        if self.name_clashes.len() < DOUBLES_MOST
+            && !self.name_clashes.iter().any(|(_, a, b)| (*a, *b) == pair)
+        {
             let due = now + self.timing.name_hold;
-            self.doubles.push_back((due, pair.0, pair.1));
+            self.name_clashes.push_back((due, pair.0, pair.1));
             self.timers.set(due, Timer::Names);
         }
     }
 
     pub(super) fn look_at_names(&mut self, now: Instant) {
-        while let Some((due, one, other)) = self.doubles.front().copied()
+        while let Some((due, one, other)) = self.name_clashes.front().copied()
             && due <= now
         {
-            self.doubles.pop_front();
+            self.name_clashes.pop_front();
             let bearer = |node| if node == self.me.node { Some(&self.me) } else { self.get(node) };
             let (Some(first), Some(second)) = (bearer(one), bearer(other)) else { continue };
             let worst = first.state.max(second.state);

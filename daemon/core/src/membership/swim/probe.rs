@@ -328,7 +328,7 @@ impl Swim {
         addr: SocketAddr,
     ) {
         // Reply to the recorded address, so that a replayed request cannot redirect traffic.
-        let Some(asker) = self.table.get(from).map(|record| record.member.addr) else {
+        let Some(requester) = self.table.get(from).map(|record| record.member.addr) else {
             self.counters.drop_unknown += 1;
             return;
         };
@@ -340,7 +340,7 @@ impl Swim {
         let addr = known.map_or(addr, |record| record.member.addr);
         self.relays += 1;
         let wait = self.try_wait(target);
-        self.launch(now, target, addr, wait, Purpose::Relay { addr: asker, sequence });
+        self.launch(now, target, addr, wait, Purpose::Relay { addr: requester, sequence });
     }
 
     pub(super) fn on_nack(&mut self, from: NodeId, sequence: u64) {

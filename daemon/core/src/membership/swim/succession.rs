@@ -17,14 +17,14 @@ impl Swim {
         for old in predecessors.iter().copied().filter(|old| *old != by) {
             if old == self.me.node {
                 self.refute(old, by);
-            } else if !self.disbelieves(old, by, predecessors) {
+            } else if !self.is_claim_disproved(old, by, predecessors) {
                 self.probe_predecessor(now, old, by);
             }
         }
     }
 
     /// Whether a claim to succeed `old` was disproved for `by` or one of its `predecessors`.
-    fn disbelieves(&mut self, old: NodeId, by: NodeId, predecessors: &[NodeId]) -> bool {
+    fn is_claim_disproved(&mut self, old: NodeId, by: NodeId, predecessors: &[NodeId]) -> bool {
         let liar = |(answered, new): &(NodeId, NodeId)| {
             *answered == old && (*new == by || predecessors.contains(new))
         };

@@ -29,7 +29,7 @@ const DEAD_LOOKS: usize = 32;
 const SETTLING: core::time::Duration = core::time::Duration::from_secs(5);
 
 /// How long after joining anti-entropy runs every second.
-const YOUTH: core::time::Duration = core::time::Duration::from_secs(30);
+const FAST_SYNC_WINDOW: core::time::Duration = core::time::Duration::from_secs(30);
 
 /// Join and anti-entropy state.
 pub(super) struct Sync {
@@ -248,7 +248,7 @@ impl Swim {
     /// Whether this node joined recently. Nodes that start together have incomplete tables, and need frequent
     /// anti-entropy.
     fn young(&self, now: Instant) -> bool {
-        self.sync.joined.is_none_or(|since| now < since + YOUTH)
+        self.sync.joined.is_none_or(|since| now < since + FAST_SYNC_WINDOW)
     }
 
     pub(super) fn resync(&mut self, now: Instant) {
@@ -385,7 +385,7 @@ impl Swim {
         let (mut give, mut pull, mut named) = (Vec::new(), Vec::new(), BTreeSet::new());
         for entry in entries.iter().filter(|entry| parts >> part_of(entry.node) & 1 == 1) {
             if named.insert(entry.node) {
-                self.weigh(now, from, entry, &mut give, &mut pull);
+                self.reconcile(now, from, entry, &mut give, &mut pull);
             }
         }
         // Start at a random bucket, so that truncated replies cover different records.
@@ -398,7 +398,7 @@ impl Swim {
                 give.push(Update::Member(self.me.clone()));
             }
         }
-        self.hand_out(now, from, give);
+        self.send_records(now, from, give);
         pull.truncate(PULL_LIMIT);
         if !pull.is_empty() {
             self.answer(from, GossipBody::Pull { nodes: pull });
@@ -406,7 +406,7 @@ impl Swim {
     }
 
     /// Reconciles one digest entry of `from` with the local table.
-    fn weigh(
+    fn reconcile(
         &mut self,
         now: Instant,
         from: NodeId,
@@ -450,7 +450,7 @@ impl Swim {
         let (here, known) = (record.live(), record.accused());
         let order = (whom.boot, whom.incarnation).cmp(&(known.boot, known.incarnation));
         if order.is_lt() {
-            give.extend(Self::testimony(record, self.me.node));
+            give.extend(Self::correction(record, self.me.node));
         } else if order.is_gt() && there {
             pull.push(whom.node);
         } else if here && !there {
@@ -458,12 +458,12 @@ impl Swim {
             // refute.
             self.learn(now, from, Update::Suspect { whom, by: from });
         } else if order.is_eq() && there && !here {
-            give.extend(Self::testimony(record, self.me.node));
+            give.extend(Self::correction(record, self.me.node));
         }
     }
 
     /// The update that corrects a peer's outdated entry for this member.
-    fn testimony(record: &Record, me: NodeId) -> Option<Update> {
+    fn correction(record: &Record, me: NodeId) -> Option<Update> {
         if record.live() {
             Some(Update::Member(record.member.clone()))
         } else {
@@ -488,11 +488,11 @@ impl Swim {
                 give.push(Update::Member(record.member.clone()));
             }
         }
-        self.hand_out(now, from, give);
+        self.send_records(now, from, give);
     }
 
     /// Sends records, within the datagram limits.
-    fn hand_out(&mut self, now: Instant, to: NodeId, updates: Vec<Update>) {
+    fn send_records(&mut self, now: Instant, to: NodeId, updates: Vec<Update>) {
         let room = GOSSIP_LIMIT - self.compose(GossipBody::Delta, Vec::new()).encoded_len() - 1;
         let (mut page, mut left, mut pages) = (Vec::new(), room, 0);
         let mut updates = updates.into_iter().peekable();

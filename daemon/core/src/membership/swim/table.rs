@@ -352,14 +352,14 @@ impl Table {
     }
 
     /// Takes a member out, and remembers for a while that it ended.
-    pub(super) fn bury(&mut self, node: NodeId, tombstone: Tombstone) -> Option<Record> {
-        self.exhume(node);
+    pub(super) fn add_tombstone(&mut self, node: NodeId, tombstone: Tombstone) -> Option<Record> {
+        self.remove_tombstone(node);
         self.tombstones.insert(node, tombstone);
         self.tombstones_by_age.insert((tombstone.until, node));
         if self.tombstones.len() > TOMBSTONES_MOST
             && let Some((_, oldest)) = self.tombstones_by_age.first().copied()
         {
-            self.exhume(oldest);
+            self.remove_tombstone(oldest);
         }
         let record = self.unlink(node);
         if self.stale * 2 > self.order.len() {
@@ -369,7 +369,7 @@ impl Table {
     }
 
     /// Removes the tombstone of a node that has restarted.
-    pub(super) fn exhume(&mut self, node: NodeId) {
+    pub(super) fn remove_tombstone(&mut self, node: NodeId) {
         if let Some(tombstone) = self.tombstones.remove(&node) {
             self.tombstones_by_age.remove(&(tombstone.until, node));
         }
@@ -380,7 +380,7 @@ impl Table {
         while let Some((until, node)) = self.tombstones_by_age.first().copied()
             && until <= now
         {
-            self.exhume(node);
+            self.remove_tombstone(node);
         }
     }
 

@@ -166,10 +166,10 @@ fn a_stranger_gets_no_more_bytes_than_it_sent() {
 #[test]
 fn replayed_probe_request_is_answered_at_recorded_address() {
     let mut sim = SwimSim::formed(5, 3);
-    let (asker, target) = (sim.id(1), sim.id(2));
+    let (requester, target) = (sim.id(1), sim.id(2));
     let request = GossipBody::PingReq { sequence: 1, target, addr: addr(2) };
     let swim = &mut sim.nodes[0].swim;
-    swim.handle(sim.now, addr(66), from(asker, request, vec![]));
+    swim.handle(sim.now, addr(66), from(requester, request, vec![]));
     // The target stays silent, so the requester also gets a Nack.
     let (mut told, mut now) = (0, sim.now);
     for _ in 0..200 {

@@ -13,7 +13,7 @@ use crate::mutation::mutated;
 
 /// The lease that this replica has granted.
 #[derive(Debug, Default)]
-pub(super) struct Lent {
+pub(super) struct GrantedLease {
     /// The leader.
     to: Option<NodeId>,
     /// Duration requested in this loop iteration. It starts at the flush.
@@ -28,7 +28,7 @@ impl Broadcast {
     /// Grants `to`, which must own the promised ballot, a lease of `length` from the next flush.
     pub fn lend(&mut self, to: NodeId, length: Duration) {
         if self.lent.to != Some(to) {
-            self.lent = Lent { to: Some(to), ..Lent::default() };
+            self.lent = GrantedLease { to: Some(to), ..GrantedLease::default() };
         }
         self.lent.asked = self.lent.asked.max(length);
         self.counters.lent += 1;
@@ -46,13 +46,13 @@ impl Broadcast {
 
     /// Promises nothing to anybody until then: a leader may still hold a lease from before a restart or a forced recovery.
     pub fn keep_still(&mut self, until: Instant) {
-        self.still_until = self.still_until.max(until);
+        self.no_promises_until = self.no_promises_until.max(until);
     }
 
     /// Until when a lease blocks promises to the candidate `but`, if at all.
     pub fn lent_until(&self, now: Instant, but: NodeId) -> Option<Instant> {
         let lent = if self.lent.to == Some(but) { now } else { self.lent.until.max(now + self.lent.asked) };
-        let until = lent.max(self.still_until);
+        let until = lent.max(self.no_promises_until);
         (until > now && !mutated!(self, PromiseWhileLent)).then_some(until)
     }
 
@@ -74,7 +74,7 @@ impl Broadcast {
     /// Handles the deferred Prepare once the lease has ended.
     pub(super) fn promise_waiting(&mut self, now: Instant) {
         if let Some((from, ballot)) =
-            self.lent.waits.take_if(|_| self.lent.until.max(self.still_until) <= now)
+            self.lent.waits.take_if(|_| self.lent.until.max(self.no_promises_until) <= now)
         {
             self.on_prepare(now, from, ballot);
         }
@@ -82,11 +82,11 @@ impl Broadcast {
 
     /// When [`Self::promise_waiting`] has something to do.
     pub(super) fn waiting_until(&self) -> Option<Instant> {
-        self.lent.waits.map(|_| self.lent.until.max(self.still_until))
+        self.lent.waits.map(|_| self.lent.until.max(self.no_promises_until))
     }
 
     /// Starts the requested lease, just before the grant is sent.
-    pub(super) fn flush_lent(&mut self, now: Instant) {
+    pub(super) fn flush_lease(&mut self, now: Instant) {
         let asked = std::mem::take(&mut self.lent.asked);
         if asked > Duration::ZERO {
             self.lent.until = self.lent.until.max(now + asked);
@@ -94,7 +94,7 @@ impl Broadcast {
     }
 
     /// Drops the lease at the end of a view, whose leader no longer relies on it.
-    pub(super) fn forget_lent(&mut self) {
-        self.lent = Lent::default();
+    pub(super) fn forget_lease(&mut self) {
+        self.lent = GrantedLease::default();
     }
 }

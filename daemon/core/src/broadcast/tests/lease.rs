@@ -12,7 +12,7 @@ const LENGTH: Duration = Duration::from_millis(300);
 const MOMENT: Duration = Duration::from_millis(1);
 
 /// A follower that has just granted node 1 a lease.
-fn lender() -> Solo {
+fn lease_grantor() -> Solo {
     let mut solo = Solo::follower(3, &[10, 11]);
     solo.core.lend(id(1), LENGTH);
     // The process stalls between reading the clock and sending the grant.
@@ -23,7 +23,7 @@ fn lender() -> Solo {
 
 #[test]
 fn lease_defers_prepares_and_highest_is_promised_at_expiry() {
-    let mut solo = lender();
+    let mut solo = lease_grantor();
     assert!(solo.hear(2, prepare(ballot(5, 2))).is_empty());
     assert!(solo.hear(0, prepare(ballot(4, 0))).is_empty());
     assert!(solo.wait(LENGTH - MOMENT).is_empty());
@@ -34,7 +34,7 @@ fn lease_defers_prepares_and_highest_is_promised_at_expiry() {
 
 #[test]
 fn replica_does_not_campaign_during_granted_lease() {
-    let mut solo = lender();
+    let mut solo = lease_grantor();
     assert!(solo.lead(5).is_empty());
     assert_eq!(solo.core.role(), Role::Follower { leader: ballot(1, 1) });
     solo.wait(LENGTH);
@@ -43,14 +43,14 @@ fn replica_does_not_campaign_during_granted_lease() {
 
 #[test]
 fn lease_holder_may_raise_its_ballot() {
-    let mut solo = lender();
+    let mut solo = lease_grantor();
     assert_eq!(solo.hear(1, prepare(ballot(5, 1))).len(), 1);
     assert!(solo.hear(2, prepare(ballot(6, 2))).is_empty(), "it is still lent");
 }
 
 #[test]
 fn release_ends_lease_only_for_matching_ballot() {
-    let mut solo = lender();
+    let mut solo = lease_grantor();
     assert!(solo.hear(2, prepare(ballot(5, 2))).is_empty());
     solo.core.give_back(solo.now, ballot(0, 1));
     assert!(solo.say().is_empty(), "late word of an earlier ballot");

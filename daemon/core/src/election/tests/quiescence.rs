@@ -8,7 +8,7 @@ use super::harness::{ms, node};
 use crate::election::Output;
 
 /// One of three that follows number 1, or leads, and has seen three rounds in which all was well.
-fn resting(leader: usize) -> Bench {
+fn quiescent(leader: usize) -> Bench {
     resting_among(3, leader)
 }
 
@@ -37,7 +37,7 @@ fn asked(bench: &mut Bench, urgently: bool) -> usize {
 
 #[test]
 fn quiescent_replica_runs_one_round_per_second() {
-    let mut bench = resting(1);
+    let mut bench = quiescent(1);
     let next = bench.election.poll_timeout().unwrap();
     assert!(next >= bench.now + ms(500) && next.as_nanos().is_multiple_of(1_000_000_000));
     bench.now = next;
@@ -50,7 +50,7 @@ fn quiescent_replica_runs_one_round_per_second() {
 
 #[test]
 fn silent_leader_is_polled_and_not_vouched_for_until_it_responds() {
-    let mut bench = resting(1);
+    let mut bench = quiescent(1);
     bench.election.doubt(bench.now, node(1), &bench.state);
     bench.drain();
     assert_eq!(asked(&mut bench, false), 2);
@@ -63,7 +63,7 @@ fn silent_leader_is_polled_and_not_vouched_for_until_it_responds() {
 #[test]
 fn only_requests_flagged_with_failed_round_end_quiescence() {
     for (nonce, rests) in [(0b100, true), (0b110, false)] {
-        let mut bench = resting(1);
+        let mut bench = quiescent(1);
         let ask =
             Heartbeat { nonce, ballot: ballot(3, 1), len: LogIndex::ZERO, decided: LogIndex::ZERO, lease: 0 };
         bench.handle(2, HeartbeatBody::Ask(ask));
@@ -73,7 +73,7 @@ fn only_requests_flagged_with_failed_round_end_quiescence() {
 
 #[test]
 fn stalled_leader_is_not_quiescent() {
-    let mut bench = resting(0);
+    let mut bench = quiescent(0);
     bench.state.progressing = false;
     bench.election.look(bench.now, &bench.state);
     bench.drain();
@@ -82,7 +82,7 @@ fn stalled_leader_is_not_quiescent() {
 
 #[test]
 fn read_with_lost_responses_is_retried_during_quiescence() {
-    let mut bench = resting(0);
+    let mut bench = quiescent(0);
     let nonce = bench.election.read_round(bench.now, &bench.state);
     bench.drain();
     assert_eq!(asked(&mut bench, true), 2);
@@ -97,7 +97,7 @@ fn read_with_lost_responses_is_retried_during_quiescence() {
 
 #[test]
 fn read_lost_before_quiescence_is_retried_during_it() {
-    let mut bench = resting(0);
+    let mut bench = quiescent(0);
     bench.now = bench.election.poll_timeout().unwrap();
     bench.tick();
     (1..3).for_each(|from| bench.ack(from, ballot(3, 0), true));

@@ -9,15 +9,15 @@ use super::rounds::next_close;
 use super::{Election, State};
 
 /// Consecutive healthy rounds before quiescence.
-const CONTENT_ROUNDS: u8 = 3;
+const HEALTHY_ROUNDS: u8 = 3;
 /// Interval between rounds during quiescence.
-const REST: Duration = Duration::from_secs(1);
+const QUIESCENT_PERIOD: Duration = Duration::from_secs(1);
 
 impl Election {
     /// Handles a missed node heartbeat: ends quiescence and distrusts the peer's earlier responses.
     pub fn doubt(&mut self, now: Instant, node: NodeId, state: &State) {
         self.note(now, state);
-        self.end_rest(now, Some(node), state);
+        self.end_quiescence(now, Some(node), state);
         self.tell_trust(state);
     }
 
@@ -37,38 +37,38 @@ impl Election {
     }
 
     /// Whether everybody answered the round that ends, and is happy with the leader that is followed here.
-    pub(super) fn all_are_well(&self, state: &State) -> bool {
+    pub(super) fn all_are_healthy(&self, state: &State) -> bool {
         let ballot = state.promised;
         let well = |peer: &Peer| {
             peer.answered >= self.round && peer.happy && peer.promised == ballot && peer.leader == ballot
         };
-        self.is_well(state) && self.peers.iter().all(well)
+        self.is_healthy(state) && self.peers.iter().all(well)
     }
 
     /// Whether nothing is wrong with this replica itself.
-    fn is_well(&self, state: &State) -> bool {
+    fn is_healthy(&self, state: &State) -> bool {
         state.may_lead && state.promised == self.highest && self.happy(self.fresh, state)
     }
 
     /// Leaves rounds out until the next second, if all is well.
-    pub(super) fn begins_rest(&mut self, now: Instant) -> bool {
+    pub(super) fn try_quiesce(&mut self, now: Instant) -> bool {
         // A lengthened period shrinks only while rounds run.
-        let quick = self.period < REST && self.learned.0 <= self.config.round;
+        let quick = self.period < QUIESCENT_PERIOD && self.learned.0 <= self.config.round;
         // A leader renews its lease with every round.
         let renews = self.leading.is_some() && !self.config.lease.is_zero();
-        let begins = !self.rests && !renews && self.content >= CONTENT_ROUNDS && quick;
+        let begins = !self.rests && !renews && self.content >= HEALTHY_ROUNDS && quick;
         if begins {
             self.stats.rests += 1;
             self.rests = true;
             // Pending reads may need a retransmission.
             self.repeat = (!self.reads.is_empty()).then(|| now + self.period);
-            self.closes = next_close(now, REST);
+            self.closes = next_close(now, QUIESCENT_PERIOD);
         }
         begins
     }
 
     /// Ends quiescence and starts a round. Does not vouch for `doubted` until it responds.
-    pub(super) fn end_rest(&mut self, now: Instant, doubted: Option<NodeId>, state: &State) {
+    pub(super) fn end_quiescence(&mut self, now: Instant, doubted: Option<NodeId>, state: &State) {
         if !self.rests {
             return;
         }
@@ -82,13 +82,13 @@ impl Election {
     }
 
     pub(super) fn end_rest_unless_well(&mut self, now: Instant, state: &State) {
-        if self.rests && !self.is_well(state) {
-            self.end_rest(now, None, state);
+        if self.rests && !self.is_healthy(state) {
+            self.end_quiescence(now, None, state);
         }
     }
 
     /// Starts the next round early for reads whose responses were lost.
-    pub(super) fn look_after_reads(&mut self, now: Instant, state: &State) {
+    pub(super) fn retry_reads(&mut self, now: Instant, state: &State) {
         self.repeat = None;
         if !self.reads.is_empty() {
             self.open_round(now, state);
