@@ -101,7 +101,7 @@ pub struct Broadcast {
     mutations: Mutations,
     promised: Ballot,
     accepted_round: Ballot,
-    lent: GrantedLease,
+    lease: GrantedLease,
     /// Nothing is promised before this time, for the sake of leases that this replica does not know of.
     no_promises_until: Instant,
     /// `None` in memory mode.
@@ -129,7 +129,7 @@ pub struct Broadcast {
     counters: Box<Counters>,
 }
 
-/// What a replica does, with the state that goes with it.
+/// The replica's role and its role-specific state.
 #[derive(Debug)]
 enum Part {
     /// Follows `promised`.
@@ -141,7 +141,7 @@ enum Part {
 }
 
 impl Broadcast {
-    /// A replica that has nothing: nothing promised, nothing accepted, no log.
+    /// Creates a replica with an empty log and no promise.
     pub fn new(config: Config, now: Instant) -> Self {
         let Config { me, replicas, start, limits, mutations } = config;
         let (votes, peers) = enter::voting_peers(me, &replicas);
@@ -154,7 +154,7 @@ impl Broadcast {
             mutations,
             promised: Ballot::default(),
             accepted_round: Ballot::default(),
-            lent: GrantedLease::default(),
+            lease: GrantedLease::default(),
             no_promises_until: Instant::ZERO,
             durability: me.is_durable().then(Durability::default),
             log: Log::new(start),
@@ -183,7 +183,7 @@ impl Broadcast {
         self.log.prefetch(self.applied);
     }
 
-    /// What this replica is now.
+    /// The current role.
     pub const fn role(&self) -> Role {
         match &self.part {
             Part::Follower(_) => Role::Follower { leader: self.promised },
@@ -197,7 +197,7 @@ impl Broadcast {
         self.promised
     }
 
-    /// The ballot in which the log was last made equal to a leader's.
+    /// The ballot of the last Sync or adoption.
     pub const fn accepted_round(&self) -> Ballot {
         self.accepted_round
     }
@@ -246,14 +246,14 @@ impl Broadcast {
         self.log.stop()
     }
 
-    /// Whether what this replica leads goes forward: something was promised, pulled, staged or decided within the last
-    /// election timeout, or nothing that was sent waits to be decided, or a follower with a vote still copies the state.
-    /// Also true if full disks would stop any other leader too. Always false for a follower.
+    /// Whether this leader or candidate advanced within the last election timeout, has nothing to decide, or is sending
+    /// a voter a snapshot. Also true if full disks would stop any other leader. Always false for a follower.
     pub fn progressing(&self, now: Instant) -> bool {
         let waited = now.saturating_since(self.progress_at).saturating_sub(self.disk_delay());
         match &self.part {
             Part::Follower(_) => false,
-            // The source of an adoption may get more time, and yet others may take over: it has nothing to adopt itself.
+            // Even if the adoption timeout was extended, allow a takeover: the source itself would have nothing to
+            // adopt.
             Part::Candidate(_) => waited < self.limits.stall,
             Part::Leader(leader) => {
                 self.decided >= leader.flushed
@@ -318,7 +318,7 @@ impl Broadcast {
         Ok(index)
     }
 
-    /// Stops leading, or trying to. What was promised stays promised.
+    /// Stops leading or campaigning. The promise is kept (rule 1).
     pub fn step_down(&mut self, now: Instant) {
         if !matches!(self.part, Part::Follower(_)) {
             self.part = Part::Follower(Follower::default());
@@ -370,8 +370,8 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// A link refused or lost messages to `to` and takes messages again now: what is missing is found out and sent
-    /// with the next flush, instead of after a timeout.
+    /// Reports that a link that dropped messages to `to` is writable again. Repair starts at the next flush instead of
+    /// after a timeout.
     pub fn dropped(&mut self, now: Instant, to: NodeId) {
         let Some(peer) = self.peer(to) else { return };
         if peer < self.voters {

@@ -8,15 +8,13 @@
 //! - a leader is happy while a majority is promised to its own ballot, by their answers, and it progresses;
 //! - a follower is happy while the leader of the ballot it has promised answers, and says that it is happy.
 //!
-//! A replica takes over, with a ballot above all it has seen, only if it is quorum-connected, not happy, and in
-//! two rounds in a row nobody it can hear was happy either; after some jitter. So one replica that hears a
-//! follower of a working leader leaves that leader alone, although it cannot reach it itself (the chained cut
-//! A-B-C, where taking over at sight goes on for ever); and the only quorum-connected replica takes over
-//! whatever its log lacks, since the broadcast adopts the longest log of a majority (constrained election). A
-//! ballot that somebody else promised is no reason to take over, nor is a Nack. This is the ballot leader
-//! election of Omni-Paxos (Ng, Haridi, Carbone, EuroSys'23) with these changes:
+//! A replica takes over, after some jitter and with a ballot above all it has seen, only if it is quorum-connected and
+//! neither it nor any responder was happy for two rounds. In a chain A-B-C where A leads, C therefore sees that B is
+//! happy and does not disrupt A. A sole quorum-connected replica can win with an outdated log, since it adopts the best
+//! one (rule 2). Neither a Nack nor a peer's higher promise triggers a takeover. This is the ballot leader election of
+//! Omni-Paxos (Ng, Haridi, Carbone, EuroSys'23) with these changes:
 //!
-//! - **Nonces and one answer per replica.** Counting repeated answers let a leader with one of four links lead on.
+//! - **One response per replica and nonce.** Otherwise duplicates from one peer could form a majority.
 //! - **Good news at once, bad news at the end of a round.** An answer makes a replica happy the moment it
 //!   comes; unhappiness is evaluated only when a round is over. A new leader is therefore seen to work within
 //!   three exchanges, which fit into the two rounds that others are patient.
@@ -26,10 +24,8 @@
 //!   about one exchange in ten thousand fails.
 //! - **A local stall is not blamed on peers.** A failed round that ends over half a period late is ignored, but not
 //!   twice in a row. A replica whose round is overdue does not report itself happy.
-//! - **A healthy leader wins a stranded replica back.** A replica that promised a ballot above the leader's (its
-//!   candidate was cut off, or died) can never follow it again. Deposing the leader for that would be the old
-//!   mistake of the rejoiner that inflated its term; instead the leader itself, after two rounds, moves to a
-//!   ballot above.
+//! - **A healthy leader regains a stranded replica**, one that promised the higher ballot of a failed candidate. After
+//!   two rounds the leader raises its own ballot instead of being deposed.
 //! - **A leader that is not happy for two rounds steps down** only if it knows a higher ballot or has lost its
 //!   quorum. A stuck leader stays, unhappy, until others see that and take over.
 //!
@@ -126,8 +122,7 @@ const RTT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of unhappy rounds with extra requests, to find a new leader quickly. Longer outages do not justify the
 /// traffic.
 const HURRY_ROUNDS: u8 = 8;
-/// Highest round number taken from others. A replica makes a new one per takeover, so that higher ones can only
-/// be broken; believing them would leave no room for the next.
+/// The highest ballot number accepted from peers. Takeovers cannot reach it, and accepting more would risk overflow.
 const N_LIMIT: u64 = 1 << 62;
 /// Nonce flags: the request needs a reliable response; the sender's last round failed.
 const URGENT: u64 = 0b01;
@@ -167,9 +162,8 @@ pub struct State {
     pub decided: LogIndex,
     /// The ballot in which it has the leader's role, whether it may already propose or not.
     pub leading: Option<Ballot>,
-    /// As leader: whether what is proposed gets decided. True as well with nothing to decide, and while a log is
-    /// being adopted (the broadcast itself gives up an adoption that stalls): a leader that were unhappy meanwhile
-    /// would be deposed by the next, which has as much to adopt. Ignored for followers.
+    /// Whether the leader's proposals get decided. Also true while it is idle or adopting a log, since a successor
+    /// would have as much to adopt; the broadcast aborts stalled adoptions. Ignored for followers.
     pub progressing: bool,
     /// Whether it may take over; false while it stands down on purpose.
     pub may_lead: bool,
@@ -197,10 +191,10 @@ pub struct Observed {
     pub decided: LogIndex,
 }
 
-/// What an election wants done. Outputs come in the order in which they are to be carried out.
+/// Actions that the caller must perform in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send this.
+    /// Send a heartbeat message.
     Send {
         /// To this replica.
         to: NodeId,
@@ -306,7 +300,7 @@ pub struct Election {
     stranded: u8,
     /// The ballot that this replica led in at the last call.
     leading: Option<Ballot>,
-    /// What was last told by `Output::Trust`.
+    /// The leader last reported by `Output::Trust`.
     trusted: Option<Ballot>,
     /// The inputs of the last [`Self::look`], until any other call. A busy group repeats them after every message.
     looked: Option<(Ballot, Option<Ballot>, bool, bool)>,
@@ -474,7 +468,7 @@ impl Election {
         self.peers.count(|peer| peer.answered >= self.fresh)
     }
 
-    /// Whether a round is over, so that it is known who answers.
+    /// Whether a round has completed, so that peer liveness is known.
     pub fn has_judged(&self) -> bool {
         self.quorum_connected || self.stats.rounds > 2
     }

@@ -93,9 +93,8 @@ impl Broadcast {
         self.limits.stall * (1 << self.stalled)
     }
 
-    /// Asks all replicas for promises of `ballot`. Ignored unless it is this replica's own and above everything
-    /// promised (rule 8: a ballot is used once), and unless this replica [can lead](Self::can_lead) and has not lent its
-    /// promise.
+    /// Starts a campaign. Ignored unless `ballot` is this replica's own and above its promise (rule 8), the replica
+    /// [can lead](Self::can_lead), and no granted lease is active.
     pub fn lead(&mut self, now: Instant, ballot: Ballot) {
         let used = ballot <= self.promised && !mutated!(self, BallotReused);
         if used || ballot.node != self.me || !self.can_lead() || self.lent_until(now, self.me).is_some() {
@@ -233,7 +232,8 @@ impl Broadcast {
         self.send(source, message);
     }
 
-    /// A chunk of the log to adopt: staged, never written before all of it is here.
+    /// Stages a chunk of the adopted log. The local log stays intact until all have arrived, so an aborted adoption
+    /// loses nothing (rule 2).
     pub(super) fn on_pull_reply(&mut self, now: Instant, peer: usize, ballot: Ballot, piece: Piece) {
         let decided = self.decided;
         let Part::Candidate(candidate) = &mut self.part else {
@@ -307,7 +307,7 @@ impl Broadcast {
         }
     }
 
-    /// Adopts what is staged if it is whole, in one step, and says whether it was.
+    /// Atomically adopts the staged log if it is complete. Returns whether it was.
     pub(super) fn complete_adoption(&mut self, now: Instant) -> bool {
         let fetched = self.snapshots.fetched();
         let Part::Candidate(candidate) = &mut self.part else { return false };
@@ -341,7 +341,7 @@ impl Broadcast {
             candidate.promises[source] = None;
             candidate.aside = Some(Box::new(adoption));
         } else {
-            // Still counted, but as if its log were the least.
+            // The mutation counts the promise as if its log were empty.
             candidate.promises[source] = Some(Promised {
                 accepted_round: Ballot::default(),
                 len: LogIndex::ZERO,

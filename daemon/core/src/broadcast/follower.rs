@@ -52,7 +52,7 @@ pub(super) struct Follower {
     /// Accepts behind a gap.
     gap: BTreeMap<LogIndex, AcceptPiece>,
     gap_weight: u64,
-    /// A gap was noticed that `gap` does not show: the leader is to be told.
+    /// Whether a gap must be reported although no Accept is buffered after it.
     gap_seen: bool,
     ack_due: bool,
     /// More of the log has reached the disk.
@@ -227,7 +227,7 @@ impl Broadcast {
         }
     }
 
-    /// Appends what is new of `piece`, which touches the log; what it repeats must be byte-equal.
+    /// Appends the new entries of a contiguous chunk. Overlapping entries must be identical (rule 5).
     fn append(&mut self, AcceptPiece { first, chain, mut entries }: AcceptPiece) {
         if mutated!(self, OverlapTruncates) && first < self.len() {
             self.truncate(first.max(self.decided));
@@ -309,8 +309,8 @@ impl Broadcast {
         self.complete_sync();
     }
 
-    /// Stages a chunk under (ballot, from, end). A leader's plans for one follower only grow, so an older one is
-    /// a late message.
+    /// Stages a chunk of the Sync identified by (ballot, from, end). Successive Syncs only advance, so chunks of an
+    /// earlier one are stale.
     fn stage(&mut self, from: NodeId, piece: SyncPiece) {
         let SyncPiece { base, end, snapshot, first, chain, entries, decided } = piece;
         let Part::Follower(follower) = &mut self.part else { return };

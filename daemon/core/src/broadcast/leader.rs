@@ -37,14 +37,14 @@ pub(super) struct Acknowledged {
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) ballot: Ballot,
-    /// Length of the adopted log: below it lies what earlier leaders may have acknowledged.
+    /// Length of the adopted log, which covers every write that earlier leaders acknowledged.
     pub(super) read_floor: LogIndex,
     /// The round of the adopted log, for the start of a Sync (rule 3).
     pub(super) adopted_round: Ballot,
     pub(super) peers: Vec<Peer>,
     /// Log length at the last flush.
     pub(super) flushed: LogIndex,
-    /// When followers that need nothing else are told what is decided.
+    /// When to send the decided index to idle followers.
     pub(super) announce_at: Option<Instant>,
     pub(super) announced: Announced,
     /// See [`Broadcast::hold_decisions`].
@@ -66,7 +66,7 @@ pub(super) struct Announced {
 pub(super) struct Peer {
     /// Its promise of this ballot.
     pub(super) promise: Option<Promised>,
-    /// Everything below is accepted there in this ballot; nothing if it never acknowledged.
+    /// The log length acknowledged in this ballot, if any.
     pub(super) acked: Option<LogIndex>,
     pub(super) flow: Flow,
     pub(super) retry: Retry,
@@ -76,9 +76,9 @@ pub(super) struct Peer {
     pub(super) heard: Instant,
     /// The decided index it was last sent.
     pub(super) decided_sent: LogIndex,
-    /// Weight it can still buffer.
+    /// The entry weight that the follower can still buffer.
     pub(super) credit: u64,
-    /// When it last asked for a part of the frozen state.
+    /// When the follower last requested a snapshot chunk.
     copies: Option<Instant>,
 }
 
@@ -145,7 +145,7 @@ impl Broadcast {
         }
     }
 
-    /// The log is adopted: this replica enters its own ballot, and makes every promiser's log equal.
+    /// Completes the adoption: enters this replica's ballot and syncs every follower that promised.
     pub(super) fn become_leader(&mut self, now: Instant, adopted_round: Ballot) {
         let Part::Candidate(candidate) = &self.part else { return };
         let ballot = candidate.ballot;
@@ -173,7 +173,7 @@ impl Broadcast {
         self.advance_decided(now);
     }
 
-    /// A follower's promise: from now on its log is made equal to this one.
+    /// Starts syncing a follower that has promised.
     pub(super) fn follower_promised(&mut self, now: Instant, peer: usize, promised: Promised) {
         let Part::Leader(leader) = &mut self.part else { return };
         let follower = &mut leader.peers[peer];
@@ -225,7 +225,8 @@ impl Broadcast {
         }
     }
 
-    /// Rule 7: what a majority has acknowledged in this ballot is decided.
+    /// Rule 7: decides the prefix that a majority has acknowledged in this ballot. Every later candidate needs a
+    /// promise from that majority, and so adopts the prefix (rule 2).
     pub(super) fn advance_decided(&mut self, now: Instant) {
         let own =
             if mutated!(self, OwnVoteUnsynced) { self.len() } else { self.synced_len().unwrap_or_default() };

@@ -27,18 +27,18 @@ pub(super) struct GrantedLease {
 impl Broadcast {
     /// Grants `to`, which must own the promised ballot, a lease of `length` from the next flush.
     pub fn lend(&mut self, to: NodeId, length: Duration) {
-        if self.lent.to != Some(to) {
-            self.lent = GrantedLease { to: Some(to), ..GrantedLease::default() };
+        if self.lease.to != Some(to) {
+            self.lease = GrantedLease { to: Some(to), ..GrantedLease::default() };
         }
-        self.lent.asked = self.lent.asked.max(length);
+        self.lease.asked = self.lease.asked.max(length);
         self.counters.lent += 1;
     }
 
     /// Ends the lease that the leader of `ballot` has released.
     pub fn give_back(&mut self, now: Instant, ballot: Ballot) {
-        if ballot == self.promised && self.lent.to == Some(ballot.node) {
-            self.lent.asked = Duration::ZERO;
-            self.lent.until = now;
+        if ballot == self.promised && self.lease.to == Some(ballot.node) {
+            self.lease.asked = Duration::ZERO;
+            self.lease.until = now;
             self.promise_waiting(now);
             self.settle(now);
         }
@@ -51,21 +51,22 @@ impl Broadcast {
 
     /// Until when a lease blocks promises to the candidate `but`, if at all.
     pub fn lent_until(&self, now: Instant, but: NodeId) -> Option<Instant> {
-        let lent = if self.lent.to == Some(but) { now } else { self.lent.until.max(now + self.lent.asked) };
-        let until = lent.max(self.no_promises_until);
+        let expiry =
+            if self.lease.to == Some(but) { now } else { self.lease.until.max(now + self.lease.asked) };
+        let until = expiry.max(self.no_promises_until);
         (until > now && !mutated!(self, PromiseWhileLent)).then_some(until)
     }
 
     /// When the latest lease that this replica has granted ends.
     pub fn granted_until(&self) -> Option<Instant> {
-        self.lent.to.map(|_| self.lent.until)
+        self.lease.to.map(|_| self.lease.until)
     }
 
     /// Defers a Prepare if a lease blocks it, and returns whether it did.
     pub(super) fn must_wait(&mut self, now: Instant, from: NodeId, ballot: Ballot) -> bool {
         let waits = self.lent_until(now, from).is_some();
-        if waits && self.lent.waits.is_none_or(|(_, before)| before < ballot) {
-            self.lent.waits = Some((from, ballot));
+        if waits && self.lease.waits.is_none_or(|(_, before)| before < ballot) {
+            self.lease.waits = Some((from, ballot));
             self.counters.promises_late += 1;
         }
         waits
@@ -74,7 +75,7 @@ impl Broadcast {
     /// Handles the deferred Prepare once the lease has ended.
     pub(super) fn promise_waiting(&mut self, now: Instant) {
         if let Some((from, ballot)) =
-            self.lent.waits.take_if(|_| self.lent.until.max(self.no_promises_until) <= now)
+            self.lease.waits.take_if(|_| self.lease.until.max(self.no_promises_until) <= now)
         {
             self.on_prepare(now, from, ballot);
         }
@@ -82,19 +83,19 @@ impl Broadcast {
 
     /// When [`Self::promise_waiting`] has something to do.
     pub(super) fn waiting_until(&self) -> Option<Instant> {
-        self.lent.waits.map(|_| self.lent.until.max(self.no_promises_until))
+        self.lease.waits.map(|_| self.lease.until.max(self.no_promises_until))
     }
 
     /// Starts the requested lease, just before the grant is sent.
     pub(super) fn flush_lease(&mut self, now: Instant) {
-        let asked = std::mem::take(&mut self.lent.asked);
+        let asked = std::mem::take(&mut self.lease.asked);
         if asked > Duration::ZERO {
-            self.lent.until = self.lent.until.max(now + asked);
+            self.lease.until = self.lease.until.max(now + asked);
         }
     }
 
     /// Drops the lease at the end of a view, whose leader no longer relies on it.
     pub(super) fn forget_lease(&mut self) {
-        self.lent = GrantedLease::default();
+        self.lease = GrantedLease::default();
     }
 }

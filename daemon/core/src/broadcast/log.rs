@@ -39,7 +39,7 @@ pub(super) struct Log {
     start_weight: u64,
     records: VecDeque<Record>,
     pages: Pages,
-    /// Chain and weight of all of it.
+    /// Chain hash and cumulative weight at the end of the log.
     end_chain: u64,
     end_weight: u64,
     /// Where the view's own entries begin. Stop-signs below are those of the views before.
@@ -75,7 +75,7 @@ impl Log {
         self.base
     }
 
-    /// The log goes on in another view.
+    /// Starts a new view at `base`.
     pub(super) const fn begin_view(&mut self, base: LogIndex) {
         self.base = base;
         self.stop = None;
@@ -141,7 +141,7 @@ impl Log {
         self.note(&entry, place, digest::chain(self.end_chain, &entry));
     }
 
-    /// Appends entries. `chain` is [`digest::chain`], or knows what that gives.
+    /// Appends entries. `chain` computes [`digest::chain`] or returns its cached result.
     pub(super) fn extend(&mut self, entries: &Entries, mut chain: impl FnMut(u64, Entry<&[u8]>) -> u64) {
         if entries.is_empty() {
             return;
@@ -180,7 +180,7 @@ impl Log {
         };
     }
 
-    /// Forgets everything: the log goes on behind a snapshot.
+    /// Empties the log and restarts it after a snapshot.
     pub(super) fn reset(&mut self, start: LogIndex, chain: u64) {
         let (start_weight, end_weight) = (self.start_weight, self.start_weight);
         *self = Self {

@@ -31,7 +31,7 @@ impl Place {
         Self { start: self.start + range.start as u32, end: self.start + range.end as u32, ..self }
     }
 
-    /// Within its page.
+    /// The byte offsets within the page.
     pub(super) const fn range(self) -> Range<usize> {
         self.start as usize..self.end as usize
     }
@@ -39,7 +39,7 @@ impl Place {
 
 #[derive(Debug)]
 enum Page {
-    /// Written little by little.
+    /// Holds many short appends.
     Packed(Vec<u8>),
     /// Filled at once, and handed out without a copy.
     Whole(Bytes),
@@ -58,7 +58,7 @@ impl Page {
 #[derive(Debug, Default)]
 pub(super) struct Pages {
     pages: VecDeque<Page>,
-    /// The number of the first one.
+    /// The number of the first page.
     first: u32,
 }
 

@@ -1,4 +1,4 @@
-//! When to send something again that was not answered, with the round-trip time unknown.
+//! The retransmission timer.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use haystack_wire::Instant;
 
 use super::types::Limits;
 
-/// One timer that doubles its pause while nothing comes back. A pause that proved too short stays doubled as long
-/// as answers keep coming after it fired, so that a long round trip does not mean a repetition per round.
+/// Exponential backoff. The interval stays raised while replies arrive after the timeout, so a long round trip does not
+/// cause constant retransmissions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retry {
     at: Option<Instant>,
@@ -25,7 +25,7 @@ impl Retry {
         Self { pause: (limits.retry_min * (1 << doublings)).min(limits.retry_max), ..Self::new(limits) }
     }
 
-    /// Something is in flight: starts the timer unless it runs.
+    /// Starts the timer unless it is running.
     pub(super) fn arm(&mut self, now: Instant) {
         self.at.get_or_insert(now + self.pause);
     }
@@ -50,7 +50,7 @@ impl Retry {
         true
     }
 
-    /// Makes the next `fire` say yes: it is known that something was lost.
+    /// Expires the timer now, after a known loss.
     pub(super) const fn hasten(&mut self, now: Instant) {
         self.at = Some(now);
     }

@@ -29,7 +29,7 @@ pub(super) struct Snapshots {
 #[derive(Clone, Copy, Debug)]
 struct Frozen {
     id: SnapshotId,
-    /// When it was last offered or asked after.
+    /// When the snapshot was last offered or requested.
     used: Instant,
 }
 
@@ -45,7 +45,7 @@ impl Snapshots {
         }
     }
 
-    /// Forgets what is bound to peers from `first` on.
+    /// Drops the pending Pulls of peers with index `first` or higher.
     pub(super) fn forget_pulls(&mut self, first: usize) {
         self.pulls.retain(|(peer, ..)| *peer < first);
     }
@@ -146,8 +146,8 @@ impl Broadcast {
         None
     }
 
-    /// The position that a state frozen now is offered at. One behind the stop-sign is never offered, since it would
-    /// hide from its receiver that the view has ended; the stop-sign itself changes nothing in the state.
+    /// The index of a snapshot taken now. It never passes the stop-sign, which changes no state and which the receiver
+    /// must see.
     pub fn freezable(&self) -> LogIndex {
         self.log.stop().map_or(self.applied, |stop| stop.min(self.applied))
     }

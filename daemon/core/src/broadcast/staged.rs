@@ -1,4 +1,4 @@
-//! What replaces the end of a log in one step, collected chunk by chunk (rules 2 and 4).
+//! Collects the chunks of a log suffix, so that it can be applied atomically (rules 2 and 4).
 
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::SnapshotId;
@@ -10,11 +10,11 @@ use crate::digest;
 /// The result of staging a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
-    /// It brought something new.
+    /// The chunk added entries.
     Extended,
-    /// All of it was there.
+    /// The chunk was a duplicate.
     Repeated,
-    /// It lies beyond what is there.
+    /// The chunk starts beyond the staged entries.
     Gap,
     /// The staging limit would be exceeded.
     Full,
@@ -25,7 +25,7 @@ pub(super) enum Fit {
 /// A log from `base` to `end`, perhaps on a snapshot, of which `base..next` is here.
 #[derive(Clone, Debug)]
 pub(super) struct Staged {
-    /// Stands for everything below `base`.
+    /// Replaces the entries below `base`.
     pub(super) snapshot: Option<SnapshotId>,
     /// Where the log is cut and continued.
     pub(super) base: LogIndex,

@@ -28,13 +28,13 @@ pub(super) enum Flow {
 pub(super) struct Stream {
     /// The Sync under way.
     plan: Option<Plan>,
-    /// Everything below is accepted or staged there.
+    /// The follower has accepted or staged all entries below this index.
     pub(super) confirmed: LogIndex,
     /// Everything below was sent.
     pub(super) next: LogIndex,
-    /// Send one message even if there is nothing new, to be answered.
+    /// Whether to send a probe even without new entries.
     poke: bool,
-    /// Nothing more until an answer to the poke comes.
+    /// Whether the stream is paused until the probe is answered.
     held: bool,
     /// The last gap that `next` was rewound to. Prevents retransmitting it twice.
     rewound: Option<LogIndex>,
@@ -83,7 +83,7 @@ impl Stream {
         end.map_or(self.next, |end| end.min(self.next))
     }
 
-    /// One message, for the decided index in it.
+    /// Forces one message, to carry the decided index.
     pub(super) const fn announce(&mut self) {
         self.poke = true;
     }
@@ -229,7 +229,7 @@ impl Broadcast {
     pub(super) fn flush_leader(&mut self, now: Instant) {
         self.note_flush(now);
         if self.is_majority(1) {
-            // Nobody else will acknowledge what is new.
+            // Without other voters, no acknowledgement will trigger the decision.
             self.advance_decided(now);
         }
         self.replan_overtaken(now);

@@ -27,9 +27,8 @@ impl Reads {
 
     /// The oldest round that a majority has confirmed, taken out.
     ///
-    /// An answer to a later request was made later too, so it confirms every round before: a lost answer
-    /// is made good by any later one. Answers confirmed to an earlier leadership cannot count, for all its
-    /// requests are older than the rounds that are open now.
+    /// A response to a later request was also sent after the read arrived, so it confirms all earlier rounds. Responses
+    /// from a previous leadership cannot count, since their requests predate every open round.
     pub(super) fn confirmed(&mut self, peers: &Peers) -> Option<Seq> {
         let oldest = *self.open.front()?;
         if !peers.majority(|peer| peer.confirmed >= oldest) {

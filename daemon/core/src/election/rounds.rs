@@ -23,7 +23,7 @@ pub(super) struct RttCheck {
 }
 
 impl Election {
-    /// Takes up what changed in the replica since the last call.
+    /// Reacts to changes in the replica's state since the last call.
     pub(super) fn note(&mut self, now: Instant, state: &State) {
         self.looked = None;
         self.learn(state.promised);
@@ -49,7 +49,7 @@ impl Election {
         }
     }
 
-    /// Whether a ballot can be one of this view's.
+    /// Whether a replica of this view could have created the ballot.
     fn plausible(&self, ballot: Ballot) -> bool {
         let replica = ballot.node == self.config.me || self.peers.get(ballot.node).is_some();
         ballot == Ballot::default() || replica && ballot.n <= N_LIMIT
@@ -69,7 +69,7 @@ impl Election {
         self.nonce(seq, if self.content == 0 { WORRIED } else { 0 })
     }
 
-    /// The request of a nonce, if it was ever asked.
+    /// The request number of a nonce, if this replica sent it.
     fn seq(&self, nonce: u64) -> Option<Seq> {
         let seq = (nonce >> NONCE_BITS).wrapping_sub(self.base) & NONCE_MASK;
         (1..=self.asked).contains(&seq).then_some(seq)
@@ -91,7 +91,7 @@ impl Election {
         self.happy_by(|peer| peer.answered >= since, state)
     }
 
-    /// Whether this replica is happy, by the answers of those that count.
+    /// Whether this replica is happy, considering only peers that satisfy `counts`.
     fn happy_by(&self, counts: impl Fn(&Peer) -> bool, state: &State) -> bool {
         if let Some(ballot) = state.leads() {
             let holds = self.peers.majority(|peer| counts(peer) && peer.promised == ballot);
@@ -186,7 +186,7 @@ impl Election {
             && self.reads.is_empty()
             && self.peers.iter().all(|peer| peer.answered >= self.round && peer.happy)
         {
-            // There would be nobody to ask again.
+            // No request needs a retransmission.
             self.repeat = None;
         }
         let HeartbeatAck { promised, accepted_round, len, decided, .. } = *ack;
@@ -258,7 +258,7 @@ impl Election {
         self.open_round(now, state);
     }
 
-    /// Draws the conclusions from the round that ends.
+    /// Evaluates the round that has just ended.
     pub(super) fn judge(&mut self, now: Instant, state: &State) {
         let round = self.round;
         let happy = self.happy(round, state);
@@ -354,7 +354,7 @@ impl Election {
         RttCheck { at: now + RTT_CHECK_INTERVAL, asked: self.asked, took: None }
     }
 
-    /// Begins a new round instead of one that is more than twice as long as the round trip asks for by now.
+    /// Restarts the round if it is more than twice as long as the current round trip requires.
     pub(super) fn shorten_round(&mut self, now: Instant, state: &State) -> bool {
         let Some(rtt_check) = self.rtt_check.filter(|rtt_check| rtt_check.at <= now) else { return false };
         if let Some(took) = rtt_check.took {

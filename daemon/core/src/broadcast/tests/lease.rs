@@ -45,7 +45,7 @@ fn replica_does_not_campaign_during_granted_lease() {
 fn lease_holder_may_raise_its_ballot() {
     let mut solo = lease_grantor();
     assert_eq!(solo.hear(1, prepare(ballot(5, 1))).len(), 1);
-    assert!(solo.hear(2, prepare(ballot(6, 2))).is_empty(), "it is still lent");
+    assert!(solo.hear(2, prepare(ballot(6, 2))).is_empty(), "the lease is still active");
 }
 
 #[test]

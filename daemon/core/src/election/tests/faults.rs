@@ -60,7 +60,7 @@ fn leaders_that_die_one_after_the_other_are_replaced_down_to_the_majority() {
 }
 
 #[test]
-fn quorum_loss_is_survived_by_the_only_hub() {
+fn star_topology_keeps_a_working_leader() {
     for count in [3, 5] {
         for seed in 0..60 {
             let mut sim = ElectionSim::start(seed, count);
@@ -79,12 +79,12 @@ fn quorum_loss_is_survived_by_the_only_hub() {
 }
 
 #[test]
-fn constrained_election_is_won_by_the_only_hub_although_its_log_is_behind() {
+fn star_hub_wins_election_with_outdated_log() {
     for seed in 0..60 {
         let mut sim = ElectionSim::start(seed, 5);
         let leader = sim.settle();
         let hub = (leader + 1) % 5;
-        // The hub is cut off for a while and misses entries, then it is all that is connected, but to the leader.
+        // The hub misses entries while isolated. Then only its links work, except the one to the leader.
         sim.connect(|a, b| a != hub && b != hub);
         sim.run(ms(2000));
         for (index, replica) in sim.nodes.iter_mut().enumerate() {
@@ -102,7 +102,7 @@ fn constrained_election_is_won_by_the_only_hub_although_its_log_is_behind() {
 }
 
 #[test]
-fn the_chained_cut_disturbs_no_working_leader() {
+fn chain_topology_does_not_depose_working_leader() {
     for seed in 0..60 {
         // A - B - C with an end as the leader: B follows it happily, the other end must keep still.
         let mut sim = ElectionSim::start(seed, 3);
@@ -116,7 +116,7 @@ fn the_chained_cut_disturbs_no_working_leader() {
 }
 
 #[test]
-fn the_chained_cut_at_founding_finds_one_leader() {
+fn chain_topology_elects_one_leader_at_bootstrap() {
     for middle in 0..3 {
         for seed in 0..60 {
             let mut sim = ElectionSim::start(seed, 3);
@@ -127,7 +127,7 @@ fn the_chained_cut_at_founding_finds_one_leader() {
 }
 
 #[test]
-fn the_chained_cut_with_a_dead_end_finds_one_leader() {
+fn five_replica_chain_elects_one_leader() {
     for seed in 0..60 {
         let mut sim = ElectionSim::start(seed, 5);
         let leader = sim.settle();
@@ -314,7 +314,7 @@ fn failover_works_on_high_latency_links() {
     }
 }
 
-/// Any pattern of directed cuts from a good state: whoever is quorum-connected, one works soon and stays.
+/// Applies random one-way cuts. If any replica is quorum-connected, a stable leader must emerge.
 fn random_cuts(count: usize, seed: u64, density: f64) {
     let mut sim = ElectionSim::start(seed, count);
     sim.settle();
@@ -376,7 +376,7 @@ fn period_recovers_within_seconds_after_high_latency() {
         let mut sim = ElectionSim::start(seed, 3);
         sim.settle();
         let quick = sim.network.faults;
-        // As between hosts whose processors have far too much to do.
+        // Delays typical of overloaded hosts.
         sim.network.faults.set_delay(ms(500), ms(2_000));
         sim.run(ms(60_000));
         sim.network.faults = quick;

@@ -9,10 +9,10 @@ use crate::election::Output;
 
 /// One of three that follows number 1, or leads, and has seen three rounds in which all was well.
 fn quiescent(leader: usize) -> Bench {
-    resting_among(3, leader)
+    quiescent_among(3, leader)
 }
 
-fn resting_among(count: usize, leader: usize) -> Bench {
+fn quiescent_among(count: usize, leader: usize) -> Bench {
     let mut bench = Bench::new(count).follows(3, leader);
     bench.state.leading = (leader == 0).then_some(bench.state.promised);
     for _ in 0..3 {
@@ -114,7 +114,7 @@ fn read_lost_before_quiescence_is_retried_during_it() {
 
 #[test]
 fn read_is_retried_after_minority_response() {
-    let mut bench = resting_among(5, 0);
+    let mut bench = quiescent_among(5, 0);
     let nonce = bench.election.read_round(bench.now, &bench.state);
     let ack = HeartbeatAck {
         nonce,

@@ -1,4 +1,4 @@
-//! Single rules, by hand-made messages.
+//! Unit tests of one replica's election with scripted messages.
 
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::election::{Heartbeat, HeartbeatAck, HeartbeatBody};
@@ -66,7 +66,7 @@ fn two_rounds_of_unhappiness_lead_to_a_takeover_above_all_that_was_seen() {
 }
 
 #[test]
-fn an_ask_a_promise_and_an_answer_each_raise_the_next_ballot() {
+fn next_ballot_exceeds_those_in_requests_promises_and_responses() {
     for which in 0..4 {
         let mut bench = Bench::new(3).follows(3, 1);
         let mut seen = ack(bench.nonce(), ballot(3, 1), false);
@@ -96,14 +96,14 @@ fn higher_ballot_restarts_takeover_wait() {
 }
 
 #[test]
-fn patience_starts_again_when_a_ballot_rises_before_the_takeover() {
+fn higher_ballot_during_jitter_postpones_takeover() {
     let mut bench = Bench::new(3).follows(3, 1);
     while bench.election.takeover.is_none() {
         bench.ack(2, ballot(3, 1), false);
         bench.end_round();
     }
     assert!(bench.led().is_empty());
-    // The word of a new leader comes in the jitter: two whole rounds must pass after it, and more jitter.
+    // A new leader appears during the jitter, so a takeover needs two more rounds plus jitter.
     bench.answer_to(2, ballot(4, 2));
     let risen = bench.now;
     while bench.led().is_empty() {
@@ -362,7 +362,7 @@ fn a_hand_over_is_taken_only_from_the_leader_that_is_followed() {
     let mut bench = ready(3);
     bench.handle(1, HeartbeatBody::HandOver { ballot: ballot(3, 1) });
     assert_eq!(bench.led(), [Ballot { n: 4, priority: 5, node: node(0) }]);
-    // The same word again, before the replica has even carried the takeover out.
+    // A duplicate HandOver arrives before the takeover is carried out.
     bench.handle(1, HeartbeatBody::HandOver { ballot: ballot(3, 1) });
     assert_eq!(bench.led().len(), 1);
 
@@ -423,7 +423,7 @@ fn invalid_messages_are_dropped_and_counted() {
 }
 
 #[test]
-fn stale_answers_are_no_sign_of_life_but_their_ballots_are_known() {
+fn stale_response_updates_highest_ballot_but_not_liveness() {
     let mut bench = Bench::new(3).follows(3, 1);
     let nonce = bench.nonce();
     bench.end_round();

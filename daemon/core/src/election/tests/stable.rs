@@ -1,4 +1,4 @@
-//! What must not happen while nothing is wrong.
+//! Leader stability, bootstrap and round timing.
 
 use haystack_wire::message::election::HeartbeatBody;
 use haystack_wire::time::Duration;
@@ -98,7 +98,7 @@ fn lengthened_round_ends_early_when_latency_drops() {
 }
 
 #[test]
-fn answers_that_are_late_even_for_the_longest_round_keep_nobody_leading() {
+fn leader_steps_down_if_responses_exceed_maximum_period() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     for round in 0..12 {
@@ -147,7 +147,7 @@ fn the_preferred_replica_leads_first() {
 }
 
 #[test]
-fn founding_takes_a_few_round_trips_where_all_answer() {
+fn bootstrap_takes_few_round_trips_if_all_replicas_respond() {
     for seed in 0..50 {
         let mut sim = ElectionSim::start(seed, 3);
         let took = sim.run_until(ms(1000), |sim| sim.active_leader().is_some()).unwrap();
@@ -186,7 +186,7 @@ fn staggered_start_elects_at_majority_and_late_replicas_follow() {
 }
 
 #[test]
-fn everybody_trusts_the_leader_and_counts_the_living() {
+fn all_replicas_report_leader_and_live_count() {
     let mut sim = ElectionSim::start(7, 5);
     let leader = sim.settle();
     let ballot = sim.nodes[leader].state.promised;

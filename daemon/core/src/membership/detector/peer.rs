@@ -25,7 +25,7 @@ pub(super) struct Peer {
     pub(super) path: Duration,
     /// Sequence number of the last heartbeat sent to it.
     pub(super) sent: u64,
-    /// What of its heartbeats arrived.
+    /// The peer's heartbeat loss estimate.
     pub(super) loss: Loss,
     /// Whether the next sequence gap spans a suspicion, and so does not count as loss.
     pub(super) excused: bool,
@@ -33,7 +33,7 @@ pub(super) struct Peer {
     pub(super) beat_at: Instant,
     /// The start of the current unsuspected period. The peer's echo is ignored until it has had time to hear this node.
     pub(super) since: Instant,
-    /// Whether, by its echo, it does not hear this node.
+    /// Whether the peer reports that it does not hear this node.
     pub(super) deaf: bool,
 }
 

@@ -185,7 +185,7 @@ impl Swim {
         }
     }
 
-    /// A member that was not known.
+    /// Adds a previously unknown member.
     fn meet(&mut self, now: Instant, from: NodeId, member: Member) {
         if self.table.live() >= MEMBERS_MOST {
             self.counters.drop_full += 1;

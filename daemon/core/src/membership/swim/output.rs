@@ -42,7 +42,7 @@ pub enum Output {
     Beacon {
         /// The merged beacon.
         beacon: Beacon,
-        /// Who said it.
+        /// The beacon's sender.
         from: NodeId,
     },
     /// A conflict was detected.
@@ -86,7 +86,7 @@ pub enum Conflict {
     },
     /// The cluster has permanently removed this node, which needs a new ID to rejoin.
     Gone {
-        /// Who said so.
+        /// The member that reported the removal.
         by: NodeId,
     },
     /// No incarnation is left to refute with: somebody forged them. Only a new identity helps.

@@ -38,7 +38,7 @@ pub(super) enum Purpose {
     Probe {
         /// Members that were asked to probe it too.
         helpers: Vec<NodeId>,
-        /// Those of them that said that it does not answer them either.
+        /// The helpers that replied with Nack.
         nacks: Vec<NodeId>,
     },
     /// To see whether a predecessor of `by` has really ended.
@@ -46,7 +46,7 @@ pub(super) enum Purpose {
         by: NodeId,
         /// Members that were asked to probe it too.
         helpers: Vec<NodeId>,
-        /// Those of them that said that it does not answer them either.
+        /// The helpers that replied with Nack.
         nacks: Vec<NodeId>,
     },
     /// An indirect probe for the member at `addr`.
@@ -144,7 +144,7 @@ impl Swim {
         }
     }
 
-    /// A suspect learns from the ping itself what is said of it (Lifeguard's buddy system).
+    /// Sends a ping, including any accusation so that the target can refute it (Lifeguard's buddy system).
     fn ping(&mut self, target: NodeId, addr: SocketAddr, sequence: u64) {
         let known = self.table.get(target);
         let here = known.filter(|record| record.member.addr == addr).map(|record| record.member.state);

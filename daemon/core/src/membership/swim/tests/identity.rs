@@ -57,17 +57,17 @@ fn a_copy_is_not_believed_when_the_original_pauses_later() {
     let copy = sim.start(config);
     sim.run(seconds(5));
     // The copy repeats its succession claim to its peers.
-    let testify = |sim: &mut SwimSim| {
+    let claim = |sim: &mut SwimSim| {
         for node in [0, 1, 2, 3] {
             sim.act(node, |swim, now| swim.succeeded(now, new, &[old]));
         }
     };
-    testify(&mut sim);
+    claim(&mut sim);
     sim.run(seconds(5));
     sim.pause(4, seconds(60));
     sim.run(seconds(50));
     assert!([0, 1, 2, 3].iter().all(|node| sim.sees(*node, 4) == Some(MemberState::Dead)));
-    testify(&mut sim);
+    claim(&mut sim);
     sim.crash(copy);
     let mut config = sim.config(40);
     config.succeeds = vec![new, old];
