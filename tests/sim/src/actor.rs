@@ -14,8 +14,8 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, Version};
 use haystack_wire::message::client::{Effect, Expect, Versioned};
 
-use crate::check::canons::Canons;
 use crate::check::linear::{Action, Held};
+use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
 use crate::clock::Clock;
 use crate::history::{History, Status};
@@ -37,7 +37,7 @@ const SCAN_BYTES: u32 = 2_000;
 pub(crate) struct Record {
     pub(crate) keys: Vec<String>,
     pub(crate) history: History,
-    pub(crate) canons: Canons,
+    pub(crate) references: ReferenceLogs,
     /// Writes with an unknown outcome: their index in the history, and the ticket that resolves them.
     pub(crate) tickets: Vec<(usize, Ticket)>,
     pub(crate) seen: AnswerCounts,
@@ -125,7 +125,7 @@ impl std::fmt::Debug for Actor {
 impl Record {
     /// The group that currently holds a key.
     pub(crate) fn group_of(&self, key: u32) -> Option<GroupId> {
-        self.canons.group_of(self.keys[key as usize].as_bytes())
+        self.references.group_of(self.keys[key as usize].as_bytes())
     }
 }
 
@@ -164,7 +164,7 @@ impl Actor {
 
     /// Whether no operation is pending in a `live` group. Other groups may never answer.
     pub(crate) fn is_idle(&self, record: &Record, live: &impl Fn(GroupId) -> bool) -> bool {
-        let of_key = |key: u32| record.canons.group_of(record.keys[key as usize].as_bytes());
+        let of_key = |key: u32| record.references.group_of(record.keys[key as usize].as_bytes());
         let of_op = |op: usize| of_key(record.history.ops[op].key);
         let waits = |worker: &Worker| match worker.waits {
             Waits::Until(_) => false,
@@ -172,7 +172,8 @@ impl Actor {
             Waits::Look { key, .. } => of_key(key).is_some_and(live),
             // A scan may wait for an abandoned transaction lock, for which UNLOCK has its own, longer bound.
             Waits::Page { group, .. } => {
-                live(group) && !record.canons.get(group).is_some_and(|canon| canon.model.has_locks())
+                live(group)
+                    && !record.references.get(group).is_some_and(|reference| reference.model.has_locks())
             }
         };
         self.tasks.is_empty() && !self.workers.iter().any(waits)
@@ -334,7 +335,7 @@ impl Actor {
     pub(crate) fn end(&mut self, who: &str, now: u64, clock: Clock, record: &mut Record) -> Check {
         while let Some(completion) = self.core.poll_completion() {
             if let Some(user) = self.user.as_mut().filter(|user| user.awaits(completion.op)) {
-                user.handle_completion(who, &mut record.canons, completion)?;
+                user.handle_completion(who, &mut record.references, completion)?;
                 continue;
             }
             let Some(at) = self.workers.iter().position(|worker| worker.waits.is_for(completion.op)) else {

@@ -11,7 +11,7 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::plan::{Order, Settings};
 
 use crate::actor::Record;
-use crate::check::canons::names;
+use crate::check::references::names;
 use crate::check::{Check, ensure};
 use crate::clock::Clock;
 use crate::scenario::SECONDS;
@@ -104,7 +104,7 @@ impl Administrator {
         let request = AdminRequest::Order { order: order.clone(), dry };
         let due = clock.at(now + PATIENCE);
         if let Ok(id) = self.core.submit_admin(clock.at(now), AdminTarget::Any, request, due) {
-            self.asked = Some(PendingRequest { id, order, dry, since: record.canons.commands().len() });
+            self.asked = Some(PendingRequest { id, order, dry, since: record.references.commands().len() });
         }
     }
 
@@ -139,7 +139,7 @@ impl Administrator {
                 Order::Lead { group, node: dice.pick(map.replicas_of(group)?)? }
             }
             AdminAction::Abort => {
-                let plans = record.canons.directory().plans().values();
+                let plans = record.references.directory().plans().values();
                 Order::Abort { plan: dice.pick(&plans.map(|plan| plan.id).collect::<Vec<_>>())? }
             }
             AdminAction::Set => Order::Set(settings(dice, &map)),
@@ -158,7 +158,7 @@ impl Administrator {
             let part = match completion.outcome {
                 Ok(Answer::Admin(reply)) => match *reply {
                     AdminReply::Done(word) => {
-                        let carried_out = &record.canons.commands()[asked.since..];
+                        let carried_out = &record.references.commands()[asked.since..];
                         let done = carried_out.iter().any(|command| is_of(&asked.order, command));
                         let by_message = matches!(asked.order, Order::Lead { .. } | Order::Rebalance);
                         ensure!(

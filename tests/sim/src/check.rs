@@ -1,12 +1,12 @@
 //! The checked properties and their checkers.
 
-pub(crate) mod canon;
-pub(crate) mod canons;
 pub(crate) mod cycles;
 pub(crate) mod linear;
 pub(crate) mod maps;
 pub(crate) mod medium;
 pub(crate) mod model;
+pub(crate) mod reference;
+pub(crate) mod references;
 pub(crate) mod replica;
 #[cfg(test)]
 mod tests;

@@ -68,7 +68,7 @@ pub fn measure(nodes: usize, partitions: u32, has_deltas: bool) -> Result<Cost, 
     });
 
     let before: Vec<u64> = sim.world.nodes().map(|(_, node)| node.stats().map_bytes_sent).collect();
-    let epoch = |world: &World| world.record.canons.map().map_or(0, |map| map.epoch.0);
+    let epoch = |world: &World| world.record.references.map().map_or(0, |map| map.epoch.0);
     let first_epoch = epoch(&sim.world);
     let victim = sim
         .world
@@ -82,7 +82,7 @@ pub fn measure(nodes: usize, partitions: u32, has_deltas: bool) -> Result<Cost, 
         links,
         datagrams,
         bytes,
-        map_bytes: sim.world.record.canons.map().map_or(0, |map| map.encoded_len()),
+        map_bytes: sim.world.record.references.map().map_or(0, |map| map.encoded_len()),
         epochs: epoch(&sim.world) - first_epoch,
         map_traffic: spread(&sim.world, |at, node| node.stats().map_bytes_sent - before[at]),
     })
@@ -99,7 +99,7 @@ fn settle(sim: &mut Cluster, live: usize) -> Check {
     while stable_for < 3 {
         ensure!(sim.world.now() < deadline, Live, "{live} nodes do not become stable: {}", sim.world);
         sim.pass(SECONDS)?;
-        let is_stable = sim.world.record.canons.map().is_some_and(|map| {
+        let is_stable = sim.world.record.references.map().is_some_and(|map| {
             let up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
             let held = up
                 .clone()

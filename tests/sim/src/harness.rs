@@ -16,8 +16,8 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Request;
 
-use crate::check::canon::Applied;
-use crate::check::canons::Canons;
+use crate::check::reference::Applied;
+use crate::check::references::ReferenceLogs;
 use crate::check::{Check, Violation};
 pub(crate) use host::{Host, Message};
 
@@ -45,7 +45,7 @@ pub(crate) trait Harness {
     const PIECE_BYTES: usize;
 
     /// A host, and the reference logs against which it is checked.
-    fn host(&mut self, at: usize) -> (&mut Host, &mut Canons);
+    fn host(&mut self, at: usize) -> (&mut Host, &mut ReferenceLogs);
     fn clock(&self, at: usize) -> Instant;
     fn send(&mut self, from: usize, to: NodeId, message: Message);
     /// Handles outputs such as replies and view changes. Clearing `sink` discards the host's remaining outputs.
@@ -63,8 +63,8 @@ pub(crate) trait Harness {
             group.flush(now, &mut sink);
         }
         self.drain(&who, at, &mut sink)?;
-        let (host, canons) = self.host(at);
-        host.checker.look(&who, host.group.iter(), canons)?;
+        let (host, references) = self.host(at);
+        host.checker.look(&who, host.group.iter(), references)?;
         self.after_iteration(&who, at)
     }
 

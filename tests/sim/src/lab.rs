@@ -156,6 +156,6 @@ fn submit_request(sim: &mut Cluster, target: AdminTarget, request: &AdminRequest
 fn split(sim: &mut Cluster) -> Check {
     submit_order(sim, &Order::Split { group: GroupId(1) })?;
     sim.await_state("the split is in the map", |world| {
-        world.record.canons.map().is_some_and(|map| map.partitions.len() == 2)
+        world.record.references.map().is_some_and(|map| map.partitions.len() == 2)
     })
 }

@@ -11,8 +11,8 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::storage::Revocation;
 
-use crate::check::canon::Applied;
-use crate::check::canons::News;
+use crate::check::reference::Applied;
+use crate::check::references::News;
 use crate::check::replica::Clusters;
 use crate::check::views::Tally;
 use crate::check::{Check, ensure};
@@ -59,7 +59,7 @@ impl Monitor {
                 NodeEvent::Applied { group, index, kind, chain, digest, body } => {
                     world.trace.mix(chain ^ index.0);
                     let entry = Applied { index, kind, chain, digest, body };
-                    world.record.canons.applied(who, group, &entry)?;
+                    world.record.references.applied(who, group, &entry)?;
                     if group == GroupId::DIRECTORY {
                         check_directory(world, injector, who)?;
                     }
@@ -75,7 +75,7 @@ impl Monitor {
                 }
                 // Record the view now: a directory replica on this node may refer to it before the turn's replica
                 // check.
-                NodeEvent::View(start) => world.record.canons.began(who, &start)?,
+                NodeEvent::View(start) => world.record.references.began(who, &start)?,
                 NodeEvent::HandingOver | NodeEvent::Peer { .. } | NodeEvent::Leaves(_) => {}
             }
         }
@@ -92,13 +92,13 @@ impl Monitor {
         daemon: &mut Daemon,
     ) -> Check {
         if !self.is_disabled && !world.roster.copies.contains(&at) {
-            let seen = daemon.watch.look(who, daemon.node.groups(), &mut world.record.canons)?;
+            let seen = daemon.watch.look(who, daemon.node.groups(), &mut world.record.references)?;
             if seen.leads {
                 injector.on_leader(world, at);
             }
             self.begun = seen.begins;
             injector.on_view_change(world, at, seen);
-            daemon.maps.look(who, &daemon.node, &world.record.canons)?;
+            daemon.maps.look(who, &daemon.node, &world.record.references)?;
             self.clusters.look(who, &daemon.node)?;
         }
         Ok(())
@@ -111,7 +111,7 @@ impl Monitor {
         let Some(ledger) = world.disks[at].ledger.as_mut().filter(|_| !self.is_disabled) else {
             return Ok(());
         };
-        ledger.look(&world.hosts[at].name, local, node, &world.record.canons)?;
+        ledger.look(&world.hosts[at].name, local, node, &world.record.references)?;
         if world.dice.chance(world.scenario.storage().replays) {
             for group in node.groups().filter(|group| group.leads()) {
                 let decided = group.broadcast().decided();
@@ -144,7 +144,7 @@ impl Monitor {
 /// Checks that the directory removes only lost nodes and admits no duplicate names. Reports new plans to the
 /// injector.
 fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Check {
-    let News { gone, released, namesakes, plans } = world.record.canons.news();
+    let News { gone, released, namesakes, plans } = world.record.references.news();
     // A drained node that stops responding may be removed even if it is alive.
     world.roster.released.extend(released);
     for news in &plans {
@@ -187,7 +187,7 @@ fn check_event(world: &World, who: &str, me: NodeId, event: &ClusterEvent) -> Ch
 
 /// Checks that a majority of a new view holds the log of the earlier views. Dead replicas count as holders.
 pub(crate) fn check_view_start(world: &World, group: GroupId) -> Check {
-    let newest = world.record.canons.views(group).and_then(Tally::newest);
+    let newest = world.record.references.views(group).and_then(Tally::newest);
     let Some(start) = newest.filter(|start| start.view > ViewId(0)) else { return Ok(()) };
     let hosts: LiveNodes = world.nodes().map(|(at, node)| (node.id(), at)).collect();
     let holds = |node: &&NodeId| match hosts.get(node) {

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::check::Check;
-use crate::check::canons::Canons;
+use crate::check::references::ReferenceLogs;
 use crate::coverage::Coverage;
 use crate::scenario::operations::{Mix, Workload};
 use crate::scenario::{MICROS, Scenario};
@@ -53,20 +53,20 @@ pub(crate) struct Observed {
 
 impl Observed {
     /// Runs the checker of every workload.
-    pub(crate) fn check(&self, scenario: &Scenario, canons: &Canons) -> Check {
+    pub(crate) fn check(&self, scenario: &Scenario, references: &ReferenceLogs) -> Check {
         let Some(mix) = scenario.operations else { return Ok(()) };
         let of = |workload| self.calls.iter().filter(|call| call.workload == workload).collect::<Vec<_>>();
         let drift = u64::from(scenario.drift).saturating_sub(TOLERATED_DRIFT);
         let clocks = Clocks { drift, jumps: self.jumps.clone() };
         counters::check(&of(Workload::Counters))?;
         bank::check(&of(Workload::Bank))?;
-        backups::check(&self.backups, &canons.commits)?;
+        backups::check(&self.backups, &references.commits)?;
         appends::check(&of(Workload::Appends))?;
         expiry::check(&of(Workload::Expiry), &clocks)?;
         listings::check(&of(Workload::Listings), &self.listings)?;
         locks::check(&self.tenures, &clocks)?;
-        watches::check(&self.watches, canons, false)?;
-        if mix.has_reference { reference::check_once(&self.calls, canons) } else { Ok(()) }
+        watches::check(&self.watches, references, false)?;
+        if mix.has_reference { reference::check_once(&self.calls, references) } else { Ok(()) }
     }
 
     pub(crate) const fn is_used(&self) -> bool {

@@ -11,7 +11,7 @@ use haystack_core::group::Group;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::directory::FoundingList;
 
-use crate::check::canon::Canon;
+use crate::check::reference::ReferenceLog;
 use crate::check::views::Tally;
 use crate::scenario::Losses;
 use crate::world::{LiveNodes, World};
@@ -39,11 +39,11 @@ pub(crate) enum Expectation {
 
 /// All groups, the directory first. There are none before bootstrap, and only the directory until the first map.
 pub(crate) fn replica_sets(world: &World) -> Vec<Part> {
-    if world.record.canons.map().is_some() {
+    if world.record.references.map().is_some() {
         let newest = |(group, tally): (GroupId, &Tally)| {
             Some(Part { group, replicas: tally.newest()?.replicas.clone() })
         };
-        return world.record.canons.all_views().filter_map(newest).collect();
+        return world.record.references.all_views().filter_map(newest).collect();
     }
     let founded = world.daemons().find_map(|at| founded_list(world, at));
     let directory =
@@ -64,7 +64,8 @@ fn founded_list(world: &World, at: usize) -> Option<FoundingList> {
 pub(crate) fn live_groups(world: &World) -> LiveGroups {
     let mut live = LiveGroups::new();
     let alive = world.alive();
-    let writers = world.record.canons.map().map_or(0, |map| map.settings.min_replicas_for_writes as usize);
+    let writers =
+        world.record.references.map().map_or(0, |map| map.settings.min_replicas_for_writes as usize);
     for Part { group, replicas } in replica_sets(world) {
         let mut living: BTreeSet<usize> =
             replicas.iter().filter_map(|node| alive.get(node)).copied().collect();
@@ -130,7 +131,7 @@ pub(crate) fn is_serving(world: &World) -> bool {
 /// Whether every live group has a leader that a majority of its replicas follows.
 pub(crate) fn has_leaders(world: &World) -> bool {
     let live = live_groups(world);
-    let decided = world.record.canons.map().is_some();
+    let decided = world.record.references.map().is_some();
     if live.is_empty() {
         // After partial healing, all groups may have moved to unhealed hosts. No leader is required then.
         let alive = world.alive();
@@ -164,7 +165,7 @@ pub(crate) fn is_answered(world: &World) -> bool {
 /// Whether the replicas of live groups on `hosts` have applied the whole reference log.
 pub(crate) fn have_converged(world: &World, hosts: &BTreeSet<usize>) -> bool {
     live_groups(world).iter().all(|(id, living)| {
-        let len = world.record.canons.get(*id).map_or(0, Canon::len);
+        let len = world.record.references.get(*id).map_or(0, ReferenceLog::len);
         living
             .intersection(hosts)
             .all(|at| world.replica(*at, *id).is_some_and(|group| group.broadcast().applied().0 == len))
@@ -175,8 +176,8 @@ pub(crate) fn have_converged(world: &World, hosts: &BTreeSet<usize>) -> bool {
 fn has_quorum(world: &World, group: GroupId, living: &LiveNodes, lives: impl Fn(NodeId) -> bool) -> bool {
     let lives = |node: &NodeId| living.contains_key(node) && lives(*node);
     let most = |replicas: &[NodeId]| replicas.iter().filter(|node| lives(node)).count() * 2 > replicas.len();
-    let canons = &world.record.canons;
-    let Some(tally) = canons.views(group) else { return true };
+    let references = &world.record.references;
+    let Some(tally) = references.views(group) else { return true };
     let Some(newest) = tally.newest() else { return true };
     let mut view = newest.view;
     while let Some(start) = tally.view(view) {
@@ -191,11 +192,11 @@ fn has_quorum(world: &World, group: GroupId, living: &LiveNodes, lives: impl Fn(
         view.0 -= 1;
     }
     let mut endings = tally.endings.range((view, LogIndex::ZERO, Vec::new())..);
-    let plan = canons.directory().plans().get(&group).filter(|plan| plan.view >= view);
+    let plan = references.directory().plans().get(&group).filter(|plan| plan.view >= view);
     endings.all(|((view, stop, replicas), _)| {
         let next = ViewId(view.0 + 1);
         // Ignore a stop-sign if a different entry was decided at its index.
-        let void = canons.get(group).is_some_and(|canon| canon.has_passed(*stop, next));
+        let void = references.get(group).is_some_and(|reference| reference.has_passed(*stop, next));
         void || most(replicas)
     }) && plan.is_none_or(|plan| most(&plan.replicas))
 }
@@ -211,7 +212,8 @@ fn takes_part(world: &World, living: &LiveNodes, node: NodeId, group: GroupId, v
 fn may_lose_member(world: &World, node: NodeId) -> bool {
     let most = if world.scenario.losses == Losses::Minority { u32::MAX } else { 0 };
     let living = world.alive();
-    let mut groups = world.record.canons.all_views().map(|(group, _)| group).filter(|group| group.0 <= most);
+    let mut groups =
+        world.record.references.all_views().map(|(group, _)| group).filter(|group| group.0 <= most);
     groups.all(|group| {
         !has_quorum(world, group, &living, |_| true)
             || has_quorum(world, group, &living, |other| other != node)
@@ -233,7 +235,7 @@ pub(crate) fn may_lose(world: &World, at: usize) -> bool {
         let lost = replicas.iter().filter(|replica| world.roster.is_lost(**replica)).count();
         lost < (count - 1) / 2
     };
-    if world.record.canons.map().is_some() {
+    if world.record.references.map().is_some() {
         return may_lose_member(world, id);
     }
     // During bootstrap, the smallest group of every proposal that the node has granted must keep a majority.

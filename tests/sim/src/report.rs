@@ -61,8 +61,8 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
     count_faults(&sim.world, &mut coverage);
     coverage.add_all("answers", sim.world.record.seen.iter());
     sim.world.record.orders.iter().for_each(|((part, name), count)| coverage.add(part, name, *count));
-    for (_, canon) in sim.world.record.canons.iter() {
-        let rare = canon.model.rare;
+    for (_, reference) in sim.world.record.references.iter() {
+        let rare = reference.model.rare;
         let named = [
             ("duplicates", rare.duplicates),
             ("never_applies", rare.never_applies),

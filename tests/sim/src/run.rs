@@ -145,7 +145,7 @@ fn run_once(seed: u64, options: &Options) -> Report {
         violation,
         simulated: Duration::from_nanos(sim.world.now()),
         ops: sim.world.record.history.counts(),
-        entries: sim.world.record.canons.iter().map(|(_, canon)| canon.own()).sum(),
+        entries: sim.world.record.references.iter().map(|(_, reference)| reference.own()).sum(),
         coverage: sim.world.coverage,
         history,
     }

@@ -33,12 +33,12 @@ pub(crate) fn check(record: &Record, searches: &mut SearchCounts) -> Check {
     let mut placed = answered(record);
     let has_operations = record.observed.borrow().is_used() || record.redis.borrow().is_used();
     let mut effective_ops: BTreeMap<usize, GroupId> = BTreeMap::new();
-    for (group, canon) in record.canons.iter() {
+    for (group, reference) in record.references.iter() {
         let here = placed.entry(group).or_default();
         let mut nameless: BTreeMap<u32, u64> = BTreeMap::new();
         // Keys of other workloads have their own checkers.
         let is_plain = |effective: &&Effective| !has_operations || effective.write.key().starts_with(b"k");
-        for effective in canon.model.writes.iter().filter(is_plain) {
+        for effective in reference.model.writes.iter().filter(is_plain) {
             let found = find(record, effective)?;
             if let Some((at, op)) = found {
                 let twice = effective_ops.insert(at, group);
@@ -81,7 +81,7 @@ pub(crate) fn check(record: &Record, searches: &mut SearchCounts) -> Check {
             ensure!(count <= open, Integrity, "key {key} has {count} deletes for {open} requests");
         }
     }
-    for (group, _) in record.canons.iter() {
+    for (group, _) in record.references.iter() {
         let mut here = lineage(record, &placed, group);
         witness::check(&mut here)?;
     }
@@ -92,9 +92,9 @@ pub(crate) fn check(record: &Record, searches: &mut SearchCounts) -> Check {
 fn lineage(record: &Record, placed: &BTreeMap<GroupId, Vec<Placed>>, group: GroupId) -> Vec<Placed> {
     let mut all = placed.get(&group).cloned().unwrap_or_default();
     let (mut at, mut from) = (group, Slot(0));
-    while let Some((parent, first)) = record.canons.get(at).and_then(|canon| canon.parent) {
+    while let Some((parent, first)) = record.references.get(at).and_then(|reference| reference.parent) {
         from = from.max(first);
-        let last = record.canons.get(group).map_or(from, |canon| canon.reach);
+        let last = record.references.get(group).map_or(from, |reference| reference.reach);
         let ours = |op: &&Placed| (from..=last).contains(&slot_of(record.keys[op.key as usize].as_bytes()));
         all.extend(placed.get(&parent).into_iter().flatten().filter(ours));
         at = parent;

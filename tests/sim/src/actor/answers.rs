@@ -12,7 +12,7 @@ use crate::value::{self, Value};
 
 /// Checks that an expired session was not closed by its own client, which must first wait for all replies.
 pub(super) fn not_closed(who: &str, record: &mut Record, session: SessionId, seq: u64) -> Check {
-    let closed = record.canons.group(session.group).model.is_closed(session);
+    let closed = record.references.group(session.group).model.is_closed(session);
     ensure!(!closed, Once, "{who} closed {session:?} and needed the reply to {seq}");
     Ok(())
 }
@@ -43,10 +43,10 @@ pub(super) fn settle(
     let name = record.keys[asked.key as usize].as_bytes();
     // After a split, the new group may return a cached reply whose version refers to the parent's log.
     let group = if let Answer::Applied { at, .. } = answer { at.group } else { answerer };
-    let canon = record.canons.group(group);
+    let reference = record.references.group(group);
     let (status, index) = match (answer, asked.action) {
         (Answer::Read { at, found }, Action::Get) => {
-            canon.read(who, name, *at, found.as_ref())?;
+            reference.read(who, name, *at, found.as_ref())?;
             (Status::Done(held(who, found.as_ref(), record)?), at.0)
         }
         (Answer::Applied { at, effect }, action) => {
@@ -54,11 +54,12 @@ pub(super) fn settle(
                 ensure!(false, Once, "{who} got an answer to a write without a number");
                 return Ok(());
             };
-            canon.answered(who, session, *at, effect)?;
+            reference.answered(who, session, *at, effect)?;
             let status = match (effect, action) {
                 (Effect::Written, Action::Put(_) | Action::Cas { .. }) => Status::Done(None),
                 (Effect::Deleted { previous }, Action::Delete) => {
-                    let previous = previous.map(|version| canon.written(who, name, version)).transpose()?;
+                    let previous =
+                        previous.map(|version| reference.written(who, name, version)).transpose()?;
                     Status::Done(held(who, previous.as_ref(), record)?)
                 }
                 (Effect::Mismatch { actual }, Action::Cas { .. }) => {
@@ -92,7 +93,7 @@ pub(super) fn on_stale_read(who: &str, record: &mut Record, key: u32, completion
     let Ok(Answer::Stale { at, found, .. }) = &completion.outcome else { return Ok(()) };
     record.seen.stale_reads += 1;
     let name = record.keys[key as usize].as_bytes();
-    record.canons.group(completion.group).read(who, name, *at, found.as_ref())
+    record.references.group(completion.group).read(who, name, *at, found.as_ref())
 }
 
 /// Checks a page of a scan against the reference log.
@@ -100,5 +101,5 @@ pub(super) fn on_page(who: &str, record: &mut Record, after: Option<u32>, comple
     let Ok(Answer::Page { at, pairs, more }) = &completion.outcome else { return Ok(()) };
     record.seen.pages += 1;
     let after = after.map(|key| record.keys[key as usize].as_bytes());
-    record.canons.group(completion.group).page(who, after, *at, pairs, *more)
+    record.references.group(completion.group).page(who, after, *at, pairs, *more)
 }

@@ -3,7 +3,7 @@
 use haystack_core::node::Node;
 use haystack_wire::ids::Epoch;
 
-use super::canons::Canons;
+use super::references::ReferenceLogs;
 use super::{Check, ensure};
 
 /// The last map epoch observed on one node.
@@ -14,7 +14,7 @@ pub(crate) struct MapWatch {
 
 impl MapWatch {
     /// Checks a node's map after a loop iteration.
-    pub(crate) fn look(&mut self, who: &str, node: &Node, canons: &Canons) -> Check {
+    pub(crate) fn look(&mut self, who: &str, node: &Node, references: &ReferenceLogs) -> Check {
         let Some(map) = node.map().filter(|map| map.epoch != self.epoch) else { return Ok(()) };
         ensure!(
             map.epoch > self.epoch,
@@ -25,7 +25,7 @@ impl MapWatch {
         );
         self.epoch = map.epoch;
         ensure!(
-            canons.map_of(map.epoch) == Some(map),
+            references.map_of(map.epoch) == Some(map),
             Configuration,
             "{who} holds another map of epoch {} than the directory's log made",
             map.epoch

@@ -12,7 +12,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, Boot, GroupId, LogIndex, NodeId, Slot, ViewId};
 use haystack_wire::message::broadcast::BroadcastMessage;
 
-use super::canons::Canons;
+use super::references::ReferenceLogs;
 use super::{Check, Property, Violation, ensure};
 use crate::disk::Files;
 
@@ -226,7 +226,7 @@ impl Ledger {
     }
 
     /// Checks the running replicas after their changes were passed to the write-ahead log.
-    pub(crate) fn look(&mut self, who: &str, now: Instant, node: &Node, canons: &Canons) -> Check {
+    pub(crate) fn look(&mut self, who: &str, now: Instant, node: &Node, references: &ReferenceLogs) -> Check {
         let mut count = 0;
         for group in node.groups() {
             count += 1;
@@ -249,8 +249,9 @@ impl Ledger {
                     continue;
                 }
                 None if own.view == ViewId(0) && group.broadcast().can_lead() => {
-                    self.children
-                        .extend(canons.get(id).and_then(|canon| canon.parent).map(|parent| (id, parent)));
+                    self.children.extend(
+                        references.get(id).and_then(|reference| reference.parent).map(|parent| (id, parent)),
+                    );
                 }
                 _ => {}
             }

@@ -10,7 +10,7 @@ use haystack_wire::ids::{Ballot, ClusterId, GroupId, LogIndex, ViewId};
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::view::StopSign;
 
-use super::canons::Canons;
+use super::references::ReferenceLogs;
 use super::{Check, Violation, ensure};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -83,7 +83,7 @@ impl Watch {
         &mut self,
         who: &str,
         groups: impl Iterator<Item = &'a Group>,
-        canons: &mut Canons,
+        references: &mut ReferenceLogs,
     ) -> Result<Glance, Violation> {
         let mut glance = Glance::default();
         let mut count = 0;
@@ -109,7 +109,7 @@ impl Watch {
                 );
             }
             glance.leads |= seen.advance(who, group)?;
-            seen.tell(who, group, canons, &mut glance)?;
+            seen.tell(who, group, references, &mut glance)?;
         }
         self.groups.truncate(count);
         Ok(glance)
@@ -182,13 +182,19 @@ impl Seen {
     }
 
     /// Compares the replica's view and state with those of the other replicas.
-    fn tell(&mut self, who: &str, group: &Group, canons: &mut Canons, glance: &mut Glance) -> Check {
+    fn tell(
+        &mut self,
+        who: &str,
+        group: &Group,
+        references: &mut ReferenceLogs,
+        glance: &mut Glance,
+    ) -> Check {
         let (id, view, broadcast) = (group.id(), group.view(), group.broadcast());
         let applied = broadcast.applied();
         if !self.told && group.votes() && applied >= broadcast.view_start() {
             self.told = true;
-            let new = canons.views(id).is_none_or(|tally| tally.view(view).is_none());
-            canons.began(who, &group.began())?;
+            let new = references.views(id).is_none_or(|tally| tally.view(view).is_none());
+            references.began(who, &group.began())?;
             glance.begins = glance.begins.or(new.then_some(id));
         }
         if let Some(stop) = broadcast.stop_index().filter(|stop| self.stop != Some(*stop))
@@ -196,10 +202,10 @@ impl Seen {
             && let Ok(sign) = decode_whole::<StopSign>(&entry.copied().body, "stop-sign")
         {
             self.stop = Some(stop);
-            let new = canons.views_mut(id).ends(crate::clock::time(), view, stop, sign);
+            let new = references.views_mut(id).ends(crate::clock::time(), view, stop, sign);
             glance.ends = glance.ends.or(new.then_some(id));
         }
-        if let Some(tally) = canons.views(id) {
+        if let Some(tally) = references.views(id) {
             tally.look(who, group)?;
         }
         if applied != self.applied || self.entered {
@@ -210,8 +216,8 @@ impl Seen {
                 self.applied
             );
             self.applied = applied;
-            if let Some(canon) = canons.get(id) {
-                canon.has_state(who, view, applied, group.machine().digest())?;
+            if let Some(reference) = references.get(id) {
+                reference.has_state(who, view, applied, group.machine().digest())?;
             }
         }
         Ok(())

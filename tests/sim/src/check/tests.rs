@@ -9,9 +9,9 @@ use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::view::{Division, StopSign};
 use haystack_wire::slot::slot_of;
 
-use super::canon::Applied;
-use super::canons::Canons;
 use super::linear::{Action, Answer, Call, Verdict, search};
+use super::reference::Applied;
+use super::references::ReferenceLogs;
 use super::witness::{self, Placed, of_read, of_write};
 use super::{Check, Property, Violation};
 
@@ -293,38 +293,38 @@ fn position_check_finds_reordered_cas() {
 }
 
 /// Applies one entry with a fixed state digest.
-fn apply(canons: &mut Canons, group: u32, index: u64, kind: EntryKind, body: Bytes) -> Check {
+fn apply(references: &mut ReferenceLogs, group: u32, index: u64, kind: EntryKind, body: Bytes) -> Check {
     let entry = Applied { index: LogIndex(index), kind, chain: index, digest: 7, body };
-    canons.applied("somebody", GroupId(group), &entry)
+    references.applied("somebody", GroupId(group), &entry)
 }
 
 #[test]
 fn reference_log_follows_a_split_and_rejects_a_skipped_view() {
-    let mut canons = Canons::default();
+    let mut references = ReferenceLogs::default();
     let command = |command: &Command| RequestBody::command(command);
     let session = SessionId { group: GroupId(1), index: LogIndex(0) };
     let key = Bytes::from_static(b"a");
     let put = Write::Put { key: key.clone(), value: Bytes::from_static(b"v") };
     let put = command(&Command::Write { session, seq: 1, ack_below: 1, write: put });
-    apply(&mut canons, 1, 0, EntryKind::Command, command(&Command::OpenSession)).unwrap();
-    apply(&mut canons, 1, 1, EntryKind::Command, put.clone()).unwrap();
+    apply(&mut references, 1, 0, EntryKind::Command, command(&Command::OpenSession)).unwrap();
+    apply(&mut references, 1, 1, EntryKind::Command, put.clone()).unwrap();
     let division = Some(Division { at: slot_of(&key), new: GroupId(2) });
     let sign = |view| {
         encode_whole(&StopSign { plan: PlanId(1), view: ViewId(view), replicas: Vec::new(), division })
     };
-    let skipped = apply(&mut canons, 1, 2, EntryKind::StopSign, sign(2)).unwrap_err();
+    let skipped = apply(&mut references, 1, 2, EntryKind::StopSign, sign(2)).unwrap_err();
     assert_eq!(skipped.property, Property::Configuration);
-    let mut canons = Canons::default();
-    apply(&mut canons, 1, 0, EntryKind::Command, command(&Command::OpenSession)).unwrap();
-    apply(&mut canons, 1, 1, EntryKind::Command, put.clone()).unwrap();
-    apply(&mut canons, 1, 2, EntryKind::StopSign, sign(1)).unwrap();
+    let mut references = ReferenceLogs::default();
+    apply(&mut references, 1, 0, EntryKind::Command, command(&Command::OpenSession)).unwrap();
+    apply(&mut references, 1, 1, EntryKind::Command, put.clone()).unwrap();
+    apply(&mut references, 1, 2, EntryKind::StopSign, sign(1)).unwrap();
     // The new group inherited the session, so it deduplicates the repeated write.
-    apply(&mut canons, 2, 3, EntryKind::Command, put).unwrap();
-    let half = canons.get(GroupId(2)).unwrap();
+    apply(&mut references, 2, 3, EntryKind::Command, put).unwrap();
+    let half = references.get(GroupId(2)).unwrap();
     assert_eq!((half.len(), half.model.rare.duplicates, half.model.writes.len()), (4, 1, 0));
     assert!(half.model.get(&key, 4).is_some());
     // The split changes the state digest, and all replicas must agree on the new one.
-    let old = canons.get(GroupId(1)).unwrap();
+    let old = references.get(GroupId(1)).unwrap();
     old.has_state("one", ViewId(0), LogIndex(3), 7).unwrap();
     old.has_state("one", ViewId(1), LogIndex(3), 8).unwrap();
     assert_eq!(old.has_state("other", ViewId(1), LogIndex(3), 9).unwrap_err().property, Property::Apply);

@@ -165,7 +165,7 @@ impl Cluster {
 fn user_turn(world: &mut World, at: usize, actor: &mut Actor) -> Check {
     let (Some(mix), Some(user)) = (world.scenario.operations, &mut actor.user) else { return Ok(()) };
     let (host, now) = (&world.hosts[at], world.now());
-    user.turn(&host.name, (now, host.clock), actor.active, &mut actor.core, &mut world.record.canons)?;
+    user.turn(&host.name, (now, host.clock), actor.active, &mut actor.core, &mut world.record.references)?;
     if std::mem::take(&mut user.has_begun_transaction) && world.dice.chance(mix.interrupts) {
         let delay = world.scenario.network.link_delay.1.as_nanos() as u64;
         let disk = world.scenario.storage.map_or(0, |_| world.scenario.disk.1);

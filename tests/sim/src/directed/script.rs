@@ -14,8 +14,8 @@ use haystack_wire::ids::{HistoryId, LogIndex, NodeId, SessionId};
 use haystack_wire::message::client::{Command, Outcome, Request, RequestBody, Write};
 use haystack_wire::rng::Rng;
 
-use crate::check::canons::Canons;
 use crate::check::linear::{Action, Answer, Call, Verdict, search};
+use crate::check::references::ReferenceLogs;
 use crate::check::{Check, Violation, ensure};
 use crate::harness::{GROUP, Harness, Host, Message, Packet, SLOTS, config, id, index};
 use crate::value;
@@ -53,7 +53,7 @@ pub(super) struct Script {
     /// The replicas whose timers fire. The others only react to messages.
     awake: Vec<bool>,
     filter: Option<Filter>,
-    canons: Canons,
+    references: ReferenceLogs,
     session: SessionId,
     /// The client's operations. The one at index `i` has request ID `i + 1`.
     calls: Vec<Call>,
@@ -85,7 +85,7 @@ impl Script {
             held: VecDeque::new(),
             awake: vec![true; count],
             filter: None,
-            canons: Canons::default(),
+            references: ReferenceLogs::default(),
             session: SessionId { group: GROUP, index: LogIndex::ZERO },
             calls: Vec::new(),
             moment: 0,
@@ -280,7 +280,7 @@ impl Script {
         self.run(1_000)?;
         let is_violated = matches!(search(&self.calls, 100_000), Verdict::Violation(_));
         ensure!(!is_violated, Linearizable, "the history has no linearization: {:?}", self.calls);
-        let len = self.canons.group(GROUP).len();
+        let len = self.references.group(GROUP).len();
         let equal = all.iter().all(|replica| self.group(*replica).broadcast().applied().0 == len);
         ensure!(equal && self.is_answered(), Live, "the replicas' logs do not converge");
         Ok(())
@@ -290,8 +290,8 @@ impl Script {
 impl Harness for Script {
     const PIECE_BYTES: usize = 128 << 10;
 
-    fn host(&mut self, at: usize) -> (&mut Host, &mut Canons) {
-        (&mut self.hosts[at], &mut self.canons)
+    fn host(&mut self, at: usize) -> (&mut Host, &mut ReferenceLogs) {
+        (&mut self.hosts[at], &mut self.references)
     }
 
     fn clock(&self, replica: usize) -> Instant {
@@ -318,12 +318,12 @@ impl Harness for Script {
         match reply.outcome {
             Outcome::Applied { at: index, effect } => {
                 (call.end, call.answer) = (Some(self.moment), Answer::Done(None));
-                self.canons.group(GROUP).answered(who, (self.session, at as u64 + 1), index, &effect)?;
+                self.references.group(GROUP).answered(who, (self.session, at as u64 + 1), index, &effect)?;
             }
             Outcome::Read { at: index, found } => {
                 let held = found.as_ref().and_then(|found| value::decode(&found.value));
                 (call.end, call.answer) = (Some(self.moment), Answer::Done(held));
-                self.canons.group(GROUP).read(who, KEY, index, found.as_ref())?;
+                self.references.group(GROUP).read(who, KEY, index, found.as_ref())?;
             }
             // The checker treats any other outcome as pending forever.
             _ => {}

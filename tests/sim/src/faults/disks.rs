@@ -60,7 +60,7 @@ impl Injector {
     /// Damages a file, mostly while the daemon is down. Otherwise the damage waits for a restart.
     fn rot(&mut self, world: &mut World, at: usize) -> Option<()> {
         let files = [world.disks[at].data_files(), vec![IDENTITY.to_owned()]].concat();
-        if !may_lose(world, at) || world.record.canons.map().is_none() || self.is_keeper(world, at) {
+        if !may_lose(world, at) || world.record.references.map().is_none() || self.is_keeper(world, at) {
             return None;
         }
         world.write_off(at);

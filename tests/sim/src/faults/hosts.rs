@@ -7,7 +7,7 @@ use haystack_kit::LinkFault;
 use haystack_wire::ids::{GroupId, NodeId};
 
 use super::{Effect, Injector, leaders_of};
-use crate::check::canons::names;
+use crate::check::references::names;
 use crate::check::views::Tally;
 use crate::quorum::{may_end, may_lose};
 use crate::scenario::faults::Fault;
@@ -28,7 +28,7 @@ impl Injector {
 
     /// Stops a drained node. Half of the time its host later starts a new node.
     pub(crate) fn retire(&mut self, world: &mut World, node: NodeId) {
-        let is_drained = world.record.canons.map().is_some_and(|map| !names(map, node));
+        let is_drained = world.record.references.map().is_some_and(|map| !names(map, node));
         let Some(at) = world.alive().get(&node).copied().filter(|_| is_drained) else { return };
         if stop_daemon(world, at) {
             world.coverage.add("churn", "retired", 1);
@@ -202,10 +202,10 @@ pub(crate) fn stop_daemon(world: &mut World, at: usize) -> bool {
 
 /// The hosts of nodes that an open plan adds to a group.
 fn learners(world: &World) -> Vec<usize> {
-    let canons = &world.record.canons;
-    let plans = canons.directory().plans().values();
+    let references = &world.record.references;
+    let plans = references.directory().plans().values();
     let coming = plans.flat_map(|plan| {
-        let newest = canons.views(plan.group).and_then(Tally::newest);
+        let newest = references.views(plan.group).and_then(Tally::newest);
         let has = move |node: &&NodeId| newest.is_some_and(|view| view.replicas.contains(node));
         plan.replicas.iter().filter(move |node| !has(node))
     });

@@ -133,7 +133,8 @@ pub(crate) fn a_split_that_loses_power(seed: u64, mutations: Mutations) -> Check
         sim.pass(delay)?;
         sim.black_out();
         sim.await_state("the split is in the map", |world| {
-            world.record.canons.map().is_some_and(|map| map.partitions.len() == count) && is_serving(world)
+            world.record.references.map().is_some_and(|map| map.partitions.len() == count)
+                && is_serving(world)
         })?;
     }
     finish(&mut sim)
@@ -223,7 +224,7 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
             core.submit_maintenance(now, target, Maintenance::RaiseLevel { level: LEVEL_MAX }, due)
         })
     };
-    let level = |world: &World| world.record.canons.directory().mode().level;
+    let level = |world: &World| world.record.references.directory().mode().level;
     let is_raised = raise(&mut sim)?;
     ensure!(
         !is_raised && level(&sim.world) == LEVEL_MIN,
@@ -234,7 +235,7 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
     let old = sim.world.id_at(2);
     sim.world.restart(2);
     sim.await_state("the upgraded node has taken over", |world| {
-        old.is_some_and(|old| world.record.canons.directory().is_gone(old))
+        old.is_some_and(|old| world.record.references.directory().is_gone(old))
             && replica_sets(world).iter().all(|part| part.replicas.iter().all(|node| Some(*node) != old))
     })?;
     ensure!(
@@ -248,7 +249,7 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
     let is_admitted = sim
         .world
         .record
-        .canons
+        .references
         .map()
         .zip(sim.world.id_at(3))
         .is_some_and(|(map, node)| map.record(node).is_some());

@@ -108,7 +108,7 @@ impl Transfer {
         let accounts = [accounts[0].clone(), accounts[accounts.len() - 1].clone()];
         let [participant, home] = accounts
             .each_ref()
-            .map(|key| sim.world.record.canons.group_of(key).unwrap_or(GroupId::DIRECTORY));
+            .map(|key| sim.world.record.references.group_of(key).unwrap_or(GroupId::DIRECTORY));
         ensure!(
             sim.world.leader_of(participant) != sim.world.leader_of(home),
             Live,
@@ -157,7 +157,7 @@ pub(crate) fn a_prepare_that_comes_late(seed: u64, mutations: Mutations) -> Chec
     let sim = &mut transfer.sim;
     sim.await_state("the second transfer is done", are_users_idle)?;
     sim.await_state("an update meets the duplicate's lock", |world| {
-        world.record.canons.iter().any(|(_, canon)| canon.model.rare.duplicate_locks > 0)
+        world.record.references.iter().any(|(_, reference)| reference.model.rare.duplicate_locks > 0)
     })?;
     finish_operations(sim)
 }
@@ -299,7 +299,7 @@ fn step_until(sim: &mut Cluster, what: &str, reached: impl Fn(&World) -> bool) -
 
 /// How many transactions have been evaluated.
 fn decisions(world: &World) -> usize {
-    world.record.canons.iter().map(|(_, canon)| canon.model.executed.len()).sum()
+    world.record.references.iter().map(|(_, reference)| reference.model.executed.len()).sum()
 }
 
 fn has_locks(world: &World) -> bool {

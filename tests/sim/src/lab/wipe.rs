@@ -110,7 +110,7 @@ fn await_repair(sim: &mut Cluster, after: &str) -> Check {
         let parts = replica_sets(world);
         world.daemons().all(as_expected)
             && has_leaders(world)
-            && world.record.canons.directory().plans().is_empty()
+            && world.record.references.directory().plans().is_empty()
             && parts
                 .iter()
                 .all(|part| part.replicas.len() >= 3 && part.replicas.iter().copied().all(is_alive))

@@ -33,7 +33,7 @@ pub(crate) fn check_notices(world: &mut World, at: usize, node: NodeId, notices:
     if ledger.as_ref().is_none_or(|ledger| ledger.node != node)
         && let Some(old) = ledger.replace(Ledger::new(node))
     {
-        let mut views = world.record.canons.all_views().filter_map(|(_, tally)| tally.newest());
+        let mut views = world.record.references.all_views().filter_map(|(_, tally)| tally.newest());
         let has_voted = views.any(|view| view.replicas.contains(&old.node));
         ensure!(!has_voted || world.roster.is_lost(old.node), Durable, "{who} gave up the ID of a voter");
         world.roster.dead.insert(old.node);

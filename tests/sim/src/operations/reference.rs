@@ -9,20 +9,25 @@ use haystack_wire::message::client::Pair;
 use haystack_wire::message::data::{Item, OpResult, Query, Response, Transaction, Verdict};
 
 use super::calls::{self, Call, Outcome};
-use crate::check::canons::Canons;
 use crate::check::model::transaction::evaluate;
+use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
 
-pub(super) fn check_plain(who: &str, canons: &mut Canons, asked: &Operation, told: &Completion) -> Check {
+pub(super) fn check_plain(
+    who: &str,
+    references: &mut ReferenceLogs,
+    asked: &Operation,
+    told: &Completion,
+) -> Check {
     match (asked, &told.outcome, told.session) {
         (Operation::Get { key, .. }, Ok(Answer::Read { at, found }), _) => {
-            canons.group(told.group).read(who, key, *at, found.as_ref())
+            references.group(told.group).read(who, key, *at, found.as_ref())
         }
         (Operation::Scan { after, .. }, Ok(Answer::Page { at, pairs, more }), _) => {
-            canons.group(told.group).page(who, after.as_deref(), *at, pairs, *more)
+            references.group(told.group).page(who, after.as_deref(), *at, pairs, *more)
         }
         (Operation::Write(_), Ok(Answer::Applied { at, effect }), Some(session)) => {
-            canons.group(at.group).answered(who, session, *at, effect)
+            references.group(at.group).answered(who, session, *at, effect)
         }
         _ => Ok(()),
     }
@@ -30,13 +35,13 @@ pub(super) fn check_plain(who: &str, canons: &mut Canons, asked: &Operation, tol
 
 pub(super) fn check_data(
     who: &str,
-    canons: &mut Canons,
+    references: &mut ReferenceLogs,
     asked: &data::Request,
     told: &data::Completion,
 ) -> Check {
     match (asked, &told.outcome) {
         (data::Request::Transaction(transaction), Ok(data::Answer::Executed { at, verdict })) => {
-            let model = &canons.group(at.group).model;
+            let model = &references.group(at.group).model;
             let logged = model.executed.get(&at.index).filter(|(logged, _)| logged == transaction);
             if let Some((_, logged)) = logged.filter(|_| told.session.is_some()) {
                 ensure!(
@@ -65,7 +70,7 @@ pub(super) fn check_data(
             data::Request::Query(Query::List { prefix, after, values, .. }),
             Ok(data::Answer::Response(Response::Page { at, entries, more })),
         ) => {
-            let model = &canons.group(told.group).model;
+            let model = &references.group(told.group).model;
             let mut there = model.pairs(after.as_deref(), at.0).filter(|(key, _)| key.starts_with(prefix));
             for entry in entries {
                 let expected = there.next().map(|(key, found)| Pair {
@@ -100,12 +105,12 @@ fn without_ttl(mut verdict: Verdict) -> Verdict {
 }
 
 /// Every acknowledged write took effect in exactly one entry, and no failed one did. Equal transactions are counted together.
-pub(super) fn check_once(calls: &[Call], canons: &Canons) -> Check {
+pub(super) fn check_once(calls: &[Call], references: &ReferenceLogs) -> Check {
     let mut logged: BTreeMap<Bytes, usize> = BTreeMap::new();
-    for (_, canon) in canons.iter() {
+    for (_, reference) in references.iter() {
         let plain =
-            canon.model.writes.iter().map(|effective| encode_whole(&calls::of_write(&effective.write)));
-        let executed = canon.model.executed.values().map(|(transaction, _)| encode_whole(transaction));
+            reference.model.writes.iter().map(|effective| encode_whole(&calls::of_write(&effective.write)));
+        let executed = reference.model.executed.values().map(|(transaction, _)| encode_whole(transaction));
         plain.chain(executed).for_each(|transaction| *logged.entry(transaction).or_default() += 1);
     }
     let mut asked: BTreeMap<Bytes, Vec<&Call>> = BTreeMap::new();

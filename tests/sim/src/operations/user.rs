@@ -12,7 +12,7 @@ use haystack_kit::Dice;
 
 use super::io::{Io, Mailbox, Reply, Request};
 use super::{Mix, Observed, reference};
-use crate::check::canons::Canons;
+use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
 use crate::clock::Clock;
 
@@ -101,12 +101,12 @@ impl User {
     pub(crate) fn handle_completion(
         &mut self,
         who: &str,
-        canons: &mut Canons,
+        references: &mut ReferenceLogs,
         completion: Completion,
     ) -> Check {
         let Some(sent) = self.plain.remove(&completion.op) else { return Ok(()) };
         if let (Request::Plain(operation), true) = (&sent.request, self.mix.has_reference) {
-            reference::check_plain(who, canons, operation, &completion)?;
+            reference::check_plain(who, references, operation, &completion)?;
         }
         sent.deliver(completion.outcome.map(Reply::Plain));
         Ok(())
@@ -119,7 +119,7 @@ impl User {
         (now, clock): (u64, Clock),
         is_active: bool,
         core: &mut Client,
-        canons: &mut Canons,
+        references: &mut ReferenceLogs,
     ) -> Check {
         for round in 0.. {
             ensure!(round < ROUNDS_MAX, Live, "{who} submits requests that fail at once, without pause");
@@ -130,7 +130,7 @@ impl User {
                     continue;
                 };
                 if self.mix.has_reference {
-                    reference::check_data(who, canons, request, &completion)?;
+                    reference::check_data(who, references, request, &completion)?;
                 }
                 sent.deliver(completion.outcome.map(Reply::Data));
             }

@@ -9,8 +9,8 @@ use haystack_wire::message::data::{Event, EventKind, Pattern};
 use super::Workload::Mixed;
 use super::calls::{self, op};
 use super::io::{Driver, Io};
-use crate::check::canons::Canons;
 use crate::check::model::Changed;
+use crate::check::references::ReferenceLogs;
 use crate::check::{Check, Property, Violation, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
@@ -151,10 +151,10 @@ fn reports(event: &Event, changes: &[Changed]) -> bool {
 }
 
 /// Per key, a watch's events are consecutive changes that begin in time. If `is_settled`, none is left.
-pub(crate) fn check(watches: &[Watch], canons: &Canons, is_settled: bool) -> Check {
+pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: bool) -> Check {
     // A split copies a key's past to its new partition.
     let mut pasts: BTreeMap<&Bytes, &[Changed]> = BTreeMap::new();
-    for (key, past) in canons.iter().flat_map(|(_, canon)| canon.model.pasts()) {
+    for (key, past) in references.iter().flat_map(|(_, reference)| reference.model.pasts()) {
         let longest = pasts.entry(key).or_default();
         *longest = if past.len() > longest.len() { past } else { longest };
     }

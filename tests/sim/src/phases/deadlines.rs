@@ -6,7 +6,7 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::message::election::LEASE_MOST;
 
 use super::{HEALED_BOOTSTRAP_WITHIN, LEADER_WITHIN};
-use crate::check::canon::Canon;
+use crate::check::reference::ReferenceLog;
 use crate::quorum::{Expectation, expectation, live_groups};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
@@ -67,7 +67,7 @@ pub(super) fn adoption_time(world: &World) -> u64 {
         let logs = || hosts.iter().filter_map(|at| Some(world.replica(*at, *id)?.broadcast()));
         // Include entries that are accepted but not decided.
         let accepted = logs().map(|log| log.len().0).max().unwrap_or(0);
-        let len = accepted.max(world.record.canons.get(*id).map_or(0, Canon::len));
+        let len = accepted.max(world.record.references.get(*id).map_or(0, ReferenceLog::len));
         len.saturating_sub(logs().map(|log| log.applied().0).min().unwrap_or(0))
     };
     let entries = live_groups(world).iter().map(lack).max().unwrap_or(0);

@@ -103,13 +103,14 @@ fn coordinator_problem(world: &World, who: &str, node: &Node) -> Option<String> 
     if coordinator.is_none() || named != coordinator {
         return Some(format!("{who} takes {named:?} for the coordinator, which is {coordinator:?}"));
     }
-    let (held, latest) = (node.map().map(|map| map.epoch), world.record.canons.map().map(|map| map.epoch));
+    let (held, latest) =
+        (node.map().map(|map| map.epoch), world.record.references.map().map(|map| map.epoch));
     (held != latest).then(|| format!("{who} holds the map of epoch {held:?}, and {latest:?} is decided"))
 }
 
 /// Describes a wrong entry in the directory's node table.
 fn table_problem(world: &World, nodes: &[(&str, &Node)]) -> Option<String> {
-    let map = world.record.canons.map()?;
+    let map = world.record.references.map()?;
     let state = |id: NodeId| map.record(id).map(|record| record.state);
     let mut dead = map.nodes.iter().filter(|record| world.roster.dead.contains(&record.info.node));
     // A dead node stays draining while it belongs to a group that has lost its majority.

@@ -46,7 +46,7 @@ pub(crate) fn await_placement(sim: &mut Cluster) -> Check {
 
 /// Describes the first deviation from the intended placement, if any.
 fn placement_problem(world: &World) -> Option<String> {
-    let directory = world.record.canons.directory();
+    let directory = world.record.references.directory();
     let map = directory.map()?;
     if let Some(plan) = directory.plans().values().next() {
         return Some(format!("there is still a plan: {plan:?}"));
@@ -91,7 +91,7 @@ fn stale_replica(world: &World, map: &PartitionMap) -> Option<String> {
     let partitions = map.partitions.iter().map(|part| (part.group, part.view, &part.replicas));
     let alive = running(world);
     std::iter::once(directory).chain(partitions).find_map(|(group, view, replicas)| {
-        let len = world.record.canons.get(group).map_or(0, |canon| canon.len());
+        let len = world.record.references.get(group).map_or(0, |reference| reference.len());
         let wrong = replicas.iter().filter_map(|node| alive.get(node)).find(|at| {
             world.replica(**at, group).is_none_or(|replica| {
                 replica.view() != view || !replica.votes() || replica.broadcast().applied().0 != len
@@ -105,7 +105,8 @@ fn stale_replica(world: &World, map: &PartitionMap) -> Option<String> {
 /// themselves.
 pub(super) fn restart_released(world: &mut World) {
     let now = world.now();
-    let gone = |node| world.roster.released.contains(&node) || world.record.canons.directory().is_gone(node);
+    let gone =
+        |node| world.roster.released.contains(&node) || world.record.references.directory().is_gone(node);
     let released = |at: &usize| {
         world.hosts[*at]
             .daemon()
@@ -121,7 +122,7 @@ pub(super) fn restart_released(world: &mut World) {
 /// Whether at least half of the nodes are missing without proof of their death. That looks like a network
 /// partition, so the coordinator repairs nothing until an administrator removes them.
 fn looks_cut_off(world: &World) -> bool {
-    let Some(map) = world.record.canons.map() else { return false };
+    let Some(map) = world.record.references.map() else { return false };
     let alive = running(world);
     let named: BTreeSet<&NodeId> =
         map.partitions.iter().flat_map(|part| &part.replicas).chain(&map.directory.replicas).collect();

@@ -58,7 +58,8 @@ fn lost_groups(world: &World) -> Vec<Lost> {
             (group.history(), group.view(), log.accepted_round(), log.len())
         })?;
         let keys = (0..).zip(&world.record.keys);
-        let own = keys.filter(|(_, key)| world.record.canons.group_of(key.as_bytes()) == Some(part.group));
+        let own =
+            keys.filter(|(_, key)| world.record.references.group_of(key.as_bytes()) == Some(part.group));
         let left = own.map(|(number, key)| {
             let key = Bytes::copy_from_slice(key.as_bytes());
             let left = contents(best, &key).into_iter().chain(pending_values(world, number)).collect();
@@ -145,7 +146,8 @@ pub(crate) fn recover_lost(sim: &mut Cluster) -> Check {
 
 /// Whether a running node is neither stopping nor removed from the cluster.
 fn will_stay(world: &World, node: NodeId) -> bool {
-    let is_given_up = world.roster.released.contains(&node) || world.record.canons.directory().is_gone(node);
+    let is_given_up =
+        world.roster.released.contains(&node) || world.record.references.directory().is_gone(node);
     !world.roster.dead.contains(&node) && !is_given_up
 }
 

@@ -67,8 +67,9 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
     });
     sim.require(IDLE_WITHIN, "the audit ends", are_users_idle)?;
 
-    let check_watches =
-        |world: &World| watches::check(&world.record.observed.borrow().watches, &world.record.canons, true);
+    let check_watches = |world: &World| {
+        watches::check(&world.record.observed.borrow().watches, &world.record.references, true)
+    };
     let until = sim.world.now() + IDLE_WITHIN;
     while check_watches(&sim.world).is_err() && sim.world.now() < until {
         sim.pass(SECONDS)?;
@@ -79,7 +80,7 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
 
 /// Checks what the workloads have seen so far.
 pub(crate) fn check_operations(world: &World) -> Check {
-    world.record.observed.borrow().check(&world.scenario, &world.record.canons)
+    world.record.observed.borrow().check(&world.scenario, &world.record.references)
 }
 
 fn await_gateways(sim: &mut Cluster, what: &str) -> Check {

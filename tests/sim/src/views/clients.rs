@@ -6,7 +6,7 @@ use haystack_kit::Dice;
 use haystack_wire::ids::{HistoryId, LogIndex, SessionId};
 use haystack_wire::message::client::{Command, Expect, Outcome, Refusal, Reply, Request, RequestBody, Write};
 
-use crate::check::canons::Canons;
+use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
 use crate::harness::GROUP;
 use crate::value;
@@ -124,7 +124,7 @@ impl Client {
     /// Checks a reply. If it completes the operation, returns the lowest log position that later operations may have.
     pub(super) fn answer(
         &mut self,
-        canons: &mut Canons,
+        references: &mut ReferenceLogs,
         reply: &Reply,
     ) -> Result<Option<u64>, crate::check::Violation> {
         if reply.id & ((1 << 40) - 1) != self.op_id {
@@ -132,7 +132,7 @@ impl Client {
         }
         let Some(operation) = self.operation.clone() else { return Ok(None) };
         let who = format!("client {}", self.number);
-        let canon = canons.group(GROUP);
+        let reference = references.group(GROUP);
         let (position, end) = match (&operation, &reply.outcome) {
             (_, Outcome::Refused(refusal)) => {
                 let fine = matches!(
@@ -151,12 +151,12 @@ impl Client {
             }
             (Operation::Write { seq, .. }, Outcome::Applied { at, effect }) => {
                 let Some(session) = self.session else { return Ok(None) };
-                canon.answered(&who, (session, *seq), *at, effect)?;
+                reference.answered(&who, (session, *seq), *at, effect)?;
                 self.writes += 1;
                 (at.index.0, at.index.0 + 1)
             }
             (Operation::Read { key }, Outcome::Read { at, found }) => {
-                canon.read(&who, key, *at, found.as_ref())?;
+                reference.read(&who, key, *at, found.as_ref())?;
                 self.reads += 1;
                 (at.0, at.0)
             }

@@ -20,7 +20,7 @@ use super::Views;
 use super::clients::Client;
 use super::phases::Coordinator;
 use super::plan::{MS, Plan};
-use crate::check::canons::Canons;
+use crate::check::references::ReferenceLogs;
 use crate::check::views::Tally;
 use crate::check::{Check, Violation, ensure};
 use crate::coverage::Coverage;
@@ -82,7 +82,7 @@ pub(super) struct ViewSim {
     pub(super) clients: Vec<Client>,
     pub(super) coordinators: Vec<Coordinator>,
     pub(super) map: Rc<PartitionMap>,
-    pub(super) canons: Canons,
+    pub(super) references: ReferenceLogs,
     pub(super) views: Tally,
     /// When each host crashed.
     pub(super) deaths: Vec<Option<u64>>,
@@ -133,7 +133,7 @@ impl ViewSim {
             clients,
             coordinators,
             map: Rc::new(map),
-            canons: Canons::default(),
+            references: ReferenceLogs::default(),
             views: Tally::default(),
             deaths: Vec::new(),
             floor: 0,
@@ -381,7 +381,7 @@ impl ViewSim {
     fn on_reply(&mut self, from: usize, reply: &Reply) -> Check {
         let client = (reply.id >> 40) as usize;
         let state = &mut self.clients[client];
-        if let Some(complete) = state.answer(&mut self.canons, reply)? {
+        if let Some(complete) = state.answer(&mut self.references, reply)? {
             state.at = from;
             self.floor = self.floor.max(complete);
             let op_id = state.op_id();
@@ -505,8 +505,8 @@ impl Harness for ViewSim {
     /// Small, so that a transfer takes several iterations and faults can interrupt it.
     const PIECE_BYTES: usize = 200;
 
-    fn host(&mut self, at: usize) -> (&mut Host, &mut Canons) {
-        (&mut self.hosts[at], &mut self.canons)
+    fn host(&mut self, at: usize) -> (&mut Host, &mut ReferenceLogs) {
+        (&mut self.hosts[at], &mut self.references)
     }
 
     fn clock(&self, _: usize) -> Instant {

@@ -254,7 +254,7 @@ mod tests {
         transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
             submit_order(&mut transfer.sim, &Order::Split { group: transfer.participant })?;
             transfer.sim.await_state("the split is done", |world| {
-                world.record.canons.map().is_some_and(|map| map.partitions.len() == 4)
+                world.record.references.map().is_some_and(|map| map.partitions.len() == 4)
             })?;
             transfer.complete()
         })?;
@@ -265,7 +265,8 @@ mod tests {
     #[test]
     fn simultaneous_and_consecutive_backups_succeed_without_touching_the_logs() -> Check {
         let sim = &mut Transfer::start(Mutations::none())?.sim;
-        let entries = |world: &World| world.record.canons.iter().map(|(_, canon)| canon.len()).sum::<u64>();
+        let entries =
+            |world: &World| world.record.references.iter().map(|(_, reference)| reference.len()).sum::<u64>();
         let before = entries(&sim.world);
         for _ in 0..10 {
             (0..3).for_each(|_| begin_backup(sim, Rc::default()));

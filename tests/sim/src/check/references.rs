@@ -14,15 +14,15 @@ use haystack_wire::message::plan::{PlanId, Purpose};
 use haystack_wire::message::view::{StopSign, ViewStart};
 use haystack_wire::slot::slot_of;
 
-use super::canon::{Applied, Canon};
 use super::model::Commit;
+use super::reference::{Applied, ReferenceLog};
 use super::views::Tally;
 use super::{Check, ensure};
 
 /// The reference logs of all groups.
 #[derive(Debug, Default)]
-pub(crate) struct Canons {
-    groups: BTreeMap<GroupId, Canon>,
+pub(crate) struct ReferenceLogs {
+    groups: BTreeMap<GroupId, ReferenceLog>,
     /// The views of each group.
     views: BTreeMap<GroupId, Tally>,
     /// The state that results from the directory's log.
@@ -51,24 +51,24 @@ pub(crate) struct News {
     pub(crate) plans: Vec<PlanNews>,
 }
 
-impl Canons {
+impl ReferenceLogs {
     /// Records an entry that a replica applied, or compares it with the recorded one.
     pub(crate) fn applied(&mut self, who: &str, group: GroupId, entry: &Applied) -> Check {
-        let canon = self.groups.entry(group).or_insert_with(|| Canon::new(group));
-        let first = entry.index.0 == canon.len();
-        canon.applied(who, entry)?;
+        let reference = self.groups.entry(group).or_insert_with(|| ReferenceLog::new(group));
+        let first = entry.index.0 == reference.len();
+        reference.applied(who, entry)?;
         if !first {
             return Ok(());
         }
-        self.commits.extend(canon.model.take_commit());
+        self.commits.extend(reference.model.take_commit());
         if entry.kind == EntryKind::StopSign {
             let Ok(sign) = decode_whole::<StopSign>(&entry.body, "stop-sign") else {
                 ensure!(false, Log, "{who} applied the end of a view that nobody can read");
                 return Ok(());
             };
-            canon.ended(who, entry.index, &sign)?;
+            reference.ended(who, entry.index, &sign)?;
             if let Some(division) = sign.division {
-                let half = canon.divide(entry.index, division);
+                let half = reference.divide(entry.index, division);
                 let twice = self.groups.insert(division.new, half).is_some();
                 ensure!(!twice, Configuration, "group {} begins a second time", division.new);
             }
@@ -136,8 +136,8 @@ impl Canons {
         });
         for (group, view, slots, replicas) in std::iter::once(directory).chain(partitions) {
             let began = self.views.get(&group).and_then(|tally| tally.view(view));
-            let canon = self.groups.get(&group);
-            let had = |all| canon.map_or(all, |canon| canon.slots_in(view, all));
+            let reference = self.groups.get(&group);
+            let had = |all| reference.map_or(all, |reference| reference.slots_in(view, all));
             let same =
                 began.is_some_and(|start| start.replicas == *replicas && start.slots.map(had) == slots);
             ensure!(
@@ -183,7 +183,7 @@ impl Canons {
     pub(crate) fn began(&mut self, who: &str, start: &ViewStart) -> Check {
         self.views.entry(start.group).or_default().began(who, start)?;
         // The reported position must match the reference log.
-        self.groups.get(&start.group).map_or(Ok(()), |canon| canon.begins(who, start))
+        self.groups.get(&start.group).map_or(Ok(()), |reference| reference.begins(who, start))
     }
 
     /// The views of a group.
@@ -231,17 +231,17 @@ impl Canons {
     }
 
     /// A group's reference log, which is created empty if necessary.
-    pub(crate) fn group(&mut self, group: GroupId) -> &Canon {
-        self.groups.entry(group).or_insert_with(|| Canon::new(group))
+    pub(crate) fn group(&mut self, group: GroupId) -> &ReferenceLog {
+        self.groups.entry(group).or_insert_with(|| ReferenceLog::new(group))
     }
 
     /// A group's reference log, if it has one yet.
-    pub(crate) fn get(&self, group: GroupId) -> Option<&Canon> {
+    pub(crate) fn get(&self, group: GroupId) -> Option<&ReferenceLog> {
         self.groups.get(&group)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupId, &Canon)> {
-        self.groups.iter().map(|(group, canon)| (*group, canon))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupId, &ReferenceLog)> {
+        self.groups.iter().map(|(group, reference)| (*group, reference))
     }
 }
 

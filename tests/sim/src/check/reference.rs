@@ -43,7 +43,7 @@ struct Border {
 
 /// The reference log of one group.
 #[derive(Debug)]
-pub(crate) struct Canon {
+pub(crate) struct ReferenceLog {
     group: GroupId,
     /// The first index: 0, or the position at which the group was split off its parent.
     base: u64,
@@ -59,7 +59,7 @@ pub(crate) struct Canon {
     pub(crate) model: Model,
 }
 
-impl Canon {
+impl ReferenceLog {
     pub(super) fn new(group: GroupId) -> Self {
         Self {
             group,
