@@ -26,9 +26,9 @@ use crate::value;
 use answers::{not_closed, on_page, on_stale_read, settle};
 
 /// The timeout for resolving a write with an unknown outcome.
-const RESOLVE_PATIENCE: u64 = 3 * SECONDS;
+const RESOLVE_TIMEOUT: u64 = 3 * SECONDS;
 /// The timeout for closing sessions.
-const CLOSE_PATIENCE: u64 = 2 * SECONDS;
+const CLOSE_TIMEOUT: u64 = 2 * SECONDS;
 /// Bytes of keys and values that a scan asks for.
 const SCAN_BYTES: u32 = 2_000;
 
@@ -74,7 +74,7 @@ enum Waits {
     /// The answer to an operation that is recorded in the history.
     Answer { op: usize, id: OpId },
     /// The answer to a stale read, which is checked but not recorded.
-    Look { key: u32, id: OpId },
+    StaleRead { key: u32, id: OpId },
     /// A page of a scan.
     Page { group: GroupId, after: Option<u32>, id: OpId },
     /// The resolution of a write with an unknown outcome.
@@ -99,7 +99,7 @@ enum Task {
 /// A client with its workload.
 pub(crate) struct Actor {
     pub(crate) core: Client,
-    /// The tasks that use the operations of feature level 3.
+    /// The `--operations` workloads that run on this client.
     pub(crate) user: Option<User>,
     workers: Vec<Worker>,
     /// Every client number that the workers have used in the history.
@@ -169,8 +169,9 @@ impl Actor {
         let waits = |worker: &Worker| match worker.waits {
             Waits::Until(_) => false,
             Waits::Answer { op, .. } | Waits::Resolve { op, .. } => of_op(op).is_some_and(live),
-            Waits::Look { key, .. } => of_key(key).is_some_and(live),
-            // A scan may wait for an abandoned transaction lock, for which UNLOCK has its own, longer bound.
+            Waits::StaleRead { key, .. } => of_key(key).is_some_and(live),
+            // A scan may be blocked by an abandoned transaction lock. The UNLOCK check covers that, with a longer
+            // timeout.
             Waits::Page { group, .. } => {
                 live(group)
                     && !record.references.get(group).is_some_and(|reference| reference.model.has_locks())
@@ -232,7 +233,7 @@ impl Actor {
 
     fn draw(&mut self, at: usize, now: u64, clock: Clock, record: &mut Record) {
         if self.dice.chance(self.load.close) {
-            self.core.close_sessions(clock.at(now), clock.at(now + CLOSE_PATIENCE));
+            self.core.close_sessions(clock.at(now), clock.at(now + CLOSE_TIMEOUT));
         }
         let key = self.dice.index(record.keys.len()) as u32;
         let value = record.history.next_value();
@@ -247,7 +248,7 @@ impl Actor {
                 let expect = self.known.get(&key).and_then(|(held, _)| *held);
                 self.ask(at, now, clock, record, key, Action::Cas { expect, new: value }, length);
             }
-            Some(4) => self.look(at, now, clock, record, key),
+            Some(4) => self.stale_read(at, now, clock, record, key),
             Some(5) => self.scan(at, now, clock, record, key),
             _ => self.ask(at, now, clock, record, key, Action::Get, 0),
         }
@@ -296,11 +297,11 @@ impl Actor {
         }
     }
 
-    fn look(&mut self, at: usize, now: u64, clock: Clock, record: &Record, key: u32) {
+    fn stale_read(&mut self, at: usize, now: u64, clock: Clock, record: &Record, key: u32) {
         let name = Bytes::copy_from_slice(record.keys[key as usize].as_bytes());
         let due = self.due(now, clock);
         match self.core.submit(clock.at(now), Operation::Get { key: name, stale: true }, due) {
-            Ok(id) => self.workers[at].waits = Waits::Look { key, id },
+            Ok(id) => self.workers[at].waits = Waits::StaleRead { key, id },
             Err(_) => self.rest(at, now),
         }
     }
@@ -320,7 +321,7 @@ impl Actor {
     }
 
     fn resolve(&mut self, at: usize, now: u64, clock: Clock, op: usize, ticket: Ticket) {
-        let due = clock.at(self.deadline.unwrap_or(0).max(now + RESOLVE_PATIENCE));
+        let due = clock.at(self.deadline.unwrap_or(0).max(now + RESOLVE_TIMEOUT));
         match self.core.submit(clock.at(now), Operation::Resolve(ticket), due) {
             Ok(id) => self.workers[at].waits = Waits::Resolve { op, id },
             Err(_) => self.rest(at, now),
@@ -347,7 +348,7 @@ impl Actor {
             match self.workers[at].waits {
                 Waits::Answer { op, .. } => self.on_answer(who, at, now, clock, record, op, completion)?,
                 Waits::Resolve { op, .. } => self.on_resolved(who, at, now, record, op, completion)?,
-                Waits::Look { key, .. } => {
+                Waits::StaleRead { key, .. } => {
                     self.rest(at, now);
                     on_stale_read(who, record, key, &completion)?;
                 }
@@ -388,7 +389,7 @@ impl Actor {
                     self.resolve(at, now, clock, op, ticket);
                 } else {
                     record.tickets.push((op, ticket));
-                    self.begin_anew(at, now, record);
+                    self.renumber_worker(at, now, record);
                 }
                 Ok(())
             }
@@ -422,12 +423,12 @@ impl Actor {
         } else {
             // The write may have been applied, but cannot be applied after this point.
             (asked.status, asked.settled) = (Status::Unknown, Some(now));
-            self.begin_anew(at, now, record);
+            self.renumber_worker(at, now, record);
         }
     }
 
     /// Gives a worker a new client number, because its last operation stays open in the history.
-    fn begin_anew(&mut self, at: usize, now: u64, record: &mut Record) {
+    fn renumber_worker(&mut self, at: usize, now: u64, record: &mut Record) {
         self.workers[at].client = record.history.client();
         self.numbers.push(self.workers[at].client);
         self.rest(at, now);
@@ -453,7 +454,7 @@ impl Actor {
             Ok(Answer::Expired) => {
                 record.seen.resolved_expired += 1;
                 record.history.ops[op].settled = Some(now);
-                self.begin_anew(at, now, record);
+                self.renumber_worker(at, now, record);
                 match record.history.ops[op].session {
                     Some((session, seq)) => not_closed(who, record, session, seq),
                     None => Ok(()),
@@ -466,7 +467,7 @@ impl Actor {
             }
             Err(_) => {
                 record.seen.resolves_given_up += 1;
-                self.begin_anew(at, now, record);
+                self.renumber_worker(at, now, record);
                 Ok(())
             }
         }
@@ -495,7 +496,7 @@ impl Waits {
     fn is_for(self, op: OpId) -> bool {
         match self {
             Self::Answer { id, .. }
-            | Self::Look { id, .. }
+            | Self::StaleRead { id, .. }
             | Self::Page { id, .. }
             | Self::Resolve { id, .. } => id == op,
             Self::Until(_) => false,

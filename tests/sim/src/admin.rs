@@ -18,7 +18,7 @@ use crate::scenario::SECONDS;
 use crate::scenario::admins::{AdminAction, Habits};
 
 /// The timeout of an admin request, slightly longer than the daemons' own.
-const PATIENCE: u64 = 8 * SECONDS;
+const TIMEOUT: u64 = 8 * SECONDS;
 /// Administrators stop splitting at this many partitions, because each one slows the run down.
 const PARTITIONS_MAX: usize = 20;
 
@@ -102,7 +102,7 @@ impl Administrator {
         let Some(order) = self.draw(record, dead) else { return };
         let dry = self.dice.chance(self.habits.dry);
         let request = AdminRequest::Order { order: order.clone(), dry };
-        let due = clock.at(now + PATIENCE);
+        let due = clock.at(now + TIMEOUT);
         if let Ok(id) = self.core.submit_admin(clock.at(now), AdminTarget::Any, request, due) {
             self.asked = Some(PendingRequest { id, order, dry, since: record.references.commands().len() });
         }
@@ -173,7 +173,7 @@ impl Administrator {
                     AdminReply::Unknown(_) => "orders.unknown",
                     AdminReply::Plans(_) if asked.dry => "orders.foreseen",
                     other => {
-                        ensure!(false, Integrity, "{who} ordered {:?} and got {other:?}", asked.order);
+                        ensure!(false, Integrity, "{who} requested {:?} and got {other:?}", asked.order);
                         return Ok(());
                     }
                 },

@@ -34,13 +34,13 @@ pub enum Property {
     Definite,
     /// At most one cluster is ever bootstrapped.
     Founding,
-    /// One map per epoch, and epochs only grow.
+    /// Each epoch has exactly one partition map, and epochs never decrease.
     Configuration,
     /// No live node is removed, and after healing all nodes agree on the members.
     Membership,
     /// A durable node syncs its votes before it sends them, and power cuts alone corrupt nothing.
     Durable,
-    /// No key expires early or returns, and expired keys are freed.
+    /// No key expires early or reappears after expiry, and expired keys are freed.
     Expiry,
     /// Every increment counts exactly once.
     Counter,
@@ -56,7 +56,7 @@ pub enum Property {
     Watch,
     /// Holders of a named lock exclude each other.
     Lock,
-    /// A backup equals the logs at one instant, with whole transactions.
+    /// A backup matches the cluster's state at one instant, and contains no partial transaction.
     Cut,
     /// After healing the cluster makes progress.
     Live,
@@ -64,7 +64,7 @@ pub enum Property {
     Amplification,
     /// Memory limits are respected.
     Memory,
-    /// An assertion of the code under test.
+    /// No assertion fails in the code under test.
     Assertion,
     /// The same seed produces the same run.
     Deterministic,

@@ -23,7 +23,7 @@ const TIMEOUT: u64 = 600 * SECONDS;
 /// The mean and the maximum over all nodes.
 pub type Spread = [f64; 2];
 
-/// Figures per node.
+/// The measured links and traffic per node.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
     /// Links to peers.

@@ -312,7 +312,7 @@ pub(crate) const fn stopped(host: usize) -> u32 {
     u32::MAX - host as u32
 }
 
-/// The total number of datagrams, turns or writes of the targeted links or hosts that this kind of effect has hit.
+/// Counts the datagrams, loop iterations or disk writes that this kind of fault has affected on its targets so far.
 fn impact(world: &World, ongoing: &Effect) -> u64 {
     match ongoing {
         Effect::Links(link_faults) => {

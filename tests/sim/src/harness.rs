@@ -64,7 +64,7 @@ pub(crate) trait Harness {
         }
         self.drain(&who, at, &mut sink)?;
         let (host, references) = self.host(at);
-        host.checker.look(&who, host.group.iter(), references)?;
+        host.checker.check(&who, host.group.iter(), references)?;
         self.after_iteration(&who, at)
     }
 

@@ -1,9 +1,9 @@
-//! Deterministic simulation of whole clusters: the very daemons and clients of the product, under virtual time, with
-//! everything that can go wrong drawn from one seed.
+//! Deterministic simulation of whole clusters. The real nodes and clients run in virtual time, and one seed determines
+//! all faults.
 //!
-//! A run founds a cluster, breaks the network and the processes in every way that its seed enables while clients work,
-//! heals a part that should suffice, demands progress of it, heals the rest, and looks at what clients were told. All
-//! the while every replica is held against one canonical history ([`check`]).
+//! A run bootstraps a cluster and injects faults under client load. It then heals a majority and requires progress,
+//! heals the remaining hosts, and checks the clients' histories. Throughout, every replica is compared with a reference
+//! log ([`check`]).
 
 mod actor;
 mod admin;

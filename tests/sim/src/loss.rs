@@ -13,7 +13,7 @@ use crate::verdict::{self, SearchCounts};
 const CLIENTS: usize = 64;
 const LOSSY_FOR: u64 = 10 * SECONDS;
 
-/// The p50, the p99 and the maximum, when every host loses `percent` of what it sends and of what it receives.
+/// The p50, p99 and maximum latency when every host drops `percent` of its incoming and outgoing datagrams.
 ///
 /// # Errors
 /// If a check of the simulation fails, or an operation is never answered.

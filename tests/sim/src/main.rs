@@ -138,7 +138,7 @@ impl Cli {
         if let Some(unknown) = self.without.iter().find(|name| !faults().any(|fault| fault == name.as_str()))
         {
             let known: Vec<_> = faults().collect();
-            return Err(format!("no fault is called {unknown}; there are: {}", known.join(", ")));
+            return Err(format!("unknown fault {unknown}; choose from: {}", known.join(", ")));
         }
         Ok(Options {
             until: self.until.map(Duration::from_secs_f64),
@@ -163,7 +163,7 @@ impl Cli {
         let known: Vec<_> = Mutation::all().map(|mutation| format!("{mutation:?}")).collect();
         found
             .map(Mutations::only)
-            .ok_or(format!("no mutation is called {name}; there are: {}", known.join(", ")))
+            .ok_or(format!("unknown mutation {name}; choose from: {}", known.join(", ")))
     }
 
     /// The command line that reproduces a seed.
@@ -287,19 +287,19 @@ fn one(cli: &Cli, seed: u64, options: &Options) -> ExitCode {
         report.simulated.as_secs_f64(),
         report.entries
     );
-    tell(cli, options, &report)
+    print_violation(cli, options, &report)
 }
 
 /// Runs `--views` seeds.
 fn change_views(cli: &Cli, options: &Options, began: Instant) -> ExitCode {
-    let tell = |run: &Views| {
+    let print_violation = |run: &Views| {
         let Some(violation) = &run.violation else { return };
         let replay = format!("haystack-sim --views --seed {}", run.seed);
         println!("VIOLATION seed {}: {violation}\n  replay: {replay}", run.seed);
     };
     if let Some(seed) = cli.seed {
         let run = views(seed, options.mutations, cli.verbose);
-        tell(&run);
+        print_violation(&run);
         if cli.coverage {
             print!("{}", run.coverage);
         }
@@ -314,13 +314,13 @@ fn change_views(cli: &Cli, options: &Options, began: Instant) -> ExitCode {
     let count = cli.seeds.unwrap_or(1_000);
     println!("seeds {} to {}", cli.from, cli.from + count.saturating_sub(1));
     let (seeds, violations, coverage) =
-        views_soak(cli.from, count, cli.jobs, !cli.keep_going, options.mutations, tell);
+        views_soak(cli.from, count, cli.jobs, !cli.keep_going, options.mutations, print_violation);
     print!("{coverage}");
     println!("{seeds} seeds, {violations} violations in {:.1} s", began.elapsed().as_secs_f64());
     if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn tell(cli: &Cli, options: &Options, report: &Report) -> ExitCode {
+fn print_violation(cli: &Cli, options: &Options, report: &Report) -> ExitCode {
     match &report.violation {
         None => ExitCode::SUCCESS,
         Some(violation) => {
@@ -343,7 +343,7 @@ fn many(cli: &Cli, options: &Options, began: Instant) -> ExitCode {
     println!("seeds {} to {}", cli.from, cli.from + count.saturating_sub(1));
     let total = Mutex::<Soak>::default();
     soak((cli.from, cli.from + count), cli.jobs, options, &total, |report| {
-        tell(cli, options, report);
+        print_violation(cli, options, report);
         if report.violation.is_some() && !cli.keep_going {
             return ControlFlow::Break(());
         }

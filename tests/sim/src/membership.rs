@@ -158,10 +158,10 @@ fn chosen(options: &Options) -> Result<Vec<Condition>, String> {
     if let Some(part) =
         options.parts.iter().find(|part| !["epfd", "swim", "day", "traffic"].contains(&part.as_str()))
     {
-        return Err(format!("no part is called {part}; there are: epfd, swim, day, traffic"));
+        return Err(format!("unknown part {part}; choose from: epfd, swim, day, traffic"));
     }
     if let Some(few) = options.nodes.iter().find(|nodes| !(2..=1_024).contains(*nodes)) {
-        return Err(format!("{few} nodes are no membership; from 2 to 1024 can be simulated"));
+        return Err(format!("cannot simulate {few} nodes; choose 2 to 1024"));
     }
     if options.networks.is_empty() {
         return Ok(Condition::ALL.to_vec());
@@ -169,7 +169,7 @@ fn chosen(options: &Options) -> Result<Vec<Condition>, String> {
     let named = |name: &String| {
         let known = Condition::ALL.map(Condition::name).join(", ");
         let found = Condition::ALL.into_iter().find(|network| network.name() == *name);
-        found.ok_or(format!("no network is called {name}; there are: {known}"))
+        found.ok_or(format!("unknown network {name}; choose from: {known}"))
     };
     options.networks.iter().map(named).collect()
 }

@@ -92,14 +92,14 @@ impl Monitor {
         daemon: &mut Daemon,
     ) -> Check {
         if !self.is_disabled && !world.roster.copies.contains(&at) {
-            let seen = daemon.watch.look(who, daemon.node.groups(), &mut world.record.references)?;
+            let seen = daemon.watch.check(who, daemon.node.groups(), &mut world.record.references)?;
             if seen.leads {
                 injector.on_leader(world, at);
             }
             self.begun = seen.begins;
             injector.on_view_change(world, at, seen);
-            daemon.maps.look(who, &daemon.node, &world.record.references)?;
-            self.clusters.look(who, &daemon.node)?;
+            daemon.maps.check(who, &daemon.node, &world.record.references)?;
+            self.clusters.check(who, &daemon.node)?;
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl Monitor {
         let Some(ledger) = world.disks[at].ledger.as_mut().filter(|_| !self.is_disabled) else {
             return Ok(());
         };
-        ledger.look(&world.hosts[at].name, local, node, &world.record.references)?;
+        ledger.check(&world.hosts[at].name, local, node, &world.record.references)?;
         if world.dice.chance(world.scenario.storage().replays) {
             for group in node.groups().filter(|group| group.leads()) {
                 let decided = group.broadcast().decided();
@@ -135,7 +135,7 @@ impl Monitor {
             Exit::Copy(_) => ("exit_copy", false),
             Exit::Superseded => ("exit_superseded", has_image),
         };
-        ensure!(is_expected, Durable, "{who} exits without a reason: {exit:?}");
+        ensure!(is_expected, Durable, "{who} exited unexpectedly: {exit:?}");
         world.coverage.add("storage", name, 1);
         Ok(())
     }
@@ -144,7 +144,7 @@ impl Monitor {
 /// Checks that the directory removes only lost nodes and admits no duplicate names. Reports new plans to the
 /// injector.
 fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Check {
-    let News { gone, released, namesakes, plans } = world.record.references.news();
+    let News { gone, released, duplicate_names, plans } = world.record.references.news();
     // A drained node that stops responding may be removed even if it is alive.
     world.roster.released.extend(released);
     for news in &plans {
@@ -160,7 +160,11 @@ fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Che
             "{who} applied the removal of the live node {node:?}"
         );
     }
-    ensure!(namesakes.is_empty(), Membership, "{who} admitted nodes with duplicate names: {namesakes:?}");
+    ensure!(
+        duplicate_names.is_empty(),
+        Membership,
+        "{who} admitted nodes with duplicate names: {duplicate_names:?}"
+    );
     Ok(())
 }
 

@@ -23,7 +23,7 @@ const TARGETED: &str = "100";
 /// The reason why only a directed schedule can catch a mutation, if that is the case.
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
-        Mutation::BallotReused => Some("elections draw every ballot above all that they know"),
+        Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
         _ => None,
     }
 }
@@ -136,9 +136,9 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
 #[expect(clippy::disallowed_methods, reason = "how long the search takes is measured in real time")]
 fn run(mutation: &str, args: &[&str]) -> Option<Report> {
     let began = Instant::now();
-    let program = std::env::current_exe().expect("a program knows where it is");
+    let program = std::env::current_exe().expect("cannot locate the simulator's executable");
     let output = Command::new(program).args(["--mutation", mutation]).args(args).output();
-    let output = output.expect("a program can run itself");
+    let output = output.expect("cannot start a child simulator");
     let said = String::from_utf8_lossy(&output.stdout);
     let found = reported(&said, args.contains(&"--views"))?;
     Some(Report { took: began.elapsed(), ..found })
@@ -219,7 +219,7 @@ mod tests {
     fn liveness_violation_does_not_count_as_catching_a_mutation() {
         assert!(reported("seeds 1 to 9\nVIOLATION seed 4: LIVE: no leader: really\n", false).is_none());
         let report = reported("VIOLATION seed 4: LIVE: x\nVIOLATION scenario some: LOG: at 3: y\n", false);
-        let report = report.expect("the second line is one");
+        let report = report.expect("the second line is a safety violation");
         assert_eq!((&*report.subject, &*report.property, report.seeds), ("scenario some", "LOG", 0));
     }
 

@@ -44,7 +44,7 @@ pub(crate) struct Observed {
     expiring: Vec<Bytes>,
     /// Attempts to append to a list.
     pub(crate) appends: u64,
-    /// The last unique number.
+    /// The last number that `Io::unique` returned.
     numbers: u64,
     /// When a daemon's monotonic clock jumped ahead, and by how much.
     pub(crate) jumps: Vec<(u64, u64)>,
@@ -92,7 +92,7 @@ impl Observed {
     }
 }
 
-/// How far the daemons' clocks break the design's assumptions.
+/// The injected clock drift and jumps that exceed what the design tolerates.
 #[derive(Debug, Default)]
 struct Clocks {
     /// Parts per million beyond the tolerated drift.
@@ -101,7 +101,7 @@ struct Clocks {
 }
 
 impl Clocks {
-    /// How far a partition's clock may gain on true time between `from` and `to` through clock faults.
+    /// How far clock faults may put a partition's clock ahead of true time between `from` and `to`.
     fn excess(&self, from: u64, to: u64) -> u64 {
         let jumps = self.jumps.iter().filter(|(at, _)| (from..=to).contains(at));
         to.saturating_sub(from) * self.drift / 1_000_000 + jumps.map(|(_, nanos)| nanos).sum::<u64>()

@@ -84,7 +84,7 @@ fn lose_majority(world: &mut World) {
         if world.hosts[at].daemon().is_some() {
             world.kill(at);
             if world.disks[at].is_durable {
-                world.write_off(at);
+                world.mark_damaged(at);
                 world.disks[at].files.rot("data/manifest", Rot::Lose, 0).ok();
             }
             let returns = world.now() + world.dice.magnitude(20 * MILLIS, 2 * SECONDS);

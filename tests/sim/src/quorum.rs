@@ -172,7 +172,7 @@ pub(crate) fn have_converged(world: &World, hosts: &BTreeSet<usize>) -> bool {
     })
 }
 
-/// Whether the `living` nodes that pass `lives` are a majority of every view that the group may still depend on.
+/// Whether the `living` nodes that satisfy `lives` form a majority of every view that the group may still need.
 fn has_quorum(world: &World, group: GroupId, living: &LiveNodes, lives: impl Fn(NodeId) -> bool) -> bool {
     let lives = |node: &NodeId| living.contains_key(node) && lives(*node);
     let most = |replicas: &[NodeId]| replicas.iter().filter(|node| lives(node)).count() * 2 > replicas.len();

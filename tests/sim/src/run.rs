@@ -137,7 +137,7 @@ fn run_once(seed: u64, options: &Options) -> Report {
             .record
             .history
             .write(&sim.world.record.keys, &mut history)
-            .expect("memory takes what is written");
+            .expect("writing to a Vec cannot fail");
     }
     Report {
         seed,
@@ -153,7 +153,11 @@ fn run_once(seed: u64, options: &Options) -> Report {
 
 fn check_history(world: &World, searches: &mut SearchCounts) -> Check {
     let amplified = world.packets.amplified;
-    ensure!(amplified == 0, Amplification, "{amplified} bytes more went to an address than came in its name");
+    ensure!(
+        amplified == 0,
+        Amplification,
+        "replies to a spoofed address exceeded its requests by {amplified} bytes"
+    );
     verdict::check(&world.record, searches)
 }
 

@@ -185,9 +185,9 @@ pub(crate) struct Scenario {
     /// Bytes of a socket's buffer.
     pub(crate) buffer: u64,
     pub(crate) load: Load,
-    /// `None` if clients use only the operations of the first release.
+    /// The `--operations` workloads, if enabled.
     pub(crate) operations: Option<Mix>,
-    /// `None` if all clients are native.
+    /// The `--redis` gateways, if enabled.
     pub(crate) redis: Option<Gateways>,
 }
 
@@ -342,7 +342,7 @@ fn limits(dice: &mut Dice) -> Limits {
     }
 }
 
-/// Small windows in some seeds, so that links refuse messages, and short-lived keys, so that links rekey.
+/// Draws link limits. Some seeds get small windows to cause backpressure, or short key lifetimes to cause rekeying.
 fn links(dice: &mut Dice) -> link::Limits {
     let mut limits = link::Limits::default();
     if dice.chance(300_000) {

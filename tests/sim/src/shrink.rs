@@ -61,7 +61,7 @@ mod tests {
         for (size, _) in Size::ALL {
             let at_most = AtMost { size: *size, most: 1 };
             at_most.apply(&mut drawn);
-            assert!(!at_most.apply(&mut drawn), "{size:?} is still too much");
+            assert!(!at_most.apply(&mut drawn), "{size:?} still exceeds the limit");
         }
         assert_eq!((drawn.shape.founders, drawn.shape.degree, drawn.load.clients), (1, 1, 1));
     }

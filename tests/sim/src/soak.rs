@@ -43,14 +43,14 @@ impl Soak {
     }
 }
 
-/// Runs the seeds `from..to` on `jobs` threads, adds each report to `soak`, and passes it to `tell`. No further seed
-/// starts once `tell` returns `Break`.
+/// Runs the seeds `from..to` on `jobs` threads, adds each report to `soak`, and passes it to `on_report`. No further seed
+/// starts once `on_report` returns `Break`.
 pub fn soak(
     (from, to): (u64, u64),
     jobs: usize,
     options: &Options,
     soak: &Mutex<Soak>,
-    tell: impl Fn(&Report) -> ControlFlow<()> + Sync,
+    on_report: impl Fn(&Report) -> ControlFlow<()> + Sync,
 ) {
     let next = AtomicU64::new(from);
     let stopped = AtomicBool::new(false);
@@ -64,7 +64,7 @@ pub fn soak(
                     }
                     let report = run(seed, options);
                     soak.lock().unwrap_or_else(PoisonError::into_inner).add(&report);
-                    if tell(&report).is_break() {
+                    if on_report(&report).is_break() {
                         stopped.store(true, Ordering::Relaxed);
                     }
                 }

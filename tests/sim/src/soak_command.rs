@@ -62,13 +62,13 @@ pub(crate) struct SoakCommand {
 }
 
 /// The progress of a soak, shared by its threads.
-struct Watch<'a> {
+struct Progress<'a> {
     command: &'a SoakCommand,
     began: Instant,
     interrupted: Arc<AtomicBool>,
     total: Mutex<Soak>,
     /// When the last line was printed.
-    told: Mutex<Instant>,
+    printed_at: Mutex<Instant>,
     failed: Mutex<usize>,
 }
 
@@ -86,12 +86,12 @@ impl SoakCommand {
             .and_then(|_| signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)))
             .map_err(|error| format!("cannot wait for Ctrl-C: {error}"))?;
         let now = Instant::now();
-        let watch = Watch {
+        let watch = Progress {
             command: self,
             began: now,
             interrupted,
             total: Mutex::default(),
-            told: Mutex::new(now),
+            printed_at: Mutex::new(now),
             failed: Mutex::new(0),
         };
         let mut round = 0;
@@ -115,7 +115,7 @@ impl SoakCommand {
     }
 }
 
-impl Watch<'_> {
+impl Progress<'_> {
     fn is_over(&self) -> bool {
         self.interrupted.load(Ordering::Relaxed)
             || self.began.elapsed().as_secs_f64() >= self.command.hours * 3600.0
@@ -137,18 +137,19 @@ impl Watch<'_> {
                 self.write(&options.replay(report.seed), &format!("cut down: {violation}"));
             }
         }
-        self.tell();
+        self.print_progress();
         if self.is_over() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     fn change_views(&self, from: u64) {
-        let tell = |run: &haystack_sim::Views| {
+        let print_progress = |run: &haystack_sim::Views| {
             if let Some(violation) = &run.violation {
                 *lock(&self.failed) += 1;
                 self.write(&format!("haystack-sim --views --seed {}", run.seed), &violation.to_string());
             }
         };
-        let (_, _, coverage) = views_soak(from, VIEWS, self.command.jobs, false, Mutations::none(), tell);
+        let (_, _, coverage) =
+            views_soak(from, VIEWS, self.command.jobs, false, Mutations::none(), print_progress);
         lock(&self.total).coverage.merge(&coverage);
     }
 
@@ -163,13 +164,13 @@ impl Watch<'_> {
 
     /// Prints a progress line: every second on a terminal, otherwise every minute.
     #[expect(clippy::disallowed_methods, reason = "people read it in real time")]
-    fn tell(&self) {
+    fn print_progress(&self) {
         let terminal = std::io::stdout().is_terminal();
-        let mut told = lock(&self.told);
-        if told.elapsed() < Duration::from_secs(if terminal { 1 } else { 60 }) {
+        let mut printed_at = lock(&self.printed_at);
+        if printed_at.elapsed() < Duration::from_secs(if terminal { 1 } else { 60 }) {
             return;
         }
-        *told = Instant::now();
+        *printed_at = Instant::now();
         let line = self.line();
         if terminal {
             print!("\r{line}\x1b[K");

@@ -58,7 +58,7 @@ struct Player {
 impl Player {
     fn step(&mut self, step: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = step.split_whitespace().collect();
-        let number = |word: &str| word.parse::<u64>().map_err(|_| format!("{word} is no number"));
+        let number = |word: &str| word.parse::<u64>().map_err(|_| format!("{word} is not a number"));
         match words[..] {
             ["daemons", count] => self.sim = Some(empty(number(count)? as usize)),
             ["show", ref topics @ ..] => {
@@ -102,7 +102,7 @@ impl Player {
                 let (sim, one) = self.host(one)?;
                 sim.world.start_at(one, sim.world.now());
             }
-            _ => return Err(format!("{step} is no step")),
+            _ => return Err(format!("unknown step {step}")),
         }
         Ok(Vec::new())
     }
@@ -114,7 +114,7 @@ impl Player {
     fn host(&mut self, name: &str) -> Result<(&mut Cluster, usize), String> {
         let sim = self.sim()?;
         let found = sim.world.hosts.iter().position(|host| host.name.split('.').next() == Some(name));
-        found.map(|at| (sim, at)).ok_or_else(|| format!("nobody is called {name}"))
+        found.map(|at| (sim, at)).ok_or_else(|| format!("unknown host {name}"))
     }
 
     /// Runs until `reached` holds or `millis` have passed, and returns the selected messages.

@@ -82,7 +82,7 @@ impl Trace {
     }
 }
 
-/// Exceeds the number of modifying disk calls in a typical job.
+/// An upper bound on the modifying disk calls in a typical disk job.
 const JOB_CALLS: u64 = 6;
 
 /// Maps running nodes to their hosts.
@@ -309,7 +309,7 @@ impl World {
     }
 
     /// Marks a host's durable node as damaged, so that the checkers no longer rely on it or its files.
-    pub(crate) fn write_off(&mut self, at: usize) {
+    pub(crate) fn mark_damaged(&mut self, at: usize) {
         if let Some(ledger) = &mut self.disks[at].ledger {
             ledger.is_damaged = true;
             self.roster.expendable.insert(ledger.node);

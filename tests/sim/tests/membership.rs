@@ -1,4 +1,4 @@
-//! The bounds of failure detector and membership: short runs of what `haystack-sim membership` measures.
+//! Checks the detection times, false positives and traffic of the failure detector and SWIM in short simulations.
 
 use haystack_sim::membership::{Condition, Outcome, Plan, gossip, watch};
 
@@ -112,7 +112,7 @@ fn traffic_per_node_does_not_grow_with_the_cluster() {
             more <= 1.1 * messages && heavier <= 1.1 * bytes,
             "{nodes} nodes: {more} messages, {heavier} bytes"
         );
-        assert!(large.busiest as f64 <= 1.5 * more * large.seconds, "no node does the work of others");
+        assert!(large.busiest as f64 <= 1.5 * more * large.seconds, "one node sends far more than the mean");
         assert!(large.converged < 90.0, "{nodes} nodes know each other after {} s", large.converged);
     }
     let beats = |nodes| watch(&plan(nodes, Condition::Loss(0), false, 0.2));

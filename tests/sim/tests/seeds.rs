@@ -7,7 +7,7 @@ fn properties_hold_for_the_first_seeds() {
     let soak = first_seeds(8, &Options::default());
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
     assert_eq!(soak.seeds, 8);
-    assert!(soak.ops.0 > 5_000, "clients hardly worked: {:?}", soak.ops);
+    assert!(soak.ops.0 > 5_000, "too few operations were answered: {:?}", soak.ops);
 }
 
 #[test]
@@ -15,7 +15,7 @@ fn same_seed_gives_the_same_trace() {
     let soak = first_seeds(2, &Options { twice: true, ..Options::default() });
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
     let trace = |seed| run(seed, &Options::default()).trace;
-    assert_ne!(trace(1), trace(2), "two seeds are two runs");
+    assert_ne!(trace(1), trace(2), "different seeds must give different traces");
 }
 
 #[test]

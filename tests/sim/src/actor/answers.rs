@@ -13,7 +13,7 @@ use crate::value::{self, Value};
 /// Checks that an expired session was not closed by its own client, which must first wait for all replies.
 pub(super) fn not_closed(who: &str, record: &mut Record, session: SessionId, seq: u64) -> Check {
     let closed = record.references.group(session.group).model.is_closed(session);
-    ensure!(!closed, Once, "{who} closed {session:?} and needed the reply to {seq}");
+    ensure!(!closed, Once, "{who} closed {session:?} while awaiting the reply to {seq}");
     Ok(())
 }
 
@@ -24,7 +24,7 @@ fn held(who: &str, found: Option<&Versioned>, record: &Record) -> Result<Held, V
     match value.filter(|value| *value >= 1 && *value as usize <= record.history.ops.len()) {
         Some(value) => Ok(Some(value)),
         None => {
-            let what = format!("{who} was given a value that nobody wrote, of {} bytes", found.value.len());
+            let what = format!("{who} received a value that no client wrote, of {} bytes", found.value.len());
             Err(Violation::new(Property::Integrity, what))
         }
     }
@@ -51,7 +51,7 @@ pub(super) fn settle(
         }
         (Answer::Applied { at, effect }, action) => {
             let Some(session) = asked.session else {
-                ensure!(false, Once, "{who} got an answer to a write without a number");
+                ensure!(false, Once, "{who} got an answer to a write without a sequence number");
                 return Ok(());
             };
             reference.answered(who, session, *at, effect)?;

@@ -64,7 +64,7 @@ pub(crate) enum Verdict {
 }
 
 /// The maximum number of concurrently pending operations.
-const PENDING_MOST: usize = 128;
+const PENDING_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
@@ -144,7 +144,7 @@ impl Search<'_> {
     fn begins(&mut self, index: usize) -> Result<(), Verdict> {
         match self.places.iter().position(Option::is_none) {
             Some(free) => self.places[free] = Some(index),
-            None if self.places.len() < PENDING_MOST => self.places.push(Some(index)),
+            None if self.places.len() < PENDING_MAX => self.places.push(Some(index)),
             None => return Err(Verdict::TooLarge),
         }
         Ok(())
@@ -175,7 +175,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Lets each pending call take effect next.
+    /// Explores the successors of a configuration, in each of which one more pending call has taken effect.
     fn expand(
         &mut self,
         at: Configuration,

@@ -14,12 +14,12 @@ pub(crate) struct MapWatch {
 
 impl MapWatch {
     /// Checks a node's map after a loop iteration.
-    pub(crate) fn look(&mut self, who: &str, node: &Node, references: &ReferenceLogs) -> Check {
+    pub(crate) fn check(&mut self, who: &str, node: &Node, references: &ReferenceLogs) -> Check {
         let Some(map) = node.map().filter(|map| map.epoch != self.epoch) else { return Ok(()) };
         ensure!(
             map.epoch > self.epoch,
             Configuration,
-            "{who} held the map of epoch {} and holds that of {} now",
+            "{who} went back from map epoch {} to {}",
             self.epoch,
             map.epoch
         );
@@ -27,7 +27,7 @@ impl MapWatch {
         ensure!(
             references.map_of(map.epoch) == Some(map),
             Configuration,
-            "{who} holds another map of epoch {} than the directory's log made",
+            "{who} has a map of epoch {} that differs from the directory's",
             map.epoch
         );
         Ok(())

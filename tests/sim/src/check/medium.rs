@@ -57,7 +57,7 @@ impl Claim {
 #[derive(Debug, Default)]
 struct Medium {
     boot: Boot,
-    /// Each replica's vote, and its last slot.
+    /// Each replica's persisted vote, and the last slot of its key range.
     replicas: BTreeMap<GroupId, (Claim, Option<Slot>)>,
     tombstones: BTreeMap<GroupId, ViewId>,
 }
@@ -73,7 +73,7 @@ impl Medium {
     }
 }
 
-/// One durable node's obligations, across its restarts.
+/// The votes and leases that a durable node must honour across restarts.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     pub(crate) node: NodeId,
@@ -84,7 +84,7 @@ pub(crate) struct Ledger {
     pub(crate) is_stale: bool,
     medium: Medium,
     /// The highest vote that the node has sent in each group.
-    vouched: BTreeMap<GroupId, Claim>,
+    sent_votes: BTreeMap<GroupId, Claim>,
     /// Each running replica's vote when it entered its accepted round, and whether that round has reached the disk.
     rounds: BTreeMap<GroupId, (Claim, bool)>,
     /// Replicas created by a split but not yet on disk, with their parents and first slots.
@@ -100,7 +100,7 @@ impl Ledger {
             is_damaged: false,
             is_stale: true,
             medium: Medium::default(),
-            vouched: BTreeMap::new(),
+            sent_votes: BTreeMap::new(),
             rounds: BTreeMap::new(),
             children: BTreeMap::new(),
             leases: BTreeMap::new(),
@@ -135,11 +135,11 @@ impl Ledger {
 
     fn check_medium(&mut self, who: &str) -> Check {
         let medium = &self.medium;
-        for (group, claim) in &self.vouched {
+        for (group, claim) in &self.sent_votes {
             ensure!(
                 medium.backs(*group, *claim),
                 Durable,
-                "{who} has said {claim:?} in group {group}, and its medium has {:?}",
+                "{who} voted {claim:?} in group {group}, but its disk has {:?}",
                 medium.replicas.get(group)
             );
         }
@@ -149,7 +149,7 @@ impl Ledger {
                 ensure!(
                     own.log >= entered.log || own.log.0 == Ballot::default(),
                     Durable,
-                    "{who} entered a round of group {group} as {entered:?}, and its medium has only {own:?}"
+                    "{who} entered a round of group {group} as {entered:?}, but its disk has only {own:?}"
                 );
                 *is_stored = true;
             }
@@ -160,7 +160,7 @@ impl Ledger {
             ensure!(
                 !has_split,
                 Durable,
-                "the medium of {who} has the split of group {parent} without group {child}"
+                "the disk of {who} has the split of group {parent} without group {child}"
             );
         }
         Ok(())
@@ -172,9 +172,9 @@ impl Ledger {
     }
 
     /// Records a sent vote. Returns whether its view or ballot is not yet known to be on disk.
-    pub(crate) fn is_news(&mut self, group: GroupId, claim: Claim, votes: bool) -> bool {
+    pub(crate) fn record_vote(&mut self, group: GroupId, claim: Claim, votes: bool) -> bool {
         if votes {
-            self.vouched.entry(group).and_modify(|known| *known = known.merge(claim)).or_insert(claim);
+            self.sent_votes.entry(group).and_modify(|known| *known = known.merge(claim)).or_insert(claim);
         }
         !self.medium.backs(group, Claim { log: (claim.log.0, LogIndex::ZERO), ..claim })
     }
@@ -191,7 +191,7 @@ impl Ledger {
             || self.medium.replicas.get(&group).is_some_and(holds)
     }
 
-    /// Checks a process that has just started. `gave_up` says whether it has left a group's view for good.
+    /// Checks that a restarted node remembers all its votes, except in views that it has left according to `gave_up`.
     pub(crate) fn handle_start(
         &mut self,
         who: &str,
@@ -202,14 +202,14 @@ impl Ledger {
         ensure!(
             self.is_damaged || self.medium.boot == boot,
             Durable,
-            "{who} runs as a boot that its medium lacks"
+            "{who} runs with a boot number that is not on disk"
         );
-        for (id, claim) in &self.vouched {
+        for (id, claim) in &self.sent_votes {
             let own = node.groups().find(|group| group.id() == *id).map(claim_of);
             ensure!(
                 own.is_some_and(|own| own.covers(*claim)) || gave_up(*id, claim.view),
                 Durable,
-                "{who} has said {claim:?} in group {id}, and restarts with {own:?}"
+                "{who} voted {claim:?} in group {id}, and restarts with {own:?}"
             );
         }
         Ok(())
@@ -226,7 +226,13 @@ impl Ledger {
     }
 
     /// Checks the running replicas after their changes were passed to the write-ahead log.
-    pub(crate) fn look(&mut self, who: &str, now: Instant, node: &Node, references: &ReferenceLogs) -> Check {
+    pub(crate) fn check(
+        &mut self,
+        who: &str,
+        now: Instant,
+        node: &Node,
+        references: &ReferenceLogs,
+    ) -> Check {
         let mut count = 0;
         for group in node.groups() {
             count += 1;

@@ -20,19 +20,19 @@ use haystack_wire::slot::slot_of;
 #[derive(Debug, Default)]
 struct Session {
     ack_below: u64,
-    /// Each reply has the slot of its key, so that it follows the key in a split.
+    /// Cached replies by sequence number. The key's slot determines which partition keeps a reply after a split.
     replies: BTreeMap<u64, (Slot, Outcome)>,
 }
 
 /// An operation that has a session and a sequence number.
 #[derive(Clone, Copy, Debug)]
-enum Wants<'a> {
+enum SessionOp<'a> {
     Write(&'a Write),
     Execute(&'a Transaction, &'a [Remote]),
     Fence(Slot),
 }
 
-impl<'a> Wants<'a> {
+impl<'a> SessionOp<'a> {
     fn slot(self) -> Slot {
         match self {
             Self::Fence(slot) => slot,
@@ -65,7 +65,7 @@ pub(crate) struct Rare {
     pub(crate) resolved: u64,
     /// Entries whose session had expired.
     pub(crate) expired: u64,
-    /// Entries behind their session's window.
+    /// Entries whose sequence number was below their session's deduplication window.
     pub(crate) below_window: u64,
     /// Entries rejected because of an earlier fence.
     pub(crate) fenced: u64,
@@ -80,13 +80,13 @@ pub(crate) struct Rare {
     pub(crate) blocked: u64,
     /// Locks that a split moved.
     pub(crate) locks_split: u64,
-    /// Updates that met the lock of a duplicate Prepare.
+    /// Transaction updates that found their key locked by a duplicate Prepare.
     pub(crate) duplicate_locks: u64,
     /// Transaction recoveries that found a decision.
     pub(crate) recovered_commits: u64,
     /// Transaction recoveries that found no decision.
     pub(crate) recovered_aborts: u64,
-    /// Sessions that the leader ended after delivering their decisions.
+    /// Sessions that the leader ended after delivering their transaction decisions to the participants.
     pub(crate) decisions_delivered: u64,
 }
 
@@ -95,14 +95,14 @@ pub(crate) struct Rare {
 pub(crate) struct Changed {
     pub(crate) version: Version,
     pub(crate) kind: EventKind,
-    /// The true time at which it was first applied.
+    /// The simulated time at which the first replica applied the change.
     pub(crate) time: u64,
 }
 
-/// What one entry changed. A transaction's entry at its home has the changes of all partitions.
+/// The key changes of one log entry. For a transaction, the entry in its home partition lists those of all partitions.
 #[derive(Debug)]
 pub(crate) struct Commit {
-    /// The true time at which it was first applied.
+    /// The simulated time at which the first replica applied the entry.
     pub(crate) time: u64,
     pub(crate) changes: Vec<(Bytes, Change)>,
 }
@@ -180,7 +180,7 @@ impl Model {
     }
 
     /// All changes of each key.
-    pub(crate) fn pasts(&self) -> impl Iterator<Item = (&Bytes, &[Changed])> {
+    pub(crate) fn histories(&self) -> impl Iterator<Item = (&Bytes, &[Changed])> {
         self.keys.iter().map(|(key, past)| (key, &past[..]))
     }
 
@@ -189,17 +189,17 @@ impl Model {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.keys
             .range::<[u8], _>((from, Bound::Unbounded))
-            .filter(move |(key, _)| !self.gave(slot_of(key), at))
+            .filter(move |(key, _)| !self.has_moved(slot_of(key), at))
             .filter_map(move |(key, _)| Some((key, self.get(key, at)?)))
     }
 
     /// Whether a split below index `at` moved the slot to another group.
-    fn gave(&self, slot: Slot, at: u64) -> bool {
+    fn has_moved(&self, slot: Slot, at: u64) -> bool {
         self.given.iter().any(|(stop, from)| stop.0 < at && slot >= *from)
     }
 
     /// Moves the slots from `at` upwards to the group `new`, after the entry at `stop`.
-    pub(crate) fn divide(&mut self, stop: LogIndex, at: Slot, new: GroupId) -> Self {
+    pub(crate) fn split(&mut self, stop: LogIndex, at: Slot, new: GroupId) -> Self {
         let mut half = Self::new(new);
         (half.len, half.last) = (stop.0 + 1, self.last);
         let past = self.keys.iter().filter(|(key, _)| slot_of(key) >= at && slot_of(key) <= self.last);
@@ -281,10 +281,10 @@ impl Model {
             }
             Ok(Command::CloseSession { session, ack_below }) => self.close(session, ack_below),
             Ok(Command::Write { session, seq, ack_below, write }) => {
-                self.numbered(index, session, seq, Some(ack_below), Wants::Write(&write))
+                self.numbered(index, session, seq, Some(ack_below), SessionOp::Write(&write))
             }
             Ok(Command::Resolve { session, seq, key }) => {
-                self.numbered(index, session, seq, None, Wants::Fence(slot_of(&key)))
+                self.numbered(index, session, seq, None, SessionOp::Fence(slot_of(&key)))
             }
         }
     }
@@ -312,9 +312,9 @@ impl Model {
         id: SessionId,
         seq: u64,
         ack_below: Option<u64>,
-        wants: Wants<'_>,
+        wants: SessionOp<'_>,
     ) -> Outcome {
-        let is_fence = matches!(wants, Wants::Fence(_));
+        let is_fence = matches!(wants, SessionOp::Fence(_));
         let slot = wants.slot();
         let is_foreign = slot > self.last;
         let wrong_group = Outcome::Refused(Refusal::WrongGroup { slot, epoch: Epoch(0) });
@@ -336,7 +336,7 @@ impl Model {
         }
         if let Some((_, reply)) = session.replies.get(&seq) {
             match (wants, reply) {
-                (Wants::Fence(_), _) => self.rare.resolved += 1,
+                (SessionOp::Fence(_), _) => self.rare.resolved += 1,
                 (_, Outcome::NeverApplies) => self.rare.fenced += 1,
                 _ => self.rare.duplicates += 1,
             }
@@ -350,13 +350,13 @@ impl Model {
             return Outcome::Refused(Refusal::Overloaded);
         }
         let (outcome, floor) = match wants {
-            Wants::Write(write) => {
+            SessionOp::Write(write) => {
                 let effect = self.write(index, write);
                 self.writes.push(Effective { index, session: id, seq, write: write.clone() });
                 (Outcome::Applied { at: self.version(index), effect }, floor)
             }
-            Wants::Execute(transaction, remote) => (self.execute(index, transaction, remote), floor),
-            Wants::Fence(_) => {
+            SessionOp::Execute(transaction, remote) => (self.execute(index, transaction, remote), floor),
+            SessionOp::Fence(_) => {
                 self.rare.never_applies += 1;
                 (Outcome::NeverApplies, floor.max((seq + 1).saturating_sub(SESSION_WINDOW)))
             }

@@ -32,8 +32,8 @@ struct Slot {
 
 /// A stop-sign at which the partition was split.
 #[derive(Clone, Copy, Debug)]
-struct Border {
-    /// The view that begins after it.
+struct SplitPoint {
+    /// The view that begins after the split.
     next: ViewId,
     /// The first slot that moved to the new group.
     at: KeySlot,
@@ -55,7 +55,7 @@ pub(crate) struct ReferenceLog {
     slots: Vec<Slot>,
     /// The index of each decided stop-sign, keyed by the view that follows it.
     ends: BTreeMap<ViewId, LogIndex>,
-    borders: RefCell<BTreeMap<u64, Border>>,
+    borders: RefCell<BTreeMap<u64, SplitPoint>>,
     pub(crate) model: Model,
 }
 
@@ -110,12 +110,12 @@ impl ReferenceLog {
         ensure!(
             slot.chain == entry.chain,
             Log,
-            "{who} applied another entry at index {index} of group {group} than was applied there before"
+            "{who} applied a conflicting entry at index {index} of group {group}"
         );
         ensure!(
             slot.digest == entry.digest,
             Apply,
-            "{who} has another state after index {index} of group {group} than others had"
+            "{who} has a diverging state after index {index} of group {group}"
         );
         Ok(())
     }
@@ -140,7 +140,7 @@ impl ReferenceLog {
         );
         self.ends.insert(sign.view, stop);
         if let Some(Division { at, .. }) = sign.division {
-            self.borders.get_mut().insert(stop.0, Border { next: sign.view, at, digest: None });
+            self.borders.get_mut().insert(stop.0, SplitPoint { next: sign.view, at, digest: None });
         }
         Ok(())
     }
@@ -168,12 +168,12 @@ impl ReferenceLog {
     }
 
     /// Splits the group at the stop-sign `stop`, and returns the new group's reference log.
-    pub(super) fn divide(&mut self, stop: LogIndex, division: Division) -> Self {
+    pub(super) fn split(&mut self, stop: LogIndex, division: Division) -> Self {
         let mut half = Self::new(division.new);
         half.base = stop.0 + 1;
         half.parent = Some((self.group, division.at));
         half.reach = self.model.last();
-        half.model = self.model.divide(stop, division.at, division.new);
+        half.model = self.model.split(stop, division.at, division.new);
         half
     }
 
@@ -194,15 +194,15 @@ impl ReferenceLog {
             passed.or_else(|| self.slot(LogIndex(last)).map(|slot| slot.digest))
         };
         let Some(known) = known else {
-            ensure!(false, Log, "{who} is at {at} of group {}, where nobody applied anything", self.group);
+            ensure!(
+                false,
+                Log,
+                "{who} is at {at} of group {}, which is outside the reference log",
+                self.group
+            );
             return Ok(());
         };
-        ensure!(
-            known == digest,
-            Apply,
-            "{who} has another state at {at} of group {} than others had",
-            self.group
-        );
+        ensure!(known == digest, Apply, "{who} has a diverging state at {at} of group {}", self.group);
         Ok(())
     }
 
@@ -218,7 +218,7 @@ impl ReferenceLog {
         ensure!(
             at.index.0 < self.len(),
             Log,
-            "{who} was told that its write was applied at {at}, which nobody applied"
+            "{who} was told that its write was applied at {at}, which no replica applied"
         );
         match self.model.effect(id, seq) {
             Some(Outcome::Applied { at: really, effect: did }) => {
@@ -246,7 +246,7 @@ impl ReferenceLog {
     ) -> Result<Versioned, super::Violation> {
         let found = self.model.get(key, version.index.0 + 1).filter(|found| found.version == version);
         found.ok_or_else(|| {
-            let what = format!("{who} was told that it removed version {version}, which nobody wrote");
+            let what = format!("{who} was told that it removed version {version}, which was never written");
             super::Violation::new(super::Property::Integrity, what)
         })
     }
@@ -260,7 +260,7 @@ impl ReferenceLog {
         pairs: &[Pair],
         more: bool,
     ) -> Check {
-        ensure!(at.0 <= self.len(), Log, "{who} read a page at {at}, which nobody reached");
+        ensure!(at.0 <= self.len(), Log, "{who} read a page at {at}, which no replica reached");
         let mut there = self.model.pairs(after, at.0);
         for pair in pairs {
             let next = there.next();
@@ -270,18 +270,19 @@ impl ReferenceLog {
             ensure!(same, Linearizable, "{who} was given {:?} in a page at {at} and not {next:?}", pair.key);
         }
         let left = there.next().is_some();
-        // A page ends before a locked key, and an expired one counts until it is freed.
+        // `more` may be a false positive: the store also sets it for locked keys, and for expired keys that are not yet
+        // freed.
         ensure!(
             left == more || more && self.model.is_timed(),
             Linearizable,
-            "{who} was told that {more} is true of more keys at {at}"
+            "{who} received a page with the wrong flag more={more} at {at}"
         );
         Ok(())
     }
 
     /// Checks a read's result against the model's state at `at`.
     pub(crate) fn read(&self, who: &str, key: &[u8], at: LogIndex, found: Option<&Versioned>) -> Check {
-        ensure!(at.0 <= self.len(), Log, "{who} read at {at}, which nobody reached");
+        ensure!(at.0 <= self.len(), Log, "{who} read at {at}, which no replica reached");
         let there = self.model.get(key, at.0);
         ensure!(
             there.as_ref() == found,

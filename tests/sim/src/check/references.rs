@@ -27,7 +27,7 @@ pub(crate) struct ReferenceLogs {
     views: BTreeMap<GroupId, Tally>,
     /// The state that results from the directory's log.
     directory: DirectoryMachine,
-    /// Commands of the directory that changed something.
+    /// The directory commands that changed its state, in log order.
     commands: Vec<DirectoryCommand>,
     /// The replication factor at the time when each plan was created.
     degrees: BTreeMap<PlanId, u32>,
@@ -46,7 +46,7 @@ pub(crate) struct News {
     /// Nodes that were removed after a completed drain.
     pub(crate) released: Vec<NodeId>,
     /// Newly admitted nodes, each paired with a node of the same name that was still considered up.
-    pub(crate) namesakes: Vec<(NodeId, NodeId)>,
+    pub(crate) duplicate_names: Vec<(NodeId, NodeId)>,
     /// Changes to the status of plans.
     pub(crate) plans: Vec<PlanNews>,
 }
@@ -63,23 +63,23 @@ impl ReferenceLogs {
         self.commits.extend(reference.model.take_commit());
         if entry.kind == EntryKind::StopSign {
             let Ok(sign) = decode_whole::<StopSign>(&entry.body, "stop-sign") else {
-                ensure!(false, Log, "{who} applied the end of a view that nobody can read");
+                ensure!(false, Log, "{who} applied an undecodable stop-sign");
                 return Ok(());
             };
             reference.ended(who, entry.index, &sign)?;
             if let Some(division) = sign.division {
-                let half = reference.divide(entry.index, division);
+                let half = reference.split(entry.index, division);
                 let twice = self.groups.insert(division.new, half).is_some();
                 ensure!(!twice, Configuration, "group {} begins a second time", division.new);
             }
         } else if group == GroupId::DIRECTORY {
-            self.direct(who, &entry.body)?;
+            self.apply_to_directory(who, &entry.body)?;
         }
         Ok(())
     }
 
     /// Applies a new entry of the directory's log.
-    fn direct(&mut self, who: &str, body: &Bytes) -> Check {
+    fn apply_to_directory(&mut self, who: &str, body: &Bytes) -> Check {
         let before = self.directory.clone();
         let effect = self.directory.execute(body);
         if effect.verdict.is_ok()
@@ -97,11 +97,11 @@ impl ReferenceLogs {
             self.news.plans.extend(effect.news);
             return Ok(());
         };
-        ensure!(map.validate().is_ok(), Configuration, "the map of epoch {} is not whole", map.epoch);
+        ensure!(map.validate().is_ok(), Configuration, "the map of epoch {} is invalid", map.epoch);
         self.maps.insert(map.epoch, map.clone());
         let Some(old) = before.map() else {
             // The initial views are defined by the first map, not by a stop-sign.
-            for start in firsts(map) {
+            for start in initial_views(map) {
                 self.views.entry(start.group).or_default().began(who, &start)?;
             }
             return Ok(());
@@ -121,7 +121,7 @@ impl ReferenceLogs {
             // A draining node's name may be reused as soon as that node stops responding.
             let stays = |state| !matches!(state, NodeState::Down | NodeState::Draining | NodeState::Gone);
             let others = others.filter(|other| stays(other.state));
-            self.news.namesakes.extend(others.map(|other| (new.info.node, other.info.node)));
+            self.news.duplicate_names.extend(others.map(|other| (new.info.node, other.info.node)));
         }
         self.follows(old, map, &effect.news)?;
         self.news.plans.extend(effect.news);
@@ -246,7 +246,7 @@ impl ReferenceLogs {
 }
 
 /// The initial views of the groups that the bootstrap creates.
-fn firsts(map: &PartitionMap) -> impl Iterator<Item = ViewStart> + '_ {
+fn initial_views(map: &PartitionMap) -> impl Iterator<Item = ViewStart> + '_ {
     let directory = first_view(GroupId::DIRECTORY, map.directory.replicas.clone(), None);
     let partitions = map.partitions.iter().map(|part| {
         let slots = SlotRange { first: part.first, last: part.last };

@@ -24,19 +24,19 @@ struct Seen {
     led: Ballot,
     leads: bool,
     /// Whether the start of the replica's view has been checked.
-    told: bool,
+    is_start_checked: bool,
     stop: Option<LogIndex>,
     /// The last view in which the replica was a voter.
     voted: Option<ViewId>,
     /// Whether the replica entered a new view in its last loop iteration.
     entered: bool,
     /// The replica's state at the last check.
-    mark: Option<Mark>,
+    fingerprint: Option<Fingerprint>,
 }
 
 /// The inputs of a replica's checks, which are skipped while these are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark {
+struct Fingerprint {
     view: ViewId,
     votes: bool,
     ballots: (Ballot, Ballot),
@@ -44,7 +44,7 @@ struct Mark {
     role: Role,
 }
 
-impl Mark {
+impl Fingerprint {
     fn of(group: &Group) -> Self {
         let broadcast = group.broadcast();
         Self {
@@ -59,19 +59,19 @@ impl Mark {
 
 /// Events observed in one loop iteration of a node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Glance {
+pub(crate) struct ReplicaChanges {
     /// The node became the leader of a group.
     pub(crate) leads: bool,
     /// A group in which the node is the first to hold a new stop-sign.
     pub(crate) ends: Option<GroupId>,
-    /// A group in which the node is the first to enter a new view.
+    /// A group in which this node is the first replica to enter a new view.
     pub(crate) begins: Option<GroupId>,
 }
 
 /// The last observed state of one node's replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// In the order in which the node lists its groups.
+    /// Each replica's last observed state, in the order of `Node::groups`.
     groups: Vec<(GroupId, Seen)>,
     /// The last view in which the node voted, per group. A recreated replica must not vote in that view again.
     voted: BTreeMap<GroupId, ViewId>,
@@ -79,24 +79,28 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Checks a node's replicas after a loop iteration.
-    pub(crate) fn look<'a>(
+    pub(crate) fn check<'a>(
         &mut self,
         who: &str,
         groups: impl Iterator<Item = &'a Group>,
         references: &mut ReferenceLogs,
-    ) -> Result<Glance, Violation> {
-        let mut glance = Glance::default();
+    ) -> Result<ReplicaChanges, Violation> {
+        let mut changes = ReplicaChanges::default();
         let mut count = 0;
         for (at, group) in groups.enumerate() {
             count += 1;
-            let mark = Some(Mark::of(group));
-            if self.groups.get(at).is_some_and(|(id, seen)| *id == group.id() && seen.mark == mark) {
+            let fingerprint = Some(Fingerprint::of(group));
+            if self
+                .groups
+                .get(at)
+                .is_some_and(|(id, seen)| *id == group.id() && seen.fingerprint == fingerprint)
+            {
                 // Most groups are unchanged in most iterations.
                 continue;
             }
-            self.seat(at, group);
+            self.move_record(at, group);
             let seen = &mut self.groups[at].1;
-            seen.mark = mark;
+            seen.fingerprint = fingerprint;
             if group.votes() && seen.voted != Some(group.view()) {
                 seen.voted = Some(group.view());
                 let before = self.voted.insert(group.id(), group.view());
@@ -108,15 +112,15 @@ impl Watch {
                     group.id()
                 );
             }
-            glance.leads |= seen.advance(who, group)?;
-            seen.tell(who, group, references, &mut glance)?;
+            changes.leads |= seen.advance(who, group)?;
+            seen.compare(who, group, references, &mut changes)?;
         }
         self.groups.truncate(count);
-        Ok(glance)
+        Ok(changes)
     }
 
     /// Moves the group's record to position `at`. A recreated replica gets a fresh record.
-    fn seat(&mut self, at: usize, group: &Group) {
+    fn move_record(&mut self, at: usize, group: &Group) {
         let id = group.id();
         if self.groups.get(at).is_none_or(|(seen, _)| *seen != id) {
             match self.groups.iter().skip(at).position(|(seen, _)| *seen == id) {
@@ -147,8 +151,8 @@ impl Seen {
                 self.view
             );
             // Ballots restart in each view, whereas log indexes continue.
-            let Self { decided, applied, voted, mark, .. } = *self;
-            *self = Self { view, decided, applied, voted, mark, entered: true, ..Self::default() };
+            let Self { decided, applied, voted, fingerprint, .. } = *self;
+            *self = Self { view, decided, applied, voted, fingerprint, entered: true, ..Self::default() };
         }
         let (promised, accepted) = (broadcast.promised(), broadcast.accepted_round());
         ensure!(
@@ -182,20 +186,20 @@ impl Seen {
     }
 
     /// Compares the replica's view and state with those of the other replicas.
-    fn tell(
+    fn compare(
         &mut self,
         who: &str,
         group: &Group,
         references: &mut ReferenceLogs,
-        glance: &mut Glance,
+        changes: &mut ReplicaChanges,
     ) -> Check {
         let (id, view, broadcast) = (group.id(), group.view(), group.broadcast());
         let applied = broadcast.applied();
-        if !self.told && group.votes() && applied >= broadcast.view_start() {
-            self.told = true;
+        if !self.is_start_checked && group.votes() && applied >= broadcast.view_start() {
+            self.is_start_checked = true;
             let new = references.views(id).is_none_or(|tally| tally.view(view).is_none());
             references.began(who, &group.began())?;
-            glance.begins = glance.begins.or(new.then_some(id));
+            changes.begins = changes.begins.or(new.then_some(id));
         }
         if let Some(stop) = broadcast.stop_index().filter(|stop| self.stop != Some(*stop))
             && let Some(entry) = broadcast.entry(stop)
@@ -203,10 +207,10 @@ impl Seen {
         {
             self.stop = Some(stop);
             let new = references.views_mut(id).ends(crate::clock::time(), view, stop, sign);
-            glance.ends = glance.ends.or(new.then_some(id));
+            changes.ends = changes.ends.or(new.then_some(id));
         }
         if let Some(tally) = references.views(id) {
-            tally.look(who, group)?;
+            tally.check(who, group)?;
         }
         if applied != self.applied || self.entered {
             ensure!(
@@ -232,7 +236,7 @@ pub(crate) struct Clusters {
 
 impl Clusters {
     /// Checks the node's cluster ID, once it has one.
-    pub(crate) fn look(&mut self, who: &str, node: &Node) -> Check {
+    pub(crate) fn check(&mut self, who: &str, node: &Node) -> Check {
         let cluster = match node.map() {
             Some(map) => Some(map.cluster),
             None if node.standing() != Standing::Founding => node.cluster(),
@@ -245,7 +249,11 @@ impl Clusters {
     /// not count, because no peer has learned of it.
     pub(crate) fn note(&mut self, who: &str, cluster: ClusterId) -> Check {
         let first = *self.founded.get_or_insert(cluster);
-        ensure!(first == cluster, Founding, "{who} belongs to {cluster}, where {first} was founded before");
+        ensure!(
+            first == cluster,
+            Founding,
+            "{who} belongs to {cluster}, but {first} was already bootstrapped"
+        );
         Ok(())
     }
 }

@@ -21,11 +21,7 @@ impl Tally {
     /// Records a view's start, or compares it with the recorded one.
     pub(crate) fn began(&mut self, who: &str, start: &ViewStart) -> Check {
         let known = self.views.entry(start.view).or_insert_with(|| start.clone());
-        ensure!(
-            known == start,
-            Configuration,
-            "{who} says that a view began as {start:?}, and not as {known:?}"
-        );
+        ensure!(known == start, Configuration, "{who} reports the view start {start:?}, expected {known:?}");
         Ok(())
     }
 
@@ -51,7 +47,7 @@ impl Tally {
     }
 
     /// Checks that a replica decides nothing after a stop-sign, and leads only with the previous view's entries.
-    pub(crate) fn look(&self, who: &str, group: &Group) -> Check {
+    pub(crate) fn check(&self, who: &str, group: &Group) -> Check {
         let broadcast = group.broadcast();
         if let Some(stop) = broadcast.stop_index() {
             ensure!(
@@ -64,7 +60,7 @@ impl Tally {
         ensure!(
             !group.leads() || broadcast.len() >= broadcast.view_start(),
             Log,
-            "{who} leads view {} without what was decided before",
+            "{who} leads view {} without the previous view's decided entries",
             group.view()
         );
         Ok(())

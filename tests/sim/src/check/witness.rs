@@ -1,4 +1,4 @@
-//! Linearizability by witness: every answer names its position in the group's log, so there is nothing to search.
+//! Checks linearizability without a search, using the log position in each reply as the linearization point.
 //!
 //! The positions are a linearization if (1) no operation precedes one that ended before it began, and (2) the
 //! register's specification holds in that order. This covers a whole group, not just one key. An operation of unknown
@@ -60,7 +60,7 @@ fn real_time(placed: &mut [Placed]) -> Check {
             ensure!(
                 before.position <= op.position,
                 Linearizable,
-                "operation {} began at {} ns, after operation {} had ended at {} ns, but stands before it in the \
+                "operation {} began at {} ns, after operation {} had ended at {} ns, but precedes it in the \
                  order ({} < {}): {op:?} {before:?}",
                 op.op,
                 op.start,
@@ -88,7 +88,7 @@ fn specification(placed: &mut [Placed]) -> Check {
         match step(op, *held) {
             Some(next) => *held = next,
             None => {
-                let what = format!("operation {} saw what cannot be there: {held:?} is held, {op:?}", op.op);
+                let what = format!("operation {} contradicts the register's value {held:?}: {op:?}", op.op);
                 return Err(Violation::new(Property::Linearizable, what));
             }
         }

@@ -156,7 +156,7 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
     let opened = match opened {
         Ok(opened) => opened,
         Err(storage::Error::Relocated { .. }) => {
-            // The claim fails only under an injected fault, and the next start repeats it.
+            // Claiming the directory fails only under an injected disk fault, and the next start retries it.
             let _ = storage::claim(&mut Files(&mut dir.files), storage::Claim::Copy);
             world.coverage.add("storage", "copy_claimed", 1);
             world.start_at(at, now + MILLIS);
@@ -186,7 +186,7 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
         }
     };
     check_notices(world, at, opened.node, &opened.notices)?;
-    // A rejoining node waits for a member or an operator, like one that was wiped.
+    // A rejoining node cannot bootstrap a cluster, so the liveness checks treat it as wiped.
     world.roster.wiped |= opened.stored.intent == Intent::Rejoin;
     let (boot, lost) = (opened.boot, opened.stored.lost.clone());
     let retired = opened.stored.metadata().retired.clone();
@@ -204,7 +204,7 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
     Ok(Some(node))
 }
 
-/// Starts a node that the checkers ignore. One that is refused as a copy stays down.
+/// Starts an unchecked node from a copied disk. Returns `None` if the start fails.
 fn open_copy(world: &mut World, at: usize, config: Config, rng: Rng) -> Option<Node> {
     let (now, files) = (world.now(), &mut world.disks[at].files);
     let opened = storage::open(&mut Files(files), &config, now / MILLIS, Rng::from_u64(world.dice.u64()));

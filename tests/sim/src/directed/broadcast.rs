@@ -109,7 +109,7 @@ pub(super) fn a_ballot_led_twice(mutations: Mutations) -> Check {
     let mut group = Replicas::new(mutations);
     group.link_only(&[0, 1]);
     group.lead(0, 3)?;
-    ensure!(group.propose(0, entry("a"))?.is_ok(), Live, "a leader does not take an entry");
+    ensure!(group.propose(0, entry("a"))?.is_ok(), Live, "the leader rejected an entry");
     // Replica 1 becomes the leader with the promise of replica 0, which receives only the Prepare.
     let prepare = BroadcastMessage::Prepare {
         ballot: ballot(4, 1),
@@ -143,8 +143,8 @@ pub(super) fn a_ballot_led_twice(mutations: Mutations) -> Check {
         len: group.replicas[1].len(),
     };
     group.with(2, |core| core.handle_message(NOW, id(1), prepare))?;
-    ensure!(group.propose(1, entry("c"))?.is_ok(), Live, "a leader does not take an entry");
-    ensure!(group.reference.len() == 2, Live, "a majority does not decide");
+    ensure!(group.propose(1, entry("c"))?.is_ok(), Live, "the leader rejected an entry");
+    ensure!(group.reference.len() == 2, Live, "the write was not decided despite a connected majority");
     Ok(())
 }
 
@@ -154,7 +154,7 @@ pub(super) fn an_entry_behind_a_stop_sign(mutations: Mutations) -> Check {
     group.lead(0, 1)?;
     let stop = Entry { kind: EntryKind::StopSign, body: Bytes::new() };
     group.link_only(&[0, 1]);
-    ensure!(group.propose(0, stop)?.is_ok(), Live, "a leader does not take a stop-sign");
+    ensure!(group.propose(0, stop)?.is_ok(), Live, "the leader rejected a stop-sign");
     group.link_only(&[1, 2]);
     group.lead(2, 2)?;
     ensure!(group.replicas[2].stopped(), Live, "the stop-sign is not adopted");
@@ -162,7 +162,7 @@ pub(super) fn an_entry_behind_a_stop_sign(mutations: Mutations) -> Check {
     ensure!(
         result == Err(ProposeError::Stopped),
         Definite,
-        "an entry behind the stop-sign was taken: {result:?}"
+        "an entry after the stop-sign was accepted: {result:?}"
     );
     Ok(())
 }

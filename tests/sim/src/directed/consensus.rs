@@ -76,7 +76,7 @@ pub(super) fn a_long_tail_of_an_old_leader(mutations: Mutations) -> Check {
     script.link_only(&[1, 2]);
     script.elect(1)?;
     script.write(1, 1)?;
-    ensure!(script.is_answered(), Live, "a majority does not decide");
+    ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     // Only replica 1 knows that the write is decided.
     script.link_only(&[0, 2]);
     script.elect(2)?;
@@ -89,7 +89,7 @@ pub(super) fn a_sync_that_breaks_off(mutations: Mutations) -> Check {
     let mut script = Script::new(3, small(), mutations)?;
     script.link_only(&[0, 1]);
     script.write(0, 6)?;
-    ensure!(script.is_answered(), Live, "a majority does not decide");
+    ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     script.depose(0)?;
     script.link_only(&[0, 2]);
     let mut pieces = 0;
@@ -111,7 +111,7 @@ pub(super) fn an_adoption_that_breaks_off(mutations: Mutations) -> Check {
     let mut script = Script::new(3, small(), mutations)?;
     script.link_only(&[0, 2]);
     script.write(0, 4)?;
-    ensure!(script.is_answered(), Live, "a majority does not decide");
+    ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     // Replica 0 moves the same log to a later round. Replica 1 promises, but does not receive the log.
     script.depose(0)?;
     script.link_only(&[0, 1]);
@@ -151,7 +151,7 @@ pub(super) fn a_snapshot_before_its_sync(mutations: Mutations) -> Check {
     script.write(0, 5)?;
     script.run(30)?;
     script.release()?;
-    ensure!(script.is_answered(), Live, "a majority does not decide");
+    ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     let decided = |script: &Script, replica: usize| script.group(replica).broadcast().decided() - first;
     ensure!(decided(&script, 1) == 3 && decided(&script, 2) == 0, Live, "unexpected decided indexes");
     // Replica 1 leads twice, so that its accepted round differs from replica 2's and forces a full Sync.
@@ -185,7 +185,7 @@ pub(super) fn a_source_that_falls_silent(mutations: Mutations) -> Check {
     let mut script = Script::new(5, small(), mutations)?;
     script.link_only(&[0, 2, 3]);
     script.write(0, 3)?;
-    ensure!(script.is_answered(), Live, "a majority does not decide");
+    ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     script.link_only(&[1, 2, 4]);
     script.filter(|packet| lose_if(is_pull_reply(packet)));
     script.campaign(1)?;
@@ -210,7 +210,7 @@ pub(super) fn a_read_behind_an_old_answer(mutations: Mutations) -> Check {
     script.link_only(&[1, 2]);
     script.elect(1)?;
     script.write(1, 1)?;
-    ensure!(script.is_answered(), Live, "a majority does not decide");
+    ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     script.read(0)?;
     script.release()?;
     script.end()
@@ -227,7 +227,11 @@ pub(super) fn a_sync_that_comes_again(mutations: Mutations) -> Check {
     script.elect(0)?;
     script.clear_filter();
     script.write(0, 3)?;
-    ensure!(script.is_answered() && script.held() > 0, Live, "a majority does not decide");
+    ensure!(
+        script.is_answered() && script.held() > 0,
+        Live,
+        "the write was not decided despite a connected majority"
+    );
     script.release()?;
     script.link_only(&[1, 2]);
     script.elect(2)?;

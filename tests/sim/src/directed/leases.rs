@@ -10,7 +10,7 @@ use crate::check::{Check, ensure};
 fn write_at_new_leader(script: &mut Script) -> Check {
     script.elect(1)?;
     script.write(1, 1)?;
-    ensure!(script.is_answered(), Live, "a majority does not decide");
+    ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     Ok(())
 }
 
@@ -54,7 +54,7 @@ pub(super) fn a_lease_given_back(mutations: Mutations) -> Check {
     script.write(0, 1)?;
     script.filter(|packet| lose_if(packet.to == 0));
     script.hand_over(0, 1)?;
-    ensure!(script.group(1).leads(), Live, "a leader that hands over is not followed at once");
+    ensure!(script.group(1).leads(), Live, "the successor did not take over immediately");
     write_at_new_leader(&mut script)?;
     script.read(0)?;
     script.end()

@@ -34,9 +34,9 @@ const MESSAGES_MAX: u32 = 100_000;
 pub(super) enum Delivery {
     Arrive,
     Lost,
-    /// Kept until the schedule releases it.
+    /// The message is held until the schedule releases it.
     Held,
-    /// Arrives, and a copy is kept until the schedule releases it.
+    /// The message is delivered, and a duplicate is held until the schedule releases it.
     Repeated,
 }
 

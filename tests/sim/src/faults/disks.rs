@@ -9,7 +9,7 @@ use crate::scenario::faults::Fault;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 use crate::world::{Event, World};
 
-/// Exceeds the number of modifying disk calls in a typical daemon start.
+/// An upper bound on the modifying disk calls in a typical daemon start.
 const START_CALLS: u64 = 40;
 
 impl Injector {
@@ -24,7 +24,7 @@ impl Injector {
                 let free = dice.magnitude(1, 1 << 20) - 1;
                 files.copy_on_write =
                     [None, Some(CopyOnWrite::AtWrite), Some(CopyOnWrite::AtSync)][free as usize % 3];
-                // Under a snapshot, deleting files frees nothing.
+                // With a filesystem snapshot, deleting files frees no space.
                 let has_snapshot = files.copy_on_write.is_some() && free.is_multiple_of(2);
                 files.capacity = if has_snapshot { 0 } else { files.used_bytes() + free };
                 world.count_fault(fault);
@@ -57,13 +57,13 @@ impl Injector {
         self.cut_power(world, &durable);
     }
 
-    /// Damages a file, mostly while the daemon is down. Otherwise the damage waits for a restart.
+    /// Corrupts a file, usually while the daemon is down.
     fn rot(&mut self, world: &mut World, at: usize) -> Option<()> {
         let files = [world.disks[at].data_files(), vec![IDENTITY.to_owned()]].concat();
         if !may_lose(world, at) || world.record.references.map().is_none() || self.is_keeper(world, at) {
             return None;
         }
-        world.write_off(at);
+        world.mark_damaged(at);
         let dice = &mut self.dice;
         let (path, rot) = (&files[dice.index(files.len())], dice.pick(&Rot::ALL)?);
         let offset = dice.below(world.disks[at].files.size(path).ok()?);

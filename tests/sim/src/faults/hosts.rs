@@ -56,7 +56,8 @@ impl Injector {
         for at in &victims {
             let host = &mut world.hosts[*at];
             host.pauses += 1;
-            // Only expiry relies on the clock being read after a datagram has arrived.
+            // Key expiry assumes that the clock is read after a request arrives. With `--operations`, the stale reading
+            // therefore applies only to datagrams that are already queued.
             let stale = if world.scenario.operations.is_some() { host.inbox.len() as u64 } else { u64::MAX };
             host.paused_at.get_or_insert((host.clock.at(now), stale));
         }
@@ -104,7 +105,7 @@ impl Injector {
         if fault == Fault::CrashAndWipe {
             self.wipe(world, at);
         }
-        // An administrator may give up on a durable node, which then returns after its removal.
+        // An administrator may remove a durable node while it is down, so that it restarts as a removed node.
         if let Some(node) =
             expendable.filter(|_| world.scenario.admins.administrators > 0 && self.dice.chance(300_000))
         {

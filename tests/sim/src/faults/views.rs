@@ -5,7 +5,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::plan::Plan;
 
 use super::{Effect, Injector, break_links, leaders_of};
-use crate::check::replica::Glance;
+use crate::check::replica::ReplicaChanges;
 use crate::quorum::may_end;
 use crate::scenario::faults::Fault;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
@@ -17,9 +17,9 @@ const TURNOVER: Ppm = 50_000;
 
 impl Injector {
     /// May schedule faults if a daemon has just accepted a stop-sign or started a view.
-    pub(crate) fn on_view_change(&mut self, world: &mut World, at: usize, glance: Glance) {
-        let Some(group) = glance.ends.or(glance.begins) else { return };
-        world.coverage.add("views", if glance.ends.is_some() { "ended" } else { "begun" }, 1);
+    pub(crate) fn on_view_change(&mut self, world: &mut World, at: usize, changes: ReplicaChanges) {
+        let Some(group) = changes.ends.or(changes.begins) else { return };
+        world.coverage.add("views", if changes.ends.is_some() { "ended" } else { "begun" }, 1);
         self.meddle(world);
         self.aim_cut(world, at, 4 * world.scenario.disk.1);
         if self.triggers(world, Fault::Turnover) {

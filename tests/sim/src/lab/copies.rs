@@ -14,8 +14,8 @@ use crate::scenario::shape::{Joiner, Provisioning};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
-/// Images of two or three disks start on other hosts, whose `founders` name only each other. Meanwhile the original cluster
-/// runs, is unreachable, is stopped, or lacks a node.
+/// Boots copies of two or three disks on spare hosts, which list only each other as `founders`. The copies must not
+/// disturb the original cluster, whether it is running, unreachable, stopped or missing a node.
 pub(crate) fn a_restore_drill(seed: u64, mutations: Mutations) -> Check {
     let mut sim = with_spare_hosts(seed, 3, if seed & 4 == 0 { 3 } else { 2 }, mutations)?;
     let ids = original_ids(&sim.world);
@@ -86,7 +86,7 @@ fn pass_apart(sim: &mut Cluster, nanos: u64) -> Check {
                 ensure!(
                     node.role_at(sim.world.hosts[other].home).is_none(),
                     Durable,
-                    "{who} takes {whom} for a peer"
+                    "{who} treats {whom} as a peer"
                 );
             }
         }

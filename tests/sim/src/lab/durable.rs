@@ -40,12 +40,12 @@ pub(crate) fn a_disk_that_is_rolled_back(seed: u64, mutations: Mutations) -> Che
     }
     sim.world.disks[0].files = image;
     sim.world.roster.rolled_back.extend(old);
-    sim.world.write_off(0);
+    sim.world.mark_damaged(0);
     sim.await_state("the node has a new id", |world| world.id_at(0).is_some_and(|new| Some(new) != old))?;
     finish(&mut sim)
 }
 
-/// A bit flips in the last batch, which was acknowledged.
+/// A bit flips in the last write-ahead log batch, after the node has acknowledged it.
 pub(crate) fn a_flip_at_the_end_of_the_log(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(3, 1), mutations)?;
     let (path, offset) = loop {
@@ -64,12 +64,12 @@ pub(crate) fn a_flip_at_the_end_of_the_log(seed: u64, mutations: Mutations) -> C
         }
     };
     sim.cut_power(&[0]);
-    sim.world.write_off(0);
+    sim.world.mark_damaged(0);
     ensure!(sim.world.disks[0].files.rot(&path, Rot::Flip, offset).is_ok(), Live, "{path} is gone");
     finish(&mut sim)
 }
 
-/// Two of three hosts stay down, and the third is recovered and loses power at once. Then the old majority returns.
+/// Two of three hosts go down. The third loses power right after a forced recovery, and then the other two return.
 pub(crate) fn a_recovery_that_loses_power(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(3, 2), mutations)?;
     sim.world.kill(1);
@@ -120,7 +120,7 @@ pub(crate) fn a_recovery_that_loses_power(seed: u64, mutations: Mutations) -> Ch
     })
 }
 
-/// A partition is split, and all hosts lose power at some point of it.
+/// All hosts lose power during a partition split.
 pub(crate) fn a_split_that_loses_power(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(3, 1), mutations)?;
     for count in 2..5 {
@@ -164,7 +164,8 @@ pub(crate) fn a_child_that_outlives_its_parent(seed: u64, mutations: Mutations) 
     finish(&mut sim)
 }
 
-/// Single replicas move to other nodes and back, by snapshots and onto slow disks, so that each view depends on its learner.
+/// Moves single-replica partitions to nodes with slow disks and back, so that each new view depends on the learner
+/// having synced its snapshot.
 pub(crate) fn a_move_that_loses_power(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, 3);
     (scenario.shape.degree, scenario.limits.tail_min, scenario.limits.tail_lagging) = (1, 256, 256);
@@ -185,7 +186,7 @@ pub(crate) fn a_move_that_loses_power(seed: u64, mutations: Mutations) -> Check 
     finish(&mut sim)
 }
 
-/// The replication factor falls while the leader's disk is the slowest, so that the next view depends on its copy.
+/// Lowers the replication factor while the leader has the slowest disk. The next view must wait for the leader's sync.
 pub(crate) fn a_view_that_waits_for_its_leader(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(3, 4), mutations)?;
     let at = sim.world.leading_host();
@@ -229,7 +230,7 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
     ensure!(
         !is_raised && level(&sim.world) == LEVEL_MIN,
         Configuration,
-        "the level is raised above a node's"
+        "the feature level was raised above what a member supports"
     );
     sim.world.scenario.first_release = vec![3];
     let old = sim.world.id_at(2);

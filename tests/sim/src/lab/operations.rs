@@ -29,7 +29,7 @@ fn scenario(partitions: u32, mutations: Mutations) -> Scenario {
     let mut scenario = lab::scenario(3, partitions);
     (scenario.load.depth, scenario.load.think) = ((1, 1), 1_000_000 * SECONDS);
     scenario.shape.repair_after = std::time::Duration::from_secs(3_600);
-    // A mutation is to be caught by its workload's own checker.
+    // Under a mutation, skip the reference log comparison, so that the workload's own checker must catch the bug.
     let has_reference = mutations == Mutations::none();
     scenario.operations =
         Some(Mix { patience: (30 * SECONDS, 30 * SECONDS), has_reference, ..Mix::default() });
@@ -49,7 +49,8 @@ pub(crate) fn an_expiry_under_changing_leaders(seed: u64, mutations: Mutations) 
     finish_operations(&mut sim)
 }
 
-/// A key is read just after its deadline. Then all nodes lose power, and the clock continues from its last stamp.
+/// A key is read just after it expires. Then all nodes lose power, and the partition's clock restarts from the last
+/// synced timestamp. The key must not reappear.
 pub(crate) fn an_expiry_before_a_blackout(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(1, mutations), mutations)?;
     let key = expiry::key(0);
@@ -75,14 +76,15 @@ pub(crate) fn an_expiry_before_a_blackout(seed: u64, mutations: Mutations) -> Ch
     finish_operations(&mut sim)
 }
 
-/// The client stalls at the commit point. Another one reads the home's key, and then the participant's.
+/// A transaction's client stalls right after the commit. A second client reads the key in the home partition, and then
+/// the key in the participant partition.
 pub(crate) fn a_read_between_commit_and_finish(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(16, mutations), mutations)?;
     let mut keys = [0, 1].map(appends::key);
     keys.sort_by_key(|key| std::cmp::Reverse(slot_of(key)));
     let write = calls::all(keys.iter().map(|key| op(key, calls::put("1 "))));
     begin_transaction(&mut sim, 0, Workload::Appends, write);
-    step_until(&mut sim, "the home has decided", |world| decisions(world) > 0)?;
+    step_until(&mut sim, "the home partition has decided", |world| decisions(world) > 0)?;
     while_stalled(&mut sim, 0, |sim| {
         ensure!(has_locks(&sim.world), Live, "the keys are in one partition");
         keys.iter()
@@ -94,7 +96,7 @@ pub(crate) fn a_read_between_commit_and_finish(seed: u64, mutations: Mutations) 
 /// A transfer between two partitions with different leaders.
 struct Transfer {
     sim: Cluster,
-    /// The participant's account, and the home's.
+    /// The account keys in the participant partition and in the home partition.
     accounts: [Bytes; 2],
     participant: GroupId,
 }
@@ -131,7 +133,7 @@ impl Transfer {
     }
 }
 
-/// The client stalls with a key locked, until the participant has given up on it.
+/// A transaction's client stalls while holding a lock, until the participant partition times out and releases it.
 pub(crate) fn a_coordinator_that_stalls(seed: u64, mutations: Mutations) -> Check {
     let mut transfer = Transfer::new(seed, scenario(3, mutations), mutations)?;
     transfer.begin(0);
@@ -143,7 +145,7 @@ pub(crate) fn a_coordinator_that_stalls(seed: u64, mutations: Mutations) -> Chec
     finish_operations(sim)
 }
 
-/// The first copy of a Prepare arrives after its transaction and another one have finished.
+/// A delayed duplicate of a Prepare arrives after its own transaction and a later one have finished.
 pub(crate) fn a_prepare_that_comes_late(seed: u64, mutations: Mutations) -> Check {
     let mut transfer = Transfer::new(seed, scenario(3, mutations), mutations)?;
     let (client, leader) =
@@ -162,7 +164,8 @@ pub(crate) fn a_prepare_that_comes_late(seed: u64, mutations: Mutations) -> Chec
     finish_operations(sim)
 }
 
-/// The client dies at the commit point, and the participant is down for longer than sessions live.
+/// A transaction's client crashes right after the commit, and the participant partition is down for longer than the
+/// session timeout.
 pub(crate) fn a_participant_that_outsleeps_the_session(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, mutations);
     (scenario.shape.degree, scenario.session_ttl) = (1, std::time::Duration::from_secs(2));
@@ -170,7 +173,7 @@ pub(crate) fn a_participant_that_outsleeps_the_session(seed: u64, mutations: Mut
     let before = decisions(&transfer.sim.world);
     transfer.begin(0);
     let sim = &mut transfer.sim;
-    step_until(sim, "the home has decided", |world| decisions(world) > before)?;
+    step_until(sim, "the home partition has decided", |world| decisions(world) > before)?;
     let (client, participant) = (sim.world.clients().start, sim.world.leader_of(transfer.participant));
     sim.world.kill(client);
     sim.world.kill(participant);
@@ -236,7 +239,7 @@ pub(crate) fn a_watcher_that_falls_behind(seed: u64, mutations: Mutations) -> Ch
     finish_with_lost_watch(&mut sim)
 }
 
-/// A watcher stalls for longer than changes are kept, but not for as long as its subscription lasts.
+/// A watcher stalls for longer than the history retention, but resumes before its subscription expires.
 pub(crate) fn a_watcher_that_oversleeps(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(1, mutations), mutations)?;
     start_watch(&mut sim, Pattern::Key("m/0".into()))?;
@@ -250,7 +253,7 @@ pub(crate) fn a_watcher_that_oversleeps(seed: u64, mutations: Mutations) -> Chec
     finish_with_lost_watch(&mut sim)
 }
 
-/// The second client begins to watch.
+/// Starts a watch on the second client, and waits until it is established.
 fn start_watch(sim: &mut Cluster, pattern: Pattern) -> Check {
     let host = sim.world.clients().start + 1;
     user_at(sim, host).spawn(true, |io| watches::follow(io, host, pattern, Habits::default()));
@@ -287,7 +290,7 @@ fn while_stalled(sim: &mut Cluster, client: usize, act: impl FnOnce(&mut Cluster
     Ok(())
 }
 
-/// Waits in steps that are shorter than any message takes.
+/// Runs until `reached` holds, polling more often than the shortest message delay.
 fn step_until(sim: &mut Cluster, what: &str, reached: impl Fn(&World) -> bool) -> Check {
     let until = sim.world.now() + 10 * SECONDS;
     while !reached(&sim.world) {

@@ -9,7 +9,7 @@ use haystack_kit::{Bursts, Faults};
 pub enum Condition {
     /// Independent datagram loss, in parts per million.
     Loss(u32),
-    /// Gilbert-Elliott: each direction of each pair loses 90 % in bursts of 0.25 s every 5 s, in the mean: 4.3 %.
+    /// Burst loss (Gilbert-Elliott): on average every 5 s, each one-way link drops 90 % for 0.25 s, or 4.3 % overall.
     Bursts,
     /// One direction of a link drops everything for 30 s. There is one such cut at a time per eight nodes.
     OneWayCuts,

@@ -88,11 +88,11 @@ pub(super) struct Node<P> {
     offset: Duration,
 }
 
-/// The true history of a host.
+/// A host's actual state, against which the protocol's reports are scored.
 #[derive(Default)]
 struct Host {
     restarts: u32,
-    /// When it crashed, while it is down.
+    /// The time of the crash, if the host is down.
     crashed: Option<u64>,
     /// When it last restarted.
     returned: u64,
@@ -155,7 +155,7 @@ impl<P: Protocol> Process for Node<P> {
     }
 }
 
-/// Hosts that start one by one within `spread`.
+/// Creates a cluster whose hosts start one by one within `spread` nanoseconds.
 pub(super) fn cluster<P: Protocol>(plan: &Plan, spread: u64, setup: P::Setup) -> Sim<Node<P>> {
     let mut dice = Dice::new(plan.seed, "membership");
     let network = Network::with_dice(dice.fork(), plan.network.faults());

@@ -89,7 +89,7 @@ fn remarks(watch: Option<&Pair>, gossip: Option<&Pair>) -> String {
     let mut text = String::new();
     let mut say = |said: String| text += &format!("\n{:8} |   {said}", "");
     if let Some(Pair { calm, .. }) = watch.filter(|pair| !pair.calm.one_way.is_empty()) {
-        say(format!("EPFD told that it is not heard: {} s", percentiles(&calm.one_way)));
+        say(format!("EPFD detected a one-way cut: {} s", percentiles(&calm.one_way)));
     }
     for (name, pair) in [("EPFD", watch), ("SWIM", gossip)] {
         let Some(Pair { crashing, calm }) = pair else { continue };

@@ -41,8 +41,8 @@ pub(crate) fn check_notices(world: &mut World, at: usize, node: NodeId, notices:
     Ok(())
 }
 
-/// Checks that synced data backs an outgoing message. Replaying a disk is costly, so acknowledgements within a
-/// round are sampled; the next replay must still back them all.
+/// Checks that the state reported in an outgoing message is on disk. Replaying a disk is costly, so only a sample of
+/// acknowledgements triggers a replay, which then checks all earlier ones too.
 pub(super) fn check_sent(world: &mut World, at: usize, node: &Node, message: &PeerMessage) -> Check {
     match message {
         PeerMessage::Broadcast { group, view, message } => {
@@ -55,14 +55,16 @@ pub(super) fn check_sent(world: &mut World, at: usize, node: &Node, message: &Pe
                 "{who} votes although its disk was rolled back"
             );
             let votes = node.groups().any(|own| (own.id(), own.view()) == (*group, *view) && own.votes());
-            let is_news =
-                world.disks[at].ledger.as_mut().is_some_and(|ledger| ledger.is_news(*group, claim, votes));
-            if is_news || world.dice.chance(world.scenario.storage().replays) {
+            let record_vote = world.disks[at]
+                .ledger
+                .as_mut()
+                .is_some_and(|ledger| ledger.record_vote(*group, claim, votes));
+            if record_vote || world.dice.chance(world.scenario.storage().replays) {
                 let is_backed = is_on_medium(world, at, |ledger| ledger.backs(*group, claim))?;
                 ensure!(
                     is_backed,
                     Durable,
-                    "{who} sends {message:?} in group {group}, which its medium does not back"
+                    "{who} sends {message:?} in group {group}, before syncing that state"
                 );
             }
             Ok(())
@@ -97,7 +99,7 @@ pub(super) fn majority_holds(
     }
     let who = &world.hosts[at].name;
     let what = format!(
-        "{who} relies on {len} entries of group {group}, which {holders} of {} media hold",
+        "{who} relies on {len} entries of group {group}, which only {holders} of {} disks hold",
         voters.len()
     );
     Err(Violation::new(Property::Durable, what))
@@ -116,7 +118,7 @@ pub(crate) fn replay_medium(world: &mut World, at: usize) -> Check {
     let dir = &mut world.disks[at];
     let current = dir.life().and_then(|life| life.durable_node());
     let Some(ledger) = &mut dir.ledger else { return Ok(()) };
-    // An interrupted start may have begun to replace the node.
+    // An interrupted start may already have replaced the node ID on disk.
     if is_down && current != Some(ledger.node) {
         ledger.is_damaged = true;
     }

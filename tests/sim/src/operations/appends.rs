@@ -66,7 +66,7 @@ fn reads(call: &Call) -> impl Iterator<Item = (&Bytes, &[u8])> {
     call.reads().map(|(key, item)| (key, item.map_or(&[][..], |item| &item.value)))
 }
 
-/// Every version of a list up to this one.
+/// All earlier values of a list, which are its prefixes, and the list itself.
 fn versions(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     (1..=list.len()).filter(|len| list[len - 1] == b' ').map(|len| &list[..len])
 }

@@ -26,7 +26,7 @@ pub(crate) struct File {
     start: u64,
     /// When the client began to read pages. The backup's point in time is earlier.
     fixed: u64,
-    /// The attempts that got as far as reading.
+    /// The number of attempts that reached the page-reading phase.
     pub(crate) attempts: u32,
     items: BTreeMap<Bytes, Item>,
 }
@@ -36,7 +36,7 @@ type Filter = Box<dyn Fn(&BackupRequest) -> bool>;
 /// Lets a schedule stop a backup at a chosen step.
 #[derive(Default)]
 pub(crate) struct Gate {
-    /// Requests that match wait until this is `None`.
+    /// Blocks matching requests until it is set to `None`.
     pub(crate) filter: Option<Filter>,
     /// Whether matching requests are sent once before they wait, to simulate a lost reply.
     pub(crate) loses_answers: bool,
@@ -143,7 +143,7 @@ pub(crate) async fn take(
     Ok(result)
 }
 
-/// Every backup equals the reference logs at one instant of its call, and has the bank's total.
+/// Checks that each backup matches the reference logs at some instant while it ran, and that its balances sum to 0.
 pub(super) fn check(files: &[File], commits: &[Commit]) -> Check {
     for file @ File { start, fixed, items, .. } in files {
         let keys = fewest_differences(file, commits);
@@ -165,7 +165,7 @@ pub(super) fn check(files: &[File], commits: &[Commit]) -> Check {
 
 /// The keys in which a backup differs from the closest state in the history.
 fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a Bytes> {
-    // Items have the time to live that they were last given, which bounds what remains of it.
+    // Each item carries the TTL of its last write, an upper bound on the remaining TTL in the backup.
     let mut state: BTreeMap<&Bytes, Option<Item>> = BTreeMap::new();
     let mut different: BTreeSet<&Bytes> = file.items.keys().collect();
     let mut candidates = Vec::new();

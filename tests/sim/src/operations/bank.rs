@@ -52,7 +52,7 @@ pub(crate) async fn work(mut io: Io) -> Check {
     Ok(())
 }
 
-/// No account exceeds its credit, and every audit finds the same total.
+/// Checks that no account exceeds its overdraft limit, and that every audit's balances sum to 0.
 pub(super) fn check(calls: &[&Call]) -> Check {
     for call in calls {
         let balances: Vec<i64> = call.reads().map(|(_, item)| number_in(item)).collect();

@@ -1,4 +1,4 @@
-//! The history of transactions. A plain GET, PUT, DELETE or CAS is recorded as the transaction that it equals.
+//! The history of transactions. A plain GET, PUT, DELETE or CAS is recorded as an equivalent transaction.
 
 use bytes::Bytes;
 use haystack_client::core::Operation;
@@ -13,11 +13,11 @@ use super::Workload;
 /// How a transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It was not answered, and may apply at any time.
+    /// The transaction got no reply, and may still apply at any time.
     Unknown,
-    /// The client reported that it never applies.
+    /// The transaction definitely failed.
     Failed,
-    /// It was evaluated.
+    /// The transaction ran, with this result.
     Done(Verdict),
 }
 
@@ -69,7 +69,7 @@ impl Call {
         })
     }
 
-    /// Whether its first branch is known to have run.
+    /// Whether the `then` branch is known to have run.
     pub(crate) fn has_applied(&self) -> bool {
         self.outcome.then().is_some()
     }
@@ -112,7 +112,7 @@ pub(crate) fn unchanged(version: Option<Version>) -> Test {
     version.map_or(Test::Absent, Test::Version)
 }
 
-/// The transaction that a plain write equals.
+/// Converts a plain write to an equivalent transaction.
 pub(crate) fn of_write(write: &Write) -> Transaction {
     match write {
         Write::Put { key, value } => all([op(key, put(value.clone()))]),
@@ -128,7 +128,7 @@ pub(crate) fn of_write(write: &Write) -> Transaction {
     }
 }
 
-/// The plain operation that a transaction equals, if there is one.
+/// Converts a transaction to an equivalent plain operation, if there is one.
 pub(crate) fn as_plain(transaction: &Transaction) -> Option<Operation> {
     let [Op { key, action }] = &transaction.then[..] else { return None };
     let (key, test) = (key.clone(), transaction.conditions.first().map(|condition| condition.test.clone()));

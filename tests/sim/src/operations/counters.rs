@@ -73,7 +73,8 @@ fn steps(call: &Call) -> Vec<(&Bytes, Step<'_>)> {
     read.chain(added).collect()
 }
 
-/// A counter holds at least what was acknowledged and at most what was requested, and no two increments overlap.
+/// Checks that each counter lies between the sums of its acknowledged and its requested increments, and that the value
+/// ranges of two increments never overlap.
 pub(super) fn check(calls: &[&Call]) -> Check {
     let mut counters: BTreeMap<&Bytes, Vec<Step<'_>>> = BTreeMap::new();
     for (key, step) in calls.iter().flat_map(|call| steps(call)) {

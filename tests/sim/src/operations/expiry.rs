@@ -1,6 +1,7 @@
-//! Keys with a time to live: none expires early in true time, and none returns.
+//! The TTL workload: no key may expire early in true time, or reappear after expiry.
 //!
-//! Each key is created once. Only its creator changes it, on condition that it exists, until an outcome is unknown.
+//! Each key is created once. Only its creator updates it, conditional on its existence, and stops after the first
+//! unknown outcome.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub(crate) fn read(key: &Bytes) -> Transaction {
     calls::all([op(key, Action::Get)])
 }
 
-/// Sometimes adds another key, so that the expiring one may be locked across its deadline.
+/// Runs a transaction, sometimes with a second key, so that the expiring key may be locked when its TTL ends.
 async fn run(io: &mut Io, mut transaction: Transaction) -> Result<Outcome, crate::check::Violation> {
     if io.dice.chance(250_000) {
         transaction.then.push(op(&mixed::key(&mut io.dice), Action::Inspect));
@@ -113,7 +114,7 @@ pub(super) fn check(calls: &[&Call], clocks: &Clocks) -> Check {
     for (key, calls) in keys {
         let writes: Vec<(&Call, Expiry)> =
             calls.iter().filter_map(|call| Some((*call, sets(call)?))).collect();
-        // Before a key is known to exist, finding it absent says nothing.
+        // An absent key counts as expired only after some call has shown that it existed.
         let evidence = calls.iter().filter(|call| call.has_applied() && found(call) != Some(false));
         let Some(created) = evidence.map(|call| call.end).min() else { continue };
         let absent = calls.iter().filter(|call| call.start > created && found(call) == Some(false));
@@ -122,7 +123,8 @@ pub(super) fn check(calls: &[&Call], clocks: &Clocks) -> Check {
         let revived = calls.iter().find(|call| call.start > gone.end && found(call) == Some(true));
         ensure!(revived.is_none(), Expiry, "{key:?} had expired in {gone:?}, and is back in {revived:?}");
 
-        // The last acknowledged write found the key alive, so only its deadline or a later one can have ended it.
+        // The key existed at the last acknowledged write, so only the TTL of that write or a later one can have expired
+        // it.
         let last = writes.iter().rposition(|(call, _)| call.has_applied()).unwrap_or(0);
         let may_be_due = |(call, expiry): &(&Call, Expiry)| match expiry {
             Expiry::After(ttl_ms) => clocks.may_count(call.start, gone.end) >= ttl_ms * MILLIS,

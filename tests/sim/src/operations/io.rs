@@ -23,7 +23,7 @@ use crate::clock::Clock;
 use crate::scenario::{MILLIS, SECONDS};
 
 /// The timeout for resolving an unknown outcome.
-const RESOLVE_PATIENCE: u64 = 3 * SECONDS;
+const RESOLVE_TIMEOUT: u64 = 3 * SECONDS;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
@@ -52,7 +52,7 @@ pub(crate) struct Mailbox {
     pub(crate) replies: VecDeque<(u64, Result<Reply, Error>)>,
 }
 
-/// A task's access to its client, to time and to the record.
+/// A workload task's handle to its client, the clock and the recorded history.
 pub(crate) struct Io {
     pub(crate) dice: Dice,
     pub(crate) mix: Mix,
@@ -62,7 +62,7 @@ pub(crate) struct Io {
 }
 
 impl Io {
-    /// The true time.
+    /// The simulated time, without the drift of the client's clock.
     pub(crate) fn now(&self) -> u64 {
         self.mailbox.borrow().now
     }
@@ -133,7 +133,7 @@ impl Io {
         self.sent
     }
 
-    /// The next reply, or the one with this number, unless the time `until` comes first.
+    /// Waits for the reply to request `number`, or for any reply if that is `None`. Times out at `until`.
     async fn receive(&self, until: u64, number: Option<u64>) -> Option<(u64, Result<Reply, Error>)> {
         poll_fn(|_| {
             let mut mailbox = self.mailbox.borrow_mut();
@@ -183,7 +183,7 @@ impl Io {
             } else {
                 Request::Data(data::Request::Resolve(ticket.clone()))
             };
-            if let Ok(resolved) = self.ask(resolve, RESOLVE_PATIENCE).await {
+            if let Ok(resolved) = self.ask(resolve, RESOLVE_TIMEOUT).await {
                 self.count("resolved");
                 reply = Ok(resolved);
             }
@@ -198,7 +198,7 @@ impl Io {
     }
 
     /// Repeats a transaction until it is answered.
-    pub(crate) async fn insist(
+    pub(crate) async fn retry(
         &mut self,
         workload: Workload,
         transaction: Transaction,
@@ -237,7 +237,7 @@ fn outcome(reply: Result<Reply, Error>, is_read: bool) -> Result<Outcome, Violat
     })
 }
 
-/// A state machine of the client that needs many requests.
+/// A client-side state machine that issues several requests, such as a listing or a watch.
 pub(crate) trait Machine {
     fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(data::Tag, data::Request)>;
     fn handle_outcome(&mut self, tag: data::Tag, outcome: Result<data::Answer, Error>, now: Instant);
@@ -273,7 +273,7 @@ impl<M: Machine> Driver<M> {
         Self { machine, tags: BTreeMap::new() }
     }
 
-    /// Submits its requests, and waits for one outcome, for its timeout, or until the time `until`.
+    /// Submits the machine's requests, and waits for a reply, the machine's timeout or `until`, whichever is first.
     pub(crate) async fn step(&mut self, io: &mut Io, until: u64) {
         let map = io.map().await;
         while let Some((tag, request)) = self.machine.poll_request(&map, io.local()) {

@@ -13,7 +13,7 @@ use crate::check::{Check, ensure};
 use crate::scenario::MILLIS;
 
 pub(crate) const PREFIX: &str = "p/";
-/// Keys that a task keeps. Their values fill several pages.
+/// The number of live keys per task, enough to fill several pages.
 const KEPT: usize = 24;
 const VALUE_BYTES: u64 = 1_500;
 
@@ -89,7 +89,8 @@ pub(crate) async fn list(io: &mut Io, prefix: Bytes, pause: u64) -> Check {
     Ok(())
 }
 
-/// A listing is in order, has every key that existed throughout, and has none that never existed during it.
+/// Checks that each listing is sorted, includes every key that existed throughout, and only keys that existed during
+/// it.
 pub(super) fn check(calls: &[&Call], listings: &[Listing]) -> Check {
     let (mut created, mut deleted) = (BTreeMap::new(), BTreeMap::new());
     for call in calls.iter().filter(|call| call.may_apply()) {

@@ -23,13 +23,13 @@ pub(crate) struct Tenure {
     ttl: u64,
     from: u64,
     until: u64,
-    /// The positions of its writes among all writes that the lock protects.
+    /// The positions of this holder's writes among all writes that the lock protects.
     writes: Vec<i64>,
-    /// When the first of its writes was refused.
+    /// The time at which fencing first rejected a write of this holder.
     refused: Option<u64>,
 }
 
-/// A write to the resource that a lock protects. One resource compares tokens, and the other looks at the lock's key.
+/// A write to the resource that a lock protects. Depending on `lock`, it checks the fencing token or the lock's key.
 fn fenced_write(lock: u64, name: &Bytes, owner: &Bytes, token: u64) -> Transaction {
     let (count, fence) = (format!("r/{lock}").into(), format!("r/{lock}/token").into());
     let guard = match lock {
@@ -116,7 +116,7 @@ pub(super) fn check(tenures: &[Tenure], clocks: &Clocks) -> Check {
         tenures.sort_by_key(|tenure| tenure.token);
         let mut last_write = 0;
         for (at, tenure) in tenures.iter().enumerate() {
-            // Beyond the tolerated drift, the holder's clock may be as slow as the partition's is fast.
+            // Count the excess drift twice: the holder's clock may run slow while the partition's runs fast.
             let excess = 2 * clocks.excess(tenure.from.saturating_sub(tenure.ttl), tenure.until);
             let until = tenure.until.saturating_sub(excess);
             let next = tenures[at + 1..].iter().find(|next| next.token == tenure.token || next.from < until);

@@ -47,14 +47,14 @@ pub(super) fn check_data(
                 ensure!(
                     logged == verdict,
                     Once,
-                    "{who} was told {verdict:?} at {at}, but the log says {logged:?}"
+                    "{who} received {verdict:?} at {at}, but the log says {logged:?}"
                 );
                 return Ok(());
             }
             ensure!(
                 transaction.is_read_only(),
                 Once,
-                "{who} was told {verdict:?} at {at}, where it is not logged"
+                "{who} received {verdict:?} at {at}, where it is not logged"
             );
             let (expected, _) = evaluate(transaction, |key| {
                 let found = model.get(key, at.index.0)?;
@@ -92,7 +92,7 @@ pub(super) fn check_data(
     Ok(())
 }
 
-/// A read reports the time to live by the leader's estimate, which is not in the log.
+/// Removes the remaining TTLs from a result. The leader estimates them, so the log cannot reproduce them.
 fn without_ttl(mut verdict: Verdict) -> Verdict {
     if let Verdict::Then(results) | Verdict::Otherwise(results) = &mut verdict {
         for result in results {

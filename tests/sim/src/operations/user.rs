@@ -48,7 +48,7 @@ pub(crate) struct User {
     tasks: Vec<Task>,
     plain: BTreeMap<OpId, Sent>,
     data: BTreeMap<OpId, Sent>,
-    /// Whether it has begun a transaction across partitions since this was last reset.
+    /// Whether a task has started a cross-partition transaction since this flag was last reset.
     pub(crate) has_begun_transaction: bool,
 }
 
@@ -87,7 +87,7 @@ impl User {
         self.tasks.iter().all(|task| task.is_endless)
     }
 
-    /// Its requests in flight, for reports.
+    /// Describes the requests in flight, for violation reports.
     pub(crate) fn waits_for(&self) -> impl Iterator<Item = String> {
         let sent = self.plain.values().chain(self.data.values());
         sent.map(|sent| format!("{:.200}", format!("{:?}", sent.request)))
@@ -126,7 +126,7 @@ impl User {
             while let Some(completion) = core.poll_data_completion() {
                 let sent = self.data.remove(&completion.op);
                 let Some(sent @ Sent { request: Request::Data(request), .. }) = &sent else {
-                    ensure!(false, Integrity, "{who} got an answer that it did not wait for, or got twice");
+                    ensure!(false, Integrity, "{who} got an unexpected or duplicate answer");
                     continue;
                 };
                 if self.mix.has_reference {

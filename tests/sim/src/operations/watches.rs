@@ -20,14 +20,14 @@ pub(crate) const HISTORY_AGE: u64 = 300 * SECONDS;
 pub(crate) const BULK_KEY: &str = "z";
 const BULK_BYTES: usize = 96 << 10;
 
-/// A watch, which outlives its client's processes.
+/// The recorded state of a watch, which survives client crashes.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    /// The host that runs it.
+    /// The host of the watching client.
     host: usize,
     pattern: Pattern,
     start: u64,
-    /// From this time on it must see every change.
+    /// The time after which the watch must report every change.
     pub(crate) established: Option<u64>,
     pub(crate) events: Vec<Event>,
     /// The saved resume token, and how many events it covers.
@@ -39,7 +39,7 @@ pub(crate) struct Watch {
 /// How a watcher misbehaves.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Habits {
-    /// The chance per step that it stalls, and that it starts again from its saved token.
+    /// The probability per step that the watcher stalls, after which it may restart from its saved token.
     pub(crate) stalls: u32,
     pub(crate) stall_max: u64,
 }
@@ -55,7 +55,7 @@ pub(crate) async fn work(mut io: Io, host: usize) -> Check {
     follow(io, host, pattern, habits).await
 }
 
-/// Continues the host's watch, or begins one. After `HistoryLost` it begins another.
+/// Resumes the host's watch or starts a new one. Starts over after `HistoryLost`.
 pub(crate) async fn follow(mut io: Io, host: usize, pattern: Pattern, habits: Habits) -> Check {
     loop {
         let (number, watcher) = open(&io, host, &pattern)?;
@@ -137,8 +137,8 @@ pub(crate) async fn flood(mut io: Io) -> Check {
     Ok(())
 }
 
-/// Whether an event reports the first of these changes. A key expires in the reference log when the clock passes its
-/// deadline, and in a watch when it is freed, which is before its next change at the latest.
+/// Whether `event` matches `changes[0]`. A watch reports an expiry only when the key is freed, so its version may lie
+/// anywhere between the expiry in the reference log and the key's next change.
 fn reports(event: &Event, changes: &[Changed]) -> bool {
     match changes {
         [] => false,
@@ -150,29 +150,30 @@ fn reports(event: &Event, changes: &[Changed]) -> bool {
     }
 }
 
-/// Per key, a watch's events are consecutive changes that begin in time. If `is_settled`, none is left.
+/// Checks that each watch reported every key's changes in order and without gaps since it was established. With
+/// `is_settled`, it must also have reported the latest change.
 pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: bool) -> Check {
-    // A split copies a key's past to its new partition.
-    let mut pasts: BTreeMap<&Bytes, &[Changed]> = BTreeMap::new();
-    for (key, past) in references.iter().flat_map(|(_, reference)| reference.model.pasts()) {
-        let longest = pasts.entry(key).or_default();
+    // After a split both partitions have a key's history, so use the longer one.
+    let mut histories: BTreeMap<&Bytes, &[Changed]> = BTreeMap::new();
+    for (key, past) in references.iter().flat_map(|(_, reference)| reference.model.histories()) {
+        let longest = histories.entry(key).or_default();
         *longest = if past.len() > longest.len() { past } else { longest };
     }
     for watch in watches {
         let what = format!("the watch of {:?} on host {}", watch.pattern, watch.host);
         let Some(established) = watch.established else {
-            // One partition may overrun its history before another has answered. The watch that follows is checked instead.
+            // A watch can fail with `HistoryLost` before it is established. Its replacement is checked instead.
             ensure!(!is_settled || watch.is_lost, Live, "{what} is never established");
             continue;
         };
-        let matching = pasts.keys().filter(|key| watch.pattern.matches(key));
+        let matching = histories.keys().filter(|key| watch.pattern.matches(key));
         let mut seen: BTreeMap<&Bytes, Vec<&Event>> = matching.map(|key| (*key, Vec::new())).collect();
         for event in &watch.events {
             ensure!(seen.contains_key(&event.key), Watch, "{what} reports {:?}", event.key);
             seen.entry(&event.key).or_default().push(event);
         }
         for (key, events) in seen {
-            let past = pasts[key];
+            let past = histories[key];
             let required = past.partition_point(|change| change.time <= established);
             let may_begin =
                 |at: &usize| past[*at].time >= watch.start || past[*at].kind == EventKind::Expired;

@@ -28,7 +28,7 @@ pub(crate) fn finish_bootstrap(sim: &mut Cluster) -> Check {
     ensure!(
         one,
         Founding,
-        "{} s after all healed the initial members do not form one cluster: {}",
+        "{} s after full healing, the initial members do not form one cluster: {}",
         HEALED_BOOTSTRAP_WITHIN / SECONDS,
         sim.world
     );

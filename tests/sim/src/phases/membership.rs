@@ -32,7 +32,7 @@ pub(super) fn await_membership(sim: &mut Cluster) -> Check {
         ensure!(
             sim.world.now() < healed_at + within,
             Membership,
-            "{} s after all healed {wrong}: {}",
+            "{} s after full healing, {wrong}: {}",
             within / SECONDS,
             sim.world
         );
@@ -101,7 +101,7 @@ fn coordinator_problem(world: &World, who: &str, node: &Node) -> Option<String> 
     let coordinator = world.nodes().find(|(_, node)| leads(node)).map(|(_, node)| node.id());
     let named = node.coordinator().map(|ballot| ballot.node);
     if coordinator.is_none() || named != coordinator {
-        return Some(format!("{who} takes {named:?} for the coordinator, which is {coordinator:?}"));
+        return Some(format!("{who} reports the coordinator {named:?}, expected {coordinator:?}"));
     }
     let (held, latest) =
         (node.map().map(|map| map.epoch), world.record.references.map().map(|map| map.epoch));
@@ -131,9 +131,11 @@ fn table_problem(world: &World, nodes: &[(&str, &Node)]) -> Option<String> {
         None if has_duplicate_name(world, node, map) => {
             let says = node.status(haystack_wire::Instant::ZERO).waits_for;
             let told = node.standing() == Standing::Standby && says.contains("are called");
-            (!told).then(|| format!("{who} is not admitted for its name, and says only: {says}"))
+            (!told).then(|| format!("{who} was rejected for its duplicate name, but reports only: {says}"))
         }
-        other => Some(format!("{who} lives as {:?}, and is {other:?} in the table", node.standing())),
+        other => {
+            Some(format!("{who} is running in phase {:?}, but is {other:?} in the table", node.standing()))
+        }
     })
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn await_placement(sim: &mut Cluster) -> Check {
         ensure!(
             sim.world.now() < healed_at + PLACED_WITHIN,
             Live,
-            "{} s after all healed {wrong}: {}",
+            "{} s after full healing, {wrong}: {}",
             PLACED_WITHIN / SECONDS,
             sim.world
         );
@@ -64,7 +64,7 @@ fn placement_problem(world: &World) -> Option<String> {
         let whole = fits >= degree.min(fit.len());
         let spare = fit.len() >= degree && replicas.len() > degree.max(fits);
         ((!whole || spare) && !replicas.iter().any(is_spared))
-            .then(|| format!("group {group} has {replicas:?}, where {fit:?} are to have {degree}"))
+            .then(|| format!("group {group} has {replicas:?}, expected {degree} replicas among {fit:?}"))
     };
     let least = DIRECTORY_MIN.min(map.nodes.len());
     let partitions = map.partitions.iter();

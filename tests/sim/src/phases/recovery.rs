@@ -25,7 +25,7 @@ use crate::world::World;
 use crate::world::setup::new_client;
 
 /// The timeout of each request.
-const PATIENCE: u64 = 10 * SECONDS;
+const TIMEOUT: u64 = 10 * SECONDS;
 /// The number of attempts to recover each group.
 const TRIES: u32 = 5;
 /// The polling interval.
@@ -33,12 +33,12 @@ const STEP: u64 = 20 * MILLIS;
 /// Log indexes of a recovered history start above this one.
 const FORKED: LogIndex = LogIndex(1 << 40);
 
-/// A group that lost its majority. `heir` is its most up-to-date survivor.
+/// A group that lost its majority, and its most up-to-date surviving replica.
 #[derive(Debug)]
 struct Lost {
     group: GroupId,
     history: HistoryId,
-    heir: NodeId,
+    survivor: NodeId,
     /// The values that each key may have after recovery. Unapplied and pending writes add alternatives.
     left: Vec<(Bytes, Vec<Option<Bytes>>)>,
 }
@@ -53,7 +53,7 @@ fn lost_groups(world: &World) -> Vec<Lost> {
             let is_fit = group.votes() && part.replicas.contains(&node.id()) && will_stay(world, node.id());
             is_fit.then_some((group, node.id()))
         });
-        let (best, heir) = survivors.max_by_key(|(group, _)| {
+        let (best, survivor) = survivors.max_by_key(|(group, _)| {
             let log = group.broadcast();
             (group.history(), group.view(), log.accepted_round(), log.len())
         })?;
@@ -66,7 +66,7 @@ fn lost_groups(world: &World) -> Vec<Lost> {
             (key, left)
         });
         let left = left.collect();
-        Some(Lost { group: part.group, history: best.history(), heir, left })
+        Some(Lost { group: part.group, history: best.history(), survivor, left })
     });
     lost.chain(lost_directory(world)).collect()
 }
@@ -84,11 +84,11 @@ fn pending_values(world: &World, key: u32) -> impl Iterator<Item = Option<Bytes>
 
 fn check_contents(sim: &mut Cluster, lost: &Lost) -> Check {
     for (key, left) in &lost.left {
-        let told = ask(sim, sim.world.auditor(), |core, now, due| {
+        let completion = ask(sim, sim.world.auditor(), |core, now, due| {
             core.submit(now, Operation::get(key.clone()), due)
         })?;
-        let Ok(Answer::Read { found, .. }) = &told.outcome else {
-            ensure!(false, Live, "group {} was recovered, and a read returned {told:?}", lost.group);
+        let Ok(Answer::Read { found, .. }) = &completion.outcome else {
+            ensure!(false, Live, "group {} was recovered, and a read returned {completion:?}", lost.group);
             continue;
         };
         let found = found.as_ref().map(|found| found.value.clone());
@@ -120,11 +120,10 @@ pub(crate) fn recover_lost(sim: &mut Cluster) -> Check {
         let mut done = false;
         for _ in 0..TRIES {
             let request = AdminRequest::Recover { group: lost.group, history: lost.history };
-            let told = ask(sim, auditor, |core, now, due| {
-                core.submit_admin(now, AdminTarget::Node(lost.heir), request, due)
+            let completion = ask(sim, auditor, |core, now, due| {
+                core.submit_admin(now, AdminTarget::Node(lost.survivor), request, due)
             })?;
-            done =
-                matches!(&told.outcome, Ok(Answer::Admin(reply)) if matches!(**reply, AdminReply::Done(_)));
+            done = matches!(&completion.outcome, Ok(Answer::Admin(reply)) if matches!(**reply, AdminReply::Done(_)));
             if done {
                 break;
             }
@@ -160,8 +159,8 @@ fn lost_directory(world: &World) -> Option<Lost> {
         let is_member = map.record(node.id()).is_some() && will_stay(world, node.id());
         is_member.then_some((node.id(), map.history))
     });
-    let (heir, history) = admitted.min().filter(|_| !is_left)?;
-    Some(Lost { group, history, heir, left: Vec::new() })
+    let (survivor, history) = admitted.min().filter(|_| !is_left)?;
+    Some(Lost { group, history, survivor, left: Vec::new() })
 }
 
 /// Submits a request through the client on host `at`, and runs until it completes.
@@ -173,14 +172,14 @@ pub(crate) fn ask(
     let (now, clock) = (sim.world.now(), sim.world.hosts[at].clock);
     let asked = sim.world.hosts[at]
         .client_mut()
-        .and_then(|core| ask(core, clock.at(now), clock.at(now + PATIENCE)).ok());
+        .and_then(|core| ask(core, clock.at(now), clock.at(now + TIMEOUT)).ok());
     sim.world.schedule_turn(at);
-    while sim.world.now() <= now + PATIENCE + SECONDS {
+    while sim.world.now() <= now + TIMEOUT + SECONDS {
         sim.pass(STEP)?;
         let Some(core) = sim.world.hosts[at].client_mut() else { continue };
-        while let Some(told) = core.poll_completion() {
-            if Some(told.op) == asked {
-                return Ok(told);
+        while let Some(completion) = core.poll_completion() {
+            if Some(completion.op) == asked {
+                return Ok(completion);
             }
         }
     }
@@ -195,21 +194,21 @@ fn begins_new_sessions(sim: &mut Cluster, lost: &Lost) -> Check {
     for at in clients {
         let value = value::encode(sim.world.record.history.next_value(), 8);
         let write = || Operation::put(key.clone(), value.clone());
-        let mut told = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
-        if matches!(told.outcome, Err(Error::HistoryForked { .. })) {
+        let mut completion = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+        if matches!(completion.outcome, Err(Error::HistoryForked { .. })) {
             sim.world.coverage.add("recovery", "told_forked", 1);
-            told = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+            completion = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
         }
         // The client may have opened a new session for an earlier write, and let it expire since.
-        let is_new = told.session.is_some_and(|(session, _)| session.index >= FORKED);
-        if is_new && matches!(told.outcome, Err(Error::SessionExpired { maybe_applied: false, .. })) {
-            told = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+        let is_new = completion.session.is_some_and(|(session, _)| session.index >= FORKED);
+        if is_new && matches!(completion.outcome, Err(Error::SessionExpired { maybe_applied: false, .. })) {
+            completion = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
         }
-        let session = told.session.map(|(session, _)| session.index);
+        let session = completion.session.map(|(session, _)| session.index);
         ensure!(
-            matches!(told.outcome, Ok(Answer::Applied { .. })) && session >= Some(FORKED),
+            matches!(completion.outcome, Ok(Answer::Applied { .. })) && session >= Some(FORKED),
             Definite,
-            "{} wrote to the recovered group {} and got {told:?}",
+            "{} wrote to the recovered group {} and got {completion:?}",
             sim.world.hosts[at].name,
             lost.group
         );

@@ -42,7 +42,7 @@ fn await_unlocked(sim: &mut Cluster) -> Check {
     Ok(())
 }
 
-/// After everything has healed: locks and expired keys disappear unaided, and the final state is read.
+/// Checks that the healed cluster releases locks and frees expired keys by itself, and then reads the final state.
 pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
     if sim.world.scenario.operations.is_none() || !are_all_live(&sim.world) {
         return Ok(());
@@ -58,9 +58,9 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
     user_at(sim, sim.world.auditor()).spawn(false, |mut io| async move {
         let appends = io.observed().appends;
         io.mix.patience = (10 * SECONDS, 10 * SECONDS);
-        io.insist(Workload::Counters, counters::audit()).await?;
-        io.insist(Workload::Bank, bank::audit()).await?;
-        io.insist(Workload::Appends, appends::audit(appends)).await?;
+        io.retry(Workload::Counters, counters::audit()).await?;
+        io.retry(Workload::Bank, bank::audit()).await?;
+        io.retry(Workload::Appends, appends::audit(appends)).await?;
         let backup = backups::take(&mut io, 16 << 10, 0, Rc::default()).await?;
         ensure!(backup.is_ok(), Live, "a backup of the healed cluster fails: {backup:?}");
         listings::list(&mut io, listings::PREFIX.into(), 0).await
@@ -78,7 +78,7 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
     check_watches(&sim.world)
 }
 
-/// Checks what the workloads have seen so far.
+/// Checks the history that the `--operations` workloads have recorded so far.
 pub(crate) fn check_operations(world: &World) -> Check {
     world.record.observed.borrow().check(&world.scenario, &world.record.references)
 }
@@ -101,7 +101,7 @@ fn for_each_gateway(sim: &mut Cluster, visit: impl Fn(&mut Driver) -> Check) -> 
     Ok(())
 }
 
-/// After everything has healed: every gateway serves, reads the final state, and frees its buffers.
+/// Checks that every gateway serves after healing, sees a correct final state, and frees its buffers.
 pub(super) fn settle_gateways(sim: &mut Cluster) -> Check {
     if sim.world.scenario.redis.is_none() || !are_all_live(&sim.world) {
         return Ok(());

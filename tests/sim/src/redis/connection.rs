@@ -114,13 +114,13 @@ impl Connection {
         Ok(replies)
     }
 
-    /// The reply to the last of these commands.
+    /// Sends a pipeline and returns its last reply.
     pub(super) async fn ask(&mut self, commands: Vec<Command>) -> Result<Reply, Violation> {
         Ok(self.pipeline(commands).await?.pop().expect("there is a command"))
     }
 
     /// Repeats a command while it gets `TRYAGAIN`.
-    pub(super) async fn insist(&mut self, command: Command) -> Result<Reply, Violation> {
+    pub(super) async fn retry(&mut self, command: Command) -> Result<Reply, Violation> {
         loop {
             match self.ask(vec![command.clone()]).await? {
                 Reply::Error(text) if text.starts_with("TRYAGAIN") => self.think().await,

@@ -38,7 +38,7 @@ type Task = Pin<Box<dyn Future<Output = Check>>>;
 struct Link {
     task: Option<Task>,
     socket: Rc<RefCell<Socket>>,
-    /// When its next piece of input arrives.
+    /// The time at which the client's next chunk of input arrives.
     sends_at: u64,
     received: Vec<u8>,
     /// When the oldest unanswered command reached the head of the pipeline.
@@ -150,7 +150,7 @@ impl Driver {
                 leaver = leaver.or((is_active && self.dice.chance(DISCONNECTS)).then_some(*id));
             }
         }
-        // A client disconnects when another one sends, so its own command may still be running.
+        // Disconnect the oldest connection rather than the sender, so that it may have a command in progress.
         if leaver.is_some()
             && let Some((id, _)) = self.links.pop_first()
         {

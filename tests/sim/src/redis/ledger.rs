@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
 
-/// Writes per tallied key. Each has two bits of a counter, or one letter of a string.
+/// The number of writes per counter or string. Each write owns two bits or one letter, so duplicates are visible.
 pub(super) const TALLY_WRITES: usize = 20;
-/// The keys of one connection's sequence.
+/// The number of keys to which each connection writes its ascending sequence.
 pub(super) const SEQUENCE_KEYS: usize = 4;
 
 /// A write's outcome, as known to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum WriteOutcome {
     Unknown,
     Applied,
     Never,
@@ -21,21 +21,21 @@ pub(super) enum Fate {
 /// The writes to one counter or string.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    pub(super) fates: Vec<Fate>,
-    /// How many writes each reply showed to have been applied.
+    pub(super) fates: Vec<WriteOutcome>,
+    /// The number of applied writes that each reply implied. Two replies must never imply the same number.
     pub(super) ranks: BTreeSet<i64>,
 }
 
 /// An atomic read of a sequence's keys.
 #[derive(Debug)]
-pub(super) struct Look {
+pub(super) struct SequenceRead {
     pub(super) sequence: usize,
     /// The number of the sequence's writes that preceded the read.
     pub(super) after: usize,
     pub(super) values: Vec<i64>,
 }
 
-/// A `SCAN` between two calls.
+/// The state of an unfinished `SCAN` iteration.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) cursor: String,
@@ -44,13 +44,13 @@ pub(super) struct Scan {
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// Writes so far in each series of tallied keys. The even ones are counters.
+    /// The number of writes to each series of keys. Even series hold counters, and odd ones strings.
     pub(super) lanes: [usize; 4],
     /// Keyed by the series (an index into `lanes`) and the key's number in it.
     pub(super) tallies: BTreeMap<(usize, usize), Tally>,
     /// Per connection, the key and outcome of each write. A write's value is its position, starting at 1.
-    pub(super) sequences: Vec<Vec<(usize, Fate)>>,
-    pub(super) looks: Vec<Look>,
+    pub(super) sequences: Vec<Vec<(usize, WriteOutcome)>>,
+    pub(super) looks: Vec<SequenceRead>,
     /// Keys that exist and are never deleted.
     pub(super) stable: BTreeSet<String>,
     pub(super) scans: Vec<Scan>,
@@ -61,14 +61,14 @@ impl Tally {
     /// Checks each write's outcome against how often it appears in the key's value.
     pub(super) fn check(&self, key: &str, times: impl Fn(usize) -> usize) -> Check {
         for slot in 0..TALLY_WRITES {
-            let (fate, times) = (self.fates.get(slot).copied().unwrap_or(Fate::Never), times(slot));
+            let (fate, times) = (self.fates.get(slot).copied().unwrap_or(WriteOutcome::Never), times(slot));
             ensure!(
-                fate != Fate::Never || times == 0,
+                fate != WriteOutcome::Never || times == 0,
                 Definite,
                 "write {slot} to {key} failed, but was applied"
             );
             ensure!(
-                times == 1 || times == 0 && fate != Fate::Applied,
+                times == 1 || times == 0 && fate != WriteOutcome::Applied,
                 Counter,
                 "write {slot} to {key} is {fate:?}, and was applied {times} times"
             );
@@ -92,15 +92,20 @@ impl Ledger {
 
     /// A read that sees a connection's write must see all of its earlier acknowledged writes, and no failed one.
     pub(crate) fn check(&self) -> Check {
-        for look @ Look { sequence, after, values } in &self.looks {
+        for look @ SequenceRead { sequence, after, values } in &self.looks {
             let writes = &self.sequences[*sequence];
             let newest = values.iter().map(|value| *value as usize).fold(*after, usize::max);
             for (key, value) in values.iter().map(|value| *value as usize).enumerate() {
                 let is_possible = value == 0
-                    || writes.get(value - 1).is_some_and(|(of, fate)| *of == key && *fate != Fate::Never);
+                    || writes
+                        .get(value - 1)
+                        .is_some_and(|(of, fate)| *of == key && *fate != WriteOutcome::Never);
                 ensure!(is_possible, Definite, "{look:?} found the failed write {value}");
-                let missed =
-                    writes.iter().take(newest).skip(value).any(|write| *write == (key, Fate::Applied));
+                let missed = writes
+                    .iter()
+                    .take(newest)
+                    .skip(value)
+                    .any(|write| *write == (key, WriteOutcome::Applied));
                 ensure!(!missed, Linearizable, "{look:?} missed an earlier write to its key {key}");
             }
         }

@@ -1,9 +1,9 @@
-//! What Redis clients do, and what their replies must be.
+//! The Redis clients' workloads, and the checks on their replies.
 
 use haystack_resp::Reply;
 
 use super::connection::{Command, Connection, command, unexpected};
-use super::ledger::{Fate, Look, SEQUENCE_KEYS, Scan, TALLY_WRITES};
+use super::ledger::{SEQUENCE_KEYS, Scan, SequenceRead, TALLY_WRITES, WriteOutcome};
 use crate::check::{Check, Violation, ensure};
 
 /// Keys that are always written and deleted together.
@@ -28,14 +28,14 @@ fn transaction(lines: impl IntoIterator<Item = String>) -> Vec<Command> {
         .concat()
 }
 
-fn fate(reply: &Reply) -> Result<Fate, Violation> {
+fn fate(reply: &Reply) -> Result<WriteOutcome, Violation> {
     let definite = ["TRYAGAIN", "OOM", "ERR the script had no effect: aborted"];
     match reply {
-        Reply::Error(text) if text.starts_with("UNCERTAIN") => Ok(Fate::Unknown),
-        Reply::Error(text) if definite.iter().any(|start| text.starts_with(start)) => Ok(Fate::Never),
+        Reply::Error(text) if text.starts_with("UNCERTAIN") => Ok(WriteOutcome::Unknown),
+        Reply::Error(text) if definite.iter().any(|start| text.starts_with(start)) => Ok(WriteOutcome::Never),
         Reply::Error(_) => Err(unexpected(reply)),
-        Reply::NilArray => Ok(Fate::Never),
-        _ => Ok(Fate::Applied),
+        Reply::NilArray => Ok(WriteOutcome::Never),
+        _ => Ok(WriteOutcome::Applied),
     }
 }
 
@@ -55,7 +55,7 @@ fn number(reply: &Reply) -> Result<i64, Violation> {
 fn numbers(reply: &Reply) -> Result<Option<Vec<i64>>, Violation> {
     match reply {
         Reply::Array(items) => items.iter().map(number).collect::<Result<_, _>>().map(Some),
-        _ if fate(reply)? != Fate::Applied => Ok(None),
+        _ if fate(reply)? != WriteOutcome::Applied => Ok(None),
         _ => Err(unexpected(reply)),
     }
 }
@@ -99,7 +99,7 @@ async fn tally(io: &mut Connection) -> Check {
         let count = io.ledger().lanes[lane];
         let (id, slot) = ((lane, count / TALLY_WRITES), count % TALLY_WRITES);
         io.ledger().lanes[lane] += 1;
-        io.ledger().tallies.entry(id).or_default().fates.push(Fate::Unknown);
+        io.ledger().tallies.entry(id).or_default().fates.push(WriteOutcome::Unknown);
         let (key, amount) = (format!("t/{lane}/{}", id.1), 1_i64 << (2 * slot));
         let line = match (lane % 2, slot) {
             (0, 0) => format!("INCR {key}"),
@@ -117,7 +117,7 @@ async fn tally(io: &mut Connection) -> Check {
     let replies = io.pipeline(commands).await?;
     for (at, id, slot) in writes {
         let (reply, mut known) = (&replies[at], fate(&replies[at])?);
-        if known == Fate::Applied {
+        if known == WriteOutcome::Applied {
             let value = number(reply)?;
             let rank = if id.0 % 2 == 0 { value.count_ones().into() } else { value };
             let is_new = io.ledger().tallies.entry(id).or_default().ranks.insert(rank);
@@ -131,10 +131,12 @@ async fn tally(io: &mut Connection) -> Check {
             && let Some(start) = text.find("HAYSTACK.RESOLVE")
             && io.dice.chance(700_000)
         {
-            let (resolved, name) = match io.insist(command(&text[start..])).await? {
-                Reply::Integer(0) => (Fate::Never, "resolved_never"),
-                Reply::Integer(1) => (Fate::Applied, "resolved_applied"),
-                reply if fate(&reply)? == Fate::Unknown => (Fate::Unknown, "resolved_expired"),
+            let (resolved, name) = match io.retry(command(&text[start..])).await? {
+                Reply::Integer(0) => (WriteOutcome::Never, "resolved_never"),
+                Reply::Integer(1) => (WriteOutcome::Applied, "resolved_applied"),
+                reply if fate(&reply)? == WriteOutcome::Unknown => {
+                    (WriteOutcome::Unknown, "resolved_expired")
+                }
                 reply => return Err(unexpected(&reply)),
             };
             io.ledger().count(name);
@@ -156,7 +158,7 @@ async fn extend_sequence(io: &mut Connection, sequence: usize) -> Check {
     let mut commands = Vec::new();
     for value in first + 1..=after {
         let key = io.dice.index(SEQUENCE_KEYS);
-        io.ledger().sequences[sequence].push((key, Fate::Unknown));
+        io.ledger().sequences[sequence].push((key, WriteOutcome::Unknown));
         commands.push(command(&format!("SET o/{sequence}/{key} {value}")));
     }
     commands.push(command(&format!("MGET {}", sequence_keys(sequence))));
@@ -165,14 +167,19 @@ async fn extend_sequence(io: &mut Connection, sequence: usize) -> Check {
     for (write, reply) in ledger.sequences[sequence][first..].iter_mut().zip(&replies) {
         write.1 = fate(reply)?;
     }
-    ledger.looks.extend(numbers(&replies[after - first])?.map(|values| Look { sequence, after, values }));
+    ledger.looks.extend(numbers(&replies[after - first])?.map(|values| SequenceRead {
+        sequence,
+        after,
+        values,
+    }));
     Ok(())
 }
 
 async fn read_sequence(io: &mut Connection, sequence: usize) -> Result<bool, Violation> {
-    let acknowledged = io.ledger().sequences[sequence].iter().rposition(|(_, fate)| *fate == Fate::Applied);
+    let acknowledged =
+        io.ledger().sequences[sequence].iter().rposition(|(_, fate)| *fate == WriteOutcome::Applied);
     let Some(values) = read(io, &sequence_keys(sequence)).await? else { return Ok(false) };
-    io.ledger().looks.push(Look { sequence, after: acknowledged.map_or(0, |at| at + 1), values });
+    io.ledger().looks.push(SequenceRead { sequence, after: acknowledged.map_or(0, |at| at + 1), values });
     Ok(true)
 }
 
@@ -196,7 +203,7 @@ async fn group(io: &mut Connection) -> Check {
         }
     };
     let reply = io.ask(vec![command(&line)]).await?;
-    if fate(&reply)? == Fate::Applied && whole > 0 {
+    if fate(&reply)? == WriteOutcome::Applied && whole > 0 {
         ensure!([0, whole].contains(&number(&reply)?), Linearizable, "{line} returned {reply:?}");
     }
     Ok(())
@@ -210,7 +217,7 @@ async fn transfer(io: &mut Connection) -> Check {
         0 => transaction([format!("DECR {from}"), format!("INCR {to}")]),
         1 | 2 => vec![script("EVAL", TRANSFER, &format!("2 {from} {to} -1 1"))],
         _ => {
-            // If only WATCH fails, EXEC must fail too.
+            // The reply to WATCH is ignored on purpose: if WATCH failed, the gateway must fail the EXEC.
             let reads = ["WATCH", "MGET"].map(|name| command(&format!("{name} {from} {to}")));
             match numbers(&io.ask(reads.into()).await?)?.as_deref() {
                 Some([moved, kept]) if moved + kept == 0 && *moved != 0 => {
@@ -246,7 +253,7 @@ async fn scan(io: &mut Connection) -> Check {
         3 => format!("DEL {key}.brief"),
         _ => return continue_scan(io).await.map(drop),
     };
-    if fate(&io.ask(vec![command(&line)]).await?)? == Fate::Applied && !line.contains("brief") {
+    if fate(&io.ask(vec![command(&line)]).await?)? == WriteOutcome::Applied && !line.contains("brief") {
         io.ledger().stable.insert(key);
     }
     Ok(())
@@ -259,7 +266,7 @@ async fn continue_scan(io: &mut Connection) -> Result<bool, Violation> {
         begun.unwrap_or_else(|| Scan { cursor: "0".to_owned(), missing: io.ledger().stable.clone() });
     let line = format!("SCAN {} MATCH s/* COUNT {}", scan.cursor, io.dice.magnitude(1, 30));
     let reply = io.ask(vec![command(&line)]).await?;
-    if fate(&reply)? == Fate::Applied {
+    if fate(&reply)? == WriteOutcome::Applied {
         let Reply::Array(parts) = &reply else { return Err(unexpected(&reply)) };
         let [cursor, Reply::Array(keys)] = &parts[..] else { return Err(unexpected(&reply)) };
         scan.missing.retain(|key| !keys.iter().any(|found| matches!(found, Reply::Bulk(it) if it == key)));
@@ -276,13 +283,13 @@ async fn continue_scan(io: &mut Connection) -> Result<bool, Violation> {
 
 /// Writes to a healed cluster, and checks its final state.
 pub(crate) async fn audit(mut io: Connection) -> Check {
-    while fate(&io.insist(command(&format!("DEL {GROUP}"))).await?)? != Fate::Applied {
+    while fate(&io.retry(command(&format!("DEL {GROUP}"))).await?)? != WriteOutcome::Applied {
         io.think().await;
     }
     let ids: Vec<_> = io.ledger().tallies.keys().copied().collect();
     for id @ (lane, count) in ids {
         let key = format!("t/{lane}/{count}");
-        let reply = io.insist(command(&format!("GET {key}"))).await?;
+        let reply = io.retry(command(&format!("GET {key}"))).await?;
         match &reply {
             Reply::Bulk(letters) if lane % 2 == 1 => io.ledger().tallies[&id]
                 .check(&key, |slot| letters.iter().filter(|letter| **letter == b'a' + slot as u8).count())?,

@@ -49,7 +49,7 @@ pub(crate) fn apply(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) 
     scenario.storm = dice.range(2 * SECONDS, 6 * SECONDS);
     scenario.strikes = dice.magnitude(40 * MILLIS, 600 * MILLIS);
     scenario.lasts = dice.magnitude(100 * MILLIS, 3 * SECONDS);
-    // Shorter than a daemon's, so that the faults still hit the proposal and the grants.
+    // Shorter than the default delay, so that the bootstrap happens during the fault phase.
     scenario.bootstrap_delay = Duration::from_millis(if dice.coin() { 300 } else { 0 });
     scenario.at_leader = 0;
     let loss = if dice.coin() { 400_000 } else { dice.magnitude(1_000, 400_000) as Ppm };

@@ -130,7 +130,7 @@ faults! {
     Blackout = "blackout",
     /// Power is lost during a start, a write, a checkpoint, or a change of views.
     AimedCut = "aimed_cut",
-    /// A sync fails, and leaves its pages readable.
+    /// An fsync fails, but the unsynced data stays readable in the page cache.
     FailedSync = "failed_sync",
     /// A disk has little or no space left.
     FullDisk = "full_disk",

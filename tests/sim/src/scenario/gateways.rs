@@ -21,12 +21,12 @@ pub(crate) struct Gateways {
     pub(crate) interrupts: Ppm,
 }
 
-/// The first client stays a native one, and the others become gateways.
+/// Turns all clients but the first into Redis gateways.
 pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let dice = &mut Dice::new(seed, "redis");
     let (gateways, connections) = (dice.range(2, 3), dice.range(2, 6));
     (scenario.load.clients, scenario.load.think) = (1 + gateways as usize, 4 * scenario.load.think);
-    // A transaction locks its partitions one after the other, and must be able to succeed.
+    // The timeout must allow for a transaction that locks its partitions one at a time.
     let least = 40 * scenario.network.link_delay.1;
     scenario.redis = Some(Gateways {
         connections,

@@ -52,7 +52,7 @@ pub(crate) struct Mix {
     pub(crate) think: u64,
     /// The range of request timeouts.
     pub(crate) patience: (u64, u64),
-    /// The share of transactions that are sent as plain operations, of those that can be.
+    /// The probability that a transaction is sent as its equivalent plain operation, if it has one.
     pub(crate) plain: Ppm,
     /// The share of unknown outcomes that are resolved.
     pub(crate) resolve: Ppm,
@@ -102,7 +102,7 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
     prepare_cluster(dice, scenario, enabled);
 }
 
-/// Keeps the cluster within what feature level 3 guarantees, and adds splits and short sessions.
+/// Disables the faults under which feature level 3 gives no guarantees, and adds splits and short session timeouts.
 pub(crate) fn prepare_cluster(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     // A forced recovery voids the guarantees.
     scenario.losses = Losses::Minority;

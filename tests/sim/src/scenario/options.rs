@@ -20,7 +20,7 @@ pub struct Options {
     pub at_most: Vec<AtMost>,
     /// The kind of scenario to generate.
     pub profile: Profile,
-    /// Whether the daemons are durable, or are converted.
+    /// Whether the daemons run in durable mode, from the start or after a conversion from memory mode.
     pub durable: bool,
     /// Whether clients use the operations of feature level 3 too.
     pub operations: bool,
@@ -131,7 +131,7 @@ impl FromStr for AtMost {
         });
         found.ok_or_else(|| {
             let names: Vec<_> = known().map(Size::name).collect();
-            format!("{text} is not one of these with a number, as in founders=3: {}", names.join(", "))
+            format!("{text} is not NAME=NUMBER, as in founders=3; valid names: {}", names.join(", "))
         })
     }
 }

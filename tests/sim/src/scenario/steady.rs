@@ -12,7 +12,7 @@ use super::{Load, Losses, MILLIS, SECONDS, Scenario};
 
 /// The duration of the workload.
 const LASTS: u64 = 60 * SECONDS;
-/// Each client waits `THINK` nanoseconds between operations, on average.
+/// The number of clients. Each waits `THINK` nanoseconds between operations, on average.
 const CLIENTS: usize = 4;
 const THINK: u64 = 40 * MILLIS;
 

@@ -1,4 +1,4 @@
-//! Gives the daemons of any scenario disks, and the faults that come with them.
+//! Adds durable storage and disk faults to any scenario.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const FAULTS: [(Fault, u32); 9] = [
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Storage {
     pub(crate) limits: StorageLimits,
-    /// The chance that a host in memory mode is converted when it starts.
+    /// The probability that a memory-mode host switches to durable mode when it starts.
     pub(crate) conversion: Ppm,
     /// Whether the wall clock is set.
     pub(crate) has_clock: bool,

@@ -29,7 +29,7 @@ const DIVERGING: [(Fault, u32); 13] = [
     (Fault::Clog, 4),
 ];
 
-/// Faults that tempt a deposed leader to answer reads, each with its maximum weight.
+/// Faults that could make a deposed leader serve stale reads, each with its maximum weight.
 const OUTLIVING: [(Fault, u32); 4] =
     [(Fault::Zombie, 12), (Fault::SlowNews, 4), (Fault::Depose, 2), (Fault::Pause, 2)];
 

@@ -35,7 +35,7 @@ const EVENTS_MAX: u32 = 50_000;
 /// How long a leader may consider a crashed peer alive: the leader may pause for five seconds and then receive old
 /// messages.
 const CRASH_DETECTION_MAX: u64 = 8_000 * MS;
-/// The same bound for networks that delay some messages by seconds.
+/// [`CRASH_DETECTION_MAX`] for networks that delay some messages by seconds.
 const LATE_CRASH_DETECTION_MAX: u64 = 14_000 * MS;
 /// The clients' retry interval.
 const RETRY: u64 = 300 * MS;
@@ -236,7 +236,7 @@ impl ViewSim {
 
     fn check_views(&mut self, who: &str, at: usize) -> Check {
         let Some(group) = &self.hosts[at].group else { return Ok(()) };
-        self.views.look(who, group)?;
+        self.views.check(who, group)?;
         if group.votes() {
             self.voted[at] = Some(group.view());
         }
@@ -318,7 +318,7 @@ impl ViewSim {
         let group = self.hosts[at].group.as_ref();
         let counter = match message {
             ViewMessage::Ask { .. } if group.is_some_and(|group| !group.votes()) && to.len() > 1 => {
-                "learners left alone that asked"
+                "view queries by orphaned learners"
             }
             ViewMessage::Needless { .. } => "learners told that their stop-sign was lost",
             ViewMessage::Begun { leader: None, .. } => "stragglers told",
@@ -542,10 +542,10 @@ impl Harness for ViewSim {
                 self.trace(|| format!("{at} retires by {by:?}"));
                 let learner = self.hosts[at].group.as_ref().is_some_and(|group| !group.votes());
                 let counter = match (&by, learner) {
-                    (None, true) => "learners that let go by themselves or by the map",
-                    (None, false) => "voters made needless by the map",
-                    (Some(_), true) => "learners let go by a later view",
-                    (Some(_), false) => "voters let go by a later view",
+                    (None, true) => "learners dropped by themselves or by the map",
+                    (None, false) => "voters dropped by the map",
+                    (Some(_), true) => "learners dropped by a later view",
+                    (Some(_), false) => "voters dropped by a later view",
                 };
                 self.coverage.add("views", counter, 1);
                 self.count_broadcast(at);

@@ -51,7 +51,7 @@ impl Daemon {
     /// Queues a write of the identity file.
     pub(crate) fn write(&mut self, record: Record) -> Lsn {
         let Record::Life { lsn, bytes, .. } = record;
-        let grant = Life::decode(&bytes).expect("a node writes what it can read").grant;
+        let grant = Life::decode(&bytes).expect("the node wrote a valid identity file").grant;
         if let Grant::Granted { list, by } = grant
             && by == self.node.id()
             && !self.granted.contains(&list)

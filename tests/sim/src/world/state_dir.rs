@@ -14,7 +14,7 @@ use crate::check::medium::Ledger;
 #[derive(Debug)]
 pub(crate) struct StateDir {
     pub(crate) files: Disk,
-    /// Whether the host is configured as durable. A converted host stays so.
+    /// Whether the host is configured for durable mode. It never switches back.
     pub(crate) is_durable: bool,
     /// The durable node that ran here last, with the promises and acknowledgements that it has sent.
     pub(crate) ledger: Option<Ledger>,
@@ -45,7 +45,7 @@ impl StateDir {
         self.life()?.grant.cluster()
     }
 
-    /// Replaces the identity file. A running daemon repeats that until it succeeds, so no fault applies.
+    /// Replaces the identity file, bypassing disk faults because a real daemon retries until the write succeeds.
     pub(crate) fn write_identity(&mut self, bytes: &[u8]) {
         let files = &mut self.files;
         let faults = (files.capacity, files.fails_sync, files.fuse.take());

@@ -10,15 +10,21 @@ use haystack_wire::message::data::{
 use haystack_wire::slot::slot_of;
 
 use super::transaction::evaluate;
-use super::{Model, Wants};
+use super::{Model, SessionOp};
 
 impl Model {
-    /// Applies a call. Subscriptions and freeing change nothing that clients can read.
+    /// Applies a call. Watch subscriptions and the freeing of expired keys do not affect readable state.
     pub(super) fn call(&mut self, index: u64, call: Call) {
         let is_own = |key: &Bytes| slot_of(key) <= self.last;
         match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
-                self.numbered(index, session, seq, Some(ack_below), Wants::Execute(&transaction, &remote));
+                self.numbered(
+                    index,
+                    session,
+                    seq,
+                    Some(ack_below),
+                    SessionOp::Execute(&transaction, &remote),
+                );
             }
             Call::Prepare { id, keys, .. } => {
                 let is_free = |key| self.locks.get(key).is_none_or(|(holder, _)| *holder == id);
@@ -34,7 +40,7 @@ impl Model {
                 }
             }
             Call::Recover { id } if id.home <= self.last => {
-                match self.numbered(index, id.session, id.seq, None, Wants::Fence(id.home)) {
+                match self.numbered(index, id.session, id.seq, None, SessionOp::Fence(id.home)) {
                     Outcome::Executed { .. } => self.rare.recovered_commits += 1,
                     _ => self.rare.recovered_aborts += 1,
                 }
@@ -48,7 +54,7 @@ impl Model {
         }
     }
 
-    /// The positions of a session's remembered decisions that have updates.
+    /// The log indexes of a session's cached transaction decisions that contain updates.
     pub(super) fn decisions(&self, session: SessionId) -> impl Iterator<Item = LogIndex> {
         let replies = self.sessions.get(&session).into_iter().flat_map(|session| session.replies.values());
         replies.filter_map(|(_, reply)| match reply {

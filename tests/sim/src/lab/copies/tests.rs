@@ -41,7 +41,7 @@ fn stop_load(sim: &mut Cluster) {
     sim.pass(SECONDS).unwrap();
 }
 
-/// The records of the cluster on these hosts, once each partition has a leader and all its replicas there.
+/// Waits until every partition has a leader and all its replicas on `hosts`, and returns the stored records.
 fn await_records(sim: &mut Cluster, hosts: &Range<usize>) -> Records {
     let records = |world: &World| {
         let ids: Vec<NodeId> = hosts.clone().map(|at| world.id_at(at)).collect::<Option<_>>()?;
@@ -111,7 +111,7 @@ fn recover(sim: &mut Cluster, group: GroupId, hosts: &[usize], fallback: usize) 
 }
 
 #[test]
-fn a_clone_is_refused_whether_or_not_it_lacks_writes() {
+fn cloned_node_is_rejected_whether_stale_or_up_to_date() {
     for seed in 0..8 {
         let mut sim = start(seed, 3, 1);
         sim.world.scenario.shape.joiners[0].seeds = vec![1];
@@ -139,7 +139,7 @@ fn a_clone_is_refused_whether_or_not_it_lacks_writes() {
     }
 }
 
-/// Damage gives each copy a new id, which no peer would object to.
+/// A damaged copy gets a new node ID, so peers cannot detect it as a duplicate.
 #[test]
 fn damaged_copies_do_not_join_the_original() {
     let mut sim = start(1, 3, 3);
@@ -204,7 +204,7 @@ fn fork_uses_the_newest_disk_image_despite_power_cuts() {
 }
 
 #[test]
-fn a_fork_does_not_join_an_original_that_its_seeds_name() {
+fn forked_cluster_does_not_join_the_original_listed_in_its_seeds() {
     let mut sim = start(1, 3, 1);
     sim.world.scenario.shape.joiners[0].seeds = vec![1];
     take_image(&mut sim, 3);
@@ -214,7 +214,8 @@ fn a_fork_does_not_join_an_original_that_its_seeds_name() {
     assert!(waits_for(&sim.world, 3).contains("belongs to the original cluster"));
 }
 
-/// The newest image exposes the other two as rolled back. They predate a split, and the recovery has to use them.
+/// Two of three disks are rolled back to before a split. The third node detects that, so their data is quarantined, and
+/// forced recovery must read it from there.
 #[test]
 fn recovery_uses_the_quarantine_after_all_disks_are_reverted() {
     for seed in 0..4 {
@@ -241,7 +242,7 @@ fn recovery_uses_the_quarantine_after_all_disks_are_reverted() {
     }
 }
 
-/// The newest image is too close to the others for its witness records to expose them.
+/// Two of three disks are rolled back by 150 ms, too little for the third node's witness records to detect reliably.
 #[test]
 fn a_replica_that_an_older_majority_contradicts_is_quarantined_and_rebuilt() {
     let mut rebuilt = 0;
@@ -277,7 +278,7 @@ fn a_replica_that_an_older_majority_contradicts_is_quarantined_and_rebuilt() {
 }
 
 #[test]
-fn a_copy_with_the_same_inode_numbers_needs_a_claim() {
+fn disk_copy_with_identical_inodes_requires_storage_claim() {
     let sim = start(1, 3, 0);
     let mut copy = sim.world.disks[0].files.synced();
     copy.formatted += 1_000;
@@ -296,7 +297,7 @@ fn files_restored_in_place_do_not_vote_until_all_witnesses_have_answered() {
     [0, 1].into_iter().for_each(|at| sim.world.kill(at));
     restore_files(&mut sim, 0, &image);
     sim.world.roster.rolled_back.extend(old);
-    sim.world.write_off(0);
+    sim.world.mark_damaged(0);
     for _ in 0..2 {
         [0, 2].into_iter().for_each(|at| sim.world.restart(at));
         sim.pass(5 * SECONDS).unwrap();
@@ -317,11 +318,11 @@ fn restored_node_gets_confirmation_from_a_peer_at_a_new_address() {
     sim.pass(SECONDS).unwrap();
     sim.world.hosts[2].home = moved(sim.world.hosts[2].home, 1);
     sim.world.restart(2);
-    sim.await_state("it is ready", |world| node_at(world, 0).readiness().is_ok()).unwrap();
+    sim.await_state("the node is ready", |world| node_at(world, 0).readiness().is_ok()).unwrap();
 }
 
 #[test]
-fn current_files_restored_in_place_are_confirmed_once() {
+fn up_to_date_restored_files_need_peer_confirmation_only_once() {
     let mut sim = start(1, 3, 0);
     let ids = original_ids(&sim.world);
     sim.cut_power(&[0, 1, 2]);
@@ -343,7 +344,7 @@ fn damage_to_both_the_identity_file_and_the_data_heals() {
     for (seed, rot, kind) in [(0, Rot::Flip, "wal"), (1, Rot::Flip, "manifest"), (2, Rot::Lose, "data")] {
         let mut sim = start(seed, 3, 0);
         sim.cut_power(&[0]);
-        sim.world.write_off(0);
+        sim.world.mark_damaged(0);
         for path in sim.world.disks[0].data_files().iter().filter(|path| path.contains(kind)) {
             sim.world.disks[0].files.rot(path, rot, 30).unwrap();
         }
@@ -354,11 +355,11 @@ fn damage_to_both_the_identity_file_and_the_data_heals() {
 }
 
 #[test]
-fn nodes_that_have_all_lost_their_identity_bootstrap_nothing() {
+fn no_new_cluster_forms_when_all_identity_files_are_lost() {
     let mut sim = start(1, 3, 0);
     sim.cut_power(&[0, 1, 2]);
     for at in 0..3 {
-        sim.world.write_off(at);
+        sim.world.mark_damaged(at);
         [IDENTITY, "data/manifest"]
             .iter()
             .for_each(|path| sim.world.disks[at].files.rot(path, Rot::Flip, 30).unwrap());

@@ -41,7 +41,7 @@ fn gauge(world: &World, at: usize, name: &str) -> u64 {
     metrics.gauges.iter().chain(&metrics.counters).find(|of| of.counter.name == name).unwrap().counter.count
 }
 
-/// These steps cover the first start, the bootstrap, the first checkpoints and a recycled segment.
+/// The power cuts cover the first start, the bootstrap, the first checkpoints and the reuse of a log segment.
 #[test]
 fn a_single_node_survives_a_power_cut_at_every_step() {
     let mut checkpoints = 0;
@@ -63,7 +63,7 @@ fn initial_member_without_identity_does_not_bootstrap_after_the_cluster_is_lost(
     let mut sim = start(1, scenario(3, 1));
     sim.cut_power(&[0, 1, 2]);
     for at in sim.world.founders() {
-        sim.world.write_off(at);
+        sim.world.mark_damaged(at);
         for path in sim.world.disks[at].data_files().into_iter().chain((at == 0).then(|| IDENTITY.to_owned()))
         {
             sim.world.disks[at].files.rot(&path, Rot::Flip, 30).unwrap();
@@ -74,20 +74,20 @@ fn initial_member_without_identity_does_not_bootstrap_after_the_cluster_is_lost(
 }
 
 #[test]
-fn any_damage_to_any_file_of_one_node_heals() {
+fn cluster_repairs_any_file_corruption_on_one_node() {
     for (seed, rot) in (0..).zip(Rot::ALL) {
         for kind in [IDENTITY, "manifest", "checkpoint", "wal"] {
             let mut sim = start(seed, scenario(3, 1));
             let old = sim.world.id_at(0);
             sim.cut_power(&[0]);
-            sim.world.write_off(0);
+            sim.world.mark_damaged(0);
             let files = [sim.world.disks[0].data_files(), vec![IDENTITY.to_owned()]].concat();
             for path in files.iter().filter(|path| path.contains(kind)) {
                 let offset = if kind == "wal" { SEGMENT / 2 } else { 30 };
                 sim.world.disks[0].files.rot(path, rot, offset).unwrap();
             }
             finish(&mut sim).unwrap_or_else(|violation| panic!("{rot:?} in {kind}: {violation}"));
-            // A file of one sector cannot be misdirected.
+            // A misdirected write has no effect on a file of only one sector.
             if rot != Rot::Misdirect {
                 assert_eq!(
                     sim.world.id_at(0) == old,
@@ -104,7 +104,7 @@ fn any_damage_to_any_file_of_one_node_heals() {
 }
 
 #[test]
-fn a_segment_is_read_up_to_any_kind_of_damage() {
+fn damaged_log_segment_is_readable_up_to_the_damage() {
     let mut scenario = scenario(3, 1);
     scenario.storage.as_mut().unwrap().limits =
         StorageLimits { segment: 4 << 20, ..StorageLimits::default() };
@@ -136,7 +136,7 @@ fn a_node_that_was_removed_while_down_joins_again() {
     sim.pass(30 * SECONDS).unwrap();
     submit_order(&mut sim, &Order::Remove { node, accept_data_loss: false }).unwrap();
     sim.world.start_at(0, sim.world.now());
-    sim.await_state("it has a new id", |world| world.id_at(0).is_some_and(|new| new != node)).unwrap();
+    sim.await_state("the node has a new ID", |world| world.id_at(0).is_some_and(|new| new != node)).unwrap();
     finish(&mut sim).unwrap();
 }
 
@@ -165,7 +165,8 @@ fn a_node_that_was_removed_before_a_forced_recovery_joins_again() {
     sim.world.restart(survivor);
     sim.pass(5 * SECONDS).unwrap();
     sim.world.start_at(removed, sim.world.now());
-    sim.await_state("it has a new id", |world| world.id_at(removed).is_some_and(|new| new != node)).unwrap();
+    sim.await_state("the node has a new ID", |world| world.id_at(removed).is_some_and(|new| new != node))
+        .unwrap();
 }
 
 #[test]
@@ -188,7 +189,7 @@ fn a_stalled_leader_hands_over_and_exits() {
     assert!(await_write(&mut sim).unwrap() < SECONDS, "the followers are a majority");
     sim.pass(4 * SECONDS).unwrap();
     assert_ne!(sim.world.leading_host(), at);
-    sim.await_state("it exits", |world| world.coverage.get("storage", "exit_stalled") == 1).unwrap();
+    sim.await_state("the node exits", |world| world.coverage.get("storage", "exit_stalled") == 1).unwrap();
     finish(&mut sim).unwrap();
 }
 
@@ -197,11 +198,11 @@ fn a_leader_whose_background_lane_hangs_hands_over_and_exits() {
     let mut sim = start(1, scenario(3, 1));
     let at = sim.world.leading_host();
     sim.world.hosts[at].stalls_background = true;
-    sim.await_state("it reports a stall", |world| gauge(world, at, "disk_stalled") == 1).unwrap();
+    sim.await_state("the node reports a stall", |world| gauge(world, at, "disk_stalled") == 1).unwrap();
     sim.pass(2 * SECONDS).unwrap();
     assert_ne!(sim.world.leading_host(), at);
     assert!(await_write(&mut sim).unwrap() < SECONDS);
-    sim.await_state("it exits", |world| world.coverage.get("storage", "exit_stalled") == 1).unwrap();
+    sim.await_state("the node exits", |world| world.coverage.get("storage", "exit_stalled") == 1).unwrap();
     sim.world.hosts[at].stalls_background = false;
     finish(&mut sim).unwrap();
 }
@@ -290,7 +291,7 @@ fn disk_use_and_writes_are_bounded_with_1024_groups() {
 }
 
 #[test]
-fn a_node_starts_on_a_disk_that_others_have_filled() {
+fn node_starts_on_a_disk_filled_by_other_programs() {
     let mut sim = start(1, scenario(1, 1));
     sim.cut_power(&[0]);
     sim.world.disks[0].files.remove("data/manifest.next").unwrap();
@@ -311,12 +312,12 @@ fn a_removed_node_gives_up_its_id_on_a_full_disk() {
     assert!(submit_request(&mut sim, target, &request).unwrap());
     sim.world.disks[0].files.capacity = sim.world.disks[0].files.used_bytes();
     sim.heal(|_| true);
-    sim.await_state("it exits", |world| world.coverage.get("storage", "exit_removed") == 1).unwrap();
+    sim.await_state("the node exits", |world| world.coverage.get("storage", "exit_removed") == 1).unwrap();
     finish(&mut sim).unwrap();
 }
 
 #[test]
-fn the_reserve_for_checkpoints_survives_a_restart() {
+fn disk_space_reserved_for_checkpoints_survives_a_restart() {
     let mut scenario = growing();
     (scenario.shape.founders, scenario.shape.degree, scenario.shape.partitions) = (1, 1, 16);
     scenario.storage.iter_mut().for_each(|storage| storage.limits.log_min = 2 << 20);
@@ -341,7 +342,7 @@ fn damaged_checkpoint_gives_the_node_a_new_id_in_a_mixed_version_cluster() {
     sim.pass(5 * SECONDS).unwrap();
     let old = sim.world.id_at(0);
     sim.cut_power(&[0]);
-    sim.world.write_off(0);
+    sim.world.mark_damaged(0);
     for path in sim.world.disks[0].data_files().iter().filter(|path| path.contains("checkpoint")) {
         sim.world.disks[0].files.rot(path, Rot::Flip, 30).unwrap();
     }
@@ -372,7 +373,7 @@ fn an_older_release_refuses_to_inspect_a_higher_feature_level() {
     assert_eq!(result.err(), Some(storage::Error::Newer { path: DATA.to_owned() }));
 }
 
-/// Requires that a start on a copy of this disk, with some files lost, is refused and changes nothing.
+/// Asserts that a node refuses to start, and modifies nothing, on a copy of its disk that lacks the files of `kind`.
 fn assert_refuses_without(world: &World, at: usize, kind: &str) {
     let mut disk = world.disks[at].files.synced();
     for path in world.disks[at].data_files().iter().filter(|path| path.contains(kind)) {
@@ -390,7 +391,7 @@ fn the_only_replica_keeps_its_log_when_its_checkpoint_is_missing() {
     scenario.shape.degree = 1;
     let mut sim = start(1, scenario);
     let at = sim.world.leading_host();
-    sim.await_state("it has checkpoints", |world| gauge(world, at, "checkpoints") > 3).unwrap();
+    sim.await_state("the node has checkpoints", |world| gauge(world, at, "checkpoints") > 3).unwrap();
     sim.cut_power(&[at]);
     assert_refuses_without(&sim.world, at, "checkpoint");
 }
@@ -399,14 +400,14 @@ fn the_only_replica_keeps_its_log_when_its_checkpoint_is_missing() {
 fn a_single_node_still_refuses_damage_after_its_identity_file_was_rebuilt() {
     let mut sim = start(1, scenario(1, 1));
     sim.cut_power(&[0]);
-    sim.world.write_off(0);
+    sim.world.mark_damaged(0);
     sim.world.disks[0].files.rot(IDENTITY, Rot::Lose, 0).unwrap();
     await_write(&mut sim).unwrap();
     sim.cut_power(&[0]);
     assert_refuses_without(&sim.world, 0, "wal");
 }
 
-/// The segments are recycled, and hold torn and repeated batches.
+/// The log's segments have been reused, and contain torn and duplicate batches.
 #[test]
 fn the_whole_log_is_read_without_its_manifest() {
     let mut sim = start(1, scenario(1, 2));

@@ -20,7 +20,7 @@ pub(super) fn quorum_loss(sim: &mut Cluster, watch: &mut Stopwatch) -> Check {
     let leader = current_leader(&sim.world, FIRST)?;
     let hub = (leader + 1) % sim.world.founders().end;
     keep_links(sim, |a, b| a == hub || b == hub);
-    watch.serves_in_time(sim, "everybody reaches one daemon only, which does not lead")
+    watch.serves_in_time(sim, "all daemons reach only one follower")
 }
 
 /// The leader is isolated, and the other daemons reach only a follower that lacks the newest entries.
@@ -32,7 +32,7 @@ pub(super) fn constrained(sim: &mut Cluster, watch: &mut Stopwatch) -> Check {
     sim.pass(150 * MILLIS)?;
     sim.world.net.reset_links(|_| true);
     keep_links(sim, |a, b| (a == hub || b == hub) && a != leader && b != leader);
-    watch.serves_in_time(sim, "everybody but the leader reaches one daemon only, which lacks entries")
+    watch.serves_in_time(sim, "the leader is isolated, and the others reach only a lagging follower")
 }
 
 /// The daemons are connected in a chain, with the leader at one end.
@@ -41,7 +41,7 @@ pub(super) fn chained(sim: &mut Cluster, watch: &mut Stopwatch) -> Check {
     let row = row_from(&sim.world, leader);
     let place = |at: usize| row.iter().position(|host| *host == at).unwrap_or(0);
     keep_links(sim, |a, b| place(a).abs_diff(place(b)) == 1);
-    watch.serves_in_time(sim, "each reaches only its neighbours in a row, which the leader ends")
+    watch.serves_in_time(sim, "the daemons form a chain with the leader at one end")
 }
 
 /// The leader's datagrams to its peers are dropped.
@@ -72,7 +72,7 @@ pub(super) fn duplicated_heartbeats(sim: &mut Cluster, watch: &mut Stopwatch) ->
     let kept = (leader + 1) % sim.world.founders().end;
     (sim.world.net.faults.duplication, sim.world.net.faults.reorder_window) = (1.0, Duration::from_millis(1));
     keep_links(sim, |a, b| (a != leader && b != leader) || a == kept || b == kept);
-    watch.serves_in_time(sim, "the leader keeps one link of four, over which everything comes twice")
+    watch.serves_in_time(sim, "the leader keeps one link of four, which duplicates every datagram")
 }
 
 /// The link between the leader and one of its two followers is cut.
@@ -80,7 +80,7 @@ pub(super) fn bridge_of_three(sim: &mut Cluster, watch: &mut Stopwatch) -> Check
     let leader = current_leader(&sim.world, FIRST)?;
     let bridge = (leader + 1) % sim.world.founders().end;
     keep_links(sim, |a, b| a == bridge || b == bridge);
-    watch.serves_through_each(sim, "the leader reaches the bridge, and the third daemon reaches that only")
+    watch.serves_through_each(sim, "the link between the leader and one follower is cut")
 }
 
 /// The link between the two followers is cut.

@@ -17,7 +17,7 @@ const ELECTION_TIMEOUT: u64 = 200 * MILLIS;
 /// The deadline for the first successful write after a fault (docs/internals/consensus.md#election).
 const WITHIN: u64 = 4 * ELECTION_TIMEOUT;
 /// How long to wait for recovery before giving up.
-const PATIENCE: u64 = 10 * SECONDS;
+const TIMEOUT: u64 = 10 * SECONDS;
 const STEP: u64 = 5 * MILLIS;
 
 /// Collects the recovery times of one scenario.
@@ -78,7 +78,7 @@ impl Stopwatch {
 
     fn in_time(&self, world: &World, first: Option<u64>, place: &str) -> Result<u64, Violation> {
         let (what, ..) = self.broke;
-        let took = first.unwrap_or(PATIENCE);
+        let took = first.unwrap_or(TIMEOUT);
         ensure!(
             took <= WITHIN,
             Live,
@@ -104,7 +104,7 @@ impl Stopwatch {
             if let Some(end) = done.filter_map(|op| op.end).min() {
                 return Ok(Some(end - since));
             }
-            if sim.world.now() >= since + PATIENCE {
+            if sim.world.now() >= since + TIMEOUT {
                 return Ok(None);
             }
             sim.pass(STEP)?;
@@ -128,7 +128,7 @@ impl Stopwatch {
                 break;
             }
             ensure!(
-                sim.world.now() < since + PATIENCE,
+                sim.world.now() < since + TIMEOUT,
                 Membership,
                 "{what}: the survivors name {named:?}, but the coordinator is {coordinators:?}"
             );

@@ -18,7 +18,7 @@ use crate::scenario::{MILLIS, SECONDS};
 /// Positions in [`Transfer::accounts`].
 const PARTICIPANT: usize = 0;
 const HOME: usize = 1;
-/// Each page has one key.
+/// A page size so small that each backup page holds one key.
 const PAGE_BYTES: u32 = 1;
 const FIRST_PAGE: Step = Step::Read { after: None, limit: PAGE_BYTES };
 
@@ -32,7 +32,7 @@ impl Transfer {
         await_idle(&mut self.sim, 0)
     }
 
-    /// A gate that stops one step in one account's partition.
+    /// A gate that blocks the backup's `step` requests to the partition of `account`.
     fn gate(&self, step: Step, account: usize) -> Gate {
         let slot = slot_of(&self.accounts[account]);
         let filter = move |request: &BackupRequest| {
@@ -46,12 +46,12 @@ impl Transfer {
         let gate = Rc::new(RefCell::new(gate));
         begin_backup(&mut self.sim, Rc::clone(&gate));
         step_until(&mut self.sim, "the backup reaches its gate", |_| !gate.borrow().waiting.is_empty())?;
-        // The other partitions get their requests.
+        // Let the backup's requests reach the other partitions.
         self.sim.pass(10 * MILLIS)?;
         Ok(gate)
     }
 
-    /// Takes a backup that waits at the gate for `act`, and checks it.
+    /// Starts a backup, runs `act` while the gate blocks it, and then completes and checks the backup.
     fn back_up_around(&mut self, gate: Gate, act: impl FnOnce(&mut Self) -> Check) -> Check {
         let gate = self.stop_at(gate)?;
         act(self)?;
@@ -101,15 +101,15 @@ pub(crate) fn a_hold_at_a_deposed_leader(mutations: Mutations) -> Check {
     })
 }
 
-/// The transfer's client stalls at the commit point, so only the home knows of the participant's new balance.
+/// A backup runs while a transfer is committed in its home partition but not yet applied in the participant.
 pub(crate) fn a_backup_between_commit_and_finish(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     let before = decisions(&transfer.sim.world);
     transfer.begin(0);
-    step_until(&mut transfer.sim, "the home has decided", |world| decisions(world) > before)?;
+    step_until(&mut transfer.sim, "the home partition has decided", |world| decisions(world) > before)?;
     let client = transfer.sim.world.clients().start;
     transfer.sim.world.hosts[client].pauses = 1;
-    // By the time that the locked key is read, the lock is gone and the home has forgotten the decision.
+    // When the backup reads the locked key, the lock has been released and the decision dropped.
     transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
         transfer.sim.world.hosts[client].pauses = 0;
         transfer.sim.world.schedule_turn(client);
@@ -118,7 +118,7 @@ pub(crate) fn a_backup_between_commit_and_finish(mutations: Mutations) -> Check 
     })
 }
 
-/// A late copy of a Prepare has locked a key again, which another transfer has changed since.
+/// A backup runs while a delayed duplicate Prepare locks a key that a later transfer has changed.
 pub(crate) fn a_backup_of_a_duplicate_lock(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     let (client, leader) =
@@ -141,7 +141,7 @@ pub(crate) fn a_backup_page_that_is_lost(mutations: Mutations) -> Check {
     )
 }
 
-/// After a transfer, one partition's frozen state dies with its node.
+/// A transfer completes during a backup, and then a node that holds one of the backup's snapshots crashes.
 pub(crate) fn a_backup_source_that_dies(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
@@ -213,7 +213,7 @@ mod tests {
                 )?;
                 for (at, node) in transfer.sim.world.nodes() {
                     let bytes: u64 = node.groups().filter_map(Group::store).map(Store::backup_bytes).sum();
-                    // The hosts' limits differ.
+                    // Each host has a different memory limit.
                     assert!(bytes <= (LIMIT << (at % 3)) / 8, "{bytes}");
                 }
             }

@@ -9,7 +9,7 @@ use crate::lab::{SEGMENT, finish, scenario};
 use crate::phases::restore_power;
 use crate::scenario::SECONDS;
 
-/// Leaves a host `free` bytes. With `None`, deleting files frees nothing either, as under a snapshot.
+/// Fills a host's disk until `free` bytes remain. `None` simulates a filesystem snapshot: even deletions free no space.
 fn fill(sim: &mut Cluster, at: usize, seed: u64, free: Option<u64>) {
     let files = &mut sim.world.disks[at].files;
     files.copy_on_write = Some([CopyOnWrite::AtWrite, CopyOnWrite::AtSync][seed as usize % 2]);
@@ -95,7 +95,7 @@ fn batch_cut_short_by_a_full_disk_is_not_treated_as_damage_on_restart() {
         } else {
             sim.black_out()
         }
-        sim.await_state("it starts on the full disk", |world| world.id_at(0).is_some()).unwrap();
+        sim.await_state("the node starts on the full disk", |world| world.id_at(0).is_some()).unwrap();
         assert_resumes(sim);
     }
 }
