@@ -82,10 +82,10 @@ pub use stored::StoredLog;
 pub use types::{Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Role};
 
 /// Maximum extra time for a leader to make progress behind a link backlog: 4 MiB at 4 Mbit/s.
-const BACKLOG_MOST: Duration = Duration::from_secs(8);
+const BACKLOG_MAX: Duration = Duration::from_secs(8);
 
 /// Maximum time for a leader to make progress while other groups fill its links: 30 MB at 4 Mbit/s.
-const CROWDED_MOST: Duration = Duration::from_secs(60);
+const CROWDED_MAX: Duration = Duration::from_secs(60);
 
 /// A replica's part in the broadcast of one view of one group. See the [module](self).
 #[derive(Debug)]
@@ -259,7 +259,7 @@ impl Broadcast {
                 self.decided >= leader.flushed
                     || waited < self.limits.stall
                     || waited < self.limits.stall + self.time_of_flight(leader).max(self.backlog)
-                    || waited < CROWDED_MOST && self.is_crowded(now)
+                    || waited < CROWDED_MAX && self.is_crowded(now)
                     || self.is_copied(now, leader)
                     || self.shortage().lacks_quorum
             }
@@ -274,7 +274,7 @@ impl Broadcast {
     /// Sets the queueing delay on the links to a majority, which all groups share. It extends the progress timeout,
     /// since a new leader would face the same delay.
     pub fn set_backlog(&mut self, backlog: Duration) {
-        self.backlog = backlog.min(BACKLOG_MOST);
+        self.backlog = backlog.min(BACKLOG_MAX);
     }
 
     /// The entry at `index`, if the log still holds it. Everything in `applied..decided` is there.

@@ -7,7 +7,7 @@ use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::directory::{FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT};
-use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::maintenance::LEVEL_MAX;
 use thiserror::Error;
 
@@ -16,7 +16,7 @@ use crate::mutation::Mutations;
 use crate::store;
 
 /// Shortest lease in milliseconds: it is renewed ten times a second.
-pub const LEASE_LEAST: u16 = 200;
+pub const LEASE_MIN: u16 = 200;
 
 /// Default of [`Config::bootstrap_delay`]: five rounds of SWIM's announcements, or two handshake attempts at their longest
 /// interval.
@@ -106,8 +106,8 @@ pub struct Config {
     /// Period of election rounds.
     pub round: Duration,
     /// The duration of leader leases, which let reads skip the heartbeat round: whole milliseconds from 200 to
-    /// [`LEASE_MOST`], or 0 for none.
-    /// [`LEASE_MOST`]: then reads need no round. 0: not at all.
+    /// [`LEASE_MAX`], or 0 for none.
+    /// [`LEASE_MAX`]: then reads need no round. 0: not at all.
     pub read_lease: Duration,
     /// Bounds of each group's broadcast. Tests use small ones, so that rare paths are common.
     pub limits: Limits,
@@ -149,7 +149,7 @@ pub enum ConfigError {
     #[error("partitions must be 1 to {GROUPS_LIMIT}")]
     Partitions,
     /// `read_lease` is out of range.
-    #[error("read_lease must be 0 (disabled) or {LEASE_LEAST} to {LEASE_MOST} milliseconds")]
+    #[error("read_lease must be 0 (disabled) or {LEASE_MIN} to {LEASE_MAX} milliseconds")]
     ReadLease,
     /// `value_limit` is out of range.
     #[error("value_limit must be 1 to {VALUE_LIMIT} bytes")]
@@ -241,7 +241,7 @@ impl Config {
         } else if self.partitions == 0 || self.partitions as usize > GROUPS_LIMIT {
             Err(ConfigError::Partitions)
         } else if !self.read_lease.is_zero()
-            && !(u128::from(LEASE_LEAST)..=u128::from(LEASE_MOST)).contains(&self.read_lease.as_millis())
+            && !(u128::from(LEASE_MIN)..=u128::from(LEASE_MAX)).contains(&self.read_lease.as_millis())
         {
             Err(ConfigError::ReadLease)
         } else if self.value_limit == 0 || self.value_limit > VALUE_LIMIT {

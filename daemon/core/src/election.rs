@@ -143,7 +143,7 @@ pub struct Config {
     /// Shortest period of rounds; 100 ms by default in the node's configuration.
     pub round: Duration,
     /// The lease that a leader requests, in whole milliseconds up to
-    /// [`LEASE_MOST`](haystack_wire::message::election::LEASE_MOST). Zero disables leases.
+    /// [`LEASE_MAX`](haystack_wire::message::election::LEASE_MAX). Zero disables leases.
     pub lease: Duration,
     /// Rules broken on purpose: empty but in tests.
     pub mutations: Mutations,
@@ -209,14 +209,14 @@ pub enum Output {
         ballot: Ballot,
     },
     /// Grant the leader a lease, starting at the end of this loop iteration.
-    Lend {
+    GrantLease {
         /// The leader.
         to: NodeId,
         /// For how long.
         length: Duration,
     },
     /// The leader of this ballot has released its lease.
-    GivenBack {
+    LeaseReleased {
         /// The ballot.
         ballot: Ballot,
     },
@@ -363,7 +363,7 @@ impl Election {
             HeartbeatBody::Ask(ask) => self.answer(now, from, &ask, state),
             HeartbeatBody::Answer(ack) => self.take_answer(now, from, &ack, state),
             HeartbeatBody::HandOver { ballot } => self.take_hand_over(now, from, ballot, state),
-            HeartbeatBody::GiveBack { ballot } => self.take_back(from, ballot),
+            HeartbeatBody::ReleaseLease { ballot } => self.take_back(from, ballot),
         }
         self.tell_trust(state);
     }
@@ -469,7 +469,7 @@ impl Election {
     }
 
     /// Whether a round has completed, so that peer liveness is known.
-    pub fn has_judged(&self) -> bool {
+    pub fn has_completed_round(&self) -> bool {
         self.quorum_connected || self.stats.rounds > 2
     }
 

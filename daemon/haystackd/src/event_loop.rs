@@ -34,7 +34,7 @@ use crate::clock::{Clock, unix_millis};
 use crate::config::Names;
 use crate::error::Failure;
 use crate::inflow::{BATCH, Inflow};
-use crate::life::{LifeFile, Writer};
+use crate::life::{IdentityFile, Writer};
 use crate::logging::QUEUE_BYTES;
 use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
@@ -117,7 +117,7 @@ pub(crate) struct Parts {
     /// The signals that end the daemon, caught since before the node began.
     pub(crate) signals: Signals,
     /// The identity file.
-    pub(crate) life: Arc<LifeFile>,
+    pub(crate) life: Arc<IdentityFile>,
     /// Reports to systemd or `haystackd dev`.
     pub(crate) reporter: Reporter,
     /// The configured names, as of the start.

@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use haystack_core::directory::life::{Life, LifeError};
+use haystack_core::directory::life::{IdentityFileError, Life};
 use haystack_core::node::Identity;
 use haystack_core::storage::{Error, IDENTITY};
 use haystack_wire::ids::{Boot, NodeId};
@@ -27,13 +27,13 @@ const SLOW_DISK: Duration = Duration::from_secs(1);
 
 /// Exclusive access to the identity file.
 #[derive(Debug)]
-pub(crate) struct LifeFile {
+pub(crate) struct IdentityFile {
     path: PathBuf,
     /// The locked state directory. A lock on the file would be lost whenever a write replaces it.
     dir: File,
 }
 
-impl LifeFile {
+impl IdentityFile {
     /// Takes the state directory for this process, making it if need be.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ impl LifeFile {
         let life = match bytes.as_deref().map(Life::decode) {
             None => Life::fresh(name),
             Some(Ok(life)) => life,
-            Some(Err(LifeError::Newer)) => {
+            Some(Err(IdentityFileError::Newer)) => {
                 return Err(Failure::storage(state_dir)(Error::Newer { path: IDENTITY.to_owned() }));
             }
             Some(Err(error)) => {
@@ -177,11 +177,11 @@ mod tests {
     fn new_node_id_is_persisted_and_becomes_the_next_predecessor() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("made/on/the/way");
-        let (file, life) = LifeFile::open(&state, "n1").unwrap();
+        let (file, life) = IdentityFile::open(&state, "n1").unwrap();
         let first = file.begin(life).unwrap();
         assert_eq!(Life::decode(&std::fs::read(state.join("life")).unwrap()).unwrap(), first.life);
         drop(file);
-        let (file, life) = LifeFile::open(&state, "n1").unwrap();
+        let (file, life) = IdentityFile::open(&state, "n1").unwrap();
         assert_eq!(life, first.life);
         let second = file.begin(life).unwrap();
         assert_ne!(first.node, second.node);
@@ -191,18 +191,18 @@ mod tests {
     #[test]
     fn one_state_directory_serves_one_daemon() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, life) = LifeFile::open(dir.path(), "n1").unwrap();
+        let (file, life) = IdentityFile::open(dir.path(), "n1").unwrap();
         file.begin(life).unwrap();
-        let refused = LifeFile::open(dir.path(), "n1").unwrap_err();
+        let refused = IdentityFile::open(dir.path(), "n1").unwrap_err();
         assert!(matches!(&refused, Failure::Locked { .. }), "{refused}");
         drop(file);
-        LifeFile::open(dir.path(), "n1").unwrap();
+        IdentityFile::open(dir.path(), "n1").unwrap();
     }
 
     #[test]
     fn damaged_identity_file_is_refused_and_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, life) = LifeFile::open(dir.path(), "n1").unwrap();
+        let (file, life) = IdentityFile::open(dir.path(), "n1").unwrap();
         file.begin(life).unwrap();
         drop(file);
         let path = dir.path().join("life");
@@ -210,7 +210,7 @@ mod tests {
         bytes.pop();
         for damaged in [bytes, Vec::new(), b"hello".to_vec()] {
             std::fs::write(&path, &damaged).unwrap();
-            let refused = LifeFile::open(dir.path(), "n1").unwrap_err();
+            let refused = IdentityFile::open(dir.path(), "n1").unwrap_err();
             assert!(matches!(&refused, Failure::LifeDamaged { .. }), "{refused}");
             assert_eq!(std::fs::read(&path).unwrap(), damaged);
         }
@@ -221,7 +221,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         std::fs::write(&file, "").unwrap();
-        let refused = LifeFile::open(&file, "n1").unwrap_err();
+        let refused = IdentityFile::open(&file, "n1").unwrap_err();
         assert!(refused.to_string().contains(&file.display().to_string()), "{refused}");
     }
 }

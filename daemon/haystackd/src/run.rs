@@ -18,7 +18,7 @@ use crate::clock::{Clock, unix_millis};
 use crate::config::{self, Resolved};
 use crate::error::Failure;
 use crate::event_loop::{CAUGHT, End, EventLoop, Parts, Source};
-use crate::life::{LifeFile, interruptible};
+use crate::life::{IdentityFile, interruptible};
 use crate::logging::{self, Format};
 use crate::metrics::Access;
 use crate::random;
@@ -101,8 +101,8 @@ fn serve(
     let (state_dir, name) = (resolved.state_dir.clone(), resolved.node.name.clone());
     let durable = resolved.durable;
     let open = move || match durable {
-        true => LifeFile::lock(&state_dir).map(|file| (file, None)),
-        false => match LifeFile::open(&state_dir, &name) {
+        true => IdentityFile::lock(&state_dir).map(|file| (file, None)),
+        false => match IdentityFile::open(&state_dir, &name) {
             Err(failure @ (Failure::Locked { .. } | Failure::StateDir { .. })) => Err(failure),
             // Stored data matters more than a damaged identity file, whose remedy would discard it.
             opened => {

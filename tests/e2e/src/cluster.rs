@@ -299,13 +299,13 @@ impl Cluster {
 
     /// Waits for a responsive coordinator, and returns its name.
     pub fn coordinator(&self) -> String {
-        let answer = self.ask_until(&["coordinator"], |answer| answer["coordinator"]["answers"] == true);
+        let answer = self.poll_json(&["coordinator"], |answer| answer["coordinator"]["answers"] == true);
         answer["coordinator"]["name"].as_str().unwrap().to_owned()
     }
 
     /// Waits until a dead daemon is marked down and its partition replicas have been replaced.
     pub fn until_replaced(&self, name: &str) {
-        self.ask_until(&["status"], |status| {
+        self.poll_json(&["status"], |status| {
             let rows = status["nodes"].as_array().cloned().unwrap_or_default();
             let empty = |row: &Value| row["state"] == "down" && row["replicas"] == 0;
             // Directory replicas are not checked: their repair waits a minute longer for the node to return.
@@ -350,7 +350,7 @@ impl Cluster {
     }
 
     /// Runs `haystackctl --json` against one daemon, and parses the output.
-    pub fn ask_at(&self, name: &str, args: &[&str]) -> Value {
+    pub fn json_at(&self, name: &str, args: &[&str]) -> Value {
         self.ask(&[args, &["--connect", &self.daemons[name].place.addr]].concat())
     }
 
@@ -369,7 +369,7 @@ impl Cluster {
 
     /// Repeats [`Cluster::ask`] until the output satisfies `wanted`, and returns that output.
     #[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
-    pub fn ask_until(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
+    pub fn poll_json(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
         let start = Instant::now();
         loop {
             let answer = self.ask(args);

@@ -41,7 +41,7 @@ impl Seen {
     }
 
     /// The longest interval within `from..to` in which some key had no successful operation.
-    pub fn longest_silence(&self, from: Duration, to: Duration) -> Duration {
+    pub fn longest_outage(&self, from: Duration, to: Duration) -> Duration {
         let answered = self.answered();
         let silence = answered.values().flat_map(|ends| {
             let inside = ends.iter().filter(|end| **end > from && **end < to);

@@ -76,7 +76,7 @@ impl Fault {
             seen.keys.values().flatten().filter_map(|operation| Some((operation.begun, operation.ended?.0)));
         let meanwhile = answered.filter(|(_, ended)| *ended > self.from && *ended < self.to);
         let latencies: Vec<Duration> = meanwhile.map(|(begun, ended)| ended - begun).collect();
-        let silence = seen.longest_silence(self.from, self.to);
+        let silence = seen.longest_outage(self.from, self.to);
         let mut problems = Vec::new();
         let Expected { silence: longest, drops } = self.expected;
         if silence > longest {
@@ -211,7 +211,7 @@ impl Stage {
     /// Waits until the cluster is healthy. After a slow recovery, logs the last reported problems.
     pub(crate) fn until_healthy(&self) {
         let (begun, missing) = (self.load.now(), RefCell::new(Value::Null));
-        self.cluster.ask_until(&["status"], |status| {
+        self.cluster.poll_json(&["status"], |status| {
             let is_healthy = status["health"] == "ok";
             if !is_healthy {
                 missing.replace(status["problems"].clone());
@@ -264,7 +264,7 @@ impl Stage {
             let first = groups.iter().find(|group| group["group"] == 1)?;
             Some(first["leader"]["name"].as_str()?.to_owned())
         };
-        let answer = self.cluster.ask_until(&["partitions"], |answer| leader(answer).is_some());
+        let answer = self.cluster.poll_json(&["partitions"], |answer| leader(answer).is_some());
         leader(&answer).unwrap_or_else(|| unreachable!("it was there"))
     }
 

@@ -58,7 +58,7 @@ pub(crate) trait Harness {
         input(self.host(at).0, now, &mut sink);
         self.drain(&who, at, &mut sink)?;
         if let Some(group) = &mut self.host(at).0.group {
-            group.give_piece(now, Self::PIECE_BYTES, &mut sink);
+            group.serve_piece(now, Self::PIECE_BYTES, &mut sink);
             group.take_piece(now, &mut sink);
             group.flush(now, &mut sink);
         }

@@ -18,12 +18,12 @@ mod storm;
 use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
-use haystack_core::config::LEASE_LEAST;
+use haystack_core::config::LEASE_MIN;
 use haystack_core::faults::FaultRates;
 use haystack_kit::{Bursts, Dice, Faults, Ppm};
 use haystack_wire::frame::Class;
 use haystack_wire::link;
-use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::election::LEASE_MAX;
 
 use admins::Habits;
 use faults::Fault;
@@ -359,7 +359,7 @@ fn links(dice: &mut Dice) -> link::Limits {
 /// Draws the read lease from a separate random stream. Two in five seeds have one.
 pub(crate) fn lease(seed: u64, enabled: &impl Fn(&str) -> bool) -> Duration {
     let mut dice = Dice::new(seed, "lease");
-    let millis = dice.range(u64::from(LEASE_LEAST), u64::from(LEASE_MOST));
+    let millis = dice.range(u64::from(LEASE_MIN), u64::from(LEASE_MAX));
     Duration::from_millis(if dice.chance(400_000) && enabled("leases") { millis } else { 0 })
 }
 

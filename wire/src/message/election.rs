@@ -8,7 +8,7 @@ use crate::ids::{Ballot, GroupId, LogIndex, ViewId};
 
 /// Maximum encoded size of one group's heartbeat: a reply with three distinct ballots. A typical one takes about 45
 /// bytes.
-pub const HEARTBEAT_MOST: usize = 8 + 8 + 1 + 8 + 3 * (8 + 8 + 16) + 8 + 8;
+pub const HEARTBEAT_MAX: usize = 8 + 8 + 1 + 8 + 3 * (8 + 8 + 16) + 8 + 8;
 /// Minimum encoded size of one group's heartbeat.
 pub(super) const HEARTBEAT_MIN: usize = 1 + 1 + 1 + 18;
 
@@ -24,7 +24,7 @@ pub struct GroupHeartbeat {
 }
 
 /// Maximum duration of a leader lease, in milliseconds.
-pub const LEASE_MOST: u16 = 1_000;
+pub const LEASE_MAX: u16 = 1_000;
 
 /// A heartbeat request or reply, or a notice from a leader that steps down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub enum HeartbeatBody {
         ballot: Ballot,
     },
     /// The leader of `ballot` permanently releases its lease, so the receiver may promise other ballots.
-    GiveBack {
+    ReleaseLease {
         /// The ballot in which the sender leads.
         ballot: Ballot,
     },
@@ -57,7 +57,7 @@ pub struct Heartbeat {
     pub len: LogIndex,
     /// The requester's decided index.
     pub decided: LogIndex,
-    /// The lease that the leader of `ballot` requests, in milliseconds up to [`LEASE_MOST`]; 0 for none. During a lease
+    /// The lease that the leader of `ballot` requests, in milliseconds up to [`LEASE_MAX`]; 0 for none. During a lease
     /// the receiver promises no other node's ballot.
     pub lease: u16,
 }
@@ -151,7 +151,7 @@ impl Heartbeat {
         };
         if lead & lead::LEASE != 0 {
             ask.lease = reader.u16("Heartbeat.lease")?;
-            if !(1..=LEASE_MOST).contains(&ask.lease) {
+            if !(1..=LEASE_MAX).contains(&ask.lease) {
                 return Err(DecodeError::Invalid("Heartbeat.lease"));
             }
         }
@@ -189,7 +189,7 @@ impl Encode for HeartbeatBody {
                 out.put_u8(lead::HAND_OVER);
                 ballot.encode(out);
             }
-            Self::GiveBack { ballot } => {
+            Self::ReleaseLease { ballot } => {
                 out.put_u8(lead::HAND_OVER | lead::GIVE_BACK);
                 ballot.encode(out);
             }
@@ -207,7 +207,7 @@ impl Encode for HeartbeatBody {
                 let ballots = ack.promised.encoded_len() + other(&ack.accepted_round) + other(&ack.leader);
                 8 + ballots + ack.len.encoded_len() + ack.decided.encoded_len()
             }
-            Self::HandOver { ballot } | Self::GiveBack { ballot } => ballot.encoded_len(),
+            Self::HandOver { ballot } | Self::ReleaseLease { ballot } => ballot.encoded_len(),
         }
     }
 }
@@ -223,7 +223,7 @@ impl Decode for HeartbeatBody {
                 HeartbeatAck::decode_after(lead, reader).map(Self::Answer)
             }
             (lead::HAND_OVER, 0) => Ok(Self::HandOver { ballot: Ballot::decode(reader)? }),
-            (lead::HAND_OVER, lead::GIVE_BACK) => Ok(Self::GiveBack { ballot: Ballot::decode(reader)? }),
+            (lead::HAND_OVER, lead::GIVE_BACK) => Ok(Self::ReleaseLease { ballot: Ballot::decode(reader)? }),
             _ => Err(DecodeError::Invalid("HeartbeatBody")),
         }
     }

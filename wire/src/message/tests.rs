@@ -157,7 +157,7 @@ proptest! {
     #[test]
     fn heartbeat_sizes_stay_within_declared_bounds(heartbeat in arbitrary::group_heartbeat()) {
         let len = heartbeat.encoded_len();
-        prop_assert!((super::election::HEARTBEAT_MIN..=super::election::HEARTBEAT_MOST).contains(&len));
+        prop_assert!((super::election::HEARTBEAT_MIN..=super::election::HEARTBEAT_MAX).contains(&len));
     }
 
     #[test]

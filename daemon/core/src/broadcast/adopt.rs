@@ -16,7 +16,7 @@ use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
 /// How often [`Limits::stall`](super::Limits::stall) is doubled at most.
-const STALLS_MOST: u32 = 4;
+const STALLS_MAX: u32 = 4;
 
 /// The log described by a Promise. It changes only on the candidate's Sync or a higher promise, so a late Promise is
 /// safe to count.
@@ -97,7 +97,7 @@ impl Broadcast {
     /// [can lead](Self::can_lead), and no granted lease is active.
     pub fn lead(&mut self, now: Instant, ballot: Ballot) {
         let used = ballot <= self.promised && !mutated!(self, BallotReused);
-        if used || ballot.node != self.me || !self.can_lead() || self.lent_until(now, self.me).is_some() {
+        if used || ballot.node != self.me || !self.can_lead() || self.leased_until(now, self.me).is_some() {
             self.counters.drop_implausible += 1;
             return;
         }
@@ -330,7 +330,7 @@ impl Broadcast {
     fn disregard_source(&mut self, now: Instant) {
         let forgets = !mutated!(self, StalledPromiseCounts);
         let until = Some(now + self.stall());
-        self.stalled = (self.stalled + 1).min(STALLS_MOST);
+        self.stalled = (self.stalled + 1).min(STALLS_MAX);
         let Part::Candidate(candidate) = &mut self.part else { return };
         let phase = core::mem::replace(&mut candidate.phase, Phase::Gathering { until });
         let Phase::Adopting(adoption) = phase else { return };

@@ -138,7 +138,7 @@ impl Broadcast {
 
     /// Probes `node` for its progress. A learner that was silent for `patience` may have discarded its state, so its
     /// catch-up restarts.
-    pub fn ask_after(&mut self, now: Instant, node: NodeId, patience: Duration) {
+    pub fn probe_progress(&mut self, now: Instant, node: NodeId, patience: Duration) {
         let Some(at) = self.peer(node) else { return };
         let Part::Leader(leader) = &mut self.part else { return };
         let peer = &mut leader.peers[at];

@@ -45,12 +45,12 @@ impl Broadcast {
     }
 
     /// Promises nothing to anybody until then: a leader may still hold a lease from before a restart or a forced recovery.
-    pub fn keep_still(&mut self, until: Instant) {
+    pub fn defer_promises(&mut self, until: Instant) {
         self.no_promises_until = self.no_promises_until.max(until);
     }
 
     /// Until when a lease blocks promises to the candidate `but`, if at all.
-    pub fn lent_until(&self, now: Instant, but: NodeId) -> Option<Instant> {
+    pub fn leased_until(&self, now: Instant, but: NodeId) -> Option<Instant> {
         let expiry =
             if self.lease.to == Some(but) { now } else { self.lease.until.max(now + self.lease.asked) };
         let until = expiry.max(self.no_promises_until);
@@ -64,7 +64,7 @@ impl Broadcast {
 
     /// Defers a Prepare if a lease blocks it, and returns whether it did.
     pub(super) fn must_wait(&mut self, now: Instant, from: NodeId, ballot: Ballot) -> bool {
-        let waits = self.lent_until(now, from).is_some();
+        let waits = self.leased_until(now, from).is_some();
         if waits && self.lease.waits.is_none_or(|(_, before)| before < ballot) {
             self.lease.waits = Some((from, ballot));
             self.counters.promises_late += 1;

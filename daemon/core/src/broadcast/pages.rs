@@ -12,7 +12,7 @@ use haystack_wire::cache::prefetch_bytes;
 use haystack_wire::codec::Encode;
 
 /// Bytes of the first page: a daemon may have hundreds of groups that hardly write. Each is twice as long as the one before.
-const PAGE_LEAST: usize = 256;
+const PAGE_MIN: usize = 256;
 /// Bytes of a page at most, but for one that is filled at once.
 const PAGE: usize = 16 << 10;
 
@@ -97,7 +97,7 @@ impl Pages {
         // Packing long values could leave half a page unused.
         let is_long = len > PAGE / 4;
         let before = self.pages.back().map_or(0, |page| page.bytes().len());
-        let room = if is_long { len } else { (2 * before).clamp(PAGE_LEAST.max(len), PAGE) };
+        let room = if is_long { len } else { (2 * before).clamp(PAGE_MIN.max(len), PAGE) };
         let mut page = Vec::with_capacity(room);
         fill(&mut page);
         self.turn(if is_long { Page::Whole(page.into()) } else { Page::Packed(page) })

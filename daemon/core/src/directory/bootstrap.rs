@@ -423,7 +423,7 @@ impl Bootstrap {
             return;
         }
         self.next_query = now + QUERY_PERIOD;
-        if matches!(self.phase, Phase::Standby { cluster } if self.members_in_sight(cluster) > 0) {
+        if matches!(self.phase, Phase::Standby { cluster } if self.reachable_members(cluster) > 0) {
             self.waiting = (now, false);
         }
         self.waiting.1 = now.saturating_since(self.waiting.0) >= PATIENCE;

@@ -9,7 +9,7 @@ use haystack_wire::message::plan::{PlanId, Purpose, Settings};
 use haystack_wire::message::view::GroupReport;
 
 /// Maximum commands per entry. Every map change makes all nodes pull it, so changes are batched.
-pub const TOGETHER_LIMIT: usize = 64;
+pub const BATCH_COMMANDS_MAX: usize = 64;
 
 /// A command of the directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum DirectoryCommand {
     },
     /// Updates a node's address, name, zone or host.
     Describe(NodeInfo),
-    /// Up to [`TOGETHER_LIMIT`] commands that share one map epoch and are rejected individually. Excludes batches and
+    /// Up to [`BATCH_COMMANDS_MAX`] commands that share one map epoch and are rejected individually. Excludes batches and
     /// the first map.
     All(Vec<DirectoryCommand>),
     /// Moves all replicas off a node.
@@ -214,7 +214,7 @@ impl Decode for DirectoryCommand {
         match reader.u8("directory command")? {
             1 => Ok(Self::Found(PartitionMap::decode(reader)?)),
             5 => {
-                let count = reader.size(TOGETHER_LIMIT, "directory commands")?;
+                let count = reader.size(BATCH_COMMANDS_MAX, "directory commands")?;
                 let one = |_| {
                     let tag = reader.u8("directory command")?;
                     Self::decode_single(tag, reader)
@@ -269,7 +269,7 @@ impl DirectoryCommand {
         let mut entries: Vec<Self> = Vec::new();
         let mut rest = commands.into_iter().peekable();
         while rest.peek().is_some() {
-            let mut some: Vec<Self> = rest.by_ref().take(TOGETHER_LIMIT).collect();
+            let mut some: Vec<Self> = rest.by_ref().take(BATCH_COMMANDS_MAX).collect();
             entries.extend(if some.len() == 1 { some.pop() } else { Some(Self::All(some)) });
         }
         entries

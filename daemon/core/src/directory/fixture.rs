@@ -6,7 +6,7 @@ use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::directory::{FoundingList, NodeInfo};
 
 use super::machine::{DirectoryCommand, DirectoryMachine};
-use super::placement::founding_map;
+use super::placement::bootstrap_map;
 
 /// The description of test node `number`.
 pub(super) fn info(number: u8) -> NodeInfo {
@@ -24,6 +24,6 @@ pub(super) fn founded() -> DirectoryMachine {
         founders: (1..=3).map(info).collect(),
     };
     let mut machine = DirectoryMachine::default();
-    assert!(machine.apply(&DirectoryCommand::Found(founding_map(&list)).to_bytes()));
+    assert!(machine.apply(&DirectoryCommand::Found(bootstrap_map(&list)).to_bytes()));
     machine
 }

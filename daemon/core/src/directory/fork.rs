@@ -14,7 +14,7 @@ use haystack_wire::message::directory::{
 };
 use haystack_wire::slot::SLOTS;
 
-use super::placement::founding_map;
+use super::placement::bootstrap_map;
 
 /// The inventories of the initial members.
 pub type Inventories = BTreeMap<NodeId, Inventory>;
@@ -57,7 +57,7 @@ pub fn first_map(list: &FoundingList, inventories: &Inventories) -> PartitionMap
         let source = source_of(&partition, inventories).unwrap_or(NodeId::new([0; 16], true));
         Partition { replicas: vec![placeholder(source)], ..partition }
     });
-    let mut map = PartitionMap { partitions: partitions.collect(), ..founding_map(list) };
+    let mut map = PartitionMap { partitions: partitions.collect(), ..bootstrap_map(list) };
     let placeholders: BTreeSet<NodeId> =
         map.partitions.iter().map(|partition| partition.replicas[0]).collect();
     map.nodes.extend(placeholders.into_iter().map(|node| NodeRecord {

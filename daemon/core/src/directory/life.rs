@@ -30,7 +30,7 @@ const ADDR_LIMIT: usize = 64;
 
 /// Why an identity file cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum LifeError {
+pub enum IdentityFileError {
     /// The magic bytes are missing.
     #[error("not a haystackd identity file")]
     Foreign,
@@ -42,7 +42,7 @@ pub enum LifeError {
     Damaged(&'static str),
 }
 
-impl From<DecodeError> for LifeError {
+impl From<DecodeError> for IdentityFileError {
     fn from(error: DecodeError) -> Self {
         match error {
             DecodeError::Truncated(field)
@@ -208,16 +208,16 @@ impl Life {
     ///
     /// # Errors
     /// If the bytes are not an intact identity file. No repair is attempted, since a wrong guess could lose data.
-    pub fn decode(bytes: &[u8]) -> Result<Self, LifeError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, IdentityFileError> {
         if !bytes.starts_with(MAGIC_STEM) {
-            return Err(LifeError::Foreign);
+            return Err(IdentityFileError::Foreign);
         }
-        let (body, sum) = bytes.split_last_chunk::<8>().ok_or(LifeError::Damaged("checksum"))?;
+        let (body, sum) = bytes.split_last_chunk::<8>().ok_or(IdentityFileError::Damaged("checksum"))?;
         if xxh3_64(body) != u64::from_be_bytes(*sum) {
-            return Err(LifeError::Damaged("checksum"));
+            return Err(IdentityFileError::Damaged("checksum"));
         }
         if !body.starts_with(MAGIC) && !body.starts_with(MAGIC_DURABLE) {
-            return Err(LifeError::Newer);
+            return Err(IdentityFileError::Newer);
         }
         Self::decode_body(body)
     }
@@ -227,11 +227,12 @@ impl Life {
         Self::decode_body(&bytes[..bytes.len().saturating_sub(8)]).is_ok_and(|life| !life.members.is_empty())
     }
 
-    fn decode_body(body: &[u8]) -> Result<Self, LifeError> {
-        let body = Bytes::copy_from_slice(body.get(MAGIC.len()..).ok_or(LifeError::Damaged("checksum"))?);
+    fn decode_body(body: &[u8]) -> Result<Self, IdentityFileError> {
+        let body =
+            Bytes::copy_from_slice(body.get(MAGIC.len()..).ok_or(IdentityFileError::Damaged("checksum"))?);
         let mut reader = Reader::shared(&body);
         let name = String::from_utf8(reader.bytes(NAME_LIMIT, "name")?.to_vec())
-            .map_err(|_| LifeError::Damaged("name"))?;
+            .map_err(|_| IdentityFileError::Damaged("name"))?;
         let count = reader.size(SUCCEEDS_LIMIT + 1, "lives")?;
         let nodes = (0..count).map(|_| reader.array("life").map(NodeId)).collect::<Result<_, _>>()?;
         let grant = match reader.u8("grant")? {
@@ -242,7 +243,7 @@ impl Life {
             },
             2 => Grant::Founded { list: FoundingList::decode(&mut reader)? },
             3 => Grant::Joined { cluster: ClusterId::decode(&mut reader)? },
-            _ => return Err(LifeError::Damaged("grant")),
+            _ => return Err(IdentityFileError::Damaged("grant")),
         };
         let count = reader.size(REFUSED_LIMIT, "refused")?;
         let refused = (0..count).map(|_| reader.u64("refused").map(ListId)).collect::<Result<_, _>>()?;
@@ -253,9 +254,12 @@ impl Life {
     }
 }
 
-fn address(reader: &mut Reader<'_>) -> Result<SocketAddr, LifeError> {
+fn address(reader: &mut Reader<'_>) -> Result<SocketAddr, IdentityFileError> {
     let text = reader.bytes(ADDR_LIMIT, "member")?;
-    core::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()).ok_or(LifeError::Damaged("member"))
+    core::str::from_utf8(&text)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .ok_or(IdentityFileError::Damaged("member"))
 }
 
 /// A proposal's ID: a hash of its proposer, cluster and members.

@@ -55,7 +55,7 @@ pub fn directory_replicas(list: &FoundingList) -> Vec<NodeId> {
 }
 
 /// The first partition map: the slots divided evenly, and `degree` founders for every group, or all if they are fewer.
-pub fn founding_map(list: &FoundingList) -> PartitionMap {
+pub fn bootstrap_map(list: &FoundingList) -> PartitionMap {
     let ranges = even_partitions(list.partitions);
     let degree = (list.degree as usize).min(list.founders.len());
     let mut groups = spread(&list.founders, ranges.len(), degree);

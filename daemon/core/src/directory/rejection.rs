@@ -36,7 +36,7 @@ pub enum Rejection {
     NodesFull,
     /// The replacement node is not up.
     #[error("the replacement node is not up: start it, and wait until `haystackctl status` shows it as up")]
-    HeirNotUp,
+    ReplacementNotUp,
     /// Without the node there are too few for the degree.
     #[error(
         "too few nodes ({others}) would remain for {degree} replicas per partition: add a node first, or set fewer \

@@ -12,7 +12,7 @@ use super::{Election, Output, State};
 use crate::mutation::mutated;
 
 /// Requests whose time is remembered. A lease takes fewer rounds; an answer to an older request counts for nothing.
-const ASKED_MOST: usize = 64;
+const ASKED_MAX: usize = 64;
 /// The leader uses only this many quarters of a lease, to allow for clock drift.
 const USABLE_QUARTERS: u32 = 3;
 
@@ -47,7 +47,7 @@ impl Election {
     /// Remembers when the newest request was sent.
     pub(super) fn note_asked(&mut self, now: Instant) {
         if self.config.lease > Duration::ZERO {
-            if self.lease.asked.len() == ASKED_MOST {
+            if self.lease.asked.len() == ASKED_MAX {
                 self.lease.asked.pop_front();
             }
             self.lease.asked.push_back((self.asked, now));
@@ -101,7 +101,7 @@ impl Election {
         }
         self.lease.released = ballot;
         for peer in self.peers.iter().filter(|peer| peer.node != to) {
-            let body = HeartbeatBody::GiveBack { ballot };
+            let body = HeartbeatBody::ReleaseLease { ballot };
             self.outputs.push_back(Output::Send { to: peer.node, body, urgent: true });
         }
     }
@@ -109,7 +109,7 @@ impl Election {
     pub(super) fn take_back(&mut self, from: NodeId, ballot: Ballot) {
         if ballot.node == from {
             self.lease.released_by_leader = ballot;
-            self.outputs.push_back(Output::GivenBack { ballot });
+            self.outputs.push_back(Output::LeaseReleased { ballot });
         }
     }
 }

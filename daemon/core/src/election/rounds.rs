@@ -146,7 +146,7 @@ impl Election {
         self.stats.answers += 1;
         if lends {
             let length = Duration::from_millis(u64::from(ask.lease));
-            self.outputs.push_back(Output::Lend { to: from, length });
+            self.outputs.push_back(Output::GrantLease { to: from, length });
         }
         let urgent = ask.nonce & URGENT != 0;
         self.outputs.push_back(Output::Send { to: from, body: HeartbeatBody::Answer(answer), urgent });

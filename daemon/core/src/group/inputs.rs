@@ -367,7 +367,7 @@ impl Group {
     }
 
     /// Sends a snapshot piece of about `limit` bytes to [`Self::next_puller`], and returns its size.
-    pub fn give_piece(&mut self, now: Instant, limit: usize, sink: &mut Sink) -> u64 {
+    pub fn serve_piece(&mut self, now: Instant, limit: usize, sink: &mut Sink) -> u64 {
         let given = self.transfer.give(
             now,
             self.id(),

@@ -250,7 +250,7 @@ impl Reconfiguration {
         learners.retain(|node| !replica.replicas().contains(node));
         replica.broadcast.set_learners(now, &learners);
         for node in next {
-            replica.broadcast.ask_after(now, node, LEARNER_TIMEOUT);
+            replica.broadcast.probe_progress(now, node, LEARNER_TIMEOUT);
         }
         learners.retain(|node| replica.broadcast.accepted_by(*node).is_none());
         if !learners.is_empty() {

@@ -159,7 +159,7 @@ impl Replica {
             leading,
             progressing: self.broadcast.progressing(now),
             may_lead: self.may_lead && self.broadcast.can_lead() && !self.broadcast.shortage().is_blocked,
-            lent: self.broadcast.lent_until(now, self.me),
+            lent: self.broadcast.leased_until(now, self.me),
         }
     }
 
@@ -197,7 +197,7 @@ impl Replica {
         let election = self.election.as_ref()?;
         let answer = election.live() as u32;
         // Reachability is unknown until the first heartbeat round ends.
-        (election.has_judged() && answer < needed).then_some((answer, needed))
+        (election.has_completed_round() && answer < needed).then_some((answer, needed))
     }
 
     pub(super) fn slots(&self) -> Option<SlotRange> {
@@ -356,8 +356,8 @@ impl Replica {
                 sink.push_back(Out::Heartbeat { to, heartbeat, urgent });
             }
             election::Output::Lead { ballot } => self.broadcast.lead(now, ballot),
-            election::Output::Lend { to, length } => self.broadcast.lend(to, length),
-            election::Output::GivenBack { ballot } => self.broadcast.give_back(now, ballot),
+            election::Output::GrantLease { to, length } => self.broadcast.lend(to, length),
+            election::Output::LeaseReleased { ballot } => self.broadcast.give_back(now, ballot),
             election::Output::StepDown => self.broadcast.step_down(now),
             election::Output::Confirmed { nonce } => confirmed = Some(nonce),
             election::Output::Observed { from, seen } => {

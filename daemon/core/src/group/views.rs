@@ -19,7 +19,7 @@ use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::view::{Change, Division, StopSign, ViewMessage, ViewStart};
 
 use super::audit::Audit;
@@ -215,8 +215,8 @@ impl Group {
 
     /// Refrains from leading for the maximum lease duration, because an isolated old leader may still serve reads under
     /// a lease.
-    pub fn keep_still(&mut self, now: Instant) {
-        self.replica.broadcast.keep_still(now + Duration::from_millis(u64::from(LEASE_MOST)));
+    pub fn defer_promises(&mut self, now: Instant) {
+        self.replica.broadcast.defer_promises(now + Duration::from_millis(u64::from(LEASE_MAX)));
     }
 
     /// Continues alone in the view `next` with this replica's data. First performs the splits in `given`, which the map
@@ -240,7 +240,7 @@ impl Group {
         }
         let next = ViewStart { start: next.start.max(end + 1), slots: self.slots(), ..next };
         self.replica.broadcast.leap(next.start, next.chain);
-        self.keep_still(now);
+        self.defer_promises(now);
         // Release any snapshot that this replica was serving.
         self.pump(now, sink);
         let others = self.replica.peers();

@@ -48,7 +48,7 @@ use haystack_wire::message::membership::Beat;
 use haystack_wire::time::Duration;
 
 use crate::stats::Counter;
-use loss::{Arrival, ROW_MOST};
+use loss::{Arrival, ROW_MAX};
 use peer::Peer;
 pub use stats::Stats;
 
@@ -60,14 +60,14 @@ pub const FLOORS_LIMIT: usize = 1_024;
 pub const DELAY_LIMIT: Duration = Duration::from_secs(10);
 /// Minimum heartbeat interval. Links exempt 20 datagrams per second and peer from congestion control, and ticks may be
 /// half an interval apart.
-pub const HEARTBEAT_LEAST: Duration = Duration::from_millis(100);
+pub const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
 /// Cap on a heartbeat's echo: the time since its sender last heard the receiver.
 pub const ECHO_LIMIT: Duration = Duration::from_secs(60);
 
 /// Intervals and timeouts of the detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DetectorTiming {
-    /// The heartbeat interval h, at least [`HEARTBEAT_LEAST`].
+    /// The heartbeat interval h, at least [`HEARTBEAT_MIN`].
     pub heartbeat: Duration,
     /// The initial minimum timeout.
     pub floor: Duration,
@@ -142,11 +142,11 @@ impl Detector {
     /// A detector that watches nobody yet.
     ///
     /// # Panics
-    /// If heartbeats come faster than [`HEARTBEAT_LEAST`], or the floor is above its limit, or that above
+    /// If heartbeats come faster than [`HEARTBEAT_MIN`], or the floor is above its limit, or that above
     /// [`DELAY_LIMIT`].
     pub fn new(timing: DetectorTiming, now: Instant) -> Self {
         assert!(
-            timing.heartbeat >= HEARTBEAT_LEAST,
+            timing.heartbeat >= HEARTBEAT_MIN,
             "heartbeats are exempt from congestion control, so they are few"
         );
         assert!(
@@ -404,7 +404,7 @@ impl Detector {
     fn take_echo(&mut self, awake: Instant, node: NodeId, heard_ms: Option<u32>) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         // Outbound loss is unknown, so assume the worst to avoid flapping.
-        let patience = peer.timeout.max(self.timing.heartbeat * ROW_MOST + peer.path);
+        let patience = peer.timeout.max(self.timing.heartbeat * ROW_MAX + peer.path);
         let hears = heard_ms.is_some_and(|age| Duration::from_millis(u64::from(age)) <= patience);
         let deaf = !hears && (peer.deaf || awake - peer.since.max(self.woken) > patience);
         if deaf != peer.deaf {

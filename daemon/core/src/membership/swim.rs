@@ -327,9 +327,9 @@ impl Swim {
         self.start_gossip(now);
     }
 
-    /// Replaces the seeds, keeping at most [`SEEDS_MOST`].
+    /// Replaces the seeds, keeping at most [`SEEDS_MAX`].
     pub fn set_seeds(&mut self, now: Instant, mut seeds: Vec<SocketAddr>) {
-        seeds.truncate(SEEDS_MOST);
+        seeds.truncate(SEEDS_MAX);
         let new = seeds.iter().any(|seed| !self.sync.seeds.contains(seed));
         self.sync.seeds = seeds;
         if new && self.wants_seeds() {
@@ -418,7 +418,7 @@ impl Swim {
         if self.reported.contains(&conflict) {
             return;
         }
-        if self.reported.len() == REPORTED_MOST {
+        if self.reported.len() == REPORTED_MAX {
             self.reported.pop_first();
         }
         self.reported.insert(conflict.clone());

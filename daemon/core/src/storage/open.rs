@@ -23,7 +23,7 @@ use super::stamp::{self, Provenance};
 use super::wal::{self, Wal};
 use super::{manifest, sector};
 use crate::config::Config;
-use crate::directory::life::{Grant, Intent, Life, LifeError, MEMBERS_LIMIT};
+use crate::directory::life::{Grant, IdentityFileError, Intent, Life, MEMBERS_LIMIT};
 use crate::group::Image;
 use crate::mutation::mutated;
 
@@ -225,7 +225,7 @@ impl Opener<'_> {
 
     fn read_identity(&mut self) -> Result<Life, Error> {
         Life::decode(&self.identity_bytes()?).map_err(|error| match error {
-            LifeError::Newer => Error::Newer { path: IDENTITY.to_owned() },
+            IdentityFileError::Newer => Error::Newer { path: IDENTITY.to_owned() },
             _ => Error::damaged(IDENTITY, error),
         })
     }

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use haystack_core::config::{Config, LEASE_LEAST};
+use haystack_core::config::{Config, LEASE_MIN};
 use haystack_input::units::format_millis;
 use haystack_wire::address::{Address, DEFAULT_PORT};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::directory::{FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT};
-use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG};
 
 use super::dns::{self, Answers, is_name};
@@ -166,7 +166,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     node.links.congestion = check.parsed("congestion", settings.congestion.as_deref());
     if let Some(millis) = settings.read_lease.filter(|millis| *millis > 0) {
         let show = |n: u64| format!("{n}ms");
-        check.range("read_lease", u64::from(millis), u64::from(LEASE_LEAST), u64::from(LEASE_MOST), show);
+        check.range("read_lease", u64::from(millis), u64::from(LEASE_MIN), u64::from(LEASE_MAX), show);
         node.read_lease = Duration::from_millis(u64::from(millis));
     }
     let busy_poll = settings.busy_poll.unwrap_or_default();

@@ -72,7 +72,7 @@ fn begin_restore(cluster: &Cluster, file: &str) -> Connection {
         }
     }
     for name in cluster.running() {
-        cluster.ask_until(&["status", "--connect", &cluster.address(&name)], |status| {
+        cluster.poll_json(&["status", "--connect", &cluster.address(&name)], |status| {
             status["restoring"] == true
         });
     }
@@ -101,7 +101,7 @@ fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() 
     pipe.read_exact(&mut file).unwrap();
     source.order(&["split", "1", "--wait", "--timeout", "60"]);
     let is_led = |status: &serde_json::Value| is_whole(status) && status["ready"] == true;
-    let leader = source.ask_until(&["status"], is_led)["groups"][1]["leader"]["name"].clone();
+    let leader = source.poll_json(&["status"], is_led)["groups"][1]["leader"]["name"].clone();
     source.kill(leader.as_str().unwrap());
     pipe.read_to_end(&mut file).unwrap();
     assert!(backup.wait().unwrap().success());
@@ -153,11 +153,11 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     for name in ["n1", "n2", "n3"] {
         target.start(name);
     }
-    let status = target.ask_until(&["status"], is_whole);
+    let status = target.poll_json(&["status"], is_whole);
     assert_eq!((&status["health"], &status["restoring"]), (&"unavailable".into(), &true.into()), "{status}");
     assert!(status["groups"][1]["keys"].as_u64().unwrap() > 0, "{status}");
     // A read that times out with its last attempt in flight cannot name the cause.
-    target.ask_until(&["get", "00000000", "--timeout", "1"], |read| {
+    target.poll_json(&["get", "00000000", "--timeout", "1"], |read| {
         read["error"]["message"].as_str().expect("it is refused").contains("a restore is unfinished")
     });
     assert_fails(&target.ctl(&["restore", &other, "--timeout", "60"]), 3, &["another backup is unfinished"]);
@@ -185,7 +185,7 @@ fn a_restore_resumes_after_a_new_history_was_lost_with_its_only_replica() {
     let mut target = Cluster::found(3, &["--partitions=1"]);
     let mut restore = begin_restore(&target, &file);
     let leader = loop {
-        let status = target.ask_until(&["status"], is_whole);
+        let status = target.poll_json(&["status"], is_whole);
         let leader = status["groups"][1]["leader"]["name"].as_str().unwrap().to_owned();
         let at = AdminTarget::Address(target.address(&leader).parse().unwrap());
         if let Ok(AdminReply::Done(_)) = restore.maintain(at, Maintenance::NewHistory { group: GroupId(1) }) {
@@ -195,7 +195,7 @@ fn a_restore_resumes_after_a_new_history_was_lost_with_its_only_replica() {
     // The new history has no leader for its first second, so it is normally neither copied nor in the map yet.
     target.kill(&leader);
     target.start(&leader);
-    target.ask_until(&["status"], |status| {
+    target.poll_json(&["status"], |status| {
         target.ctl(&["recover", "1", "--apply", "--accept-data-loss", "--accept-empty"]);
         is_whole(status)
     });

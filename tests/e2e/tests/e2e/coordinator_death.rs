@@ -60,7 +60,7 @@ fn new_coordinator(cluster: &Cluster, survivors: &[String], dead: &BTreeSet<Stri
     let deadline = Instant::now() + SERVES_AGAIN_WITHIN;
     loop {
         let said = survivors.iter().map(|survivor| {
-            let known = cluster.ask_at(survivor, &["coordinator"]);
+            let known = cluster.json_at(survivor, &["coordinator"]);
             known["coordinator"]["name"].as_str().unwrap_or_default().to_owned()
         });
         let names: BTreeSet<String> = said.collect();

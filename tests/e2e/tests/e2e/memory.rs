@@ -9,7 +9,7 @@ use haystack_e2e::{Cluster, feed, ports, text};
 const LIMIT: u64 = 16 << 20;
 
 fn await_log(cluster: &Cluster, name: &str, message: &str) {
-    cluster.ask_until(&["status"], |_| cluster.log(name).contains(message));
+    cluster.poll_json(&["status"], |_| cluster.log(name).contains(message));
 }
 
 /// Fills one hash tag up to the limit, calls `when_full`, and deletes half of the keys.
@@ -20,14 +20,14 @@ fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
     for number in 0..140 {
         client.put(key(number), &data).unwrap();
     }
-    cluster.ask_until(&["status"], |status| {
+    cluster.poll_json(&["status"], |status| {
         status["health"] == "ok" && status["warnings"].to_string().contains("approaching its memory limit")
     });
     await_log(cluster, "n1", "approaching the limit");
 
     let refused = (140..200).find_map(|number| Some((number, client.put(key(number), &data).err()?)));
     assert_eq!(refused, Some((167, Error::Refused(Refusal::Full))));
-    let status = cluster.ask_until(&["status"], |status| {
+    let status = cluster.poll_json(&["status"], |status| {
         status["health"] == "degraded"
             && status["nodes"].as_array().unwrap().iter().all(|node| node["memory"]["full"] == true)
     });
@@ -36,7 +36,7 @@ fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
     assert!(problems.contains("memory is full") && problems.contains("raise `memory_limit`"), "{problems}");
     let put = cluster.ctl(&["put", &key(167), &data, "--timeout", "60"]);
     assert!(!put.status.success() && text(&put.stderr).contains("raise `memory_limit`"), "{put:?}");
-    cluster.ask_until(&["status"], |_| cluster.order(&["partitions"]).contains("MiB"));
+    cluster.poll_json(&["status"], |_| cluster.order(&["partitions"]).contains("MiB"));
     await_log(cluster, "n1", "memory is full");
     when_full();
 
@@ -44,7 +44,7 @@ fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
     for number in 1..80 {
         client.delete(key(number)).unwrap();
     }
-    cluster.ask_until(&["status"], |status| status["health"] == "ok" && status["warnings"][0].is_null());
+    cluster.poll_json(&["status"], |status| status["health"] == "ok" && status["warnings"][0].is_null());
     client.put("other", &data).unwrap();
     await_log(cluster, "n1", "no longer full");
 }

@@ -13,7 +13,7 @@ fn metrics_pass_promtool_and_counters_rise_under_load() {
     let addr = ports::address();
     cluster.join_with("n4", &["--metrics", &addr, "--busy-poll", "1000"]);
     // The directory must admit n4 before replicas can move to it.
-    cluster.ask_until(&["status"], |status| {
+    cluster.poll_json(&["status"], |status| {
         let rows = status["nodes"].as_array().cloned().unwrap_or_default();
         rows.iter().any(|row| row["name"] == "n4" && row["state"] == "up")
     });

@@ -75,6 +75,6 @@ fn replicas_of_100_mib_are_rebuilt_after_a_node_is_killed() {
 
     // A new member's address goes into the identity file. The failed write costs only a warning.
     cluster.join("n6");
-    cluster.ask_until(&["status"], |_| cluster.log(&coordinator).contains("cannot write the identity file"));
-    assert_eq!(cluster.ask_at(&coordinator, &["status"])["seen_by"], *coordinator);
+    cluster.poll_json(&["status"], |_| cluster.log(&coordinator).contains("cannot write the identity file"));
+    assert_eq!(cluster.json_at(&coordinator, &["status"])["seen_by"], *coordinator);
 }

@@ -47,13 +47,13 @@ fn ten_restarts_gated_only_by_readyz_lose_nothing() {
                 cluster.kill(name)
             }
             cluster.start(name);
-            cluster.ask_until(&["status"], |status| {
+            cluster.poll_json(&["status"], |status| {
                 let rows = status["nodes"].as_array().unwrap();
                 assert!(rows.iter().filter(|row| row["name"] == *name).count() <= 1, "{status}");
                 TcpStream::connect(probe).is_ok() && get(probe, "/readyz").0 == 200
             });
         }
-        cluster.ask_until(&["status"], |status| {
+        cluster.poll_json(&["status"], |status| {
             status["nodes"].as_array().unwrap().iter().all(|row| row["leads"] == 21 || row["leads"] == 22)
         });
     });
@@ -77,13 +77,13 @@ fn a_premature_stop_waits_for_the_repair() {
         cluster.order(&["config", "set", "repair_after", "10min"]);
         cluster.kill("n1");
         cluster.join("n4");
-        cluster.ask_until(&["status"], |_| cluster.log("n4").contains("member of the cluster"));
+        cluster.poll_json(&["status"], |_| cluster.log("n4").contains("member of the cluster"));
         cluster.signal("n2", "TERM");
-        cluster.ask_until(&["status"], |_| cluster.log("n2").contains("waiting for the repair"));
+        cluster.poll_json(&["status"], |_| cluster.log("n2").contains("waiting for the repair"));
         cluster.start("n1");
-        cluster.ask_until(&["status"], |_| cluster.log("n2").contains(" stopped"));
+        cluster.poll_json(&["status"], |_| cluster.log("n2").contains(" stopped"));
         cluster.kill("n2");
         cluster.start("n2");
-        cluster.ask_until(&["status"], is_whole);
+        cluster.poll_json(&["status"], is_whole);
     });
 }

@@ -16,7 +16,7 @@ fn cluster() -> Cluster {
 }
 
 fn await_three_members(cluster: &Cluster) {
-    cluster.ask_until(&["status"], |status| {
+    cluster.poll_json(&["status"], |status| {
         let serves = |node: &&Value| node["state"] == "up" && node["up"] == true && node["replicas"] != 0;
         is_whole(status) && status["nodes"].as_array().into_iter().flatten().filter(serves).count() == 3
     });
@@ -25,7 +25,7 @@ fn await_three_members(cluster: &Cluster) {
 
 /// Waits until a daemon's own status contains `phrase`.
 fn await_phrase(cluster: &Cluster, name: &str, phrase: &str) {
-    cluster.ask_until(&["status", "--connect", &cluster.address(name)], |status| {
+    cluster.poll_json(&["status", "--connect", &cluster.address(name)], |status| {
         let mut answers = status["answers"].as_array().into_iter().flatten();
         answers.any(|answer| answer["name"] == name && answer.to_string().contains(phrase))
     });
@@ -136,5 +136,5 @@ fn a_second_cluster_is_reported_by_daemons_and_commands() {
     cluster.kill("n1");
     start_wiped(&mut cluster);
     assert_founder_rejoins(&cluster);
-    cluster.ask_until(&["status"], |status| status["health"] == "ok");
+    cluster.poll_json(&["status"], |status| status["health"] == "ok");
 }

@@ -114,13 +114,13 @@ fn check_commands(haystackd: PathBuf, haystackctl: PathBuf, flags: &[&str]) -> (
     assert_ne!(ctl.ok("events"), "");
     ctl.ok("config set max_concurrent_repairs 7");
     cluster
-        .ask_until(&["config", "get", "max_concurrent_repairs"], |answer| answer.to_string().contains('7'));
+        .poll_json(&["config", "get", "max_concurrent_repairs"], |answer| answer.to_string().contains('7'));
     assert!(ctl.ok("config get").contains("max_concurrent_repairs"));
     ctl.ok("transfer-leader 1 n2");
     ctl.ok("plans --wait");
     ctl.ok("split 1 --wait");
     cluster.join("n4");
-    cluster.ask_until(&["members"], |answer| {
+    cluster.poll_json(&["members"], |answer| {
         let mut members = answer["members"].as_array().into_iter().flatten();
         members.any(|member| member["name"] == "n4" && member["state"] == "up")
     });
@@ -213,7 +213,7 @@ fn upgrade_under_load(from: &Release, upgrade: impl FnOnce(&mut Cluster, &Ctl, &
     for key in &keys {
         linear::check(&seen.keys[key]).unwrap_or_else(|why| panic!("{key}: {why}"));
     }
-    cluster.ask_until(&["status"], is_whole);
+    cluster.poll_json(&["status"], is_whole);
     old.assert_data(&records);
     new.assert_data(&records);
     assert_eq!(old.json("get data-initial-0"), versioned);
@@ -351,7 +351,7 @@ fn status_and_logs_name_nodes_that_are_refused_for_their_release() {
              at {LEVEL_MAX}. Upgrade"
         );
         for args in [&["status"][..], &["status", "--connect", &cluster.address("n2")], &["rolling-check"]] {
-            cluster.ask_until(args, |answer| answer.to_string().contains(&expected));
+            cluster.poll_json(args, |answer| answer.to_string().contains(&expected));
         }
         let is_warning = |line: &str| line.contains("release is too old") && line.contains(&address);
         poll("the warning", || cluster.log("n2").lines().any(is_warning).then_some(()));
@@ -362,5 +362,5 @@ fn status_and_logs_name_nodes_that_are_refused_for_their_release() {
         cluster.kill(name);
         cluster.start(name);
     }
-    cluster.ask_until(&["status"], |status| status["health"] == "ok");
+    cluster.poll_json(&["status"], |status| status["health"] == "ok");
 }

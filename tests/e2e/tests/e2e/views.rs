@@ -55,7 +55,7 @@ impl Course {
 /// Starts new daemons, and waits until the directory lists them as up.
 fn join(cluster: &mut Cluster, names: &[&str]) {
     names.iter().for_each(|name| cluster.join(name));
-    cluster.ask_until(&["members"], |answer| {
+    cluster.poll_json(&["members"], |answer| {
         let members = answer["members"].as_array().cloned().unwrap_or_default();
         let up =
             |name: &&&str| members.iter().any(|member| member["name"] == **name && member["state"] == "up");
@@ -128,7 +128,7 @@ fn reconfigurations_under_load_are_linearizable_and_cause_no_client_error() {
     });
 
     let Course { cluster, load, phases } = course;
-    let status = cluster.ask_until(&["status"], is_whole);
+    let status = cluster.poll_json(&["status"], is_whole);
     let seen = load.stop();
     println!("{}", report(&phases, &seen));
     assert_eq!((status["health"].as_str(), cluster.running().len()), (Some("ok"), 3), "{status:#}");
@@ -165,7 +165,7 @@ fn report(phases: &[Phase], seen: &Seen) -> String {
         let time = (*to - *from).as_secs_f64();
         text += &format!(
             "{name:<28}{time:>6.1} s{worst:>14}{:>21} ms{:>26.0} %\n",
-            seen.longest_silence(*from, *to).as_millis(),
+            seen.longest_outage(*from, *to).as_millis(),
             100.0 * starved.as_secs_f64() / time,
         );
     }

@@ -48,7 +48,7 @@ pub(super) fn address(_: u64) -> Vec<Row> {
         stage.network.move_address(&leader);
         stage.hold(2.0);
         // The node serves from its new address, but still advertises the configured one.
-        stage.cluster.ask_until(&["status"], |status| {
+        stage.cluster.poll_json(&["status"], |status| {
             let problems = &status["problems"];
             problems[0].to_string().contains("advertised address") && problems[1].is_null()
         });

@@ -26,14 +26,14 @@ fn join(cluster: &mut Cluster, host: &str, addr: &str) {
 }
 
 fn until_published(cluster: &Cluster, addr: &str) {
-    cluster.ask_until(&["status", "--connect", "10.77.0.1"], |status| {
+    cluster.poll_json(&["status", "--connect", "10.77.0.1"], |status| {
         status["health"] == "ok" && status["nodes"].to_string().contains(addr)
     });
 }
 
 fn until_reported(cluster: &Cluster, entry: &str, node: &str) {
     let problem = format!("{node} runs, but does not answer at this advertised address");
-    cluster.ask_until(&["status", "--connect", entry], |status| {
+    cluster.poll_json(&["status", "--connect", entry], |status| {
         status["problems"].to_string().contains(&problem)
     });
 }

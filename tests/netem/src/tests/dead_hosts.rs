@@ -80,7 +80,7 @@ fn unplugged_clients_stall_neither_peers_nor_other_clients() {
         dead.into_iter().for_each(|host| network.unplug(host));
         assert_serves(&mut live, 20_000);
         assert_serves(&mut connect(&cluster), 20_000);
-        cluster.ask_until(&["status"], |status| status["health"] == "ok");
+        cluster.poll_json(&["status"], |status| status["health"] == "ok");
     });
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use haystack_wire::ids::GroupId;
-use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::election::LEASE_MAX;
 
 use super::{HEALED_BOOTSTRAP_WITHIN, LEADER_WITHIN};
 use crate::check::reference::ReferenceLog;
@@ -45,7 +45,7 @@ pub(super) fn election_deadline(world: &World) -> u64 {
 
 /// How long a restarted durable daemon refuses promises, in case it had granted a lease.
 fn restart_delay(world: &World) -> u64 {
-    world.scenario.storage.map_or(0, |_| u64::from(LEASE_MOST) * MILLIS)
+    world.scenario.storage.map_or(0, |_| u64::from(LEASE_MAX) * MILLIS)
 }
 
 /// The time allowed to send lagging replicas their missing entries: four times the transfer time, since groups

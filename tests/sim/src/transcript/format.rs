@@ -272,7 +272,9 @@ fn heartbeat(heartbeat: &GroupHeartbeat, names: &Names) -> String {
             let (promised, leads) = (ballot(&ack.promised, names), ballot(&ack.leader, names));
             format!("{place} Answer: leads {leads}, promised {promised}, has {}, {health}", ack.len)
         }
-        HeartbeatBody::GiveBack { ballot: held } => format!("{place} GiveBack {}", ballot(held, names)),
+        HeartbeatBody::ReleaseLease { ballot: held } => {
+            format!("{place} ReleaseLease {}", ballot(held, names))
+        }
         HeartbeatBody::HandOver { ballot: held } => format!("{place} HandOver {}", ballot(held, names)),
     }
 }

@@ -22,7 +22,7 @@ use crate::message::admin::{
 use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
-use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LEASE_MOST};
+use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LEASE_MAX};
 use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{COUNTER_LIMIT, ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
@@ -206,14 +206,14 @@ fn heartbeat_ack() -> impl Strategy<Value = HeartbeatAck> {
 
 pub(super) fn group_heartbeat() -> BoxedStrategy<GroupHeartbeat> {
     let body = prop_oneof![
-        (any::<u64>(), ballot(), index(), index(), 0..=LEASE_MOST).prop_map(
+        (any::<u64>(), ballot(), index(), index(), 0..=LEASE_MAX).prop_map(
             |(nonce, ballot, len, decided, lease)| {
                 HeartbeatBody::Ask(Heartbeat { nonce, ballot, len, decided, lease })
             }
         ),
         heartbeat_ack().prop_map(HeartbeatBody::Answer),
         ballot().prop_map(|ballot| HeartbeatBody::HandOver { ballot }),
-        ballot().prop_map(|ballot| HeartbeatBody::GiveBack { ballot }),
+        ballot().prop_map(|ballot| HeartbeatBody::ReleaseLease { ballot }),
     ];
     (group(), view(), body).prop_map(|(group, view, body)| GroupHeartbeat { group, view, body }).boxed()
 }

@@ -189,7 +189,7 @@ fn heartbeats() -> Vec<(GroupHeartbeat, &'static str)> {
             of(HeartbeatBody::Answer(HeartbeatAck { lends: true, ..ack })),
             "05 02 7e 0102030405060708 412c 07 aa*16 4064 4063",
         ),
-        (of(HeartbeatBody::GiveBack { ballot: BALLOT }), "05 02 07 412c 07 aa*16"),
+        (of(HeartbeatBody::ReleaseLease { ballot: BALLOT }), "05 02 07 412c 07 aa*16"),
         (of(HeartbeatBody::Answer(ack)), "05 02 3e 0102030405060708 412c 07 aa*16 4064 4063"),
         (
             of(HeartbeatBody::Answer(HeartbeatAck { accepted_round: OLD, happy: false, ..ack })),

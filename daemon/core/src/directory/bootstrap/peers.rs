@@ -72,7 +72,7 @@ impl Bootstrap {
     }
 
     /// The number of reachable peers that are members of `cluster`.
-    pub fn members_in_sight(&self, cluster: ClusterId) -> usize {
+    pub fn reachable_members(&self, cluster: ClusterId) -> usize {
         self.seen
             .values()
             .filter(|seen| seen.up && seen.standing == Standing::Member && seen.cluster == Some(cluster))

@@ -8,7 +8,7 @@ use super::super::life::{Grant, Intent, list_id};
 use super::{Bootstrap, Discovery, Phase};
 
 /// Maximum abandoned bootstraps per process. Each takes an administrator's command.
-const GIVEN_UP_MOST: usize = 64;
+const GIVEN_UP_MAX: usize = 64;
 
 impl Bootstrap {
     pub(super) fn on_query(&mut self, from: NodeId, id: ListId, subject: NodeId, proposer: NodeId) {
@@ -112,15 +112,15 @@ impl Bootstrap {
             Phase::Member { .. } => {
                 Err("this daemon is a member of a running cluster: there is nothing to abandon".to_owned())
             }
-            Phase::Standby { cluster } if self.members_in_sight(*cluster) > 0 => Err(format!(
+            Phase::Standby { cluster } if self.reachable_members(*cluster) > 0 => Err(format!(
                 "cluster {} is still running: {} of its members answer. To discard its data, stop them first",
                 cluster.short(),
-                self.members_in_sight(*cluster)
+                self.reachable_members(*cluster)
             )),
             Phase::Seeking | Phase::Counting { .. } => {
                 Ok("there is no old data here; bootstrap starts once all founders are ready".to_owned())
             }
-            Phase::Standby { .. } | Phase::Granted { .. } if self.given_up.len() >= GIVEN_UP_MOST => {
+            Phase::Standby { .. } | Phase::Granted { .. } if self.given_up.len() >= GIVEN_UP_MAX => {
                 Err("this process has abandoned too many bootstrap attempts: restart this daemon".to_owned())
             }
             Phase::Standby { .. } | Phase::Granted { .. } => {

@@ -41,7 +41,7 @@ impl Bootstrap {
                  Restart this daemon to join as a new process",
                 cluster.short()
             ),
-            Phase::Standby { cluster } if self.members_in_sight(*cluster) > 0 => format!(
+            Phase::Standby { cluster } if self.reachable_members(*cluster) > 0 => format!(
                 "joining: waiting for the coordinator of cluster {} to admit this daemon",
                 cluster.short()
             ),

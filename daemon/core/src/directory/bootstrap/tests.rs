@@ -6,7 +6,7 @@ use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::message::directory::ListId;
 
 use super::*;
-use crate::directory::placement::founding_map;
+use crate::directory::placement::bootstrap_map;
 
 const STEP: Duration = Duration::from_millis(10);
 
@@ -325,7 +325,7 @@ fn persisting_member_addresses_is_not_awaited() {
     (0..300).for_each(|_| sim.turn());
     let process = sim.hosts[0].process.as_mut().unwrap();
     let Grant::Founded { list } = &process.life.grant else { panic!("{:?}", process.life.grant) };
-    process.on_map(&founding_map(list));
+    process.on_map(&bootstrap_map(list));
     let (lsn, bytes) = process.poll_persist().unwrap();
     assert!(!process.awaits(lsn), "its disk may have failed long ago");
     assert_eq!(Life::decode(&bytes).unwrap().members.len(), 2);

@@ -21,7 +21,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(60);
 /// A plan that copies nothing for this long is stuck. Failures are detected within seconds.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// A copy that restarts this often is reported. Fewer restarts are normal during leader changes.
-const ANEW_MOST: u32 = 3;
+const ANEW_MAX: u32 = 3;
 /// How long a group avoids the target nodes of a stuck plan.
 const AVOIDED_FOR: Duration = Duration::from_secs(300);
 
@@ -280,7 +280,7 @@ impl Changes {
 
     /// A warning, with the remedy, about copies that keep restarting.
     fn copied_anew(&self, directory: &DirectoryMachine) -> Option<String> {
-        let is_anew = |plan: &&Plan| self.followed.get(&plan.id).is_some_and(|known| known.anew >= ANEW_MOST);
+        let is_anew = |plan: &&Plan| self.followed.get(&plan.id).is_some_and(|known| known.anew >= ANEW_MAX);
         let groups: Vec<GroupId> =
             directory.plans().values().filter(is_anew).map(|plan| plan.group).collect();
         (!groups.is_empty()).then(|| {

@@ -32,7 +32,7 @@ impl DirectoryMachine {
         if let Some(heir) = heir {
             let up = map.record(heir).is_some_and(|record| record.state == NodeState::Up);
             if heir == node || !up {
-                return Err(Rejection::HeirNotUp);
+                return Err(Rejection::ReplacementNotUp);
             }
         }
         let others = partners(map, Some(node));

@@ -27,7 +27,7 @@ fn list(count: usize, zones: usize, hosts: usize, partitions: u32, degree: u32) 
 
 /// Replicas and preferred leaderships of each founder.
 fn loads(list: &FoundingList) -> (Vec<usize>, Vec<usize>) {
-    let map = founding_map(list);
+    let map = bootstrap_map(list);
     assert_eq!(map.validate(), Ok(()));
     let count = |of: &dyn Fn(&Partition, NodeId) -> bool| -> Vec<usize> {
         let on = |info: &NodeInfo| map.partitions.iter().filter(|part| of(part, info.node)).count();
@@ -72,7 +72,7 @@ fn the_largest_cluster_is_placed_in_little_time_and_evenly() {
 fn replicas_are_in_different_zones_where_there_are_enough_and_still_even() {
     for (count, zones) in [(3, 3), (6, 3), (9, 3), (12, 4), (10, 5)] {
         let list = list(count, zones, 0, 64, 3);
-        let map = founding_map(&list);
+        let map = bootstrap_map(&list);
         let zone = |node: &NodeId| &map.record(*node).unwrap().info.zone;
         for partition in &map.partitions {
             let zones: std::collections::BTreeSet<_> = partition.replicas.iter().map(zone).collect();
@@ -87,7 +87,7 @@ fn replicas_are_in_different_zones_where_there_are_enough_and_still_even() {
 fn replicas_are_on_different_hosts_even_where_zones_are_unlike_in_size() {
     // Two zones, and two nodes per host: separate hosts take priority over even load.
     let list = list(8, 2, 4, 64, 3);
-    let map = founding_map(&list);
+    let map = bootstrap_map(&list);
     for partition in &map.partitions {
         let host = |node: &NodeId| &map.record(*node).unwrap().info.host;
         let hosts: std::collections::BTreeSet<_> = partition.replicas.iter().map(host).collect();
@@ -109,5 +109,5 @@ fn directory_replicas_scale_with_the_cluster_and_are_spread_out() {
 
 #[test]
 fn placement_is_deterministic() {
-    assert_eq!(founding_map(&list(9, 0, 0, 64, 3)), founding_map(&list(9, 0, 0, 64, 3)));
+    assert_eq!(bootstrap_map(&list(9, 0, 0, 64, 3)), bootstrap_map(&list(9, 0, 0, 64, 3)));
 }

@@ -7,7 +7,7 @@ use super::super::machine::named;
 use super::survey::Survey;
 
 /// Maximum names listed in a message. The rest are only counted.
-const NAMES_MOST: usize = 5;
+const NAMES_MAX: usize = 5;
 
 impl Survey<'_> {
     /// The reason to suspend planning if half of the nodes are silent but not proven dead, which suggests that the
@@ -67,7 +67,7 @@ impl Survey<'_> {
     }
 
     fn names(&self, nodes: &[usize]) -> String {
-        let names: Vec<&str> = nodes.iter().take(NAMES_MOST).map(|at| &*self.infos[*at].name).collect();
+        let names: Vec<&str> = nodes.iter().take(NAMES_MAX).map(|at| &*self.infos[*at].name).collect();
         let more = nodes.len() - names.len();
         if more > 0 { format!("{} and {more} more", names.join(", ")) } else { names.join(", ") }
     }
@@ -77,7 +77,7 @@ impl Survey<'_> {
 pub(in super::super) fn groups(groups: &[GroupId]) -> String {
     let names: Vec<String> = groups
         .iter()
-        .take(NAMES_MOST)
+        .take(NAMES_MAX)
         .map(|group| match *group {
             GroupId::DIRECTORY => "the directory".to_owned(),
             group => format!("partition {group}"),

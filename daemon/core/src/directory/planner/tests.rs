@@ -8,7 +8,7 @@ use haystack_wire::message::view::GroupReport;
 use haystack_wire::rng::Rng;
 
 use super::super::machine::DirectoryCommand;
-use super::super::placement::founding_map;
+use super::super::placement::bootstrap_map;
 use super::*;
 
 /// A cluster whose groups do what the directory plans.
@@ -44,7 +44,7 @@ impl Model {
         let founders: Vec<NodeInfo> = (0..nodes).map(|_| model.make()).collect();
         let proposer = founders.iter().map(|info| info.node).min().unwrap();
         let list = FoundingList { proposer, cluster: ClusterId([7; 16]), partitions, degree, founders };
-        model.run(DirectoryCommand::Found(founding_map(&list)));
+        model.run(DirectoryCommand::Found(bootstrap_map(&list)));
         model
     }
 

@@ -104,7 +104,7 @@ impl Process for Replica {
                         send(sim, index, from, Message::Sync(ballot));
                     }
                 }
-                Output::Trust { .. } | Output::Lend { .. } | Output::GivenBack { .. } => {}
+                Output::Trust { .. } | Output::GrantLease { .. } | Output::LeaseReleased { .. } => {}
             }
         }
     }

@@ -94,7 +94,7 @@ impl Three {
         let group = &mut self.groups[at];
         group.flush(self.now, &mut sink);
         while self.copies && (group.next_puller().is_some() || group.has_pieces()) {
-            group.give_piece(self.now, 128 << 10, &mut sink);
+            group.serve_piece(self.now, 128 << 10, &mut sink);
             group.take_piece(self.now, &mut sink);
             group.flush(self.now, &mut sink);
         }

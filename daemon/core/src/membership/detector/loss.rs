@@ -16,12 +16,12 @@ const RECENT: u32 = 64;
 const GAP_LIMIT: u64 = 100;
 
 /// Minimum number of consecutive losses before a suspicion.
-pub(super) const ROW_LEAST: u32 = 5;
+pub(super) const ROW_MIN: u32 = 5;
 /// Maximum number of consecutive losses before a suspicion.
-pub(super) const ROW_MOST: u32 = 20;
+pub(super) const ROW_MAX: u32 = 20;
 /// Greatest loss, in millionths, for which 5, 6, ... heartbeats in a row are enough: e^(-ln(7 * 3.15e7) / n), so that
 /// at independent loss a row that long comes once in a year. Seven rows begin each second at 30 % loss.
-const ROW_LOSS_PPM: [u32; (ROW_MOST - ROW_LEAST) as usize] = [
+const ROW_LOSS_PPM: [u32; (ROW_MAX - ROW_MIN) as usize] = [
     21_444, 40_684, 64_281, 90_588, 118_291, 146_439, 174_384, 201_704, 228_138, 253_537, 277_825, 300_979,
     323_006, 343_935, 363_808,
 ];
@@ -112,7 +112,7 @@ impl Loss {
     /// How many lost heartbeats in a row are suspicious.
     pub(super) fn row(&self) -> u32 {
         let ppm = self.ppm();
-        ROW_LEAST + ROW_LOSS_PPM.iter().filter(|most| **most < ppm).count() as u32
+        ROW_MIN + ROW_LOSS_PPM.iter().filter(|most| **most < ppm).count() as u32
     }
 }
 
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn the_table_is_one_false_suspicion_per_link_year() {
         for (at, ppm) in ROW_LOSS_PPM.iter().enumerate() {
-            let n = f64::from(ROW_LEAST) + at as f64;
+            let n = f64::from(ROW_MIN) + at as f64;
             let most = (-(7.0 * 3.15e7_f64).ln() / n).exp() * 1e6;
             assert!((most - f64::from(*ppm)).abs() <= 1.0, "n = {n}: {most} and not {ppm}");
         }
@@ -140,7 +140,7 @@ mod tests {
             let formula = ((7.0 * 3.15e7_f64).ln() / (1.0 / loss).ln()).ceil().max(5.0);
             assert_eq!(formula as u32, n);
             let table =
-                ROW_LEAST + ROW_LOSS_PPM.iter().filter(|most| f64::from(**most) < loss * 1e6).count() as u32;
+                ROW_MIN + ROW_LOSS_PPM.iter().filter(|most| f64::from(**most) < loss * 1e6).count() as u32;
             assert_eq!(table, n, "at {loss}");
         }
     }
@@ -180,7 +180,7 @@ mod tests {
         for seed in 0..50 {
             let (mut loss, mut rng) = (Loss::default(), Rng::from_u64(seed));
             feed(&mut loss, &mut rng, 0, 1_000, 0.0);
-            assert_eq!(loss.row(), ROW_LEAST);
+            assert_eq!(loss.row(), ROW_MIN);
             feed(&mut loss, &mut rng, 1_000, 100, 0.3);
             rows += loss.row();
         }
@@ -210,6 +210,6 @@ mod tests {
         }
         let expected = 1_000_000 - 6 * 1_000_000 / 512;
         assert!(loss.ppm().abs_diff(expected) < 5_000, "{}", loss.ppm());
-        assert_eq!(loss.row(), ROW_MOST);
+        assert_eq!(loss.row(), ROW_MAX);
     }
 }

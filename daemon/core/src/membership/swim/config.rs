@@ -7,32 +7,32 @@ use haystack_wire::ids::{Boot, ClusterId, NodeId};
 use haystack_wire::message::membership::Meta;
 
 /// Maximum number of live members that are known besides this one; more are a counted drop. The map holds as many nodes.
-pub const MEMBERS_MOST: usize = 1023;
+pub const MEMBERS_MAX: usize = 1023;
 /// Maximum number of dead members that are remembered to be asked whether they are back; the longest dead are forgotten first.
-pub const DEAD_MOST: usize = 1024;
+pub const DEAD_MAX: usize = 1024;
 /// Maximum number of tombstones, enough for four full clusters per day. The oldest are evicted.
-pub const TOMBSTONES_MOST: usize = 4096;
+pub const TOMBSTONES_MAX: usize = 4096;
 /// Maximum number of updates that wait to be spread: one for each member, and the accusers of some. The most often sent are dropped.
-pub const QUEUE_MOST: usize = 2048;
+pub const QUEUE_MAX: usize = 2048;
 /// Maximum number of probes on behalf of others at once.
-pub const RELAYS_MOST: usize = 256;
+pub const RELAYS_MAX: usize = 256;
 /// Maximum number of probes of predecessors at once.
-pub const SUCCESSIONS_MOST: usize = 64;
+pub const SUCCESSIONS_MAX: usize = 64;
 /// Maximum number of disproved succession claims, each from a copied state directory. The oldest are evicted.
-pub const REFUTED_MOST: usize = 256;
+pub const REFUTED_MAX: usize = 256;
 /// Maximum number of seeds that are kept.
-pub const SEEDS_MOST: usize = 64;
+pub const SEEDS_MAX: usize = 64;
 /// Maximum number of pairs of members with one name that are watched at once.
-pub const DOUBLES_MOST: usize = 64;
+pub const DOUBLES_MAX: usize = 64;
 /// Maximum number of conflicts that are remembered as reported.
-pub const REPORTED_MOST: usize = 64;
+pub const REPORTED_MAX: usize = 64;
 /// The highest accepted incarnation or boot. It allows one refutation per microsecond for nine years, without overflow.
-pub const INCARNATION_MOST: u64 = 1 << 48;
+pub const INCARNATION_MAX: u64 = 1 << 48;
 /// The largest increase of an incarnation or boot accepted from a third party, so that it cannot exhaust a member's
 /// range.
-pub const LEAP_MOST: u64 = 1 << 16;
+pub const LEAP_MAX: u64 = 1 << 16;
 /// Maximum number of datagrams of records that answer one page of a digest.
-pub const PAGES_MOST: usize = 8;
+pub const PAGES_MAX: usize = 8;
 /// Maximum number of datagrams of records in each period of gossip, to everybody: 160 kB/s.
 pub const PAGES_PER_PERIOD: u32 = 32;
 
@@ -50,7 +50,7 @@ pub struct Timing {
     /// Members that are asked to probe when the direct tries failed.
     pub indirect: usize,
     /// Highest local health multiplier, 0 being full health.
-    pub health_most: u32,
+    pub health_max: u32,
     /// Shortest suspicion in a cluster of up to ten; times the decimal logarithm of the number of nodes.
     pub suspicion: Duration,
     /// How many times longer a suspicion is that nobody confirms.
@@ -85,7 +85,7 @@ impl Default for Timing {
             try_ceiling: Duration::from_millis(300),
             tries: 3,
             indirect: 3,
-            health_most: 8,
+            health_max: 8,
             suspicion: Duration::from_secs(4),
             suspicion_stretch: 6,
             confirmations: 3,
@@ -104,7 +104,7 @@ impl Default for Timing {
 
 impl Timing {
     /// Shortest suspicion among `nodes` nodes.
-    pub(super) fn suspicion_least(&self, nodes: usize) -> Duration {
+    pub(super) fn suspicion_min(&self, nodes: usize) -> Duration {
         self.suspicion.mul_f64((nodes.max(1) as f64).log10().max(1.0))
     }
 
@@ -116,7 +116,7 @@ impl Timing {
 
     /// How long a suspicion lasts that `confirmed` others share. Where nobody can confirm, it is the shortest.
     pub(super) fn suspicion_for(&self, nodes: usize, confirmed: usize) -> Duration {
-        let least = self.suspicion_least(nodes);
+        let least = self.suspicion_min(nodes);
         let needed = self.confirmations_among(nodes);
         if confirmed >= needed {
             return least;

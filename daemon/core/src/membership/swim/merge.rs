@@ -4,13 +4,13 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::membership::{Accused, GossipBody, Member, MemberState, Update};
 
-use super::config::{DOUBLES_MOST, INCARNATION_MOST, LEAP_MOST, MEMBERS_MOST};
+use super::config::{DOUBLES_MAX, INCARNATION_MAX, LEAP_MAX, MEMBERS_MAX};
 use super::table::{Suspicion, Tombstone};
 use super::timers::Timer;
 use super::{Conflict, Output, Swim};
 
 /// Approximate maximum number of nodes that notify a suspect per period.
-const HEARINGS_MOST: f64 = 32.0;
+const HEARINGS_MAX: f64 = 32.0;
 
 impl Swim {
     /// Takes up an update from `from`.
@@ -23,7 +23,7 @@ impl Swim {
             Update::Dead { whom } => (*whom, MemberState::Dead, None),
             Update::Left { whom } => (*whom, MemberState::Left, None),
         };
-        if whom.incarnation > INCARNATION_MOST || whom.boot.0 > INCARNATION_MOST {
+        if whom.incarnation > INCARNATION_MAX || whom.boot.0 > INCARNATION_MAX {
             self.counters.drop_forged += 1;
             return;
         }
@@ -40,7 +40,7 @@ impl Swim {
         // The boots of a durable node follow its clock.
         let boots = if whom.node.is_durable() { 0 } else { whom.boot.0.saturating_sub(boot.0) };
         let leaps = whom.incarnation.saturating_sub(incarnation).max(boots);
-        if from != whom.node && leaps > LEAP_MOST {
+        if from != whom.node && leaps > LEAP_MAX {
             self.counters.drop_forged += 1;
             return;
         }
@@ -107,7 +107,7 @@ impl Swim {
             MemberState::Suspect | MemberState::Dead => {
                 if whom.incarnation >= self.me.incarnation {
                     self.counters.refuted += 1;
-                    self.health = (self.health + 1).min(self.timing.health_most);
+                    self.health = (self.health + 1).min(self.timing.health_max);
                     self.raise_incarnation(now, whom.incarnation);
                 } else {
                     // Already refuted, but the refutation has not reached every member.
@@ -132,7 +132,7 @@ impl Swim {
     /// Raises this node's incarnation above `heard`, which overrides accusations up to that incarnation.
     pub(super) fn raise_incarnation(&mut self, now: Instant, heard: u64) {
         let raised = heard.max(self.me.incarnation) + 1;
-        if raised > INCARNATION_MOST {
+        if raised > INCARNATION_MAX {
             self.report(Conflict::Exhausted);
             return;
         }
@@ -168,7 +168,7 @@ impl Swim {
             return;
         }
         let dead = !known.live();
-        if dead && self.table.live() >= MEMBERS_MOST {
+        if dead && self.table.live() >= MEMBERS_MAX {
             self.counters.drop_full += 1;
             return;
         }
@@ -187,7 +187,7 @@ impl Swim {
 
     /// Adds a previously unknown member.
     fn meet(&mut self, now: Instant, from: NodeId, member: Member) {
-        if self.table.live() >= MEMBERS_MOST {
+        if self.table.live() >= MEMBERS_MAX {
             self.counters.drop_full += 1;
             return;
         }
@@ -230,7 +230,7 @@ impl Swim {
         if whom.incarnation == known.incarnation && state >= MemberState::Dead {
             return;
         }
-        if state == MemberState::Dead && self.table.live() >= MEMBERS_MOST {
+        if state == MemberState::Dead && self.table.live() >= MEMBERS_MAX {
             self.counters.drop_full += 1;
             return;
         }
@@ -298,7 +298,7 @@ impl Swim {
     /// Interval at which a suspect is notified, so that it can repeat a lost refutation. Grows with the cluster to
     /// bound traffic.
     fn hearing(&self) -> core::time::Duration {
-        self.timing.period.mul_f64((self.live() as f64 / HEARINGS_MOST).max(1.0))
+        self.timing.period.mul_f64((self.live() as f64 / HEARINGS_MAX).max(1.0))
     }
 
     /// A member did not refute in time.
@@ -375,7 +375,7 @@ impl Swim {
 
     fn watch_names(&mut self, now: Instant, one: NodeId, other: NodeId) {
         let pair = (one.min(other), one.max(other));
-        if self.name_clashes.len() < DOUBLES_MOST
+        if self.name_clashes.len() < DOUBLES_MAX
             && !self.name_clashes.iter().any(|(_, a, b)| (*a, *b) == pair)
         {
             let due = now + self.timing.name_hold;

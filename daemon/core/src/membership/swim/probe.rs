@@ -8,14 +8,14 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::membership::{GossipBody, MemberState, Update};
 
 use super::Swim;
-use super::config::RELAYS_MOST;
+use super::config::RELAYS_MAX;
 use super::table::Record;
 use super::timers::Timer;
 
 /// Low sequence bits that number a probe's attempts, so that each Ack gives an exact round-trip sample.
 const TRY_BITS: u32 = 2;
 /// Direct tries of a probe at most.
-const TRIES_MOST: u32 = 1 << TRY_BITS;
+const TRIES_MAX: u32 = 1 << TRY_BITS;
 /// Tries of a probe on behalf of another.
 const RELAY_TRIES: u32 = 2;
 
@@ -112,7 +112,7 @@ impl Swim {
         let Some(flight) = self.flights.get_mut(&id) else { return };
         let tries = match flight.purpose {
             Purpose::Relay { .. } => RELAY_TRIES,
-            _ => self.timing.tries.clamp(1, TRIES_MOST),
+            _ => self.timing.tries.clamp(1, TRIES_MAX),
         };
         let tried = flight.tries.len() as u32;
         if tried < tries {
@@ -206,7 +206,7 @@ impl Swim {
             && (helpers.is_empty() || nacks.len() < helpers.len())
         {
             // Not even the helpers were heard: it may be this node that is slow.
-            self.health = (self.health + 1).min(self.timing.health_most);
+            self.health = (self.health + 1).min(self.timing.health_max);
         }
         let Some(record) = self.table.get(flight.target).filter(|record| record.live()) else { return };
         let whom = record.accused();
@@ -306,7 +306,7 @@ impl Swim {
             return;
         }
         if of.is_none()
-            && let Some(sent) = flight.tries.get(sequence as usize & (TRIES_MOST as usize - 1))
+            && let Some(sent) = flight.tries.get(sequence as usize & (TRIES_MAX as usize - 1))
         {
             let sample = now.saturating_since(*sent);
             if let Some(record) = self.table.get_mut(from) {
@@ -332,7 +332,7 @@ impl Swim {
             self.counters.drop_unknown += 1;
             return;
         };
-        if target == self.me.node || self.relays >= RELAYS_MOST {
+        if target == self.me.node || self.relays >= RELAYS_MAX {
             self.counters.drop_relay += 1;
             return;
         }

@@ -7,7 +7,7 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::membership::Update;
 
-use super::config::QUEUE_MOST;
+use super::config::QUEUE_MAX;
 
 /// An update's member and, for a suspicion, its accuser. Only the newest update per subject is kept.
 type Subject = (NodeId, Option<NodeId>);
@@ -29,7 +29,7 @@ pub(super) struct Queue {
 }
 
 /// Maximum number of entries scanned per message, which bounds the cost of those that do not fit.
-const LOOKS_MOST: usize = 64;
+const LOOKS_MAX: usize = 64;
 
 impl Queue {
     pub(super) fn is_empty(&self) -> bool {
@@ -52,7 +52,7 @@ impl Queue {
             None => self.forget(subject.0),
             Some(_) => self.remove(subject),
         }
-        if self.turns.len() >= QUEUE_MOST
+        if self.turns.len() >= QUEUE_MAX
             && let Some((_, item)) = self.turns.pop_last()
         {
             self.subjects.remove(&item.subject);
@@ -86,7 +86,7 @@ impl Queue {
     /// one is not counted.
     pub(super) fn take(&mut self, mut room: usize, count: usize, sends: Option<u32>, out: &mut Vec<Update>) {
         let mut taken = Vec::new();
-        for (turn, item) in self.turns.iter().take(LOOKS_MOST) {
+        for (turn, item) in self.turns.iter().take(LOOKS_MAX) {
             if taken.len() == count {
                 break;
             }

@@ -7,7 +7,7 @@
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 
-use super::config::{REFUTED_MOST, SUCCESSIONS_MOST};
+use super::config::{REFUTED_MAX, SUCCESSIONS_MAX};
 use super::probe::Purpose;
 use super::{Conflict, Output, Swim};
 
@@ -39,7 +39,7 @@ impl Swim {
         if self.refuted.contains(&(old, new)) {
             return;
         }
-        if self.refuted.len() == REFUTED_MOST {
+        if self.refuted.len() == REFUTED_MAX {
             self.refuted.pop_front();
         }
         self.refuted.push_back((old, new));
@@ -76,7 +76,7 @@ impl Swim {
         if purposes.any(|purpose| matches!(purpose, Purpose::Succession { .. })) {
             return;
         }
-        if self.successions >= SUCCESSIONS_MOST {
+        if self.successions >= SUCCESSIONS_MAX {
             self.counters.drop_relay += 1;
             return;
         }

@@ -13,7 +13,7 @@ use haystack_wire::message::membership::{
 };
 
 use super::Swim;
-use super::config::{MEMBERS_MOST, PAGES_MOST, PAGES_PER_PERIOD};
+use super::config::{MEMBERS_MAX, PAGES_MAX, PAGES_PER_PERIOD};
 use super::table::{Record, part_of};
 use super::timers::Timer;
 
@@ -215,7 +215,7 @@ impl Swim {
     /// Asks a process that nobody here knows who it is, in no more bytes than it sent.
     pub(super) fn invite(&mut self, node: NodeId, addr: SocketAddr) {
         let unknown = self.table.get(node).is_none() && self.table.tombstone(node).is_none();
-        if unknown && self.leaving.is_none() && self.table.live() < MEMBERS_MOST {
+        if unknown && self.leaving.is_none() && self.table.live() < MEMBERS_MAX {
             self.counters.invited += 1;
             self.send_stranger(addr, node, GossipBody::Pull { nodes: Vec::new() }, Vec::new());
         }
@@ -504,7 +504,7 @@ impl Swim {
             if !full {
                 continue;
             }
-            if pages == PAGES_MOST || !self.may_send_page(now) {
+            if pages == PAGES_MAX || !self.may_send_page(now) {
                 self.counters.drop_pages += 1;
                 return;
             }

@@ -10,7 +10,7 @@ use haystack_wire::message::membership::{Accused, BUCKETS, DigestEntry, Member, 
 use haystack_wire::rng::Rng;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::config::{DEAD_MOST, TOMBSTONES_MOST};
+use super::config::{DEAD_MAX, TOMBSTONES_MAX};
 
 /// A suspicion under way.
 #[derive(Clone, Debug)]
@@ -212,7 +212,7 @@ impl Table {
             record.since = now;
         }
         self.link(record, rng);
-        if self.dead.len() > DEAD_MOST
+        if self.dead.len() > DEAD_MAX
             && let Some((_, oldest)) = self.dead.first().copied()
         {
             self.unlink(oldest);
@@ -356,7 +356,7 @@ impl Table {
         self.remove_tombstone(node);
         self.tombstones.insert(node, tombstone);
         self.tombstones_by_age.insert((tombstone.until, node));
-        if self.tombstones.len() > TOMBSTONES_MOST
+        if self.tombstones.len() > TOMBSTONES_MAX
             && let Some((_, oldest)) = self.tombstones_by_age.first().copied()
         {
             self.remove_tombstone(oldest);

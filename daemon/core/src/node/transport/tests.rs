@@ -1,6 +1,6 @@
 use haystack_wire::ids::{Ballot, Boot, LogIndex, ViewId};
 use haystack_wire::link::Features;
-use haystack_wire::message::election::{HEARTBEAT_MOST, HeartbeatAck, HeartbeatBody};
+use haystack_wire::message::election::{HEARTBEAT_MAX, HeartbeatAck, HeartbeatBody};
 use haystack_wire::message::membership::{Beacon, GossipBody};
 
 use super::*;
@@ -34,7 +34,7 @@ fn heartbeats_fit_their_datagrams_and_messages_however_large_their_numbers_are()
             let len = PeerMessage::Heartbeats(heartbeats.clone()).encoded_len();
             assert!(len <= room + 16 && (room == MESSAGE_ROOM || len <= DATAGRAM_MAX_BYTES));
             heartbeats = vec![answer(magnitude); 1025];
-            assert!(len + HEARTBEAT_MOST > room, "and none is left out");
+            assert!(len + HEARTBEAT_MAX > room, "and none is left out");
         }
     }
     assert_eq!(fitting(&[answer(60)], 1), 1);

@@ -10,7 +10,7 @@ use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Query};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
-use haystack_wire::message::election::LEASE_MOST;
+use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::storage::{Retired, Tombstone};
@@ -79,7 +79,7 @@ impl Worker {
         self.journal = Some(Box::new(journal));
         self.durability.resumed = !images.is_empty();
         if self.durability.resumed && !mutated!(self.config, NoLeaseWait) {
-            self.durability.still_until = now + Duration::from_millis(LEASE_MOST.into());
+            self.durability.still_until = now + Duration::from_millis(LEASE_MAX.into());
         }
         for view in lost {
             let id = view.group;

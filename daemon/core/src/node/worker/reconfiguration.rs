@@ -191,7 +191,7 @@ impl Worker {
             let mut child =
                 Group::with_state(&self.config, self.me, start.clone(), state, now, self.rng.fork());
             self.outputs.push_back(Out::Entered(start));
-            child.broadcast_mut().keep_still(self.still_until());
+            child.broadcast_mut().defer_promises(self.still_until());
             child.succeed(now, leader, &mut self.outputs);
             self.insert(child, Some(parent));
         }
@@ -300,7 +300,7 @@ impl Worker {
     }
 
     pub(super) fn place(&mut self, mut group: Group) {
-        group.broadcast_mut().keep_still(self.still_until());
+        group.broadcast_mut().defer_promises(self.still_until());
         let id = group.id();
         self.outputs.push_back(Out::Created { group: id });
         if let Some(map) = &self.map {

@@ -161,7 +161,7 @@ impl Worker {
         let start = group.began();
         self.outputs.push_back(Out::Entered(start.clone()));
         self.send_view(others, ViewMessage::Begun { start, leader: Some(self.me) });
-        group.keep_still(now);
+        group.defer_promises(now);
         group.succeed(now, Some(self.me), &mut self.outputs);
         self.withhold_recovery(group.id());
         self.insert(group, None);

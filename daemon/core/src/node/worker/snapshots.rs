@@ -89,7 +89,7 @@ impl SnapshotScheduler {
                 self.schedule(now + FULL_PAUSE);
                 continue;
             }
-            self.limiter.spend(now, group.give_piece(now, piece as usize, outputs), rate);
+            self.limiter.spend(now, group.serve_piece(now, piece as usize, outputs), rate);
             self.last = group.id();
             touched.push(group.id());
             self.schedule(next);

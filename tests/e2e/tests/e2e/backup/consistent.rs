@@ -92,7 +92,7 @@ fn back_up_transfers(has_faults: bool) {
                 cluster.kill(&name);
                 cluster.start(&name);
             }
-            cluster.ask_until(&["status"], is_whole);
+            cluster.poll_json(&["status"], is_whole);
         }
         let output = backup.wait_with_output().unwrap();
         assert!(output.status.success(), "{}", text(&output.stdout));

@@ -19,7 +19,7 @@ fn assert_above(cluster: &Cluster, last: &mut u64) {
 fn force_recovery(cluster: &mut Cluster) {
     cluster.kill("n2");
     cluster.kill("n3");
-    cluster.ask_until(&["status"], |status| !is_whole(status));
+    cluster.poll_json(&["status"], |status| !is_whole(status));
     haystack_e2e::poll("the recovery", || {
         cluster.ctl(&["recover", "--apply", "--accept-data-loss"]);
         let status = cluster.ask(&["status"]);

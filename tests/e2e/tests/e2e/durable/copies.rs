@@ -91,11 +91,11 @@ fn recover_uses_the_quarantine_after_staggered_snapshots() {
         copy(&cluster.state_dir(name).with_extension("snapshot"), &cluster.state_dir(name));
         cluster.start(name);
     }
-    cluster.ask_until(&["status"], |status| {
+    cluster.poll_json(&["status"], |status| {
         let nodes = status["nodes"].as_array().into_iter().flatten();
         nodes.filter(|node| node["condition"]["quarantined"] == 1).count() == 4
     });
-    cluster.ask_until(&["recover"], |plan| {
+    cluster.poll_json(&["recover"], |plan| {
         let has_source =
             |group: &serde_json::Value| group["group"] == 0 || group["left"].as_array().unwrap().len() == 3;
         plan["lost"].as_array().is_some_and(|lost| lost.iter().all(has_source))

@@ -243,7 +243,7 @@ fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
     let discarded = load(&cluster, "a", 100);
     cluster.kill_all();
     cluster.start("n1");
-    cluster.ask_until(&["status"], |status| status.to_string().contains("no majority"));
+    cluster.poll_json(&["status"], |status| status.to_string().contains("no majority"));
     cluster.order(&["recover", "--apply", "--accept-data-loss"]);
     cluster.start_all();
     until_repaired(&cluster, "n2");
@@ -287,7 +287,7 @@ fn storage_discard_drops_a_damaged_sole_replica() {
     assert_refuses(&mut cluster, "n1", 65, &[other.to_str().unwrap()]);
     storage(&["discard", "--accept-data-loss"], &paths, 0);
     cluster.start("n1");
-    cluster.ask_until(&["status"], |status| {
+    cluster.poll_json(&["status"], |status| {
         cluster.ctl(&["recover", "--apply", "--accept-data-loss", "--accept-empty"]);
         status["ready"] == true
     });

@@ -47,7 +47,7 @@ fn a_removed_node_rejoins_without_a_restart() {
     let mut cluster = Cluster::durable(4, FLAGS);
     let (records, id) = (load(&cluster, "a", 100), node_id(&cluster, "n4"));
     cluster.kill("n4");
-    cluster.ask_until(&["members"], |answer| answer.to_string().contains("\"dead\""));
+    cluster.poll_json(&["members"], |answer| answer.to_string().contains("\"dead\""));
     cluster.order(&["remove", "n4", "--wait", "--timeout", "60"]);
     cluster.start("n4");
     cluster.until_logged("n4", "the cluster has removed this node");

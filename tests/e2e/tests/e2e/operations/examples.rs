@@ -30,7 +30,7 @@ fn leader_election_replaces_a_killed_leader() {
     after(&second, "is a candidate");
     drop(first);
     assert!(token(&second) > first_token);
-    cluster.ask_until(&["get", "election/last-worker"], |found| found["value"] == "second");
+    cluster.poll_json(&["get", "election/last-worker"], |found| found["value"] == "second");
 }
 
 #[test]

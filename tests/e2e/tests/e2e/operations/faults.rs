@@ -27,7 +27,7 @@ fn survive(mut cluster: Cluster, more: impl FnOnce(&mut Cluster, &Workload)) {
         cluster.order(&["rolling-check", "--wait", "--timeout", "60"]);
         if let Some(partition) = partition {
             cluster.order(&["split", partition, "--wait", "--timeout", "60"]);
-            cluster.ask_until(&["status"], is_whole);
+            cluster.poll_json(&["status"], is_whole);
         }
     }
     more(&mut cluster, &workload);

@@ -130,7 +130,7 @@ fn old_state_directories_and_backups_open_whole() {
     assert_eq!((values.len(), values.values().filter(|(_, expires)| *expires).count()), (2200, 200));
     let (file, last_token) = (backup(old), token(old));
     let identities = |cluster: &Cluster| {
-        let status = cluster.ask_until(&["status"], is_whole);
+        let status = cluster.poll_json(&["status"], is_whole);
         let nodes = status["nodes"].as_array().unwrap().iter();
         nodes.map(|node| node["id"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };

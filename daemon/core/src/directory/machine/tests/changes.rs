@@ -214,7 +214,7 @@ fn drain_needs_a_spare_node_and_ends_on_cancel_or_removal() {
     let mut machine = founded();
     assert_eq!(execute(&mut machine, drain(None)), Err(Rejection::NoSpare { others: 2, degree: 3 }));
     let mut machine = five();
-    assert_eq!(execute(&mut machine, drain(Some(9))), Err(Rejection::HeirNotUp));
+    assert_eq!(execute(&mut machine, drain(Some(9))), Err(Rejection::ReplacementNotUp));
     assert!(apply(&mut machine, drain(None)));
     assert_eq!(execute(&mut machine, drain(None)), Err(Rejection::Drained));
     assert!(!decide(&mut machine, 1, NodeState::Up), "only an administrator keeps it");

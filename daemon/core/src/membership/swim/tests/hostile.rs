@@ -12,7 +12,7 @@ use haystack_wire::message::membership::{
 };
 use haystack_wire::rng::Rng;
 
-use super::super::{Conflict, DEAD_MOST, INCARNATION_MOST, MEMBERS_MOST, Output, TOMBSTONES_MOST};
+use super::super::{Conflict, DEAD_MAX, INCARNATION_MAX, MEMBERS_MAX, Output, TOMBSTONES_MAX};
 use super::harness::{CLUSTER, Harness, SwimSim, addr, seconds};
 
 fn from(node: NodeId, body: GossipBody, updates: Vec<Update>) -> Gossip {
@@ -34,7 +34,7 @@ fn stranger(sim: &mut SwimSim, host: usize) -> Member {
 
 #[test]
 fn forged_incarnations_kill_nobody() {
-    for incarnation in [INCARNATION_MOST, INCARNATION_MOST + 1, COUNTER_LIMIT, 1 << 20] {
+    for incarnation in [INCARNATION_MAX, INCARNATION_MAX + 1, COUNTER_LIMIT, 1 << 20] {
         let mut sim = SwimSim::formed(1, 5);
         let node = sim.id(4);
         let whom = Accused { node, boot: Boot(0), incarnation };
@@ -82,7 +82,7 @@ fn plausible_false_accusation_is_refuted() {
 fn exhausted_incarnations_are_reported() {
     let mut sim = SwimSim::formed(3, 3);
     let node = sim.id(2);
-    let whom = Accused { node, boot: Boot(0), incarnation: INCARNATION_MOST };
+    let whom = Accused { node, boot: Boot(0), incarnation: INCARNATION_MAX };
     for _ in 0..2 {
         sim.inject(addr(1), addr(2), from(sim.id(1), GossipBody::Delta, vec![Update::Dead { whom }]));
     }
@@ -111,9 +111,9 @@ fn floods_of_strangers_take_bounded_memory() {
     }
     let bounded = |sim: &SwimSim| {
         let [records, dead, tombstones, order] = sim.nodes[0].swim.table.sizes();
-        assert!(records <= MEMBERS_MOST + DEAD_MOST && dead <= DEAD_MOST);
-        assert!(tombstones <= TOMBSTONES_MOST && order <= 2 * (MEMBERS_MOST + DEAD_MOST));
-        assert!(sim.nodes[0].swim.queue.len() <= super::super::QUEUE_MOST);
+        assert!(records <= MEMBERS_MAX + DEAD_MAX && dead <= DEAD_MAX);
+        assert!(tombstones <= TOMBSTONES_MAX && order <= 2 * (MEMBERS_MAX + DEAD_MAX));
+        assert!(sim.nodes[0].swim.queue.len() <= super::super::QUEUE_MAX);
         assert!(sim.nodes[0].swim.flights.len() <= 1024);
     };
     for _ in 0..10 {

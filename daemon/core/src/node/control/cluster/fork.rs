@@ -11,7 +11,7 @@ use slog::warn;
 
 use super::Cluster;
 use crate::directory::fork;
-use crate::directory::placement::founding_map;
+use crate::directory::placement::bootstrap_map;
 use crate::node::control::Context;
 
 impl Cluster {
@@ -49,7 +49,7 @@ impl Cluster {
         let levels = list.founders.iter().map(|founder| self.profiles.supported_by(founder.node));
         let mode = ClusterMode { level: levels.fold(self.config.feature_level, u32::min), restore: None };
         let map = match self.inventories.is_empty() {
-            true => Some(founding_map(list)),
+            true => Some(bootstrap_map(list)),
             false => self.fork_waits_for().is_none().then(|| fork::first_map(list, &self.inventories)),
         };
         cx.worker.set_first_map(map.map(|map| (map, mode)));
