@@ -37,7 +37,7 @@ pub enum Action {
 /// The action for an admin request.
 ///
 /// # Errors
-/// If it cannot be done: why, and what to do.
+/// The reason for refusing the request, with the remedy.
 pub fn action_for(
     order: &Order,
     directory: &DirectoryMachine,
@@ -64,18 +64,18 @@ pub fn action_for(
         }
         Order::Remove { node, accept_data_loss } => desk.remove(*node, *accept_data_loss),
         Order::Replace { old, new } => {
-            let (name, heir) = (desk.known(*old)?, desk.known(*new)?);
+            let (name, target) = (desk.known(*old)?, desk.known(*new)?);
             if old == new {
                 return Err(format!("{name} cannot replace itself: specify another node"));
             }
             if !desk.fit(*new) {
                 return Err(format!(
-                    "{heir} is not up and cannot take over: start it, and wait until `haystackctl status` shows it \
+                    "{target} is not up and cannot take over: start it, and wait until `haystackctl status` shows it \
                      as up"
                 ));
             }
             let done =
-                format!("{heir} is taking over the replicas of {name}; see `haystackctl plans` for progress");
+                format!("{target} is taking over the replicas of {name}; see `haystackctl plans` for progress");
             decide(DirectoryCommand::Drain { node: *old, heir: Some(*new) }, done)
         }
         Order::Rebalance => Ok(desk.rebalance()),

@@ -103,7 +103,7 @@ impl Bootstrap {
     /// # Panics
     /// If `life` does not record `node` as the current process.
     pub fn new(config: &Config, node: NodeId, life: Life, intent: Intent, now: Instant, rng: Rng) -> Self {
-        assert_eq!(life.nodes.last(), Some(&node), "the life file must know this process before it speaks");
+        assert_eq!(life.nodes.last(), Some(&node), "the identity file must record this process");
         let phase = match &life.grant {
             Grant::None => Phase::Seeking,
             Grant::Granted { list, .. } => Phase::Granted { list: list.clone() },
@@ -451,7 +451,7 @@ impl Bootstrap {
         }
     }
 
-    /// When `handle_timeout` is due: only while this process has no part in a cluster.
+    /// When `handle_timeout` is due. `None` once this process is a member.
     pub fn poll_timeout(&self) -> Option<Instant> {
         (!matches!(self.phase, Phase::Member { .. })).then_some(self.next_query)
     }
@@ -466,7 +466,7 @@ impl Bootstrap {
         core::mem::take(&mut self.unsaved).then(|| (self.lsn, self.life.encode()))
     }
 
-    /// Whether the record with this number holds something that was not persisted yet.
+    /// Whether identity record `lsn` is not persisted yet.
     pub const fn awaits(&self, lsn: u64) -> bool {
         lsn > self.persisted
     }

@@ -21,7 +21,7 @@ pub enum DirectoryCommand {
     Admit(NodeInfo),
     /// Sets a node's state. Rejected for a removed node; a draining node can only be removed.
     Decide {
-        /// The node.
+        /// The node to update.
         node: NodeId,
         /// The new state.
         state: NodeState,
@@ -33,14 +33,14 @@ pub enum DirectoryCommand {
     All(Vec<DirectoryCommand>),
     /// Moves all replicas off a node.
     Drain {
-        /// The node.
+        /// The node to drain.
         node: NodeId,
         /// The node that receives the replicas, while it is available.
         heir: Option<NodeId>,
     },
     /// Cancels a drain.
     Keep {
-        /// The node.
+        /// The draining node.
         node: NodeId,
     },
     /// Opens a plan.
@@ -62,12 +62,12 @@ pub enum DirectoryCommand {
     },
     /// Sets the replication factor.
     Degree {
-        /// How many, 1 to [`REPLICAS_LIMIT`].
+        /// Replicas per partition, 1 to [`REPLICAS_LIMIT`].
         degree: u32,
     },
     /// Replaces the cluster settings.
     Set(Settings),
-    /// [`Self::Found`] at a feature level above the first.
+    /// Like [`Self::Found`], but also sets the initial feature level.
     FoundAt(PartitionMap, ClusterMode),
     /// Raises the feature level, or begins or ends a restore.
     SetMode {
@@ -78,12 +78,12 @@ pub enum DirectoryCommand {
     },
 }
 
-/// A plan that has no number yet.
+/// A proposed reconfiguration. It becomes a plan when the directory assigns it an ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
     /// The group.
     pub group: GroupId,
-    /// Its view, which is to end.
+    /// The group's current view, which the plan is based on.
     pub view: ViewId,
     /// The next view's voters, in order of leader preference.
     pub replicas: Vec<NodeId>,
@@ -104,7 +104,7 @@ fn maybe<T: Decode>(reader: &mut Reader<'_>, field: &'static str) -> Result<Opti
     if reader.bool(field)? { T::decode(reader).map(Some) } else { Ok(None) }
 }
 
-/// A level above this release's is as unknown as a new command.
+/// Decodes a cluster mode, and rejects a feature level that this release does not support.
 pub(super) fn known_mode(reader: &mut Reader<'_>) -> Result<ClusterMode, DecodeError> {
     let mode = ClusterMode::decode(reader)?;
     if mode.level <= LEVEL_MAX { Ok(mode) } else { Err(DecodeError::Invalid("feature level")) }
@@ -229,7 +229,7 @@ impl Decode for DirectoryCommand {
 }
 
 impl DirectoryCommand {
-    /// The first command, in the oldest form that can express `mode`.
+    /// The command that sets the first map, in the oldest format that can express `mode`.
     pub fn found(map: PartitionMap, mode: ClusterMode) -> Self {
         if mode == ClusterMode::default() { Self::Found(map) } else { Self::FoundAt(map, mode) }
     }
@@ -264,7 +264,7 @@ impl DirectoryCommand {
         out.freeze()
     }
 
-    /// The same commands in as few entries as they fit in.
+    /// Batches the commands into as few log entries as possible.
     pub fn together(commands: Vec<Self>) -> Vec<Self> {
         let mut entries: Vec<Self> = Vec::new();
         let mut rest = commands.into_iter().peekable();

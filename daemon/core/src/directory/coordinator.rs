@@ -66,7 +66,7 @@ impl Coordinator {
         }
     }
 
-    /// Waits this long instead for durable nodes, which return with their data.
+    /// Sets a separate hold-down for durable nodes, which return with their data.
     #[must_use]
     pub const fn with_durable_hold_down(mut self, hold_down: Duration) -> Self {
         self.durable_hold_down = hold_down;
@@ -176,11 +176,11 @@ impl Coordinator {
             }
         }
         for (node, member) in members {
-            let newcomer = map.record(*node).is_none() && !directory.is_gone(*node);
+            let is_unknown = map.record(*node).is_none() && !directory.is_gone(*node);
             // Skip an admission that would be rejected: repeating it would fill the log.
             let is_rejected =
                 map.nodes.len() >= NODES_LIMIT || self.is_taken(now, map, &member.info, hold_down);
-            if newcomer && member.health == Health::Alive && !is_rejected {
+            if is_unknown && member.health == Health::Alive && !is_rejected {
                 wanted.push(DirectoryCommand::Admit(member.info.clone()));
             }
         }

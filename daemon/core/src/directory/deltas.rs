@@ -39,7 +39,7 @@ impl Changes {
         *self = Self { since: map.epoch, ..Self::default() };
     }
 
-    /// What a node that holds the epoch `held` lacks of `map`, if that is known.
+    /// The changes to `map` since epoch `held`. `None` if they are not tracked that far back.
     pub(crate) fn delta(&self, map: &PartitionMap, held: Epoch) -> Option<MapDelta> {
         if held < self.since {
             return None;
@@ -59,7 +59,7 @@ impl Changes {
     }
 }
 
-/// The map that a delta leads to from `base`, unless it is not the sender's.
+/// Applies a delta to `base`. `None` if the result is invalid or fails the sender's checksum.
 pub(crate) fn apply(base: &PartitionMap, delta: MapDelta) -> Option<PartitionMap> {
     let MapDelta { epoch, degree, settings, directory, nodes, removed, partitions, checksum } = delta;
     let mut nodes: BTreeMap<_, _> =

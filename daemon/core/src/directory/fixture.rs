@@ -1,4 +1,4 @@
-//! A cluster of three, for the tests of several parts.
+//! A three-node directory that the unit tests share.
 
 use std::net::SocketAddr;
 
@@ -14,7 +14,7 @@ pub(super) fn info(number: u8) -> NodeInfo {
     NodeInfo::new(NodeId([number; 16]), &format!("n{number}"), addr)
 }
 
-/// The directory of the founders 1 to 3, at its first map.
+/// A newly bootstrapped directory with nodes 1 to 3.
 pub(super) fn founded() -> DirectoryMachine {
     let list = FoundingList {
         proposer: NodeId([1; 16]),

@@ -20,10 +20,10 @@ use super::placement::bootstrap_map;
 pub type Inventories = BTreeMap<NodeId, Inventory>;
 
 const PLACEHOLDER_PREFIX: [u8; 4] = *b"fork";
-/// Nodes would start view 0 as an empty partition.
+/// The view of a partition that is not loaded yet. Not 0, which nodes would start as an empty partition.
 const UNLOADED_VIEW: ViewId = ViewId(1);
 
-/// The replica of a partition that `source` has yet to load.
+/// The placeholder replica ID for a partition that `source` has yet to load.
 pub fn placeholder(mut source: NodeId) -> NodeId {
     source.0[..PLACEHOLDER_PREFIX.len()].copy_from_slice(&PLACEHOLDER_PREFIX);
     source

@@ -6,7 +6,7 @@ use haystack_wire::history::{RANDOM_BITS, TIMED_MIN, clock_floor, counted_after,
 use haystack_wire::ids::{HistoryId, ViewId};
 use haystack_wire::rng::Rng;
 
-/// More positions than a history can use up in years.
+/// The gap between the log indexes of two histories: enough for years of writes.
 const POSITIONS_APART: u64 = 1 << 48;
 /// The gap between the view numbers of two histories: more view changes than an outdated history will see.
 const VIEWS_APART: u32 = 1 << 16;
@@ -16,7 +16,7 @@ pub fn next(old: HistoryId, rng: &mut Rng) -> HistoryId {
     randomized(if is_timed(old) { old.0 + POSITIONS_APART } else { counted_after(old).0 }, rng)
 }
 
-/// The timed history after `old`, whose log is known to have `reached` a position.
+/// The clock-based history ID that follows `old`. `reached` is the highest known log index of `old`.
 pub fn next_timed(old: HistoryId, reached: u64, unix_ms: u64, rng: &mut Rng) -> HistoryId {
     let (floor, clock) = (clock_floor(old).max(reached), position_at(unix_ms));
     if clock >> RANDOM_BITS > floor >> RANDOM_BITS {
@@ -101,7 +101,7 @@ mod tests {
             assert!(one != other && one > old && other > old);
             assert!(first_of(one.min(other)) > reached, "after years of writes");
             (old, reached) = (one, first_of(one) + (1 << 47));
-            assert!(first_of(next(one, &mut rng)) < 1 << 62, "what a message can say");
+            assert!(first_of(next(one, &mut rng)) < 1 << 62, "the wire format's limit");
         }
     }
 

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 const MAGIC: &[u8; 16] = b"haystack-life-1\n";
 /// First bytes of a durable node's file. Releases without durable mode reject it instead of ignoring the node's data.
 const MAGIC_DURABLE: &[u8; 16] = b"haystack-life-2\n";
-/// What all versions begin with. They also all end with the same checksum.
+/// The magic prefix of every format version. All versions also use the same trailing checksum.
 const MAGIC_STEM: &[u8] = b"haystack-life-";
 /// How many refused bootstrap proposals are remembered. One bootstrap normally has one proposal.
 pub const REFUSED_LIMIT: usize = 64;
@@ -79,7 +79,7 @@ pub enum Grant {
 }
 
 impl Grant {
-    /// The cluster that this process, or one before it here, belongs to.
+    /// The cluster that this state directory belongs to.
     pub const fn cluster(&self) -> Option<ClusterId> {
         match self {
             Self::None | Self::Granted { .. } => None,

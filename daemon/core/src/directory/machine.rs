@@ -116,11 +116,11 @@ impl DirectoryMachine {
                     effect.map |= map;
                     effect.verdict = Ok(plan);
                 }
-                Err(is_rejected) => first = first.or(Some(is_rejected)),
+                Err(rejection) => first = first.or(Some(rejection)),
             }
         }
-        if let (Err(verdict), Some(is_rejected)) = (&mut effect.verdict, first) {
-            *verdict = is_rejected;
+        if let (Err(verdict), Some(rejection)) = (&mut effect.verdict, first) {
+            *verdict = rejection;
         }
         if effect.map {
             self.tidy();
@@ -272,7 +272,7 @@ impl DirectoryMachine {
             self.heirs.iter().flat_map(|(old, new)| [old, new]).for_each(|node| node.encode(&mut out));
             put_varint(&mut out, self.last_plan);
             put_varint(&mut out, u64::from(self.last_group));
-            // At the first level, the first release must be able to read this.
+            // Omit the default mode, so that version 0.1.0 can read the snapshot.
             if self.mode != ClusterMode::default() {
                 self.mode.encode(&mut out);
             }
@@ -298,8 +298,8 @@ impl DirectoryMachine {
         };
         let (plans, loose) = (plans()?, plans()?);
         let count = reader.size(NODES_LIMIT, "heirs")?;
-        let heir = |_| Ok((NodeId::decode(&mut reader)?, NodeId::decode(&mut reader)?));
-        let heirs = (0..count).map(heir).collect::<Result<_, DecodeError>>()?;
+        let pair = |_| Ok((NodeId::decode(&mut reader)?, NodeId::decode(&mut reader)?));
+        let heirs = (0..count).map(pair).collect::<Result<_, DecodeError>>()?;
         let last_plan = reader.varint("last plan")?;
         let last_group = reader.size(u32::MAX as usize, "last group")? as u32;
         let mode = if reader.remaining() > 0 { known_mode(&mut reader)? } else { ClusterMode::default() };

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::Xxh3;
 /// The cluster size from which the directory has five replicas, and so survives two failures.
 const LARGE_DIRECTORY_FROM: usize = 5;
 
-/// The directory's replica count: 1 for up to two nodes, 3 for up to four, and otherwise 5.
+/// The directory's replica count: one per node for up to three nodes, 3 for four nodes, and otherwise 5.
 pub const fn directory_degree(nodes: usize) -> usize {
     match nodes {
         few @ ..3 => few,
@@ -36,8 +36,7 @@ pub(super) fn closeness(a: &NodeInfo, b: &NodeInfo) -> u32 {
     2 * u32::from(host) + u32::from(same(&a.zone, &b.zone))
 }
 
-/// The founders that make up the directory group, the preferred coordinator first: as many as
-/// `directory_degree` says, as far apart as they can be.
+/// The directory's initial replicas, spread over failure domains, with the preferred coordinator first.
 pub fn directory_replicas(list: &FoundingList) -> Vec<NodeId> {
     let count = directory_degree(list.founders.len());
     let mut picked: Vec<&NodeInfo> = Vec::with_capacity(count);
@@ -54,7 +53,7 @@ pub fn directory_replicas(list: &FoundingList) -> Vec<NodeId> {
     picked.iter().map(|info| info.node).collect()
 }
 
-/// The first partition map: the slots divided evenly, and `degree` founders for every group, or all if they are fewer.
+/// The first partition map: equal slot ranges with `degree` replicas each, capped at the node count.
 pub fn bootstrap_map(list: &FoundingList) -> PartitionMap {
     let ranges = even_partitions(list.partitions);
     let degree = (list.degree as usize).min(list.founders.len());
@@ -134,7 +133,7 @@ pub(super) fn shuffle(group: usize, node: &NodeInfo) -> u64 {
     hash.digest()
 }
 
-/// The sum of how close a group's replicas are, with `at` in the place of `instead_of`.
+/// The total [`closeness`] of node `at` to a group's other replicas, if it replaced `instead_of`.
 pub(super) fn nearness(nodes: &[&NodeInfo], replicas: &[usize], instead_of: usize, at: usize) -> u32 {
     let others = replicas.iter().filter(|other| **other != instead_of);
     others.map(|other| closeness(nodes[at], nodes[*other])).sum()
@@ -234,7 +233,7 @@ impl Load<'_> {
     }
 }
 
-/// The moves from `start` to `end`. None if they use a group twice, which the second would find changed.
+/// The moves from `start` to `end`. `None` if a group occurs twice, since its first move may invalidate the second.
 fn chain_to(end: usize, start: usize, came_by: &BTreeMap<usize, (usize, usize)>) -> Option<Vec<Move>> {
     let mut chain: Vec<Move> = Vec::new();
     let mut to = end;

@@ -131,8 +131,8 @@ fn is_over(situation: &Situation<'_>, survey: &Survey<'_>, now: &Present, plan: 
         return false;
     }
     let next: Vec<usize> = plan.replicas.iter().filter_map(|node| survey.at(*node)).collect();
-    let newcomers = next.iter().filter(|at| !now.replicas.contains(at));
-    if next.len() < plan.replicas.len() || newcomers.clone().any(|at| !survey.nodes[*at].may_come()) {
+    let learners = next.iter().filter(|at| !now.replicas.contains(at));
+    if next.len() < plan.replicas.len() || learners.clone().any(|at| !survey.nodes[*at].may_come()) {
         return true;
     }
     let mut leavers = now.replicas.iter().filter(|at| !next.contains(at)).peekable();
@@ -157,7 +157,7 @@ struct Planner<'a> {
     intent: Intent,
     /// Groups that lack a spare node.
     short: Vec<GroupId>,
-    /// Groups of which no majority answers.
+    /// Groups without a reachable majority.
     lost: Vec<GroupId>,
 }
 
@@ -199,7 +199,7 @@ impl Planner<'_> {
         busy
     }
 
-    /// Aborts the newest non-urgent plan to make room for a repair.
+    /// Aborts the least urgent plan, the newest among equals, to make room for a repair.
     fn make_room(&mut self, group: GroupId) -> bool {
         if self.survey.avoided.contains_key(&group) {
             return false;

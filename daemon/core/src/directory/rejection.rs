@@ -10,7 +10,7 @@ pub enum Rejection {
     /// The entry cannot be decoded.
     #[error("the directory does not support this command: run the same version on all nodes")]
     Unreadable,
-    /// There is no map yet, or there is one already.
+    /// The cluster is not bootstrapped yet, or a first map is repeated or invalid.
     #[error("the cluster is not bootstrapped yet, or was already bootstrapped: see `haystackctl status`")]
     Founding,
     /// The map has changed since the coordinator checked the command.
@@ -25,19 +25,19 @@ pub enum Rejection {
     /// The node is gone.
     #[error("the node is permanently gone: a restarted daemon joins as a new node")]
     NodeGone,
-    /// The node is drained already.
+    /// The node is already draining.
     #[error("the node is already being drained: see `haystackctl plans` for progress")]
     Drained,
-    /// Another node goes by the name.
+    /// Another node has this name.
     #[error("another node has that name: rename one of them")]
     NameTaken,
-    /// The table is full.
+    /// The node table is full.
     #[error("the cluster has the maximum of {NODES_LIMIT} nodes: remove one that is gone")]
     NodesFull,
     /// The replacement node is not up.
     #[error("the replacement node is not up: start it, and wait until `haystackctl status` shows it as up")]
     ReplacementNotUp,
-    /// Without the node there are too few for the degree.
+    /// Too few nodes would remain for the replication factor.
     #[error(
         "too few nodes ({others}) would remain for {degree} replicas per partition: add a node first, or set fewer \
          replicas"
@@ -45,7 +45,7 @@ pub enum Rejection {
     NoSpare {
         /// The number of remaining nodes.
         others: usize,
-        /// The degree.
+        /// The replication factor.
         degree: u32,
     },
     /// More replicas than nodes.
@@ -56,7 +56,7 @@ pub enum Rejection {
         /// The number of available nodes.
         nodes: usize,
     },
-    /// The degree is out of range.
+    /// The replication factor is out of range.
     #[error("invalid replication factor: use 1 to {REPLICAS_LIMIT}")]
     Degree,
     /// `min_replicas_for_writes` would exceed the replication factor.
@@ -64,7 +64,7 @@ pub enum Rejection {
         "writes cannot require {least} of {degree} replicas: set min_replicas_for_writes to at most {degree} first"
     )]
     LeastReplicas {
-        /// The degree.
+        /// The replication factor.
         degree: u32,
         /// The value of `min_replicas_for_writes`.
         least: u32,
@@ -78,7 +78,7 @@ pub enum Rejection {
     /// The group's view has changed.
     #[error("the partition's replicas have changed: check `haystackctl plans` and try again")]
     ViewPassed,
-    /// More replicas were asked for since the plan was made.
+    /// The replication factor was raised after the plan was made.
     #[error("the replication factor has increased: try again")]
     DegreePassed,
     /// The group has an open plan.

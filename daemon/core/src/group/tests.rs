@@ -170,7 +170,7 @@ fn reelected_leader_restarts_session_idle_timers() {
     alone.group.pump(alone.now, &mut alone.sink);
     assert!(alone.group.leads());
     alone.pass(Duration::from_secs(5));
-    assert_eq!(alone.sessions(), 1, "it was idle for a part of its time only, as far as anybody knows");
+    assert_eq!(alone.sessions(), 1, "the session's idle timer restarts at the election");
     alone.pass(Duration::from_secs(16 * 60));
     assert_eq!(alone.sessions(), 0);
 }

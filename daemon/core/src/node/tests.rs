@@ -48,7 +48,7 @@ struct NodeSim {
     admin: Option<Endpoint>,
 }
 
-/// Whether a datagram is a gossip outside of any link: long, of kind 7.
+/// Whether a datagram is connectionless gossip (long header, kind 7).
 fn is_gossip(datagram: &[u8]) -> bool {
     datagram[0] & 0x80 != 0 && datagram[6] == 7
 }
@@ -81,7 +81,7 @@ impl NodeSim {
         sim
     }
 
-    /// A process that succeeds others in its state directory.
+    /// Starts a process whose identity file lists predecessors.
     fn add(&mut self, config: Config, predecessors: &[NodeId]) -> usize {
         let life = Life::fresh(&config.name);
         self.add_to(life, config, predecessors)
@@ -174,7 +174,7 @@ impl NodeSim {
         self.nodes[at].as_ref().unwrap()
     }
 
-    /// Which founders the first node takes for up.
+    /// Which initial members the first node considers up.
     fn up(&self) -> Vec<bool> {
         self.node(0).status(self.now).nodes.iter().map(|node| node.up).collect()
     }
@@ -304,7 +304,7 @@ fn dead_coordinator_is_replaced_and_marked_in_the_node_table() {
 }
 
 #[test]
-fn a_daemon_with_seeds_joins_as_a_spare_and_forwards() {
+fn node_with_seeds_joins_as_a_spare_and_forwards_requests() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let at = sim.join("n9", &[]);
@@ -361,7 +361,7 @@ fn a_daemon_whose_name_is_taken_is_not_admitted_and_says_why() {
 }
 
 #[test]
-fn two_clusters_with_each_others_seeds_stay_two() {
+fn two_clusters_with_each_others_seeds_do_not_merge() {
     let mut sim = NodeSim::founders(3, 3, 4);
     for at in 3..6 {
         let mut config = Config::new(&format!("m{at}"), addr(at), (3..6).map(addr).collect());
@@ -444,7 +444,7 @@ fn stop_reports_each_groups_remaining_fault_tolerance() {
 }
 
 #[test]
-fn a_daemon_that_stops_leaves_and_is_gone_at_once() {
+fn stopped_node_is_removed_immediately() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
     let now = sim.now;
@@ -548,7 +548,7 @@ fn node_restarted_after_long_downtime_replaces_its_predecessor() {
     let at = sim.join("n2", &[old]);
     sim.pass(Duration::from_secs(10));
     assert_eq!(sim.node(at).standing(), Standing::Member);
-    assert_eq!(state(&sim), None, "its successor testifies, and has its replicas");
+    assert_eq!(state(&sim), None, "the successor has replaced the node");
 }
 
 #[test]
@@ -575,7 +575,7 @@ fn abandoning_a_cluster_clears_the_map_and_coordinator() {
     restart(&mut sim, 2, NodeId([22; 16]));
     sim.pass(Duration::from_secs(10));
     assert_eq!(sim.node(1).standing(), Standing::Standby);
-    assert!(sim.node(1).map().is_some(), "the map of who is left");
+    assert!(sim.node(1).map().is_some(), "the survivor supplies its map");
     // Follow the remedy in the status message.
     sim.nodes[0] = None;
     sim.pass(Duration::from_secs(2));

@@ -7,7 +7,7 @@ fn node(number: u8) -> NodeId {
     NodeId([number; 16])
 }
 
-/// Three founders with three replicas each, and n4 to n6 that joined. n6 is silent.
+/// A directory with three initial members and the joined nodes n4 to n6. n6 is silent.
 fn cluster() -> (DirectoryMachine, BTreeMap<NodeId, Health>) {
     let mut directory = founded();
     for number in 4..=6 {
@@ -33,7 +33,7 @@ fn refusal(order: &Order) -> String {
 }
 
 #[test]
-fn every_refusal_says_why_and_what_to_do() {
+fn refusals_state_the_reason_and_the_remedy() {
     let settings = Settings { max_concurrent_repairs: 0, ..Settings::default() };
     for (order, words) in [
         (Order::Drain { node: node(9) }, ["no such node", "status"]),
@@ -64,16 +64,16 @@ fn a_drain_is_refused_where_no_node_is_spare() {
     health.extend([(node(4), Health::Silent), (node(5), Health::Silent)]);
     let told = action_for(&drain, &directory, &health).unwrap_err();
     assert!(told.contains("too few nodes (2)") && told.contains("add a node"), "{told}");
-    assert!(action_for(&Order::Drain { node: node(5) }, &directory, &health).is_ok(), "it has nothing");
+    assert!(action_for(&Order::Drain { node: node(5) }, &directory, &health).is_ok(), "the node holds no replicas");
 }
 
 #[test]
-fn a_node_that_partitions_need_for_a_majority_is_removed_only_with_their_data() {
+fn removal_that_costs_a_majority_requires_accepting_data_loss() {
     let (directory, mut health) = cluster();
     let remove = |accept_data_loss| Order::Remove { node: node(1), accept_data_loss };
     health.insert(node(1), Health::Doubtful);
     let Ok(Action::Wait(why)) = action_for(&remove(true), &directory, &health) else {
-        panic!("it may still run")
+        panic!("removal must wait while the node may be alive")
     };
     assert!(why.contains("n1 responded recently"), "{why}");
     health.insert(node(1), Health::Silent);

@@ -47,7 +47,7 @@ impl Bootstrap {
         ours.find(|(_, seen)| seen.succeeds.contains(&node)).map(|(successor, _)| *successor)
     }
 
-    /// A name that two initial members share, if any.
+    /// An error message if two initial members have the same name.
     pub(super) fn namesake(&self) -> Option<String> {
         let addrs = self.config.founders.iter().filter(|addr| **addr != self.me.addr);
         let others = addrs.filter_map(|addr| self.seen_at(*addr)).map(|seen| &seen.info);

@@ -10,7 +10,7 @@ use crate::directory::placement::bootstrap_map;
 
 const STEP: Duration = Duration::from_millis(10);
 
-/// One host: a disk that survives, and a process that does not.
+/// A simulated host. Its disk survives crashes of its process.
 struct Host {
     addr: SocketAddr,
     disk: Option<Vec<u8>>,
@@ -76,7 +76,7 @@ impl BootstrapSim {
         }
     }
 
-    /// The link between two hosts comes up, if it may: each hears the other's introduction.
+    /// Connects two hosts, if possible, and exchanges their introductions.
     fn introduce(&mut self, from: usize, to: usize) {
         if from == to {
             return;
@@ -280,7 +280,7 @@ fn full_restart_does_not_bootstrap_an_empty_cluster() {
     (0..3).for_each(|at| sim.start(at));
     (0..300).for_each(|_| sim.turn());
     let looking = |text: &String| text.contains("looking") && !text.contains("--abandon-old-data");
-    assert!(sim.standings().iter().all(looking), "nobody is advised before there was time to look");
+    assert!(sim.standings().iter().all(looking), "abandoning was suggested too early");
     (0..300).for_each(|_| sim.turn());
     assert_eq!(sim.members.len(), 3, "no new members");
     let standings = sim.standings();
@@ -327,7 +327,7 @@ fn persisting_member_addresses_is_not_awaited() {
     let Grant::Founded { list } = &process.life.grant else { panic!("{:?}", process.life.grant) };
     process.on_map(&bootstrap_map(list));
     let (lsn, bytes) = process.poll_persist().unwrap();
-    assert!(!process.awaits(lsn), "its disk may have failed long ago");
+    assert!(!process.awaits(lsn), "a failed disk must not stop the node");
     assert_eq!(Life::decode(&bytes).unwrap().members.len(), 2);
 }
 

@@ -205,9 +205,9 @@ impl Changes {
     /// Makes the plan's group avoid its target nodes for [`AVOIDED_FOR`].
     pub(super) fn avoid(&mut self, now: Instant, directory: &DirectoryMachine, plan: &Plan) {
         let present = directory.map().and_then(|map| map.replicas_of(plan.group)).unwrap_or_default();
-        let newcomers = plan.replicas.iter().copied().filter(|node| !present.contains(node));
+        let learners = plan.replicas.iter().copied().filter(|node| !present.contains(node));
         let avoided = self.avoided.entry(plan.group).or_insert_with(|| (BTreeSet::new(), now));
-        avoided.0.extend(newcomers);
+        avoided.0.extend(learners);
         avoided.1 = now;
     }
 

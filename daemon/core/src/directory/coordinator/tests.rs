@@ -91,14 +91,14 @@ fn silent_node_becomes_suspect_then_down_and_up_on_return() {
 }
 
 #[test]
-fn the_hold_down_counts_from_when_the_coordinator_heard_a_node_last() {
+fn hold_down_counts_from_the_nodes_last_message() {
     let mut fixture = Fixture::new();
     fixture.see(2, Health::Silent);
     // The time that gossip took to declare the node dead.
     let late = HOLD_DOWN - STEADY - TICK;
     fixture.members.get_mut(&NodeId([2; 16])).unwrap().silence = late;
     fixture.pass(STEADY + TICK);
-    assert_eq!(fixture.state(2), Some(NodeState::Suspect), "steady first, however long the silence");
+    assert_eq!(fixture.state(2), Some(NodeState::Suspect), "a node becomes suspect before it is down");
     fixture.members.get_mut(&NodeId([2; 16])).unwrap().silence = HOLD_DOWN;
     fixture.pass(TICK);
     assert_eq!(fixture.state(2), Some(NodeState::Down));
@@ -124,7 +124,7 @@ fn node_proven_dead_is_removed_without_hold_down() {
 }
 
 #[test]
-fn a_removal_is_announced_again_unless_the_directory_was_overruled() {
+fn removal_is_announced_again_unless_the_directorys_history_is_outdated() {
     let mut fixture = Fixture::new();
     fixture.see(4, Health::Alive);
     fixture.pass(TICK);
@@ -359,7 +359,7 @@ fn client_writes_do_not_count_as_copy_progress() {
 #[test]
 fn learner_with_a_complete_snapshot_is_not_stuck() {
     assert_eq!(tried(|_| (100, 100)), tried(|second| (second, 100)));
-    assert!(tried(|_| (0, 0)) > tried(|_| (100, 100)), "nothing is known");
+    assert!(tried(|_| (0, 0)) > tried(|_| (100, 100)), "a plan without progress is stuck");
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn repeatedly_restarted_copy_is_reported_with_a_remedy() {
         answer(&mut fixture, false, copied);
         fixture.pass(TICK);
     }
-    assert_eq!(held_up(&fixture), "", "a new leader may have had to begin anew");
+    assert_eq!(held_up(&fixture), "", "a leader change may restart a copy");
     for copied in [90, 10, 70, 0] {
         answer(&mut fixture, false, copied);
         fixture.pass(TICK);
@@ -394,7 +394,7 @@ fn pending_split_does_not_block_repairs() {
         .directory
         .apply(&DirectoryCommand::Set(Settings { max_concurrent_repairs: 1, ..settings }).to_bytes());
     fixture.pass(Duration::from_secs(120));
-    assert!(fixture.directory.plans().contains_key(&group), "nobody would order it again");
+    assert!(fixture.directory.plans().contains_key(&group), "the split must stay open");
     fixture.see(1, Health::Ended);
     fixture.pass(2 * TICK);
     assert!(
@@ -405,7 +405,7 @@ fn pending_split_does_not_block_repairs() {
 }
 
 #[test]
-fn when_half_of_the_nodes_fall_silent_nothing_is_moved_and_the_plans_say_why() {
+fn silence_of_half_the_nodes_blocks_moves_with_a_reason() {
     let mut fixture = spare();
     fixture.pass(HOLD_DOWN);
     for _ in 0..100 {

@@ -23,15 +23,15 @@ fn partners(map: &PartitionMap, without: Option<NodeId>) -> usize {
 }
 
 impl DirectoryMachine {
-    pub(super) fn drain(&mut self, node: NodeId, heir: Option<NodeId>) -> Result<(), Rejection> {
+    pub(super) fn drain(&mut self, node: NodeId, target: Option<NodeId>) -> Result<(), Rejection> {
         let drained = self.row(node)?.state == NodeState::Draining;
-        if drained && (heir.is_none() || self.heirs.get(&node) == heir.as_ref()) {
+        if drained && (target.is_none() || self.heirs.get(&node) == target.as_ref()) {
             return Err(Rejection::Drained);
         }
         let map = self.founded()?;
-        if let Some(heir) = heir {
-            let up = map.record(heir).is_some_and(|record| record.state == NodeState::Up);
-            if heir == node || !up {
+        if let Some(target) = target {
+            let up = map.record(target).is_some_and(|record| record.state == NodeState::Up);
+            if target == node || !up {
                 return Err(Rejection::ReplacementNotUp);
             }
         }
@@ -40,8 +40,8 @@ impl DirectoryMachine {
             return Err(Rejection::NoSpare { others, degree: map.degree });
         }
         self.row(node)?.state = NodeState::Draining;
-        if let Some(heir) = heir {
-            self.heirs.insert(node, heir);
+        if let Some(target) = target {
+            self.heirs.insert(node, target);
         }
         Ok(())
     }
@@ -265,7 +265,7 @@ fn parts(map: &PartitionMap, old: &GroupReport, new: &[GroupReport]) -> Result<V
     if whole { Ok(parts) } else { Err(Rejection::Slots) }
 }
 
-/// Whether these may be the replicas of a view.
+/// Whether a replica list has a valid length and no duplicates.
 fn is_view(replicas: &[NodeId]) -> bool {
     let distinct: BTreeSet<_> = replicas.iter().collect();
     (1..=REPLICAS_LIMIT).contains(&replicas.len()) && distinct.len() == replicas.len()

@@ -17,7 +17,7 @@ fn execute(machine: &mut DirectoryMachine, command: DirectoryCommand) -> Result<
     let effect = machine.execute(&command.to_bytes());
     let epoch = |machine: &DirectoryMachine| machine.map().map_or(0, |map| map.epoch.0);
     assert_eq!(epoch(machine), epoch(&before) + u64::from(effect.map), "the epoch counts changes of the map");
-    assert_eq!(effect.verdict.is_ok(), *machine != before, "what is void changes nothing");
+    assert_eq!(effect.verdict.is_ok(), *machine != before, "only accepted commands change state");
     assert!(effect.map || machine.map() == before.map());
     if let Some(map) = machine.map() {
         assert_eq!(map.validate(), Ok(()));

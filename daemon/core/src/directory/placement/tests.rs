@@ -44,7 +44,7 @@ fn gap(loads: &[usize]) -> usize {
 }
 
 #[test]
-fn replicas_and_leaders_are_within_one_of_even() {
+fn replica_and_leader_counts_differ_by_at_most_one() {
     for count in [1, 2, 3, 4, 5, 7, 9, 12, 16, 32] {
         for degree in [1, 2, 3, 5] {
             for partitions in [1, 2, 8, 63, 64, 100] {
@@ -61,7 +61,7 @@ fn replicas_and_leaders_are_within_one_of_even() {
 }
 
 #[test]
-fn the_largest_cluster_is_placed_in_little_time_and_evenly() {
+fn placement_is_balanced_in_the_largest_cluster() {
     let list = list(64, 4, 0, 1024, 3);
     let (replicas, leaders) = loads(&list);
     assert!(gap(&replicas) <= 1, "{replicas:?}");
@@ -69,7 +69,7 @@ fn the_largest_cluster_is_placed_in_little_time_and_evenly() {
 }
 
 #[test]
-fn replicas_are_in_different_zones_where_there_are_enough_and_still_even() {
+fn replicas_are_spread_over_zones_and_stay_balanced() {
     for (count, zones) in [(3, 3), (6, 3), (9, 3), (12, 4), (10, 5)] {
         let list = list(count, zones, 0, 64, 3);
         let map = bootstrap_map(&list);
@@ -84,7 +84,7 @@ fn replicas_are_in_different_zones_where_there_are_enough_and_still_even() {
 }
 
 #[test]
-fn replicas_are_on_different_hosts_even_where_zones_are_unlike_in_size() {
+fn replicas_are_on_different_hosts_despite_uneven_zones() {
     // Two zones, and two nodes per host: separate hosts take priority over even load.
     let list = list(8, 2, 4, 64, 3);
     let map = bootstrap_map(&list);

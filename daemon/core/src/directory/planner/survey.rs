@@ -241,7 +241,7 @@ impl<'a> Survey<'a> {
         let staying = next.iter().filter(|at| self.nodes[**at].stays()).count();
         if staying < degree {
             let out = lost.or(leaver);
-            return Some(match (self.newcomer(group, next, out), out) {
+            return Some(match (self.pick_target(group, next, out), out) {
                 (Some(new), Some(out)) if lost.is_some() || next.len() >= degree => Step::Swap(out, new),
                 (Some(new), _) => Step::Add(new),
                 (None, _) => match lost.filter(|at| self.is_better_without(next, *at)) {
@@ -271,19 +271,19 @@ impl<'a> Survey<'a> {
 
     /// The node that replaces `out`: the administrator's choice, or else the least loaded of those farthest from the
     /// other replicas.
-    fn newcomer(&self, group: GroupId, next: &[usize], out: Option<usize>) -> Option<usize> {
+    fn pick_target(&self, group: GroupId, next: &[usize], out: Option<usize>) -> Option<usize> {
         let avoided = self.avoided.get(&group);
         let may = |at: &usize| {
             let shunned = avoided.is_some_and(|nodes| nodes.contains(&self.infos[*at].node));
             !shunned && !next.contains(at)
         };
-        let heir = out.and_then(|out| self.heirs.get(&self.infos[out].node));
-        if let Some(heir) = heir.and_then(|heir| self.at(*heir)).filter(may) {
-            if self.nodes[heir].fit() {
-                return Some(heir);
+        let chosen = out.and_then(|out| self.heirs.get(&self.infos[out].node));
+        if let Some(chosen) = chosen.and_then(|chosen| self.at(*chosen)).filter(may) {
+            if self.nodes[chosen].fit() {
+                return Some(chosen);
             }
             // Wait for the chosen replacement while the outgoing replica still works.
-            if self.nodes[heir].stays() && out.is_some_and(|out| self.nodes[out].answers) {
+            if self.nodes[chosen].stays() && out.is_some_and(|out| self.nodes[out].answers) {
                 return None;
             }
         }

@@ -110,13 +110,13 @@ impl Model {
     /// Runs the planner once and checks its plans. Returns whether it did anything.
     fn judge(&mut self) -> bool {
         let intent = self.intent();
-        assert_eq!(intent, self.intent(), "everybody plans the same");
+        assert_eq!(intent, self.intent(), "planning is deterministic");
         for plan in &intent.abort {
             assert!(self.run(DirectoryCommand::Abort { plan: *plan }), "{plan} is open");
         }
         for proposal in &intent.open {
             self.check(proposal);
-            assert!(self.run(DirectoryCommand::Open(proposal.clone())), "not void: {proposal:?}");
+            assert!(self.run(DirectoryCommand::Open(proposal.clone())), "rejected: {proposal:?}");
         }
         let busy = self.directory.plans().keys().filter(|group| **group != GroupId::DIRECTORY).count();
         assert!(busy <= self.map().settings.max_concurrent_repairs as usize);
@@ -172,7 +172,7 @@ impl Model {
             }
             self.carry_out_all();
         }
-        panic!("there is no end to it: {:?} for {:?}", self.directory.plans(), self.map());
+        panic!("no convergence: {:?} for {:?}", self.directory.plans(), self.map());
     }
 
     fn loads(&self) -> Vec<(usize, usize)> {
@@ -311,11 +311,11 @@ fn join_moves_only_the_new_nodes_share_of_replicas() {
 }
 
 #[test]
-fn a_daemon_that_is_started_again_takes_the_place_of_its_predecessor() {
+fn restarted_node_takes_over_its_predecessors_replicas() {
     let mut model = Model::new(3, 0, 64, 3);
     model.calm = Calm::None;
     model.kill(id(2), true);
-    assert!(!model.judge(), "it is expected back");
+    assert!(!model.judge(), "the node may still restart");
     let node = model.join();
     model.settle();
     assert_eq!(model.opened, 65, "every partition and the directory, once");
@@ -337,7 +337,7 @@ fn repairs_preempt_rebalancing_and_the_directory_never_waits() {
     model.judge();
     let plans = model.directory.plans();
     assert!(plans.values().all(|plan| plan.purpose == Purpose::Repair), "{plans:?}");
-    assert_eq!(plans.len(), 9, "as many as may be, and the directory");
+    assert_eq!(plans.len(), 9, "the concurrency limit, plus the directory");
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn chosen_replacement_gets_the_drained_nodes_replicas() {
     model.settle();
     assert_eq!(held(&model, heir), old);
     assert_eq!(held(&model, id(1)), []);
-    assert!(model.directory.heirs().is_empty(), "the old one has nothing left");
+    assert!(model.directory.heirs().is_empty(), "the drain is complete");
 }
 
 #[test]

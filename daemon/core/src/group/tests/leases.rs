@@ -51,7 +51,7 @@ fn leader_with_a_lease_serves_reads_without_contacting_followers() {
     // Let the lease expire.
     three.now += Duration::from_millis(300);
     let sink = read(&mut three);
-    assert!(!is_answered(&sink) && sink.len() == 2, "a question to each follower: {sink:?}");
+    assert!(!is_answered(&sink) && sink.len() == 2, "one query per follower: {sink:?}");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn timeout_with_a_stale_timestamp_serves_no_lease_read() {
     let leader = &mut three.groups[0];
     leader.handle_timeout(before, &mut sink);
     leader.flush(now, &mut sink);
-    assert!(!is_answered(&sink), "another may have led and written meanwhile");
+    assert!(!is_answered(&sink), "the lease expired during the stall");
 }
 
 #[test]

@@ -213,7 +213,7 @@ fn group_missing_from_a_recovered_map_reports_again() {
     older.partitions[0].group = GroupId(9);
     alone.group.on_map(&older, &mut alone.sink);
     alone.pass(Duration::from_secs(10));
-    assert!(reports(&alone) > 0, "nobody would ever find its slots again");
+    assert!(reports(&alone) > 0, "the group must report its slots again");
 }
 
 #[test]

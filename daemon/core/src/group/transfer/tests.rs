@@ -13,7 +13,7 @@ use super::*;
 use crate::store::Limits;
 
 const GROUP: GroupId = GroupId(1);
-/// Bytes of a piece.
+/// The size of a snapshot chunk in bytes.
 const LIMIT: usize = 20_000;
 
 fn node(n: u8) -> NodeId {
@@ -97,7 +97,7 @@ impl TransferSim {
         for out in std::mem::take(&mut self.sink) {
             let Out::Bulk { to, message: PeerMessage::SnapshotPull { snapshot, mark, part, have, .. } } = out
             else {
-                panic!("only questions are sent: {out:?}");
+                panic!("expected a pull request: {out:?}");
             };
             let replica = self.replicas.iter_mut().find(|replica| replica.node == to).unwrap();
             let pull = Pull { from: node(99), snapshot, mark, part };
@@ -127,21 +127,21 @@ impl TransferSim {
     /// Completes the fetch and returns its duration in milliseconds.
     fn run(&mut self) -> u64 {
         for at in 0..20_000 {
-            assert!(self.step(at), "the source has it");
+            assert!(self.step(at), "the source lost the snapshot");
             assert!(!self.fetch.has_timed_out(self.now));
             for _ in 0..4 {
                 match self.fetch.restore_piece() {
                     Progress::Under => {}
                     Progress::Whole => return at,
-                    Progress::Unusable => panic!("it is the snapshot"),
+                    Progress::Unusable => panic!("the snapshot is unusable"),
                 }
             }
         }
-        panic!("it does not end");
+        panic!("the fetch did not finish");
     }
 
     fn check(self) {
-        let machine = self.fetch.finish().expect("it is what was announced");
+        let machine = self.fetch.finish().expect("the snapshot matches the offer");
         assert_eq!(machine.digest(), self.snapshot.digest);
     }
 }
@@ -153,7 +153,7 @@ fn sources_share_the_transfer_according_to_their_speed() {
     let given: Vec<usize> = sim.replicas.iter().map(|replica| replica.given).collect();
     let all: usize = given.iter().sum();
     assert!(given.iter().all(|given| given * 20 > all), "{given:?}");
-    assert!(given[0] < given[1], "who leads has other things to do: {given:?}");
+    assert!(given[0] < given[1], "the leader serves fewer chunks: {given:?}");
     assert!(all >= 100 && took < 80, "{given:?} in {took} ms");
     sim.check();
 }
@@ -231,7 +231,7 @@ fn follower_freezes_a_shared_snapshot_unless_it_is_past_its_index() {
             assert!(serving.on_pull(used, pull.clone(), 0), "it is in use");
             serving.handle_timeout(used + Duration::from_secs(11), &mut replica);
         }
-        assert!(!serving.on_pull(now, pull, 0), "nobody asked for a while");
+        assert!(!serving.on_pull(now, pull, 0), "an idle snapshot is dropped");
         assert_eq!(replica.piece(frozen_id(wanted), &Part::Contents, 9), crate::store::Chunk::Gone);
     }
 }

@@ -98,7 +98,7 @@ fn any_node_accepts_admin_requests_and_replies_once_decided() {
         let settings = Settings { max_concurrent_repairs: 2 + at as u32, ..Settings::default() };
         let told = sim.ask(at, order(Order::Set(settings)));
         assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
-        assert_eq!(sim.node(coordinator).map().unwrap().settings, settings, "decided before it is told");
+        assert_eq!(sim.node(coordinator).map().unwrap().settings, settings, "applied before the reply");
         let told = sim.ask(at, order(Order::Set(settings)));
         assert!(matches!(told, AdminReply::Refused(_)), "{told:?}");
         sim.pass(Duration::from_secs(2));
@@ -135,7 +135,7 @@ fn concurrent_duplicate_admin_request_is_reported_as_unchanged() {
 }
 
 #[test]
-fn without_a_coordinator_a_refusal_names_who_is_missing() {
+fn refusal_without_a_coordinator_names_the_missing_nodes() {
     let mut sim = NodeSim::new(3);
     let told = sim.ask(0, AdminRequest::Plans);
     assert!(matches!(&told, AdminReply::Refused(why) if why.contains("no partition map")), "{told:?}");

@@ -81,7 +81,7 @@ fn batch_decoding_per_iteration_is_bounded_by_the_bytes_received() {
     let batch = reads(100, &[]);
     assert_eq!(flooded(batch.len(), &batch).drop_excess, 0);
     let read = (AHEAD_BYTES + 499 * 30) / batch.len();
-    assert_eq!(flooded(30, &batch).requests, 2 * 100 * read as u64, "where only last pieces come");
+    assert_eq!(flooded(30, &batch).requests, 2 * 100 * read as u64, "small final fragments");
 }
 
 #[test]

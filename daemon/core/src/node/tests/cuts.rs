@@ -18,13 +18,13 @@ impl NodeSim {
         (0..self.nodes.len()).find(leads).unwrap()
     }
 
-    /// The replicas of the group but for its leader.
+    /// The group's followers.
     fn followers(&self) -> Vec<usize> {
         let replicas = &self.node(0).map().unwrap().partition(GROUP).unwrap().replicas;
         replicas.iter().map(|node| self.place_of(*node)).filter(|at| *at != self.leader()).collect()
     }
 
-    /// Whether a client of a node that has no replica is served, if it asks often enough.
+    /// Whether a request through a node without a replica succeeds, with retries.
     fn serves(&mut self, at: usize) -> bool {
         for _ in 0..20 {
             let now = self.now;

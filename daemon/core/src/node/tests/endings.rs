@@ -117,7 +117,7 @@ fn a_daemon_that_moved_introduces_itself_with_its_new_address() {
 }
 
 #[test]
-fn daemons_that_stop_together_do_not_wait_for_each_other_to_lead() {
+fn nodes_stopping_together_do_not_wait_for_leader_transfers() {
     let mut sim = NodeSim::founders(5, 5, 16);
     sim.pass(Duration::from_secs(3));
     let now = sim.now;

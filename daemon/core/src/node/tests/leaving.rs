@@ -24,7 +24,7 @@ fn outcome(sim: &mut NodeSim, at: usize) -> Result<(), String> {
             return outcome;
         }
     }
-    panic!("no word for a minute");
+    panic!("no outcome within a minute");
 }
 
 fn leave(sim: &mut NodeSim, at: usize) -> Result<(), String> {

@@ -31,13 +31,13 @@ fn forced_recovery_survives_the_return_of_the_old_majority() {
     assert!(sim.node(0).groups().all(Group::leads));
     let histories: Vec<_> = sim.node(0).groups().map(Group::history).collect();
     assert!(histories.iter().all(|history| history.0 > 0));
-    // The two others are a majority of the old views, and were only asleep.
+    // The other two nodes were only paused, and form a majority of the old views.
     (sim.nodes[1], sim.nodes[2]) = paused;
     sim.pass(Duration::from_secs(60));
     sim.until_whole(3);
     for node in sim.live() {
         let now: Vec<_> = node.groups().map(Group::history).collect();
-        assert_eq!(now, histories, "one history, whoever has a replica");
+        assert_eq!(now, histories, "all replicas share one history");
     }
 }
 
@@ -54,7 +54,7 @@ impl NodeSim {
         node.admin(now, &AdminRequest::Recover { group, history }).unwrap()
     }
 
-    /// Which history a group has, wherever there is a replica of it.
+    /// The history IDs of a group's replicas.
     fn histories(&self, group: GroupId) -> BTreeSet<HistoryId> {
         self.live().filter_map(|node| Some(node.worker.group(group)?.history())).collect()
     }
@@ -68,7 +68,7 @@ fn told(reply: &AdminReply) -> &str {
 }
 
 #[test]
-fn a_partition_that_lost_everything_begins_empty_and_says_so() {
+fn recovery_without_any_replica_starts_empty_and_warns() {
     let mut sim = NodeSim::founders(7, 7, 2);
     sim.pass(Duration::from_secs(3));
     let lost = sim.node(0).map().unwrap().partition(GroupId(1)).unwrap().replicas.clone();
@@ -156,7 +156,7 @@ fn replica_that_missed_a_split_recovers_both_partitions() {
     }
     sim.cut_off(at, false);
     sim.pass(Duration::from_secs(4));
-    assert_eq!(sim.node(at).map().unwrap().partitions.len(), 2, "it knows the map, and not how that came");
+    assert_eq!(sim.node(at).map().unwrap().partitions.len(), 2, "the node's map has the split");
     assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
     sim.pass(Duration::from_secs(3));
     let map = sim.node(at).map().unwrap();

@@ -22,7 +22,7 @@ fn mismatched_initial_members_do_not_bootstrap_and_both_report_why() {
 }
 
 #[test]
-fn a_joiner_that_nobody_answers_names_the_possible_causes() {
+fn unanswered_join_lists_the_possible_causes() {
     let mut sim = NodeSim::new(0);
     let at = sim.join("n9", &[]);
     sim.pass(Duration::from_secs(5));

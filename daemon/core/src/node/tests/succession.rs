@@ -1,4 +1,4 @@
-//! Processes that say that they succeed others, and state directories that were copied.
+//! Nodes that claim a live predecessor because they run in a copy of its state directory.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn told(sim: &NodeSim) -> bool {
 }
 
 #[test]
-fn the_original_of_a_copied_state_directory_may_pause_and_comes_back() {
+fn paused_node_rejoins_although_its_state_directory_was_copied() {
     let (mut sim, old, copy) = copied();
     assert!(told(&sim) && sim.node(copy).waits_for().contains(COPY));
     let paused = sim.nodes[2].take();
@@ -33,7 +33,7 @@ fn the_original_of_a_copied_state_directory_may_pause_and_comes_back() {
 }
 
 #[test]
-fn the_original_of_a_copied_state_directory_may_be_cut_off_and_comes_back() {
+fn isolated_node_rejoins_although_its_state_directory_was_copied() {
     let (mut sim, old, _) = copied();
     sim.cut_off(2, true);
     sim.pass(Duration::from_secs(60));
@@ -53,7 +53,7 @@ fn copied_state_directory_is_reported_while_both_nodes_run() {
     sim.nodes[2] = None;
     sim.pass(Duration::from_secs(40));
     assert!(!told(&sim));
-    assert_eq!(sim.state_of(old), Some(NodeState::Down), "nobody testified who could know");
+    assert_eq!(sim.state_of(old), Some(NodeState::Down), "a copy is no proof of death");
     // A successor in the original directory does prove that the old process ended.
     let mut config = Config::new("n2", addr(sim.nodes.len()), Vec::new());
     config.seeds = vec![addr(0), addr(1)];

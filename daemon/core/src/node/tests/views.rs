@@ -39,7 +39,7 @@ impl NodeSim {
         let start = self.now;
         while !self.is_whole(degree) {
             self.pass(Duration::from_millis(100));
-            assert!(self.now - start < Duration::from_secs(60), "not whole for a minute");
+            assert!(self.now - start < Duration::from_secs(60), "not repaired in a minute");
         }
     }
 
@@ -90,7 +90,7 @@ fn replicas_of_a_dead_coordinator_are_replaced() {
         let at =
             (0..5).find(|at| sim.nodes[*at].as_ref().is_some_and(|node| node.id() == coordinator)).unwrap();
         sim.nodes[at] = None;
-        // A minute after that nobody is expected back, and the directory gets smaller.
+        // After another minute the dead nodes are no longer expected back, so the directory shrinks.
         sim.pass(Duration::from_secs(100));
         sim.until_whole(3);
         let replicas = &sim.live().next().unwrap().map().unwrap().directory.replicas;
@@ -212,7 +212,7 @@ fn learner_that_replays_a_split_reaches_the_same_state() {
 }
 
 #[test]
-fn plans_follow_each_other_at_once() {
+fn next_plan_starts_without_waiting_for_a_timer() {
     let mut sim = grown(2, 64);
     let node = sim.node(4).id();
     assert!(sim.held(4) > 4 * Settings::default().max_concurrent_repairs as usize);
@@ -265,7 +265,7 @@ fn replica_retired_by_the_map_never_votes_in_its_view_again() {
         node.adopt_map(now, recovered.clone());
     }
     node.on_view_message(now, NodeId([1; 16]), ViewMessage::Begun { start, leader: None });
-    assert!(!node.hosts(GroupId(1)), "it voted there, and has forgotten what it promised");
+    assert!(!node.hosts(GroupId(1)), "a voter that lost its promises must not rejoin");
 }
 
 #[test]
@@ -293,11 +293,11 @@ fn recovery_finds_a_split_off_partition() {
     sim.pass(Duration::from_secs(60));
     let node = sim.node(keeps);
     let map = node.map().unwrap();
-    assert!(map.partitions.iter().all(|part| part.history > HistoryId(0)), "the map says who serves");
+    assert!(map.partitions.iter().all(|part| part.history > HistoryId(0)), "map lacks the recovery");
 }
 
 #[test]
-fn a_view_whose_next_one_lost_its_majority_can_be_recovered() {
+fn group_is_recoverable_after_its_next_view_loses_its_majority() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));
     let group = GroupId(1);
@@ -359,7 +359,7 @@ fn group_is_recoverable_after_a_learner_dies_at_the_stop_sign() {
 }
 
 #[test]
-fn a_split_is_known_though_its_leader_does_not_reach_the_coordinator() {
+fn split_is_recorded_although_its_leader_cannot_reach_the_coordinator() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));
     let (group, new) = (GroupId(1), GroupId(2));
@@ -382,7 +382,7 @@ fn a_split_is_known_though_its_leader_does_not_reach_the_coordinator() {
     sim.pass(Duration::from_secs(120));
     assert!(
         sim.live().any(|node| node.map().unwrap().partition(new).is_some()),
-        "nobody finds half of the keys"
+        "the map does not show the split"
     );
 }
 
@@ -408,6 +408,6 @@ fn paused_node_rejoins_after_all_its_directory_peers_were_replaced() {
     assert!(sim.node(2).readiness().is_ok());
     sim.until_whole(3);
     for group in sim.node(2).groups() {
-        assert!(group.leader().is_some(), "{} is of a view that nobody knows any more", group.id());
+        assert!(group.leader().is_some(), "group {} is stuck in an obsolete view", group.id());
     }
 }

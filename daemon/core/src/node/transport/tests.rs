@@ -5,7 +5,7 @@ use haystack_wire::message::membership::{Beacon, GossipBody};
 
 use super::*;
 
-/// An answer whose numbers are as large as `magnitude` makes them.
+/// A heartbeat reply whose field values scale with `magnitude`.
 fn answer(magnitude: u32) -> GroupHeartbeat {
     let number = (1 << magnitude) - 1;
     let ballot = |node| Ballot { n: number, priority: u32::MAX, node: NodeId([node; 16]) };

@@ -12,7 +12,7 @@ fn addr(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 7400))
 }
 
-/// A process that is its own only founder.
+/// A process configured as the only initial member.
 fn process(host: u8, change: impl Fn(&mut Config, &mut Life)) -> Bootstrap {
     let mut config = Config::new(&format!("n{host}"), addr(host), vec![addr(host)]);
     let (node, mut life) = (NodeId([host; 16]), Life::fresh(&config.name));
@@ -25,7 +25,7 @@ fn introduce(other: &Bootstrap, to: &mut Bootstrap) {
     to.on_introduce(START, other.me.node, other.me.addr, &other.introduction());
 }
 
-/// When it bootstraps, if it does within 100 periods.
+/// The time until the process bootstraps, if it does so within 100 periods.
 fn bootstraps_after(founder: &mut Bootstrap) -> Option<Duration> {
     (0..100).map(|step| QUERY_PERIOD * step).find(|time| {
         founder.handle_timeout(START + *time);
@@ -51,7 +51,7 @@ fn silent_and_unresolved_seeds_are_named_and_awaited() {
 }
 
 #[test]
-fn a_pause_does_not_count_as_listening() {
+fn process_pause_does_not_count_towards_the_bootstrap_delay() {
     let mut founder = process(1, |_, _| {});
     founder.handle_timeout(START + 10 * BOOTSTRAP_DELAY);
     assert_eq!(founder.phase, Phase::Seeking);

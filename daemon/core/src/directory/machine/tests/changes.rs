@@ -53,7 +53,7 @@ fn replicas(machine: &DirectoryMachine, group: GroupId) -> Vec<u8> {
 }
 
 #[test]
-fn a_group_has_one_plan_at_most_and_no_number_is_used_twice() {
+fn group_has_at_most_one_plan_and_plan_ids_are_not_reused() {
     let mut machine = five();
     let before = machine.map().cloned();
     assert_eq!(open(&mut machine, 0, &[1, 2, 4]), Ok(Some(PlanId(1))));
@@ -64,7 +64,7 @@ fn a_group_has_one_plan_at_most_and_no_number_is_used_twice() {
         Err(Rejection::PlanUnknown)
     );
     assert_eq!(open(&mut machine, 0, &[1, 2, 5]), Ok(Some(PlanId(2))));
-    assert_eq!(machine.map().cloned(), before, "plans are no news for those who route by the map");
+    assert_eq!(machine.map().cloned(), before, "plans do not change the map");
 }
 
 #[test]
@@ -217,14 +217,14 @@ fn drain_needs_a_spare_node_and_ends_on_cancel_or_removal() {
     assert_eq!(execute(&mut machine, drain(Some(9))), Err(Rejection::ReplacementNotUp));
     assert!(apply(&mut machine, drain(None)));
     assert_eq!(execute(&mut machine, drain(None)), Err(Rejection::Drained));
-    assert!(!decide(&mut machine, 1, NodeState::Up), "only an administrator keeps it");
+    assert!(!decide(&mut machine, 1, NodeState::Up), "only an admin cancels a drain");
     assert!(apply(&mut machine, drain(Some(4))));
     assert_eq!(machine.heirs().get(&node), Some(&NodeId([4; 16])));
     assert!(apply(&mut machine, DirectoryCommand::Keep { node }));
     assert!(machine.heirs().is_empty());
     assert!(apply(&mut machine, drain(Some(4))));
     assert!(decide(&mut machine, 4, NodeState::Gone));
-    assert!(machine.heirs().is_empty(), "who is gone inherits nothing");
+    assert!(machine.heirs().is_empty(), "a removed node is no replacement");
     assert!(decide(&mut machine, 1, NodeState::Gone));
 }
 
