@@ -60,7 +60,7 @@ impl Default for StorageLimits {
 pub struct Config {
     /// The node's name, up to 64 bytes.
     pub name: String,
-    /// The address that others reach it at; one of `founders`.
+    /// The address at which peers reach this node. For an initial member it must be in `founders`.
     pub advertise: SocketAddr,
     /// Hash of the cluster's name.
     pub network: NetworkId,
@@ -89,7 +89,7 @@ pub struct Config {
     pub partitions: u32,
     /// The replication factor at bootstrap, 1 to 9.
     pub replicas: u32,
-    /// How long a node may be silent before the coordinator takes it for down.
+    /// How long a node may be silent before the coordinator marks it down.
     pub repair_after: Duration,
     /// The same for a durable node, which returns with its data.
     pub repair_after_durable: Duration,

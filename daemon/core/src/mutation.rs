@@ -10,7 +10,7 @@ pub enum Mutation {
     OverlapTruncates,
     /// Rule 6: a follower acknowledges entries after a gap.
     AckAcrossGap,
-    /// Rule 7: the decided index is believed by a follower whose log is not the leader's yet.
+    /// Rule 7: a follower adopts the decided index before its log is synchronized.
     DecideUnsynced,
     /// Rule 3: the start of a Sync forgets that the adopted log may be shorter than the follower's.
     SyncStartWithoutMin,
@@ -60,7 +60,7 @@ pub enum Mutation {
     LearnerCounts,
     /// Leases: a replica promises another ballot during a lease that it granted.
     PromiseWhileLent,
-    /// Leases: the leader counts from when an answer comes, and not from when it asked.
+    /// Leases: the leader times its lease from the reply instead of from the request.
     LeaseFromAnswer,
     /// Leases: the leader ignores clock drift.
     LeaseWithoutDrift,
@@ -68,7 +68,7 @@ pub enum Mutation {
     LeaseGivenBackKept,
     /// Leases: the lease is checked against a time from before the read arrived.
     LeaseCheckedEarly,
-    /// Durability: a node speaks before its boot is in the manifest.
+    /// Durability: a node sends messages before its boot number is in the manifest.
     BootUnsynced,
     /// Durability: a candidate sends Prepare and counts itself before its own promise is on disk.
     PrepareUnsynced,
@@ -118,7 +118,7 @@ pub enum Mutation {
     LastBatchNotCopied,
     /// Durability: a failed sync is retried.
     SyncRetried,
-    /// Durability: a node carries on although a peer has seen it sync more.
+    /// Durability: a node ignores a peer's evidence that its disk was rolled back.
     WitnessIgnored,
     /// Durability: a node contacts the peers that it remembers without checking that it is no copy.
     CopyUnvetted,

@@ -74,8 +74,9 @@ pub fn action_for(
                      as up"
                 ));
             }
-            let done =
-                format!("{target} is taking over the replicas of {name}; see `haystackctl plans` for progress");
+            let done = format!(
+                "{target} is taking over the replicas of {name}; see `haystackctl plans` for progress"
+            );
             decide(DirectoryCommand::Drain { node: *old, heir: Some(*new) }, done)
         }
         Order::Rebalance => Ok(desk.rebalance()),

@@ -29,7 +29,7 @@ const REST_OWED_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Frozen, and decisions wait.
+    /// The state is frozen, and the leader decides no entries.
     Holding,
     /// The hold ran out. The release still succeeds if nothing was decided since.
     Expired,
@@ -46,7 +46,7 @@ struct Attempt {
     id: u64,
     index: LogIndex,
     state: State,
-    /// When a request last named it.
+    /// The time of the last request for this attempt.
     used: Instant,
 }
 

@@ -11,7 +11,7 @@ use crate::broadcast::StoredLog;
 use crate::directory::machine::Rejection;
 use crate::store::Store;
 
-/// Everything of a replica that survives a restart.
+/// The part of a replica that survives a restart.
 #[derive(Debug)]
 pub struct Image {
     /// Its view.

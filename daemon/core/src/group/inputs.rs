@@ -150,7 +150,7 @@ impl Group {
         handled
     }
 
-    /// Forgets idle attempts, and resumes decisions unless a hold is in force.
+    /// Expires idle backups, and resumes deciding entries when their hold ends.
     fn review_backups(&mut self, now: Instant, sink: &mut Sink) {
         let (Some(backups), Machine::Data(store)) = (&mut self.backups, &mut self.replica.machine) else {
             return;
@@ -247,7 +247,7 @@ impl Group {
         }
     }
 
-    /// As leader, starts a comparison. Unless `repeat` is set, an idle group whose voters have all responded is left alone.
+    /// As leader, starts a digest comparison. Skips an idle group that was already compared, unless `repeat` is set.
     pub fn begin_audit(&mut self, repeat: bool, sink: &mut Sink) {
         if self.audit.begin_audit(&self.replica, repeat, sink) {
             self.retire_diverged(sink);

@@ -139,7 +139,7 @@ impl Machine {
         }
     }
 
-    /// Nothing at or after this position has touched the state.
+    /// An exclusive upper bound on the log indexes that have modified the state.
     pub(super) const fn touched(&self) -> LogIndex {
         match self {
             // The directory is small, so followers never share in serving its snapshot.

@@ -19,7 +19,7 @@ const READS_LIMIT: usize = 65_536;
 /// Maximum bytes of keys and requested pages in a group's pending reads. A round's reads are answered together, so this
 /// matches the link window of one busy client.
 const READS_BYTES: usize = 8 << 20;
-/// What a count is charged: it is about as much work as a page of this size.
+/// The bytes charged for a count query, which costs about as much as a page of this size.
 const COUNT_BYTES: usize = 16 << 10;
 
 /// The data that a read asks for.
@@ -189,7 +189,7 @@ mod tests {
         assert!(reads.confirmed(6).is_none(), "an earlier round's nonce");
         let asked = reads.confirmed(7).unwrap();
         assert_eq!((asked.at, asked.reads.len(), asked.reads[0].id), (LogIndex(3), 1, 1));
-        assert!(reads.wants_round(), "what arrived later waits for a round of its own");
+        assert!(reads.wants_round(), "a later read needs its own round");
         assert!(reads.confirmed(7).is_none(), "a round confirms once");
     }
 

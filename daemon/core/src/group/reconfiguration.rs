@@ -36,8 +36,7 @@ const PROPOSAL_TTL: Duration = Duration::from_secs(5);
 /// A learner is close enough if it lacks at most this much of the log. Writes pause until it has the rest, so this is what a
 /// link carries in a few milliseconds.
 const LAG_BYTES_MAX: u64 = 256 << 10;
-/// It is also close enough if it has everything that was decided this long ago. On a long path it always lacks what is in
-/// flight.
+/// A learner also counts as caught up if it has all entries decided this long ago, which allows for high latency.
 const LAG_MAX: Duration = Duration::from_millis(100);
 /// Only replicas heard from this recently count. The view could not be closed without them.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
@@ -373,7 +372,7 @@ mod tests {
     fn pace_returns_the_decided_index_of_the_previous_sample() {
         let at = |ms| Instant::ZERO + Duration::from_millis(ms);
         let mut pace = Pace::new(at(0), LogIndex(10));
-        assert_eq!(pace.old(at(99), LogIndex(90)), LogIndex(u64::MAX), "nothing is known to be old");
+        assert_eq!(pace.old(at(99), LogIndex(90)), LogIndex(u64::MAX), "no sample is old enough");
         assert_eq!(pace.old(at(100), LogIndex(100)), LogIndex(10));
         assert_eq!(pace.old(at(199), LogIndex(199)), LogIndex(10));
         assert_eq!(pace.old(at(200), LogIndex(200)), LogIndex(100));
@@ -390,11 +389,11 @@ mod tests {
             (copied, total)
         };
         assert_eq!(progress(0, &[Some(0), Some(0)]), (0, 0));
-        assert_eq!(progress(100, &[Some(0), Some(0)]), (0, 200), "nobody has begun");
+        assert_eq!(progress(100, &[Some(0), Some(0)]), (0, 200), "no copy has begun");
         assert_eq!(progress(110, &[Some(60), Some(0)]), (60, 200));
         // The second learner has received nothing, so progress stays at half while the store grows.
         assert_eq!(progress(120, &[None, Some(0)]), (100, 200));
         assert_eq!(progress(180, &[None, Some(0)]), (100, 200));
-        assert_eq!(progress(190, &[None, Some(150)]), (200, 200), "it began later, with more");
+        assert_eq!(progress(190, &[None, Some(150)]), (200, 200), "capped at the total");
     }
 }

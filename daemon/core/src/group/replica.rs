@@ -76,7 +76,7 @@ impl Replica {
             replicas: Vec::new(),
             priority: 0,
             round: config.round,
-            // Nobody reads the directory but its own leader.
+            // The directory serves no client reads, so it needs no lease.
             lease: if began.group == GroupId::DIRECTORY { Duration::ZERO } else { config.read_lease },
             mutations: config.mutations,
         };

@@ -1,7 +1,6 @@
 //! A leader finishes the transactions that their clients have left unfinished (docs/internals/operations.md#transactions).
 //!
-//! Its calls to other partitions may be lost, and are repeated. Their answers say what they are about, so any replica that leads
-//! by then can use them.
+//! Calls to other partitions are retried. Responses are self-contained, so a later leader can use them too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -21,13 +20,13 @@ use crate::store::Store;
 
 /// How often a leader looks for overdue locks, and repeats its calls.
 const PERIOD: Duration = Duration::from_millis(250);
-/// Most calls of each kind that it makes each time.
+/// Maximum calls of each kind per period.
 const CALLS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Resolver {
     next: Instant,
-    /// Where the last rounds ended. Both go round, so that one unreachable partition does not hold up the others.
+    /// Round-robin cursors, so that one unreachable partition does not block the others.
     last_transaction: Option<TransactionId>,
     last_session: Option<SessionId>,
     /// The overdue transactions and their keys, as of the last round.
@@ -48,7 +47,7 @@ impl Resolver {
         }
     }
 
-    /// Asks the homes of overdue transactions for their decisions.
+    /// Asks each overdue transaction's home partition for its decision.
     fn recoveries(&mut self, store: &Store, time: u64) -> Vec<(Slot, Call)> {
         self.overdue = store.overdue_transactions(time);
         let next = self.overdue.range(after(self.last_transaction));

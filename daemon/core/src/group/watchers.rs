@@ -67,7 +67,7 @@ impl Watchers {
         taken
     }
 
-    /// Removes the requests that a change from [`Self::seen`] on matches.
+    /// Removes the requests that match a change at or after [`Self::seen`].
     fn take_changed(&mut self, store: &Store) -> Vec<(Pattern, Vec<Poll>)> {
         let mut taken = Vec::new();
         for key in store.changed_keys(self.seen) {

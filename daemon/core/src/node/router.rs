@@ -35,7 +35,7 @@ pub(super) enum Requester {
     Peer(LinkId, ForwardToken),
 }
 
-/// Stands for this node's own groups where a client's link would. No link gets this far.
+/// The pseudo link ID of requests from local groups. Real link IDs never reach this value.
 const LOCAL: LinkId = LinkId(u64::MAX >> 1);
 
 impl Requester {
@@ -87,7 +87,7 @@ impl Latencies {
                     &mut self.writes
                 }
                 Response::TooLarge | Response::HistoryLost | Response::TooManyWatchers => &mut self.refused,
-                // A watch waits on purpose.
+                // Watches are long polls, so their latency is not recorded.
                 Response::Changes { .. } => return,
             },
         };

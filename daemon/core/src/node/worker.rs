@@ -175,7 +175,7 @@ impl Worker {
         }
     }
 
-    /// Whether the feature level allows a call or query. Only a group's leader judges, and may know it from its own log.
+    /// Whether the feature level allows a call or query. Only the leader checks, and may infer the level from its log.
     fn level_allows(&self, request: &Request) -> bool {
         let id = request.group;
         if self.mode.level >= LEVEL_BACKUP {

@@ -126,7 +126,7 @@ impl Readiness {
             if !voters.contains(&cluster.me()) {
                 return is_complete;
             }
-            // This node has done all that it can for the group. With five replicas, one that stays away is no obstacle.
+            // A missing replica does not block readiness if the group can still lose another, as with four of five.
             let survives_a_loss = 2 * live.saturating_sub(1) > voters.len();
             (is_complete || survives_a_loss)
                 && cx.worker.group(id).is_some_and(|own| {

@@ -259,7 +259,7 @@ impl Worker {
             Out::View { message: ViewMessage::Begun { start, leader }, .. }
                 if self.durability.recovering.contains(&start.group) =>
             {
-                // Without a leader it answers a question, which will be asked again.
+                // An announcement without a leader replies to a query that the peer will repeat, so it can be dropped.
                 if leader.is_some() {
                     self.durability.announcements.push(output);
                 }

@@ -165,7 +165,7 @@ impl Worker {
         if let State::Read { expires } = &mut self.quarantine.state {
             *expires = now + KEPT;
         }
-        // The replica may have seen splits that the map lacks. No administrator sees those children, so they come along.
+        // Also recover split-off groups that the map lacks, since an administrator cannot see them.
         let rest = source.position.slots.last.0 + 1..=partition.last.0;
         let is_child = |child: &mut Quarantined| {
             rest.contains(&child.position.slots.first.0) && !self.groups.contains_key(&child.position.group)

@@ -9,11 +9,11 @@ use haystack_wire::ids::GroupId;
 use super::timers::GroupTimers;
 use crate::group::Group;
 
-/// The node earns [`KEYS_PER_STEP`] in this time.
+/// The budget grows by [`KEYS_PER_STEP`] in this period.
 const STEP: Duration = Duration::from_millis(1);
 /// Every replica spends about 2 µs on a key.
 const KEYS_PER_STEP: usize = 32;
-/// The most that is spent at once, after a sleep of several steps.
+/// Maximum accumulated budget, in keys.
 const BUDGET_MAX: usize = 256;
 /// A log entry costs as much as this many keys.
 const ENTRY_COST: usize = 8;

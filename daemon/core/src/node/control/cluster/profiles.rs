@@ -21,7 +21,7 @@ struct Peer {
     link: LinkId,
     witnessed: Option<SyncMark>,
     sent: Option<Profile>,
-    /// `None` for ever if the peer runs the first release.
+    /// Stays `None` if the peer runs version 0.1.0.
     received: Option<Profile>,
 }
 
@@ -50,7 +50,7 @@ impl Profiles {
         }
     }
 
-    /// Joins a cluster or abandons one, and takes up what the disk and the peers know of it.
+    /// Sets or clears the cluster, and adopts its mode from the disk and the peers.
     pub(super) fn set_cluster(&mut self, cx: &mut Context<'_>, cluster: Option<ClusterId>) {
         let stored = cx.worker.journal().map(|journal| journal.metadata().peers.clone()).unwrap_or_default();
         (self.cluster, self.epoch, self.mode) = (cluster, stored.epoch, stored.mode);
@@ -117,7 +117,7 @@ impl Profiles {
         self.send(cx);
     }
 
-    /// How far a peer was seen to sync.
+    /// The latest sync position that a peer has reported.
     pub(super) fn mark_of(&self, node: NodeId) -> Option<SyncMark> {
         self.marks.get(&node).copied()
     }

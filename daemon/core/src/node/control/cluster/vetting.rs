@@ -95,7 +95,7 @@ impl Cluster {
         if self.vetting.is_held() || sender.node == self.me() && sender.boot < self.local.boot {
             return;
         }
-        // A process that lost its link to a later boot while it was silent gets no link until it starts a higher one.
+        // A process whose link was replaced by a later boot cannot reconnect until it has a higher boot number.
         if let Some(path) = cx.transport.path_to(gossip.from).filter(|path| path.addr != from)
             && let Some(swim) = self.membership.swim()
         {
