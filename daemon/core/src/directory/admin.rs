@@ -64,19 +64,18 @@ pub fn action_for(
         }
         Order::Remove { node, accept_data_loss } => desk.remove(*node, *accept_data_loss),
         Order::Replace { old, new } => {
-            let (name, target) = (desk.known(*old)?, desk.known(*new)?);
+            let (name, to) = (desk.known(*old)?, desk.known(*new)?);
             if old == new {
                 return Err(format!("{name} cannot replace itself: specify another node"));
             }
             if !desk.fit(*new) {
                 return Err(format!(
-                    "{target} is not up and cannot take over: start it, and wait until `haystackctl status` shows it \
+                    "{to} is not up and cannot take over: start it, and wait until `haystackctl status` shows it \
                      as up"
                 ));
             }
-            let done = format!(
-                "{target} is taking over the replicas of {name}; see `haystackctl plans` for progress"
-            );
+            let done =
+                format!("{to} is taking over the replicas of {name}; see `haystackctl plans` for progress");
             decide(DirectoryCommand::Drain { node: *old, heir: Some(*new) }, done)
         }
         Order::Rebalance => Ok(desk.rebalance()),
