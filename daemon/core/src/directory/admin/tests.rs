@@ -64,10 +64,7 @@ fn a_drain_is_refused_where_no_node_is_spare() {
     health.extend([(node(4), Health::Silent), (node(5), Health::Silent)]);
     let told = action_for(&drain, &directory, &health).unwrap_err();
     assert!(told.contains("too few nodes (2)") && told.contains("add a node"), "{told}");
-    assert!(
-        action_for(&Order::Drain { node: node(5) }, &directory, &health).is_ok(),
-        "the node holds no replicas"
-    );
+    assert!(action_for(&Order::Drain { node: node(5) }, &directory, &health).is_ok(), "n5 is empty");
 }
 
 #[test]
