@@ -51,7 +51,7 @@ pub(crate) fn explain(dir: &Path, error: &Error) -> String {
     format!("{}. {remedy}", locate(dir, error))
 }
 
-/// The two uses of a copy.
+/// The remedy for a copied state directory.
 pub(crate) fn for_copy(dir: &Path) -> String {
     format!(
         "To run copies of a cluster's disks as an independent cluster, run `haystackd storage fork {dir}` on each. To add \
@@ -69,7 +69,7 @@ pub(crate) fn for_mounted_data(dir: &Path) -> String {
     )
 }
 
-/// The units do not restart the daemon after 65 or 77.
+/// The exit code for a storage error. systemd does not restart the daemon after 65 or 77.
 pub(crate) const fn exit_code(error: &Error) -> u8 {
     match error {
         Error::Io { kind: ErrorKind::PermissionDenied, .. } => 77,

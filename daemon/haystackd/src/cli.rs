@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_of_run_are_the_keys_of_the_file() {
+    fn run_flags_match_config_keys() {
         let line = "haystackd run --config f --listen 127.0.0.1:1 --founders a,b --memory-limit 2MiB";
         let Cli::Run(run) = Cli::from_iter_safe(line.split(' ')).unwrap() else { panic!("not run") };
         assert_eq!(run.settings.listen.as_deref(), Some("127.0.0.1:1"));

@@ -61,7 +61,7 @@ struct Cluster {
     signals: Signals,
     clock: Clock,
     started: Instant,
-    /// Whether it was ready once.
+    /// Whether the cluster has ever been ready.
     was_ready: bool,
     /// The readiness that was printed last.
     reported_ready: bool,

@@ -63,7 +63,7 @@ pub(crate) enum Failure {
          lists the ports in use)"
     )]
     Resp {
-        /// The setting.
+        /// The config key that sets the address.
         key: &'static str,
         addr: SocketAddr,
         source: io::Error,
@@ -127,7 +127,7 @@ pub(crate) enum Failure {
     )]
     Rejoins {
         dir: PathBuf,
-        /// The limit.
+        /// The maximum number of rejoins.
         count: usize,
         /// The period that the limit applies to.
         within: Duration,
@@ -168,7 +168,6 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// The exit code.
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,

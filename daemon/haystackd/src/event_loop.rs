@@ -107,7 +107,7 @@ pub(crate) enum End {
 /// The parts that the loop drives.
 pub(crate) struct Parts {
     pub(crate) node: Node,
-    /// Its configuration with the current keys and addresses, for a node that replaces it.
+    /// The node's configuration with current keys and addresses, used when it rejoins.
     pub(crate) config: Config,
     /// The clock that the node was started with.
     pub(crate) clock: Clock,
@@ -271,7 +271,7 @@ impl EventLoop {
         self.step(due)
     }
 
-    /// Sends and writes what is left.
+    /// Flushes pending datagrams and disk writes before exit.
     fn finish(mut self) -> Result<End, Failure> {
         // Flush the node's final messages. The kernel delivers them even after the process exits.
         self.unsent = true;

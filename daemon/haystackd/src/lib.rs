@@ -37,7 +37,7 @@ use error::Failure;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use signal_hook::consts::{SIGUSR1, SIGUSR2};
 
-/// Runs the command that the process arguments name.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     disable_core_dumps();
     match cli::parse().and_then(start) {

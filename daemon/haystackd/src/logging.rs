@@ -24,7 +24,7 @@ use journal::Journal;
 const QUEUE_RECORDS: usize = 1024;
 /// The memory of the record queue, including each slot's sequence number.
 pub(crate) const QUEUE_BYTES: usize = QUEUE_RECORDS * (size_of::<AsyncRecord>() + size_of::<usize>());
-/// The writing thread, by name.
+/// The name of the log writer thread.
 const THREAD: &str = "haystackd-log";
 
 /// The parts that log, each with a level of its own.
@@ -179,7 +179,7 @@ pub(crate) fn set_levels(levels: &Levels) {
     GATE.set(levels);
 }
 
-/// Drops what is below its component's level before it costs anything.
+/// Drops records below their component's level before they are queued.
 struct Filter<D>(D);
 
 impl<D: Drain> Drain for Filter<D> {
@@ -208,7 +208,7 @@ pub(crate) fn start(levels: &Levels, format: Format, name: &str) -> Logger {
     let stderr = WholeLines::new(io::stderr());
     let journal = (format == Format::Terminal && journal::takes_stderr()).then(Journal::connect);
     let writer = match (format, journal) {
-        // What the journal cannot take is lost.
+        // Records that the journal rejects are dropped.
         (_, Some(Ok(journal))) => asynchronous(journal.ignore_res()),
         (Format::Terminal, _) => asynchronous(for_people(stderr)),
         (Format::Json, _) => asynchronous(for_programs(stderr)),

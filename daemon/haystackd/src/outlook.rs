@@ -21,9 +21,9 @@ pub(crate) struct Replicas {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Count {
     all: usize,
-    /// No majority is left.
+    /// Partitions that have lost their quorum.
     lost: usize,
-    /// Just a majority is left.
+    /// Partitions that would lose their quorum with one more failure.
     last: usize,
 }
 

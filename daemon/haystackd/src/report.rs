@@ -112,12 +112,12 @@ impl Reporter {
         self.identity(addr, process);
     }
 
-    /// The node has this id from now on.
+    /// Reports the node's current ID.
     pub(crate) fn identity(self, addr: SocketAddr, process: NodeId) {
         self.dev(&Report::Listening(addr, process.short()));
     }
 
-    /// A replay has advanced. It holds up the start or, when the node rejoins, the event loop.
+    /// Reports log replay progress, so that systemd does not time out during startup or a rejoin.
     pub(crate) fn progress(self, text: &str) {
         notify(&[NotifyState::ExtendTimeoutUsec(PROGRESS_WITHIN_US), NotifyState::Watchdog]);
         self.waits(text);

@@ -13,7 +13,8 @@ use crate::config::{Addresses, Names};
 
 /// The first pause between lookups. DNS often follows a host's new address within seconds of its start.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The pause grows to the period at which dead and seed members are asked (docs/internals/membership.md#failure-detection).
+/// The longest pause between lookups, equal to the probe period for dead members and seeds
+/// (docs/internals/membership.md#failure-detection).
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// A thread that looks names up, one request at a time. It ends with its last request when this is dropped.

@@ -37,7 +37,7 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
     Some(said.trim_start().to_owned())
 }
 
-/// The same for a durable node, whose stop costs only availability.
+/// The stop warning for a durable node, whose stop affects only availability.
 pub(crate) fn durable_sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<String> {
     let unavailable = with(groups, Outlook::Lost);
     (!alone && !unavailable.is_empty()).then(|| {

@@ -85,7 +85,7 @@ fn edit(
     change: impl FnOnce(&mut Vec<String>, &Users) -> Result<(), String>,
 ) -> Result<(), Failure> {
     let failed = |error: io::Error| invalid(format!("cannot write {}: {error}", path.display()));
-    // Through any symbolic link.
+    // Resolve symbolic links, so that the target is replaced and the link is kept.
     let target = path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?;
     let parent = target.parent().unwrap_or(&target);
     let dir = File::open(parent).and_then(|dir| dir.lock().map(|()| dir)).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! The gateway's native client. Every request ends in an answer, a definite failure, or an explicit doubt.
+//! The gateway's native client. Every request ends in an answer, a definite failure or an unknown outcome.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +18,7 @@ use crate::gateway::ConnectionId;
 use crate::limits::RESULT_BYTES_MAX;
 use crate::reply::Reply;
 
-/// One part in this many of a write's time is kept for resolving its outcome.
+/// A write's timeout divided by this is reserved for resolving its outcome.
 const RESOLVE_SHARE: u32 = 6;
 
 /// The recipient of a request's result.
@@ -37,7 +37,8 @@ pub(crate) enum Failure {
     Unavailable(String),
     /// Nothing was applied, and an equal attempt would fail too.
     Refused(Reply),
-    /// The write may have been applied. With a doubt, it may still be, and can be resolved.
+    /// The write may have been applied. If there is a [`Doubt`], it may also apply later, and its outcome can be
+    /// resolved.
     Uncertain(Option<Doubt>),
     /// The keys of a query no longer lie in one partition.
     Split,
@@ -102,7 +103,7 @@ impl Failure {
         Self::Unavailable("a daemon sent an unexpected response".to_owned())
     }
 
-    /// For a request that surely wrote nothing.
+    /// Converts the error of a request that definitely wrote nothing.
     fn definite(error: Error) -> Self {
         let refused = |text: String| Self::Refused(Reply::error(text));
         match error {
@@ -149,7 +150,8 @@ fn plain(request: &Request) -> Option<Operation> {
     }
 }
 
-/// The answer of that transaction, without the previous version of a PUT and the time to live of a GET.
+/// Converts a plain PUT or GET answer to a transaction's answer. It lacks the PUT's previous version and the GET's time
+/// to live.
 fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
     let item = |Versioned { value, version }| Item { value, version, ttl_ms: None };
     let result = match answer {

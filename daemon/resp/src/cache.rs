@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::limits::CACHE_BYTES_MAX;
 
-/// What an entry is charged beside its value.
+/// The bookkeeping bytes charged per entry.
 const ENTRY_BYTES: usize = 192;
 
 #[derive(Debug)]
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_entries_make_room() {
+    fn full_cache_evicts_oldest_entries() {
         let mut cache = Cache::default();
         [0, 1, 1, 2, 3].into_iter().for_each(|key| cache.insert(key, (), CACHE_BYTES_MAX / 4));
         assert_eq!([0, 1, 2, 3].map(|key| cache.get(&key).is_some()), [false, true, true, true]);

@@ -25,7 +25,7 @@ pub(crate) use unit::{Done, Step, Unit, Watch};
 
 /// Most units of one job.
 const BATCH_MAX: usize = 256;
-/// How often the deadlines of what waits for a key or for an interpreter are checked.
+/// How often to check the deadlines of work that waits for a key or an interpreter.
 const SWEEP_PERIOD: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ impl Executor {
         }
     }
 
-    /// A key of a unit that a job holds. Reads never wait.
+    /// A key that `unit` must wait for because a job holds it. Reads never wait.
     fn obstacle(&self, unit: &Unit) -> Option<Bytes> {
         let mut found = None;
         if !self.busy.is_empty() && unit.writes() {
@@ -202,7 +202,8 @@ impl Executor {
             }
             Err(failure) => {
                 for (at, unit) in units.into_iter().enumerate() {
-                    // The ticket would tell a lost SET NX or an aborted EXEC that the others' writes were its own.
+                    // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's
+                    // commit for its own success.
                     if matches!(failure, Failure::Uncertain(_)) && !writers.contains(&at) {
                         let failure = Failure::timeout("an earlier write to its keys is uncertain");
                         self.done.push_back((unit.owner, Err(failure)));

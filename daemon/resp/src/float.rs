@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_spelled_as_by_redis() {
+    fn float_sums_are_formatted_like_redis() {
         for (a, b, expected) in [
             ("0.1", "0.2", "0.3"),
             ("10.50", "0.1", "10.6"),

@@ -142,15 +142,15 @@ impl Stats {
     }
 }
 
-/// All that a connection uses beside its own state.
+/// State shared by all connections.
 struct Shared {
     config: Config,
     backend: Backend,
     executor: Executor,
-    /// By hash.
+    /// Script sources by SHA-1 hash.
     scripts: Cache<Bytes, Bytes>,
     cursors: Cursors,
-    /// This daemon first.
+    /// The daemons with a cluster port, starting with this one.
     peers: Vec<Peer>,
     /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
     live: BTreeSet<NodeId>,
@@ -206,7 +206,7 @@ impl Gateway {
     /// # Errors
     /// If the client has no address.
     pub fn new(config: Config, mut client: core::Config, now: Instant, mut rng: Rng) -> Result<Self, Error> {
-        // The connections' own limits bound both.
+        // The per-connection limits already bound the client's operations and bytes.
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
         let shared = Shared {
             config,
@@ -239,7 +239,7 @@ impl Gateway {
         &mut self.shared.backend.client
     }
 
-    /// Its counters.
+    /// The gateway's counters and gauges.
     pub fn stats(&self) -> Stats {
         let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
         Stats { conflicts: self.shared.executor.conflicts, users, ..self.shared.stats }
@@ -333,7 +333,7 @@ impl Gateway {
         self.connections.get(&id).is_none_or(|connection| connection.is_finished())
     }
 
-    /// Whether it is to be closed at once, whatever the driver still holds of its output.
+    /// Whether the driver must close the connection at once, discarding buffered output.
     pub fn is_abandoned(&self, id: ConnectionId) -> bool {
         self.connections.get(&id).is_none_or(|connection| connection.is_abandoned())
     }
@@ -366,7 +366,7 @@ impl Gateway {
         earliest([has_work.then_some(now), backend.client.poll_wakeup(now), executor.poll_timeout()])
     }
 
-    /// Does a bounded amount of what the inputs and the time allow. `unix_ms` is the wall clock.
+    /// Processes pending input and timers, up to a work budget. `unix_ms` is the wall clock.
     pub fn run(&mut self, now: Instant, unix_ms: u64) {
         let shared = &mut self.shared;
         (shared.now, shared.unix_ms) = (now, unix_ms);

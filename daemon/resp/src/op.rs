@@ -74,7 +74,7 @@ pub(crate) enum Read {
     },
     /// The fencing token, if the key has this value.
     Token(Bytes),
-    /// This error, if the key exists.
+    /// Replies with this error if the key exists.
     Fail(Box<Reply>),
 }
 

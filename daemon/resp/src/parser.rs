@@ -43,7 +43,7 @@ pub struct Parser {
     buffer: Vec<u8>,
     /// Where the current request begins in the buffer.
     start: usize,
-    /// How much of it has been read.
+    /// Bytes of the current request that have been parsed.
     read: usize,
     /// Its words so far, relative to `start`.
     words: Vec<Range<usize>>,
@@ -65,7 +65,7 @@ impl Parser {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Bytes that belong to no request that was returned.
+    /// Buffered bytes that have not yet been returned as a request.
     pub const fn buffered(&self) -> usize {
         self.buffer.len() - self.start
     }
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_the_same_however_they_are_cut() {
+    fn requests_parse_identically_for_any_input_chunking() {
         let bytes = b"*2\r\n$3\r\nGET\r\n$4\r\na\r\nb\r\n\r\n*0\r\n*-1\r\nset 'a b' c\n*1\r\n$0\r\n\r\nPING";
         for piece in 1..=bytes.len() {
             let expected = [request(&["GET", "a\r\nb"]), request(&["set", "a b", "c"]), request(&[""])];

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// Most bytes of a client's word that an error repeats.
 const ECHOED_BYTES_MAX: usize = 128;
-/// More than the bytes around any one value.
+/// An upper bound on the framing bytes of one value.
 const FRAMING_BYTES: usize = 32;
 
 /// The version of the protocol that a connection has chosen.
@@ -25,7 +25,7 @@ pub enum Protocol {
 pub enum Reply {
     /// A line of text. Line breaks in it become spaces.
     Status(Cow<'static, str>),
-    /// The same for an error, which begins with its code.
+    /// An error line, which begins with its code. Line breaks become spaces.
     Error(Cow<'static, str>),
     /// A number.
     Integer(i64),
@@ -138,7 +138,7 @@ impl Reply {
     }
 }
 
-/// The only way that text gets into a line, so that none can begin a second reply.
+/// Appends a line with its line breaks replaced, so that text cannot inject a second reply.
 fn put_line(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.push(kind);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n' | 0) { b' ' } else { byte }));
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_protocol_gets_its_own_types_and_no_line_is_broken() {
+    fn replies_encode_per_protocol_version_without_embedded_line_breaks() {
         for (reply, v2, v3) in [
             (Reply::error("ERR a\r\n+OK"), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n"),
             (Reply::Nil, "$-1\r\n", "_\r\n"),

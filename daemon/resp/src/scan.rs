@@ -26,7 +26,7 @@ const SLOT_BITS: u32 = SLOTS.trailing_zeros();
 const CURSOR_BITS: u32 = 53;
 /// A page has fewer keys than a transaction may delete.
 const PAGE_BYTES: usize = 64 << 10;
-/// What a key is expected to take of a page.
+/// The estimated bytes per key in a page.
 const KEY_BYTES: usize = 64;
 const DEFAULT_COUNT: usize = 10;
 
@@ -51,7 +51,7 @@ pub(crate) struct Walk {
     /// The first slot of the current partition, and its slots as last requested.
     slot: u16,
     slots: SlotRange,
-    /// The current one of `prefixes`.
+    /// The current index into `prefixes`.
     prefix: usize,
     after: Option<Bytes>,
     /// The cursor whose key is being searched.

@@ -38,7 +38,8 @@ impl Peer {
 }
 
 impl Topology<'_> {
-    /// The preferred leader, or the next replica that can be reached, or any peer. Each of them forwards.
+    /// The peer advertised for a partition: its preferred leader, else a reachable replica, else any peer. Every peer
+    /// forwards commands.
     fn owner(&self, partition: &Partition) -> Option<&Peer> {
         let replica =
             partition.replicas.iter().find_map(|node| self.peers.iter().find(|peer| peer.node == *node));

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_is_named_and_never_widens_access() {
+    fn invalid_users_line_is_reported_and_never_widens_access() {
         let hash = format!("{HASH_TAG}{}", hash(b"t"));
         for (line, problem) in [
             ("web".to_owned(), "expected NAME"),

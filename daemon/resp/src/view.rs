@@ -109,7 +109,7 @@ impl View {
         self.cells.retain(|_, cell| cell.is_written);
     }
 
-    /// Takes over what was written to these keys in a [part](Self::part).
+    /// Applies the writes to `keys` that were made in a [partial copy](Self::part).
     pub(crate) fn merge(&mut self, mut part: Self, keys: &[Bytes]) {
         self.written_bytes = self.written_bytes.saturating_add(part.written_bytes.min(WRITTEN_BYTES_MAX + 1));
         for key in keys {

@@ -27,7 +27,7 @@ pub struct Interpreter {
     runner: Function,
     /// By hash, with whether the script has declared that it does not write.
     compiled: BTreeMap<String, (Function, bool)>,
-    /// Of `math.random`. It differs for each run.
+    /// The seed of `math.random`, which differs for each run.
     seed: i32,
 }
 
@@ -127,7 +127,7 @@ impl Interpreter {
         self.try_run(call).map_err(|error| explain(&error))
     }
 
-    /// Starts afresh if earlier scripts have left too much behind. Call it between scripts, on nobody's time.
+    /// Recreates the Lua state if it retains too much memory. Call it between scripts, outside their time limits.
     ///
     /// # Errors
     /// As for [`Self::new`].
@@ -176,7 +176,7 @@ impl Interpreter {
         Ok(running.scope.finish(&reply, protocol))
     }
 
-    /// The inner error is the script's own.
+    /// Compiles a script. The inner error means that the script is invalid.
     fn compile(
         &mut self,
         hash: &str,

@@ -38,7 +38,8 @@ pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result
     }
 }
 
-/// Bytes that may still be copied out of Lua, where one string or table can stand in many places.
+/// Bytes that may still be copied out of Lua. Repeated references to one string or table could otherwise expand without
+/// bound.
 pub(crate) struct Budget(usize);
 
 impl Budget {
@@ -125,7 +126,7 @@ impl Budget {
 /// Strings of cjson may hold any bytes. In text that is not UTF-8, the private-use characters from here stand for them.
 const BYTE_CHARS: u32 = 0x10_ff00;
 
-/// The inner error is the parser's.
+/// Decodes JSON into a Lua value. The inner error is a parse error.
 pub(crate) fn decode_json(lua: &Lua, text: &[u8]) -> Result<serde_json::Result<Value>> {
     let widen = |byte: &u8| char::from_u32(u32::from(*byte) + if byte.is_ascii() { 0 } else { BYTE_CHARS });
     let (json, is_binary) = match str::from_utf8(text) {

@@ -69,7 +69,7 @@ pub fn decode_outcome(bytes: &[u8]) -> io::Result<Option<Result<Outcome, String>
     }
 }
 
-/// Why a script was aborted whose worker has ended.
+/// Explains why a script was aborted, given its worker's exit status.
 pub fn explain_exit(status: ExitStatus) -> String {
     if status.signal() == Some(TIME_SIGNAL as i32) {
         format!("it ran for more than {} ms", SCRIPT_TIME_MAX.as_millis())
@@ -119,7 +119,7 @@ pub fn serve(seed: i32) -> io::Result<()> {
         output.write_all(&frame(&outcome))?;
         interpreter = interpreter.and_then(|mut interpreter| interpreter.tidy().map(|()| interpreter));
     }
-    // Dropping it would need a call that is not allowed.
+    // Dropping the timer would make a system call that the sandbox forbids.
     std::mem::forget(timer);
     Ok(())
 }

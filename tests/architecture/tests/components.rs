@@ -134,7 +134,7 @@ fn modules_have_no_import_cycles() {
 }
 
 #[test]
-fn no_component_knows_the_node() {
+fn core_components_do_not_import_the_node() {
     for (module, code) in modules(&root().join("daemon/core/src/node"), &[]) {
         let mut words = code.split(|c: char| !c.is_alphanumeric());
         assert!(words.all(|word| word != "Node"), "{module:?} names Node; wiring belongs in node.rs");

@@ -17,10 +17,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const GROUP: GroupId = GroupId(3);
 const FIRST: Slot = Slot(0);
-/// Some keys are another group's.
+/// The store's last slot, chosen so that some keys are out of its range.
 const LAST: Slot = Slot(12_000);
 
-/// Snapshots at most in one input: they take longer than everything else together.
+/// The limit on snapshots per input, since they dominate the run time.
 const COPIES_MAX: usize = 3;
 
 /// Checks that an identity file round-trips, both unchanged and with a corrected checksum in each version.
@@ -95,8 +95,8 @@ pub fn store(data: &[u8]) {
     }
 }
 
-/// A log of stamped calls over few keys. A replica restored from a snapshot stays equal, and in the end time and recovery
-/// leave nothing in the tables.
+/// Applies timestamped calls to a few keys. A replica restored from a snapshot must stay identical, and expiry and
+/// transaction recovery must finally empty the tables.
 pub fn operations(data: &[u8]) {
     let mut reader = Reader::new(data);
     let limits = Limits::default();

@@ -23,7 +23,7 @@ fn expected() -> BTreeMap<String, String> {
 }
 
 #[test]
-fn the_golden_directory_opens_whole() {
+fn golden_state_directory_opens_with_all_its_data() {
     let mut disk = MemoryDisk::golden();
     let life = Life::decode(&disk.files[IDENTITY]).unwrap();
     // The second time, the directory is as this release has left it.

@@ -158,7 +158,7 @@ pub fn datagram(data: &[u8]) {
     }
 }
 
-/// `data` as a long datagram of this network and to this receiver whose CRC-32 is right; HELLOs with padding.
+/// Turns `data` into a long-header datagram with a valid CRC-32 for this network and receiver. HELLOs are padded.
 pub fn checksummed(data: &[u8], network: NetworkId, receiver: LinkEnd) -> Vec<u8> {
     const CRC: usize = 4;
     let mut out = data.to_vec();
@@ -180,7 +180,7 @@ pub fn checksummed(data: &[u8], network: NetworkId, receiver: LinkEnd) -> Vec<u8
     out
 }
 
-/// CRC-32 as in IEEE 802.3, bit by bit: not the one that is tested.
+/// A bitwise CRC-32 (IEEE 802.3), independent of the implementation under test.
 fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, |crc: u32, byte| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0xedb8_8320 & (crc & 1).wrapping_neg()))

@@ -20,7 +20,7 @@ const TIMEOUT: &str = "180";
 /// Runs the calling test again in namespaces of its own, with Debian's default limits on socket buffers.
 fn isolated(test: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
-        // `ip netns` keeps its names there.
+        // `ip netns` stores namespace names under /run.
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"], "");
         return test();
     }

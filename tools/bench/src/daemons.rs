@@ -63,7 +63,7 @@ impl Daemons {
         Self::create(hosts, &std::env::temp_dir(), settings, None, over)
     }
 
-    /// The same on loopback, with metrics ports from `first` on.
+    /// Like [`Self::in_memory`] on loopback, with metrics ports starting at `first`.
     pub(crate) fn with_metrics_ports(settings: &str, first: u16, over: &AtomicBool) -> Result<Self, String> {
         Self::create(Hosts::Loopback, &std::env::temp_dir(), settings, Some(("--metrics", first)), over)
     }

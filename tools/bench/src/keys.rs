@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zipfian_keys_are_as_popular_as_their_weights_say() {
+    fn zipfian_key_frequencies_match_their_weights() {
         let (keys, draws, mut rng) = (10_000, 200_000, Rng::from_u64(1));
         let (choice, mut counts) = (Choice::zipfian(keys), vec![0_u32; keys as usize]);
         (0..draws).for_each(|counter| counts[choice.pick(keys, counter, &mut rng) as usize] += 1);

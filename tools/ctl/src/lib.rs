@@ -1,7 +1,7 @@
 //! `haystackctl`: reads and writes a stormy-haystack cluster, and administers it.
 //!
-//! Data goes to standard output, words for people to standard error. The commands, the JSON shapes and the exit
-//! statuses are described in `docs/reference/json.md` and `docs/reference/errors.md`.
+//! Data goes to standard output, and diagnostics to standard error. JSON output and exit statuses are described in
+//! `docs/reference/json.md` and `docs/reference/errors.md`.
 
 mod archive;
 mod cli;
@@ -25,7 +25,7 @@ use context::{Context, say};
 use failure::{Exit, Failure};
 use haystack_status::units;
 
-/// Runs the command that the process arguments name.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     if let Some(exit) = commands::run_if_helper() {
         return exit;

@@ -14,7 +14,7 @@ const GRO_BYTES_MAX: usize = 64 * 1024;
 /// Padding between buffer slots, so that they do not map to the same cache sets.
 const GAP: usize = 192;
 
-/// Datagrams that were received and not yet taken. A socket is read by one of these, and by nothing else.
+/// Buffers received datagrams. It must be its socket's only reader.
 #[derive(Debug)]
 pub struct Intake {
     /// `None` if batched receives are unsupported.
@@ -83,7 +83,7 @@ impl Intake {
         if self.batches == Some(true) { GRO_BYTES_MAX } else { LONGEST }
     }
 
-    /// Reads more, if all are taken and there may be any. Returns how many came.
+    /// Reads a batch if the buffer is empty and the socket may be readable. Returns the number received.
     ///
     /// # Errors
     /// If the read fails or reports an ICMP error for an earlier datagram. The caller may retry.

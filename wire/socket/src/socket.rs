@@ -309,7 +309,7 @@ pub fn keep_whole(socket: &socket2::Socket, addr: SocketAddr) -> io::Result<()> 
     if addr.is_ipv6() {
         sockopt::set_ipv6_mtu_discover(socket, Ipv6PathMtuDiscovery::PROBE)?;
     }
-    // Also for what a dual-stack socket sends over IPv4.
+    // The IPv4 option also applies to a dual-stack socket's IPv4 traffic.
     Ok(sockopt::set_ip_mtu_discover(socket, Ipv4PathMtuDiscovery::PROBE)?)
 }
 
@@ -322,12 +322,14 @@ mod tests {
         text.parse().unwrap()
     }
 
+    const NEEDS_IPV6: &str = "this test needs IPv4 and IPv6 on the loopback interface";
+
     #[test]
     fn dual_stack_socket_serves_both_families_with_canonical_addresses() {
-        let Ok(both) = Socket::bind(addr("[::]:0")) else { return };
+        let both = Socket::bind(addr("[::]:0")).expect(NEEDS_IPV6);
         let port = both.local_addr().unwrap().port();
         for host in ["127.0.0.1", "[::1]"] {
-            let Ok(other) = std::net::UdpSocket::bind(addr(&format!("{host}:0"))) else { continue };
+            let other = std::net::UdpSocket::bind(addr(&format!("{host}:0"))).expect(NEEDS_IPV6);
             other.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
             both.send(b"to you", other.local_addr().unwrap()).unwrap();
             let mut buf = [0; 16];
@@ -341,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_are_sent_whole_or_not_at_all() {
+    fn bound_sockets_disable_ip_fragmentation() {
         for host in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
-            let Ok(socket) = Socket::bind(addr(host)) else { continue };
+            let socket = Socket::bind(addr(host)).expect(NEEDS_IPV6);
             let probes = sockopt::ip_mtu_discover(socket.inner.as_fd()).unwrap();
             assert_eq!(probes, Ipv4PathMtuDiscovery::PROBE, "{host}");
         }

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_follows_the_available_memory_and_fits() {
+    fn default_memory_limit_scales_with_and_fits_available_memory() {
         for (available, expected) in [(64, 16), (512, 240), (2048, 1008), (65_536, 4096)] {
             assert_eq!(default_limit(available * MIB), expected * MIB);
             assert!(expected * MIB <= largest_limit(available * MIB));

@@ -24,7 +24,7 @@ const TIMEOUT_MAX_MS: u64 = 5000;
 /// How long before a certificate expires the daemon warns of it.
 const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 
-/// At least one of the addresses is set.
+/// The Redis port's validated settings. At least one address is set.
 #[derive(Clone, Debug)]
 pub(crate) struct Resp {
     pub(crate) addr: Option<SocketAddr>,
@@ -37,7 +37,8 @@ pub(crate) struct Resp {
 }
 
 impl Resp {
-    /// What is valid but probably unintended. An expired certificate must not keep a replica from starting.
+    /// Warnings about valid but probably unintended settings. An expired certificate is only a warning, so that the
+    /// node can still start.
     pub(crate) fn warnings(&self, keys: &KeyRing, unix_ms: u64) -> impl Iterator<Item = String> + use<> {
         let (expiry, now) =
             (self.tls.as_ref().and_then(|tls| tls.expiry), UNIX_EPOCH + Duration::from_millis(unix_ms));
@@ -60,7 +61,7 @@ impl Resp {
 }
 
 impl fmt::Display for Resp {
-    /// As lines of a config file.
+    /// Formats the settings as config file lines.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, addr) in [("resp", self.addr), ("resp_cluster", self.cluster)] {
             addr.map_or(Ok(()), |addr| writeln!(f, "{key} = \"{addr}\""))?;

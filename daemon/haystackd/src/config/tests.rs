@@ -359,7 +359,7 @@ fn the_example_is_correct_and_shows_every_key_with_its_default() {
 }
 
 #[test]
-fn a_daemon_with_seeds_only_joins() {
+fn daemon_with_seeds_and_no_founders_is_configured_to_join() {
     let (_dir, key) = key_file(&cluster_key(), 0o600);
     let text = format!("seeds = [\"n1\", \"n2:7500\"]\nlisten = \"10.0.0.2\"\nkey_file = \"{key}\"");
     let resolved = load_text(&text).unwrap();

@@ -19,7 +19,7 @@ pub(super) const NODES_LIMIT: u16 = 16;
 /// The file in a data directory that holds its [`Layout`].
 const FILE: &str = "dev.toml";
 
-/// What is fixed when a local cluster is created.
+/// The settings that are fixed when a local cluster is created.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Layout {
@@ -94,7 +94,7 @@ impl Layout {
     }
 }
 
-/// The directory around the nodes' state directories.
+/// The parent of the nodes' state directories.
 pub(super) enum Home {
     /// Removed when it is dropped.
     Temporary(TempDir),

@@ -22,7 +22,7 @@ const LINE_LIMIT: usize = 64 * 1024;
 pub(super) enum State {
     /// Not ready, with the reason.
     Waits(String),
-    /// All partitions have a leader, as it sees them.
+    /// The daemon knows a leader for every partition.
     Ready,
     /// Its process is gone.
     Ended(ExitStatus),
@@ -39,7 +39,7 @@ pub(super) struct Member {
     pub(super) replicas: Option<Replicas>,
     /// The short node ID; empty until the daemon listens.
     pub(super) id: String,
-    /// Whether it was ready once.
+    /// Whether the daemon has ever been ready.
     pub(super) was_ready: bool,
     process: Child,
     /// The daemon exits when this pipe closes, so it cannot outlive `dev`.

@@ -10,7 +10,7 @@ use crate::cli::Dev;
 use crate::config::{METRICS_PORT, resp};
 use crate::error::Failure;
 
-/// By daemon. The Redis ports are empty if the cluster serves no Redis clients.
+/// TCP ports, indexed by daemon. The Redis lists are empty if the cluster serves no Redis clients.
 #[derive(Debug)]
 pub(super) struct Ports {
     pub(super) standalone: Vec<SocketAddr>,

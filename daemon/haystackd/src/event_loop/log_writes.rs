@@ -17,11 +17,11 @@ const GATHER_MAX: Duration = Duration::from_millis(1);
 const EMPTY_POLLS_MAX: u32 = 4;
 /// A yield that takes longer has let another thread run.
 const YIELD_ALONE: Duration = Duration::from_micros(20);
-/// The core counts as shared for this many writes after that.
+/// After a yield has let another thread run, the core counts as shared for this many writes.
 const SHARED_WRITES: u32 = 4;
-/// If yields take longer than this on average, a process that does not sleep gets whole time slices from them.
+/// A longer average yield means that a CPU-bound process is taking whole time slices.
 const YIELD_MAX: Duration = Duration::from_millis(1);
-/// How long the loop then does not yield.
+/// How long the loop stops yielding once yields exceed [`YIELD_MAX`].
 const YIELD_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest that input waits for a [`Placement::Blocking`] write.
 pub(super) const BLOCKING_MAX: Duration = Duration::from_millis(2);
@@ -89,7 +89,7 @@ impl LogWrites {
         matches!(self.state, State::Gathering { .. })
     }
 
-    /// A gathering loop has yielded for this long, and then polled.
+    /// Records a yield and the poll that followed it, while a write is being delayed.
     pub(super) fn handle_poll(&mut self, now: Instant, yielded: Duration, has_input: bool) {
         if yielded > YIELD_ALONE {
             (self.shared, self.yielded) = (SHARED_WRITES, average(self.yielded, yielded));

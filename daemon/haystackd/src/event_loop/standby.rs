@@ -48,7 +48,7 @@ impl<T> Standby<T> {
     /// Parks the loop for at most `timeout`.
     pub(super) fn park(&self, event_loop: T, timeout: Duration, wake: Wake) -> io::Result<()> {
         let it_value = Timespec::try_from(timeout.max(TIMEOUT_MIN)).map_err(io::Error::other)?;
-        // Held to the end, or this deadline could replace that of a later call.
+        // Hold the lock while arming the timer, or this deadline could overwrite that of a later call.
         let mut parked = self.lock();
         *parked = Some((event_loop, wake));
         let once = Itimerspec { it_interval: Timespec::default(), it_value };

@@ -16,7 +16,7 @@ use super::{End, EventLoop, Phase};
 use crate::error::Failure;
 use crate::storage::Runner;
 
-/// As much as a main thread usually has.
+/// The stack size of a loop thread, equal to the usual size for a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
 impl EventLoop {

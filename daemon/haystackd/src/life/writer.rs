@@ -21,7 +21,7 @@ struct InFlight {
     bytes: Vec<u8>,
     /// The record that the node waits for, if any.
     awaited: Option<Lsn>,
-    /// When to warn about it; `None` once that is done.
+    /// When to warn that the write is slow; `None` after the warning.
     warn_at: Option<Instant>,
 }
 

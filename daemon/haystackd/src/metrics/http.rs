@@ -23,11 +23,9 @@ pub(super) struct Request {
 /// An HTTP response.
 #[derive(Debug)]
 pub(super) struct Answer {
-    /// The status code.
     pub(super) status: u16,
-    /// The type of the body.
+    /// The `Content-Type` header.
     pub(super) kind: &'static str,
-    /// The body.
     pub(super) body: String,
 }
 

@@ -127,7 +127,7 @@ impl Listener {
                     break;
                 }
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
-                // Out of descriptors or memory: a connection that already had its chance makes room.
+                // Out of descriptors or memory: close the oldest connection to make room.
                 Err(error) => match self.connections.first_entry() {
                     Some(oldest) if oldest.get().deadline < now + CONNECTION_TIMEOUT => {
                         oldest.remove();

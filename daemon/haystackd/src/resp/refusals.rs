@@ -1,4 +1,4 @@
-//! Log messages about clients that fail to connect, at a rate that they cannot raise.
+//! Rate-limited log messages about clients that fail to connect.
 
 use std::fmt::Display;
 use std::net::SocketAddr;

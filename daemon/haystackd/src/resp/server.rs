@@ -21,7 +21,7 @@ use super::workers::{WORKERS_MAX, Workers};
 use crate::clock::{self, Clock};
 use crate::footprint::process_bytes;
 
-/// Connections have their ids as tokens, which never come near these.
+/// The first reserved poll token. Connections use their IDs as tokens, which stay far below it.
 const WORKERS: usize = usize::MAX - WORKERS_MAX;
 const WAKER: Token = Token(WORKERS - 1);
 const SOCKET: Token = Token(WORKERS - 2);

@@ -12,9 +12,10 @@ use haystack_wire::Instant;
 use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
 
-/// One script that loops then delays no other. They are few, since each may use a core.
+/// The number of script workers: more than one, so that a looping script blocks no other, but few, since each may use a
+/// core.
 pub(super) const WORKERS_MAX: usize = 2;
-/// A worker limits its own processor time. This ends one that makes no progress at all.
+/// The wall-clock timeout for a stalled worker. Workers enforce their own CPU time limit.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 struct Worker {

@@ -25,7 +25,7 @@ impl Ballast {
         Self { dir: dir.to_owned(), files: Mutex::default() }
     }
 
-    /// Takes the space if it can. Without it, a full disk only blocks the log sooner.
+    /// Reserves the space if possible. Without the reserve, a full disk blocks the log sooner.
     pub(super) fn acquire(&self) {
         if !statfs(&self.dir).is_ok_and(|stats| COPY_ON_WRITE.contains(&(stats.f_type as u32))) {
             return;
@@ -39,7 +39,7 @@ impl Ballast {
         }
     }
 
-    /// Frees the running node's half.
+    /// Frees half of the reserve. The rest is kept for the next start.
     pub(super) fn release(&self) {
         self.files().truncate(1);
     }

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_descriptors_do_not_outlive_their_names() {
+    fn cached_descriptor_is_dropped_when_its_path_names_another_file() {
         let dir = tempfile::tempdir().unwrap();
         let disk = &mut FileDisk::new(dir.path());
         for (name, byte) in [("a", 1), ("b", 2)] {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_and_cached_writes_see_each_other() {
+    fn direct_and_buffered_writes_are_coherent() {
         let dir = tempfile::tempdir().unwrap();
         let disk = &mut FileDisk::new(dir.path());
         put(disk, "file", 1);

@@ -200,7 +200,7 @@ fn lock(dir: &Path) -> Result<File, Failure> {
     })
 }
 
-/// The daemon could not read a manifest that belongs to root.
+/// Switches to the owner of `path`, since the daemon could not read files created by root.
 fn become_owner(path: &Path) -> io::Result<()> {
     let metadata = path.metadata()?;
     if geteuid().is_root() && metadata.uid() != 0 {

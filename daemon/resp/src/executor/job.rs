@@ -26,9 +26,9 @@ const REFRESH_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) enum Progress {
     Waits,
-    /// It needs the outcome of [`Job::call`].
+    /// The job is waiting for the script returned by [`Job::call`].
     Calls,
-    /// One per unit.
+    /// The job has finished, with one result per unit.
     Done(Vec<Done>),
     Failed(Failure),
 }
@@ -104,7 +104,7 @@ impl Job {
         self.deadline
     }
 
-    /// At least the memory of what it has read, written and replied.
+    /// An upper bound on the memory of the job's reads, writes and replies.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes + self.evaluation.view.written_bytes() + self.evaluation.reply_bytes
     }
@@ -327,14 +327,14 @@ impl Job {
         let step = self.units.get_mut(results.len()).and_then(|unit| unit.steps.get_mut(replies.len()));
         match (step, outcome) {
             (Some(Step::Script(call)), Ok(Outcome { reply, written })) => {
-                // The interpreter is not trusted with rights.
+                // Check write access here, since the interpreter is untrusted.
                 if call.scope.may_write && !call.scope.is_read_only {
                     view.merge(written, &call.keys);
                 }
                 *reply_bytes += reply.len();
                 replies.push(Reply::Encoded(reply));
             }
-            // It is not run again after a conflict.
+            // An aborted script is not rerun after a conflict.
             (Some(step), Err(reason)) => {
                 *step = Step::Reply(Reply::error(format!("ERR the script had no effect: {reason}")))
             }

@@ -23,7 +23,7 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// The state that a transaction has read later. That tells nothing about removals, so the earlier evidence stays.
+    /// Updates the item from a later transactional read. Such a read does not report removals, so `unset_from` is kept.
     pub(super) fn refreshed(&self, item: Option<Item>) -> Self {
         Self { item, ..*self }
     }
@@ -47,7 +47,7 @@ pub(super) struct Round {
     job: u64,
     deadline: Instant,
     keys: Vec<Wanted>,
-    /// By key.
+    /// The state read for each key.
     pub(super) seen: Vec<Seen>,
     /// The positions of each request's keys.
     parts: Vec<Vec<usize>>,

@@ -13,7 +13,7 @@ use crate::script::Call;
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Op(Op),
-    /// Its view is filled in when it runs.
+    /// A script. The values of its keys are filled in when it runs.
     Script(Box<Call>),
     /// A command that needs no key, or whose arguments are wrong.
     Reply(Reply),
@@ -32,17 +32,17 @@ pub(crate) struct Unit {
     pub(crate) steps: Vec<Step>,
     pub(crate) watches: Vec<Watch>,
     pub(crate) deadline: Instant,
-    /// Whether it only wants the state of its keys, as [`Done::Watches`].
+    /// Whether this unit is a `WATCH`, which returns [`Done::Watches`].
     pub(crate) is_watch: bool,
-    /// Whether it has failed as a native transaction.
+    /// Whether the unit failed as a native transaction, and must run as an optimistic job.
     pub(super) must_read: bool,
-    /// Whether it has failed together with other units.
+    /// Whether the unit failed in a batch, and must be retried alone.
     pub(super) is_solo: bool,
 }
 
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// One per step.
+    /// One reply per step.
     Replies(Vec<Reply>),
     /// A watched key has changed.
     Aborted,

@@ -1,4 +1,4 @@
-//! One connection: its buffers and its life. It runs one command at a time, which keeps them in order.
+//! A connection's buffers and lifecycle. It runs one command at a time, which preserves their order.
 
 use std::net::SocketAddr;
 
@@ -16,7 +16,7 @@ use crate::reply::Reply;
 
 /// Commands that one connection may begin before the others get their turn.
 const COMMANDS_BUDGET: usize = 64;
-/// Unsent bytes from which no further command runs, as long as the input has room.
+/// Commands pause at this many unsent bytes, unless the input buffer is full.
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// Input that is read ahead while commands run. Beyond it, TCP slows the client down.
 const READ_AHEAD_BYTES: usize = 256 << 10;
@@ -39,7 +39,7 @@ pub(super) struct Request {
 enum Life {
     #[default]
     Open,
-    /// The client sends no more. What it has sent still runs.
+    /// The client has closed its sending side. Commands already received still run.
     Ended,
     /// Nothing more runs. This error follows the reply to the running command.
     Closing(Option<Reply>),
@@ -74,7 +74,7 @@ pub(super) struct Connection {
     /// Whether the driver has stopped reading.
     is_paused: bool,
     pub(super) is_runnable: bool,
-    /// What [`Stats`] counts of its buffers, and of its running command.
+    /// The bytes charged to [`Stats`] for the buffers and for the running command.
     charged: [u64; 2],
 }
 
@@ -244,7 +244,7 @@ impl Connection {
         stats.running_bytes = stats.running_bytes + charges[1] - running;
     }
 
-    /// Whether [`Self::advance`] may do something, or the driver must be told something.
+    /// Whether [`Self::advance`] can make progress, or the driver needs a notification.
     pub(super) fn needs_turn(&self, shared: &Shared) -> bool {
         let has_work =
             !self.is_starved || self.held.is_some() || !self.run.is_empty() || shared.stop_at.is_some();

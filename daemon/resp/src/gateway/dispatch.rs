@@ -52,7 +52,7 @@ fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
 }
 
 impl Connection {
-    /// An error is the request's reply.
+    /// Handles one request. An `Err` is sent to the client as the reply.
     pub(super) fn dispatch(
         &mut self,
         shared: &mut Shared,

@@ -10,7 +10,7 @@ use haystack_wire::slot::slot_of;
 
 use crate::op::{Op, Plan};
 
-/// Keys and bytes from which a run takes no further command.
+/// A run of pipelined commands stops growing at these key and byte limits.
 const KEYS_MAX: usize = 1000;
 const BYTES_MAX: usize = 512 << 10;
 /// Reading several partitions takes two rounds.
@@ -82,7 +82,7 @@ impl Run {
         }
     }
 
-    /// A unit was refused, perhaps for only one of its commands.
+    /// Uses smaller units after a refusal, which a single command may have caused.
     pub(super) const fn divide(&mut self) {
         self.division = Division::ByCommand;
     }

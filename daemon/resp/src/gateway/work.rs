@@ -37,7 +37,7 @@ pub(super) enum Work {
     Map(Request),
 }
 
-/// What a unit's replies mean.
+/// The purpose of a unit, which determines how its replies are handled.
 #[derive(Debug)]
 pub(super) enum Form {
     Single,

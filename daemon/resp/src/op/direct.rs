@@ -14,9 +14,9 @@ use crate::view::{Entry, View};
 /// How a command maps to native operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plan {
-    /// To a fixed list, so that several commands fit into one transaction.
+    /// A fixed list of operations, so several commands can share a transaction.
     Unconditional,
-    /// To a transaction with conditions.
+    /// A transaction with conditions.
     Conditional,
     /// It must read before it can write.
     Optimistic,
@@ -73,7 +73,7 @@ impl Op {
         });
     }
 
-    /// What it does if its conditions hold.
+    /// Visits the actions that the command performs if its conditions hold.
     fn for_each_action(&self, mut visit: impl FnMut(&Bytes, Action)) {
         match self {
             Self::Set { key, value, deadline, condition, reply } => {

@@ -9,7 +9,7 @@ use crate::command::{lowercase, wrong_arity};
 use crate::float::Float;
 use crate::reply::{NOT_AN_INTEGER, Reply, SYNTAX, echoed};
 
-/// What the meaning of a command depends on beside its words.
+/// Inputs to command parsing other than the arguments.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Context {
     /// The wall clock, which converts absolute times.

@@ -32,7 +32,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// The setting that says how many bytes may come on a stream.
 const INITIAL_WINDOW_SIZE: u16 = 4;
-/// More than a run receives, so that no more needs to be granted.
+/// A flow-control window large enough that a run never has to extend it.
 const WINDOW: u32 = (1 << 31) - 1;
 /// A connection's default flow-control window.
 const WINDOW_AT_FIRST: u32 = 65_535;

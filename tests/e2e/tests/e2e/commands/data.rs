@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::*;
 
 #[test]
-fn keys_expire_and_counters_count() {
+fn keys_expire_and_counters_increment() {
     let cluster = &cluster();
     let version = ok(cluster, "put k v --ttl 1h");
     assert!((3000.0..=3600.0).contains(&ttl(cluster, "k")));

@@ -25,7 +25,7 @@ fn type_in(running: &mut Process, input: &str) {
 }
 
 #[test]
-fn holders_take_turns_with_rising_tokens_and_pass_on_input_and_status() {
+fn lock_serializes_commands_with_rising_tokens_and_forwards_stdin_and_status() {
     let cluster = &cluster();
     let script = "echo $HAYSTACK_FENCING_TOKEN; read status; exit $status";
     let mut first = spawn(&mut lock(cluster, "job --ttl 1h", script));

@@ -55,7 +55,7 @@ fn keys(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn a_prefix_returns_with_its_expiry_and_existing_keys_are_replaced_only_on_request() {
+fn prefix_restore_keeps_expiry_and_overwrites_only_on_request() {
     let cluster = &Cluster::durable(1, &["--partitions=4"]);
     for line in ["put app/lost old --ttl 1h", "put app/changed old", "put apple old"] {
         ok(cluster, line);

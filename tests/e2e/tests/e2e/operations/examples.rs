@@ -54,7 +54,7 @@ fn transfer_keeps_the_total() {
 }
 
 #[test]
-fn tour_runs() {
+fn tour_example_succeeds() {
     let cluster = cluster();
     let example = start(&cluster, "tour", &[]);
     assert!(after(&example, "tour/77 is ").starts_with("b\"77\""));
