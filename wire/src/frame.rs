@@ -304,16 +304,6 @@ pub const fn message_len(part: Part, payload_len: usize, extent: Extent) -> usiz
 /// The longest payload for which [`message_len`] is at most `room` bytes; `None` if the frame does not fit at all.
 pub const fn message_room(part: Part, room: usize, extent: Extent) -> Option<usize> {
     let Some(left) = room.checked_sub(1 + 4 + part.len()) else { return None };
-    payload_room(left, extent)
-}
-
-/// The longest payload for which [`datagram_len`] is at most `room` bytes; `None` if the frame does not fit at all.
-pub const fn datagram_room(room: usize, extent: Extent) -> Option<usize> {
-    let Some(left) = room.checked_sub(1) else { return None };
-    payload_room(left, extent)
-}
-
-const fn payload_room(left: usize, extent: Extent) -> Option<usize> {
     if matches!(extent, Extent::Rest) {
         return Some(left);
     }
@@ -368,11 +358,6 @@ fn put_payload<B: BufMut>(out: &mut B, payload: &[u8], extent: Extent) {
         put_varint(out, payload.len() as u64);
     }
     out.put_slice(payload);
-}
-
-/// Appends `count` PAD frames.
-pub fn put_padding<B: BufMut>(out: &mut B, count: usize) {
-    out.put_bytes(PAD, count);
 }
 
 /// Removes the length prefix of the final MSG or DGRAM frame, which begins at `start` and has `payload` bytes. The

@@ -151,23 +151,15 @@ fn room_functions_return_the_longest_payload_that_fits() {
                     }
                 }
             }
-            match datagram_room(room, extent) {
-                None => assert!(datagram_len(0, extent) > room),
-                Some(most) => {
-                    assert!(datagram_len(most, extent) <= room);
-                    assert!(datagram_len(most + 1, extent) > room);
-                }
-            }
         }
     }
 }
 
 #[test]
 fn runs_of_padding_are_one_frame() {
-    let mut out = Vec::new();
-    put_padding(&mut out, 1000);
+    let mut out = vec![PAD; 1000];
     Frame::Ping.encode(&mut out);
-    put_padding(&mut out, 2);
+    out.extend([PAD; 2]);
     assert_eq!(all(&out), [Ok(Frame::Pad), Ok(Frame::Ping), Ok(Frame::Pad)]);
 }
 
