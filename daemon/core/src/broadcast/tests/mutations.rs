@@ -47,7 +47,7 @@ fn caught(what: &str, mutations: Mutations, adjust: impl Fn(&mut Chaos)) {
 
 #[test]
 fn every_mutation_is_detected() {
-    for mutation in Mutation::BROADCAST {
+    for &mutation in Mutation::BROADCAST {
         match mutation {
             // Needs a precisely timed stale acknowledgement, so a rule 6 test covers it.
             Mutation::AckWithoutBallot => {}
