@@ -144,7 +144,10 @@ impl Group {
             Action::Refuse(refusal) => {
                 self.replica.refuse(reply_to, id, self.replica.with_epoch(refusal), sink)
             }
-            Action::Forward(to) => return Handled::NotLeader(to),
+            Action::Forward(to) => {
+                self.backups.take_if(|backups| backups.is_empty());
+                return Handled::NotLeader(to);
+            }
         };
         self.review_backups(now, sink);
         handled
