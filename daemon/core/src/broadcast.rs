@@ -12,7 +12,7 @@
 //! | 6 acknowledgements are cumulative, of the leader's own ballot | `leader::on_accepted`, `follower::flush_follower` |
 //! | 7 decided by a majority in one ballot | `leader::advance_decided`, `follower::learn_decided` |
 //! | 8 a ballot is used once | `adopt::lead`; the election draws it above everything promised |
-//! | 9 nothing follows a stop-sign | `propose`, `Log::append_chained` |
+//! | 9 nothing follows a stop-sign | `propose`, `Log::note` |
 //! | 10 messages of at most 256 KiB | `Log::chunk_end` |
 //!
 //! # Views

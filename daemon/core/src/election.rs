@@ -35,16 +35,13 @@
 //! a replica that knows of a higher claim waits two rounds more.
 //!
 //! # Timing
-//! A period is the configured round, or four slowest-majority round trips if that is more, so that a request can
-//! be asked again twice within its round. If a majority answers, but only after the rounds, the round is not
-//! counted and the period doubles by itself. A round that high latencies have made long ends without a judgement once
-//! the round trip is short again: else a leader that dies after a jam of seconds would be missed for half a
-//! minute. An *election timeout* is two periods and the greatest jitter of half a period, so ten round trips.
-//! Rounds end on multiples of the period on the node's own clock: those of all groups end together and their
-//! heartbeats share datagrams. A fault shows at the end of the second round after it at the latest, a follower's
-//! report of being happy that was true before it fades within as long again, and then come two rounds of patience: in
-//! simulations with 100 ms a dead leader is replaced after 0.36 s in the median and within 0.6 s at worst, and no
-//! cut took longer than three election timeouts of the four allowed.
+//! The period is the configured round length or four round trips to a majority, whichever is longer, which allows two
+//! retransmissions per round. If a majority responds too late, the round is ignored and the period doubles. A
+//! lengthened round restarts once latency drops, so that past congestion does not delay failover.
+//!
+//! An *election timeout* is two periods plus the maximum jitter of half a period. Rounds end on multiples of the
+//! period, so the heartbeats of a node's groups share datagrams. In simulations with a 100 ms period, replacing a dead
+//! leader takes 0.36 s (median) and at most 0.6 s.
 //!
 //! # Quiescence
 //! After three rounds in which all replicas were happy with one leader, a replica runs only one round per second. Node
@@ -78,8 +75,7 @@
 //! one small record per replica, and all of it takes about a microsecond. Deadlines change only when time passes
 //! or a takeover is scheduled, not with every answer.
 //!
-//! Safety never depends on this module: any two replicas may lead at once, in different ballots, and the
-//! broadcast stays right.
+//! Log safety does not depend on this module: the broadcast tolerates concurrent leaders in different ballots.
 
 mod lease;
 mod peers;
@@ -386,7 +382,7 @@ impl Election {
             if self.round > 0 && !self.rests {
                 self.judge(now, state);
             }
-            // A judgement that ended in a takeover has begun the next round already.
+            // A takeover in `judge` has already started the next round.
             if self.closes <= now && !self.try_quiesce(now) {
                 self.open_round(now, state);
             }

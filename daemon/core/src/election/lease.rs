@@ -87,6 +87,7 @@ impl Election {
         if !ack.lends || state.leads() != Some(ack.promised) {
             return;
         }
+        // Count from the request's first transmission, which precedes the start of the follower's timer.
         let asked = self.lease.asked.iter().find(|(asked, _)| *asked == seq).map(|(_, at)| *at);
         let since = if mutated!(self.config, LeaseFromAnswer) { Some(now) } else { asked };
         if let Some(peer) = self.peers.get_mut(from) {

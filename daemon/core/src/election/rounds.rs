@@ -197,6 +197,7 @@ impl Election {
 
     fn count_for_reads(&mut self, from: NodeId, seq: Seq, promised: Ballot, state: &State) {
         let Some(ballot) = state.leads() else { return };
+        // Only a peer still promised to this ballot is known not to have helped elect a newer leader.
         if promised != ballot {
             self.stats.drop_other_ballot += 1;
             return;
@@ -291,8 +292,7 @@ impl Election {
         }
     }
 
-    /// Lengthens the period if a majority answers, but too late: the round trip was told wrongly, or just grew.
-    /// Returns whether it did.
+    /// Adapts the period to response times. Returns true if it was lengthened because a majority responded late.
     fn learn_period(&mut self) -> bool {
         let (learned, quick) = self.learned;
         if let Some(reached) = self.reached {
