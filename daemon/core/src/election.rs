@@ -15,11 +15,9 @@
 //! Omni-Paxos (Ng, Haridi, Carbone, EuroSys'23) with these changes:
 //!
 //! - **One response per replica and nonce.** Otherwise duplicates from one peer could form a majority.
-//! - **Good news at once, bad news at the end of a round.** An answer makes a replica happy the moment it
-//!   comes; unhappiness is evaluated only when a round is over. A new leader is therefore seen to work within
-//!   three exchanges, which fit into the two rounds that others are patient.
-//! - **Patience starts again with every higher ballot** that a replica learns of: its maker gets two rounds to
-//!   show that it works.
+//! - **Success counts immediately, failure at the end of a round.** A response can make a replica happy on arrival. A
+//!   new leader is therefore seen to work within three exchanges, which fit into the two rounds that its peers wait.
+//! - **Every higher ballot restarts the takeover wait**, so that its candidate has two rounds to succeed.
 //! - **Requests are retransmitted within a round**, with the same nonce, to recently responsive replicas. At 5 % loss,
 //!   about one exchange in ten thousand fails.
 //! - **A local stall is not blamed on peers.** A failed round that ends over half a period late is ignored, but not
@@ -50,11 +48,10 @@
 //! with a failed round.
 //!
 //! # Reads
-//! A read round is a request of its own under a new nonce, and is confirmed when a majority has answered that
-//! nonce *or a later one* while promised to the leader's ballot: each of these answers was made after the read
-//! arrived. An answer to an earlier nonce never counts (reused nonces gave stale reads elsewhere).
-//! Nonces are a random start, new for every election, plus a count, and two bits that tell the others something; the
-//! lowest asks for a reliable answer, so that one lost datagram does not delay reads until the next round.
+//! A read round sends a request with a new nonce. It is confirmed once a majority, still promised to the leader's
+//! ballot, has answered that nonce *or a later one*, since those responses were sent after the read arrived. Counting
+//! an earlier nonce would allow stale reads. A nonce is a counter with a random start, plus two flag bits. The lowest
+//! requests a reliable response, so that one lost datagram does not delay reads until the next round.
 //!
 //! # Leases
 //! With [`Config::lease`], the leader's heartbeats request a lease, during which the follower promises no other
@@ -105,11 +102,11 @@ pub use stats::Stats;
 const PATIENCE: u8 = 2;
 /// Rounds that a replica waits at bootstrap when it knows of one with a higher priority.
 const BOOTSTRAP_PATIENCE: u8 = 4;
-/// Round trips per period: a request, and two repetitions whose answers still come in time.
+/// Round trips per period: enough for a request and two retransmissions.
 const ROUND_TRIPS: u32 = 4;
-/// Parts of a period after which unanswered requests are repeated, and in which a stretched period is counted.
+/// Steps per period. Retransmissions are one step apart, and a period is lengthened in whole steps.
 const QUARTERS: u32 = 4;
-/// Longest period, whatever round trip is reported: the delay that the failure detectors assume at most.
+/// Maximum period, equal to the longest delay that the failure detector assumes.
 const PERIOD_LIMIT: Duration = Duration::from_secs(10);
 /// A period lengthened by late responses is halved after this many fast rounds, counted in configured round lengths.
 const QUICK_ROUNDS: u16 = 64;
@@ -141,49 +138,49 @@ pub struct Config {
     /// The lease that a leader requests, in whole milliseconds up to
     /// [`LEASE_MAX`](haystack_wire::message::election::LEASE_MAX). Zero disables leases.
     pub lease: Duration,
-    /// Rules broken on purpose: empty but in tests.
+    /// Deliberate bugs. Empty outside tests.
     pub mutations: Mutations,
 }
 
 /// The replica's state at the moment of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct State {
-    /// What it has promised.
+    /// The highest ballot promised.
     pub promised: Ballot,
-    /// The ballot in which it last accepted.
+    /// The ballot in which the replica last accepted entries.
     pub accepted_round: Ballot,
-    /// Its log length.
+    /// The log length.
     pub len: LogIndex,
-    /// Its decided index.
+    /// The decided index.
     pub decided: LogIndex,
-    /// The ballot in which it has the leader's role, whether it may already propose or not.
+    /// The replica's ballot, if it is a candidate or the leader.
     pub leading: Option<Ballot>,
     /// Whether the leader's proposals get decided. Also true while it is idle or adopting a log, since a successor
     /// would have as much to adopt; the broadcast aborts stalled adoptions. Ignored for followers.
     pub progressing: bool,
-    /// Whether it may take over; false while it stands down on purpose.
+    /// Whether the replica is eligible to take over.
     pub may_lead: bool,
     /// Until when a lease, granted or presumed, prevents this replica from campaigning.
     pub lent: Option<Instant>,
 }
 
 impl State {
-    /// The ballot in which it leads, unless it has promised another since.
+    /// The ballot in which this replica leads, unless it has since promised another.
     fn leads(&self) -> Option<Ballot> {
         self.leading.filter(|ballot| *ballot == self.promised)
     }
 }
 
-/// What another replica's answer said about its log. Never an acknowledgement.
+/// A peer's log state, from its heartbeat response. Never counts as an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observed {
-    /// What it has promised.
+    /// The highest ballot that the peer has promised.
     pub promised: Ballot,
-    /// The ballot in which it last accepted.
+    /// The ballot in which the peer last accepted entries.
     pub accepted_round: Ballot,
-    /// Its log length.
+    /// The peer's log length.
     pub len: LogIndex,
-    /// Its decided index.
+    /// The peer's decided index.
     pub decided: LogIndex,
 }
 
@@ -192,11 +189,11 @@ pub struct Observed {
 pub enum Output {
     /// Send a heartbeat message.
     Send {
-        /// To this replica.
+        /// The receiver.
         to: NodeId,
         /// The body.
         body: HeartbeatBody,
-        /// Whether it goes as a reliable message; else as a fair-loss datagram. Both on class 0.
+        /// Whether to send reliably instead of as a fair-loss datagram. Both use traffic class 0.
         urgent: bool,
     },
     /// Take over with this ballot, which is above all that this replica has seen.
@@ -208,7 +205,7 @@ pub enum Output {
     GrantLease {
         /// The leader.
         to: NodeId,
-        /// For how long.
+        /// The lease duration.
         length: Duration,
     },
     /// The leader of this ballot has released its lease.
@@ -220,7 +217,7 @@ pub enum Output {
     StepDown,
     /// The read round of this nonce is confirmed, and with it every read round begun before it.
     Confirmed {
-        /// What [`Election::read_round`] returned.
+        /// The nonce returned by [`Election::read_round`].
         nonce: u64,
     },
     /// Another replica answered.
@@ -232,7 +229,7 @@ pub enum Output {
     },
     /// The trusted leader changed.
     Trust {
-        /// The ballot of the leader that works, as far as this replica can see, or none.
+        /// The ballot of the leader that this replica considers healthy, if any.
         leader: Option<Ballot>,
     },
 }
@@ -256,49 +253,50 @@ pub struct Election {
     learned: (Duration, u16),
     /// The highest ballot known, this replica's own claim with n = 0 included.
     highest: Ballot,
-    /// Rounds from this request on began after `highest` last rose.
+    /// The first request sent after `highest` last rose.
     rise: Seq,
     /// Random start of the nonces.
     base: u64,
-    /// The newest request.
+    /// The number of the latest request.
     asked: Seq,
-    /// The request of the present round; 0 before the first.
+    /// The request that started the current round; 0 before the first round.
     round: Seq,
-    /// The request of the last evaluated round: answers from here on are fresh.
+    /// The request that started the last evaluated round. Responses to older requests are stale.
     fresh: Seq,
-    /// Length of the present round's period.
+    /// The current round's period.
     period: Duration,
-    /// When the present round began.
+    /// When the current round began.
     opened: Instant,
-    /// When a majority had answered it.
+    /// When the current round had responses from a majority.
     reached: Option<Instant>,
-    /// When the present round is evaluated.
+    /// When the current round ends and is evaluated.
     closes: Instant,
-    /// When unanswered requests are repeated.
+    /// When to retransmit unanswered requests.
     repeat: Option<Instant>,
     /// The next check of whether this round can end early.
     rtt_check: Option<RttCheck>,
-    /// When to take over, unless something changes before.
+    /// The time of the scheduled takeover, which may still be cancelled.
     takeover: Option<Instant>,
-    /// Whether the last round was too late to be evaluated.
+    /// Whether the last round was ignored, because it ended late or was too short for a majority to respond.
     void: bool,
-    /// Rounds in a row in which everybody was happy.
+    /// Consecutive rounds in which all replicas were happy.
     content: u8,
     /// Whether the replica is quiescent: no round is open, and the next starts at `closes`.
     rests: bool,
     /// Whether a majority answered the last evaluated round.
     quorum_connected: bool,
-    /// Unhappy rounds in a row.
+    /// Consecutive rounds in which this replica was unhappy.
     unhappy: u8,
-    /// Rounds in a row in which nobody was happy, since `highest` last rose.
+    /// Consecutive rounds without any happy replica, since `highest` last rose.
     leaderless: u8,
-    /// Rounds in a row in which this happy leader saw a replica promised above its ballot.
+    /// Consecutive rounds in which this happy leader needed a new ballot, because a peer had promised a higher one or
+    /// the leader had released its leases.
     stranded: u8,
     /// The ballot that this replica led in at the last call.
     leading: Option<Ballot>,
     /// The leader last reported by `Output::Trust`.
     trusted: Option<Ballot>,
-    /// The inputs of the last [`Self::look`], until any other call. A busy group repeats them after every message.
+    /// The inputs of the last [`Self::look`], cached to skip repeated calls. Any other call clears them.
     looked: Option<(Ballot, Option<Ballot>, bool, bool)>,
 }
 
@@ -309,7 +307,7 @@ impl Election {
     /// # Panics
     /// If the replica itself is not among the replicas, one is named twice, or the round is 0.
     pub fn new(config: Config, now: Instant, mut rng: Rng) -> Self {
-        assert!(config.round > Duration::ZERO, "a round takes time");
+        assert!(config.round > Duration::ZERO, "the round length must be positive");
         let peers = Peers::new(config.me, &config.replicas);
         let claim = Ballot { n: 0, priority: config.priority, node: config.me };
         Self {
@@ -348,7 +346,7 @@ impl Election {
         }
     }
 
-    /// Takes a message from another replica.
+    /// Handles a heartbeat message from a peer.
     pub fn handle(&mut self, now: Instant, from: NodeId, body: HeartbeatBody, state: &State) {
         self.note(now, state);
         if self.peers.get(from).is_none() {
@@ -403,9 +401,8 @@ impl Election {
         ])
     }
 
-    /// Begins a read round now and returns its nonce, which is newer than all before. If this replica leads, and a
-    /// majority confirms that it still does, [`Output::Confirmed`] follows; it never comes if the leadership
-    /// changes before.
+    /// Starts a read round and returns its new nonce. [`Output::Confirmed`] follows once a majority confirms this
+    /// replica as leader, unless leadership changes first.
     pub fn read_round(&mut self, now: Instant, state: &State) -> u64 {
         self.note(now, state);
         self.asked += 1;
@@ -449,17 +446,17 @@ impl Election {
         }
     }
 
-    /// Tells the slowest round trip of the fastest majority; rounds stretch with it from the next one on.
+    /// Sets the round-trip time to the fastest majority. The period adapts from the next round on.
     pub fn set_rtt(&mut self, slowest_majority_rtt: Duration) {
         self.rtt = slowest_majority_rtt;
     }
 
-    /// The leader that works as far as this replica can see: itself, or one that answers and is happy.
+    /// The ballot of the leader that this replica considers healthy, which may be itself.
     pub fn leader(&self) -> Option<Ballot> {
         self.trusted
     }
 
-    /// How many replicas, this one counted, answered the last round.
+    /// The number of replicas that answered the last round, including this one.
     pub fn live(&self) -> usize {
         self.peers.count(|peer| peer.answered >= self.fresh)
     }
@@ -479,17 +476,17 @@ impl Election {
         self.period * u32::from(PATIENCE) + self.jitter()
     }
 
-    /// The next thing to do, until there is none.
+    /// The next action for the caller.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// The highest decided position of any replica, as far as the others have told.
+    /// The highest decided index that any peer has reported.
     pub fn decided_anywhere(&self) -> LogIndex {
         self.peers.iter().map(|peer| peer.decided()).max().unwrap_or_default()
     }
 
-    /// What was counted.
+    /// The election's counters.
     pub fn stats(&self) -> &Stats {
         &self.stats
     }

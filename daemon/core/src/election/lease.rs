@@ -11,12 +11,12 @@ use super::peers::Seq;
 use super::{Election, Output, State};
 use crate::mutation::mutated;
 
-/// Requests whose time is remembered. A lease takes fewer rounds; an answer to an older request counts for nothing.
+/// Number of requests whose send time is kept, more than a lease spans. Responses to older ones grant no lease.
 const ASKED_MAX: usize = 64;
 /// The leader uses only this many quarters of a lease, to allow for clock drift.
 const USABLE_QUARTERS: u32 = 3;
 
-/// What a leader knows of its own lease.
+/// Lease requests and releases.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     /// When requests were first sent.
@@ -71,7 +71,7 @@ impl Election {
         ask.lease > 0 && leader && self.takeover.is_none() && self.lease.released_by_leader != ask.ballot
     }
 
-    /// Whether this leader has given up its lease in `ballot`, to be followed by another.
+    /// Whether this leader has released the leases of `ballot` for a leadership transfer.
     pub(super) fn has_released(&self, ballot: Ballot) -> bool {
         self.config.lease > Duration::ZERO && self.lease.released == ballot
     }

@@ -1,39 +1,39 @@
-//! The other replicas and their newest answers: one per `NodeId`, so that repeated answers never count twice.
+//! Each peer's latest response. One is kept per `NodeId`, so duplicates never count twice.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::election::HeartbeatAck;
 
-/// A position in the sequence of this election's nonces, from 1. 0 stands for none.
+/// A request number, starting at 1. Zero means none.
 pub(super) type Seq = u64;
 
-/// Rounds without an answer after which a replica is taken for silent: it is asked once per round, without
-/// repetition, and not by reliable messages, which would pile up before a dead link.
+/// Rounds without a response after which a peer gets only one unreliable request per round. Reliable requests would
+/// pile up on a dead link.
 pub(super) const SILENT_ROUNDS: u8 = 4;
 
 /// Another replica.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeId,
-    /// The newest request of ours that it answered.
+    /// The latest request that the peer answered.
     pub(super) answered: Seq,
-    /// The newest request of ours that it answered while promised to the ballot we lead in.
+    /// The latest request that the peer answered while promised to this leader's ballot.
     pub(super) confirmed: Seq,
-    /// The newest request of ours that it answered only after its round, and the round in which it did.
+    /// The latest request that the peer answered late, and the round in which the response arrived.
     late: (Seq, Seq),
-    /// Rounds in a row without its answer.
+    /// Consecutive rounds without a response.
     pub(super) silent: u8,
     /// After a silence, the first request whose response lets this replica vouch for the peer again.
     pub(super) doubted: Seq,
-    /// Its promise in that answer.
+    /// The promised ballot in the peer's latest response.
     pub(super) promised: Ballot,
-    /// The highest leader's ballot that it knew.
+    /// The highest ballot known to the peer.
     pub(super) leader: Ballot,
-    /// Whether it was happy.
+    /// Whether the peer reported being happy.
     pub(super) happy: bool,
     /// The start of the peer's latest lease in this ballot: when its request was first sent.
     pub(super) lends: Option<Instant>,
-    /// Its accepted round, log length and decided index, for the broadcast.
+    /// The peer's accepted round, log length and decided index.
     position: (Ballot, LogIndex, LogIndex),
 }
 
@@ -55,19 +55,19 @@ impl Peer {
         }
     }
 
-    /// Its decided index in that answer.
+    /// The decided index in the peer's latest response.
     pub(super) const fn decided(&self) -> LogIndex {
         self.position.2
     }
 
-    /// Notes an answer that came after its round, in `round`; repetitions of earlier answers say nothing.
+    /// Records a late response to request `seq` that arrived during `round`. Ignores duplicates.
     pub(super) fn take_late(&mut self, seq: Seq, round: Seq) {
         if seq > self.answered.max(self.late.0) {
             self.late = (seq, round);
         }
     }
 
-    /// Whether it answered in this round, be it to a request of an earlier one.
+    /// Whether the peer responded during `round`, even if to an earlier round's request.
     pub(super) fn speaks(&self, round: Seq) -> bool {
         self.answered >= round || self.late.1 == round
     }
@@ -134,12 +134,12 @@ impl Peers {
         self.peers.iter_mut().find(|peer| peer.node == node)
     }
 
-    /// How many replicas, this one counted, are this one or satisfy `test`.
+    /// The number of peers that satisfy `test`, plus one for this replica.
     pub(super) fn count(&self, test: impl Fn(&Peer) -> bool) -> usize {
         1 + self.peers.iter().filter(|peer| test(peer)).count()
     }
 
-    /// Whether a majority, this replica counted in, satisfies `test`.
+    /// Whether this replica and the peers that satisfy `test` form a majority.
     pub(super) fn majority(&self, test: impl Fn(&Peer) -> bool) -> bool {
         self.count(test) >= self.majority
     }

@@ -31,12 +31,12 @@ impl Election {
         }
     }
 
-    /// Whether rounds are left out.
+    /// Whether the replica is quiescent.
     pub const fn rests(&self) -> bool {
         self.rests
     }
 
-    /// Whether everybody answered the round that ends, and is happy with the leader that is followed here.
+    /// Whether all peers answered the current round and all replicas are happy with the same leader.
     pub(super) fn all_are_healthy(&self, state: &State) -> bool {
         let ballot = state.promised;
         let well = |peer: &Peer| {
@@ -45,12 +45,12 @@ impl Election {
         self.is_healthy(state) && self.peers.iter().all(well)
     }
 
-    /// Whether nothing is wrong with this replica itself.
+    /// Whether this replica is happy, may lead and has promised the highest known ballot.
     fn is_healthy(&self, state: &State) -> bool {
         state.may_lead && state.promised == self.highest && self.happy(self.fresh, state)
     }
 
-    /// Leaves rounds out until the next second, if all is well.
+    /// Skips rounds for about a second if the group is healthy. Returns whether quiescence began.
     pub(super) fn try_quiesce(&mut self, now: Instant) -> bool {
         // A lengthened period shrinks only while rounds run.
         let quick = self.period < QUIESCENT_PERIOD && self.learned.0 <= self.config.round;

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::peers::{Peers, Seq};
 
-/// Maximum number of read rounds that are open at once. At one per wake-up and 100 ms to a majority, that is ten thousand
-/// wake-ups per second; beyond, the oldest is left to be covered by its successors.
+/// Maximum number of open read rounds: enough for 10,000 per second at a 100 ms round trip. Beyond that the oldest is
+/// evicted, and a later round confirms its reads.
 pub(super) const READ_ROUNDS_LIMIT: usize = 1024;
 
 /// The open read rounds of one leadership, oldest first.
@@ -15,7 +15,7 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// Opens a round. Returns how many were pushed out.
+    /// Opens a round. Returns the number of rounds evicted.
     pub(super) fn open(&mut self, seq: Seq) -> u64 {
         let full = self.open.len() == READ_ROUNDS_LIMIT;
         if full {
@@ -25,7 +25,7 @@ impl Reads {
         u64::from(full)
     }
 
-    /// The oldest round that a majority has confirmed, taken out.
+    /// Removes and returns the oldest round if a majority has confirmed it.
     ///
     /// A response to a later request was also sent after the read arrived, so it confirms all earlier rounds. Responses
     /// from a previous leadership cannot count, since their requests predate every open round.
@@ -37,17 +37,16 @@ impl Reads {
         self.open.pop_front()
     }
 
-    /// The oldest and the newest that are open.
+    /// The oldest and newest open rounds.
     pub(super) fn span(&self) -> Option<(Seq, Seq)> {
         Some((*self.open.front()?, *self.open.back()?))
     }
 
-    /// Whether none is open.
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Gives all open rounds up. Returns how many.
+    /// Abandons all open rounds and returns their number.
     pub(super) fn clear(&mut self) -> u64 {
         let count = self.open.len() as u64;
         self.open.clear();

@@ -1,4 +1,4 @@
-//! Rounds: requests, answers, and what is concluded from them.
+//! Sends heartbeat requests, answers them and evaluates each round.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, NodeId};
@@ -16,9 +16,9 @@ use super::{
 pub(super) struct RttCheck {
     /// When the result is checked.
     pub(super) at: Instant,
-    /// A request that was asked [`RTT_CHECK_INTERVAL`] before.
+    /// The measured request, sent [`RTT_CHECK_INTERVAL`] before `at`.
     asked: Seq,
-    /// How long a majority took to answer it.
+    /// How long a majority took to answer the request.
     took: Option<Duration>,
 }
 
@@ -86,7 +86,7 @@ impl Election {
         })
     }
 
-    /// Whether this replica is happy, by answers to requests from `since` on.
+    /// Whether this replica is happy, based on responses to request `since` or later.
     pub(super) fn happy(&self, since: Seq, state: &State) -> bool {
         self.happy_by(|peer| peer.answered >= since, state)
     }
@@ -102,7 +102,7 @@ impl Election {
         leader.n > 0 && self.peers.get(leader.node).is_some_and(works)
     }
 
-    /// Whether a replica that answered a request from `since` on was happy, and knew all leaders that we know.
+    /// Whether a happy peer that knows the highest ballot has answered request `since` or a later one.
     pub(super) fn hears_happy(&self, since: Seq) -> bool {
         self.peers.iter().any(|peer| peer.answered >= since && peer.happy && peer.leader >= self.highest)
     }
@@ -227,7 +227,8 @@ impl Election {
         self.lead(now, state);
     }
 
-    /// At bootstrap, the highest claim leads as soon as all have answered that nobody ever led.
+    /// At bootstrap, the replica with the highest priority leads once all peers report that there was no earlier
+    /// leader.
     pub(super) fn found(&mut self, now: Instant, state: &State) {
         let first = self.highest.n == 0
             && self.highest.node == self.config.me
@@ -246,7 +247,7 @@ impl Election {
         state.may_lead && another && self.quorum_connected && self.leaderless >= patience
     }
 
-    /// Takes over with a new ballot, and begins a round at once to see it promised.
+    /// Takes over with a new ballot, and starts a round immediately to observe the promises.
     pub(super) fn lead(&mut self, now: Instant, state: &State) {
         if self.highest.n >= N_LIMIT {
             return;
@@ -393,8 +394,8 @@ impl Election {
         self.repeat = (repeated > 0 && next < self.closes).then_some(next);
     }
 
-    /// The period that the measured round trip asks for, in steps of a quarter of the configured round, so that
-    /// groups on the same nodes keep the same rounds.
+    /// The period required by the measured round trip. It is rounded up to a quarter of the configured round, so that
+    /// groups on the same nodes stay aligned.
     fn stretched(&self) -> Duration {
         let round = self.config.round;
         let measured = self.rtt.min(PERIOD_LIMIT) * ROUND_TRIPS;

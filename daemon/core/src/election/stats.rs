@@ -1,4 +1,4 @@
-//! What an election counts.
+//! Election counters.
 
 use crate::stats::counters;
 

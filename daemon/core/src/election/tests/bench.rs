@@ -75,7 +75,7 @@ impl Bench {
         self.handle(from, HeartbeatBody::Answer(ack(self.nonce(), promised, happy)));
     }
 
-    /// Ends the present round on time, and runs what is due until then.
+    /// Runs all timers up to the end of the current round.
     pub(super) fn end_round(&mut self) {
         let closes = self.election.closes;
         while let Some(at) = self.election.poll_timeout().filter(|at| *at <= closes) {

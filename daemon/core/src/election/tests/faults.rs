@@ -5,7 +5,7 @@ use haystack_wire::time::Duration;
 
 use super::harness::{ElectionSim, Harness, ms};
 
-/// From now on: a working leader within four election timeouts, and the last takeover within five.
+/// Asserts that a working leader emerges within four election timeouts, and that takeovers stop within five.
 fn assert_recovers(sim: &mut ElectionSim, name: &str) -> Duration {
     let timeout = sim.timeout();
     let took = sim.run_until(4 * timeout, |sim| sim.active_leader().is_some());
@@ -35,7 +35,7 @@ fn a_dead_leader_is_replaced() {
             sim.kill(leader);
             if count == 2 {
                 sim.run(ms(10_000));
-                assert_eq!(sim.shared.leads.len(), 1, "one of two leads nothing");
+                assert_eq!(sim.shared.leads.len(), 1, "a minority must not elect a leader");
                 continue;
             }
             let took = assert_recovers(&mut sim, &format!("{count} replicas, seed {seed}"));
@@ -46,7 +46,7 @@ fn a_dead_leader_is_replaced() {
 }
 
 #[test]
-fn leaders_that_die_one_after_the_other_are_replaced_down_to_the_majority() {
+fn successive_leader_crashes_fail_over_while_majority_remains() {
     for seed in 0..60 {
         let mut sim = ElectionSim::start(seed, 5);
         for _ in 0..2 {
@@ -67,7 +67,7 @@ fn star_topology_keeps_a_working_leader() {
             let leader = sim.settle();
             let hub = (leader + 1) % count;
             sim.connect(star(hub));
-            // Of three, the old leader keeps a majority through the hub and stays; of five, it cannot.
+            // With three replicas, the old leader and the hub are still a majority. With five, the hub must take over.
             assert_recovers(&mut sim, &format!("{count} replicas, seed {seed}"));
             if count == 5 {
                 assert_eq!(sim.active_leader(), Some(hub), "seed {seed}");
@@ -104,7 +104,7 @@ fn star_hub_wins_election_with_outdated_log() {
 #[test]
 fn chain_topology_does_not_depose_working_leader() {
     for seed in 0..60 {
-        // A - B - C with an end as the leader: B follows it happily, the other end must keep still.
+        // In the chain A - B - C, A leads. B is happy with A, so C must not take over.
         let mut sim = ElectionSim::start(seed, 3);
         let leader = sim.settle();
         let middle = (leader + 1) % 3;
@@ -131,7 +131,7 @@ fn five_replica_chain_elects_one_leader() {
     for seed in 0..60 {
         let mut sim = ElectionSim::start(seed, 5);
         let leader = sim.settle();
-        // A chain 0 - 1 - 2 - 3 - 4 of which each knows two neighbours: those with two are quorum-connected.
+        // In the chain 0 - 1 - 2 - 3 - 4, only the three inner replicas are quorum-connected.
         sim.connect(|a, b| a.abs_diff(b) == 1);
         let took = assert_recovers(&mut sim, &format!("seed {seed}, leader {leader}"));
         assert!(took <= 4 * sim.timeout());
@@ -149,7 +149,7 @@ fn only_replica_bridging_three_network_partitions_leads() {
         sim.connect(move |a, b| a == bridge || b == bridge || side(a) == side(b));
         assert_recovers(&mut sim, &format!("seven, seed {seed}"));
         assert_eq!(sim.active_leader(), Some(bridge), "seed {seed}");
-        // Two pairs and a bridge of five: every replica has three, and the leader stays.
+        // With two pairs and a bridge, every replica reaches three of five, so the leader stays.
         let mut sim = ElectionSim::start(seed, 5);
         let leader = sim.settle();
         let bridge = (leader + 1 + seed as usize % 4) % 5;
@@ -177,7 +177,7 @@ fn one_way_cuts_around_the_leader_move_the_leadership() {
 }
 
 #[test]
-fn a_one_way_cut_of_a_follower_changes_nothing() {
+fn one_way_cut_of_follower_causes_no_takeover() {
     for outgoing in [true, false] {
         for seed in 0..40 {
             let mut sim = ElectionSim::start(seed, 3);
@@ -215,7 +215,7 @@ fn leader_raises_ballot_to_regain_replica_with_higher_promise() {
         let mut sim = ElectionSim::start(seed, 3);
         let leader = sim.settle();
         let stranded = (leader + 1) % 3;
-        // It had promised a ballot whose maker then gave up: it can never follow the present leader.
+        // The follower promised a failed candidate's higher ballot, so it rejects the leader's current one.
         let mut ballot = sim.nodes[leader].state.promised;
         ballot.n += 5;
         ballot.node = super::harness::node((leader + 2) % 3);
@@ -261,7 +261,7 @@ fn a_leader_paused_for_long_returns_as_a_follower() {
 }
 
 #[test]
-fn a_leader_without_a_quorum_steps_down_and_nobody_leads_until_the_heal() {
+fn leader_without_quorum_steps_down_until_network_heals() {
     for count in [2, 3, 5] {
         for seed in 0..20 {
             let mut sim = ElectionSim::start(seed, count);
@@ -278,7 +278,7 @@ fn a_leader_without_a_quorum_steps_down_and_nobody_leads_until_the_heal() {
 }
 
 #[test]
-fn a_hand_over_results_in_the_new_leader_within_two_round_trips() {
+fn leadership_transfer_completes_within_two_round_trips() {
     for count in [2, 3, 5] {
         for seed in 0..40 {
             let mut sim = ElectionSim::start(seed, count);
@@ -335,7 +335,7 @@ fn random_cuts(count: usize, seed: u64, density: f64) {
 }
 
 #[test]
-fn any_directed_cut_that_leaves_a_quorum_connected_replica_is_survived() {
+fn leader_emerges_under_random_cuts_if_any_replica_reaches_quorum() {
     for count in [3, 4, 5, 7] {
         for seed in 0..40 {
             for density in [0.1, 0.25, 0.4] {
@@ -346,7 +346,7 @@ fn any_directed_cut_that_leaves_a_quorum_connected_replica_is_survived() {
 }
 
 #[test]
-fn changing_cuts_stalls_and_deaths_are_survived_once_they_end() {
+fn leader_emerges_after_random_cuts_stalls_and_crashes_end() {
     for seed in 0..80 {
         let count = [3, 5][seed as usize % 2];
         let mut sim = ElectionSim::start(seed, count);

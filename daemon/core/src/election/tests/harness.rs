@@ -34,7 +34,7 @@ pub(super) struct Replica {
     pub(super) election: Election,
     pub(super) state: State,
     ready: bool,
-    /// How long adopting the log takes before it can propose.
+    /// How long a new leader takes to adopt the log.
     pub(super) adoption: Duration,
     promises: BTreeSet<usize>,
     /// Handled in `drain`, where the model of Paxos can see all replicas.
@@ -117,7 +117,7 @@ pub(super) trait Harness {
     /// One replica per start time.
     fn with_starts(seed: u64, starts: &[Duration]) -> Self;
     fn majority(&self) -> usize;
-    /// Sets which of the directed links work. Reliable messages that waited arrive after a while.
+    /// Sets which directed links work. Held reliable messages are then delivered with a delay.
     fn connect(&mut self, works: impl Fn(usize, usize) -> bool);
     fn connected(&self, a: usize, b: usize) -> bool;
     /// Whether a majority is connected to this replica, both ways.
@@ -128,7 +128,7 @@ pub(super) trait Harness {
     fn stall(&mut self, index: usize, duration: Duration);
     /// The replica that could get a write decided now.
     fn active_leader(&self) -> Option<usize>;
-    /// Lets a leader come up and things settle. Returns the leader.
+    /// Runs until there is a stable leader, and returns it.
     fn settle(&mut self) -> usize;
     /// The longest election timeout of all replicas.
     fn timeout(&self) -> Duration;
@@ -225,7 +225,7 @@ impl Harness for ElectionSim {
     }
 
     fn settle(&mut self) -> usize {
-        self.run_until(ms(2000), |sim| sim.active_leader().is_some()).expect("no leader at founding");
+        self.run_until(ms(2000), |sim| sim.active_leader().is_some()).expect("no initial leader");
         let more = ms(1000 + self.shared.rng.below(200));
         self.run(more);
         self.active_leader().expect("the first leader was lost")

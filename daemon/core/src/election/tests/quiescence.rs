@@ -7,7 +7,7 @@ use super::bench::{Bench, ballot};
 use super::harness::{ms, node};
 use crate::election::Output;
 
-/// One of three that follows number 1, or leads, and has seen three rounds in which all was well.
+/// A replica in a group of three, after three healthy rounds under `leader`.
 fn quiescent(leader: usize) -> Bench {
     quiescent_among(3, leader)
 }
@@ -25,7 +25,7 @@ fn quiescent_among(count: usize, leader: usize) -> Bench {
     bench
 }
 
-/// Those that were asked since the outputs were looked at last.
+/// The number of requests sent since the outputs were last drained.
 fn asked(bench: &mut Bench, urgently: bool) -> usize {
     let outputs = std::mem::take(&mut bench.outputs);
     let asks = |output: &&Output| match output {
@@ -54,7 +54,7 @@ fn silent_leader_is_polled_and_not_vouched_for_until_it_responds() {
     bench.election.doubt(bench.now, node(1), &bench.state);
     bench.drain();
     assert_eq!(asked(&mut bench, false), 2);
-    assert_eq!(bench.election.leader(), Some(ballot(3, 1)), "a doubt is no judgement");
+    assert_eq!(bench.election.leader(), Some(ballot(3, 1)), "the leader is still trusted");
     assert!(!bench.answer_to(2, ballot(3, 1)).happy);
     bench.ack(1, ballot(3, 1), true);
     assert!(bench.answer_to(2, ballot(3, 1)).happy);

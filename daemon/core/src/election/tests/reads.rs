@@ -48,7 +48,7 @@ fn many_read_rounds_are_confirmed_once_each_and_in_order() {
 
 /// The request is lost with its link, and high latency has put the next round 10 s away.
 #[test]
-fn a_read_whose_question_was_lost_is_asked_again_before_the_round_ends() {
+fn lost_read_request_is_retransmitted_before_round_ends() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     bench.election.set_rtt(ms(2500));
@@ -87,10 +87,10 @@ fn non_leader_read_is_never_confirmed() {
     assert_eq!(sim.nodes[follower].election.stats().reads_abandoned, 1);
 }
 
-/// No read is confirmed to a leader that a majority had already left when the read arrived. Read rounds begin all
-/// the time on whoever believes to lead, while cuts, stalls, loss, repetition and long delays change the leaders.
+/// Every replica that considers itself leader keeps starting read rounds, while network faults and stalls force
+/// elections. A read must not be confirmed if a majority had promised a higher ballot before it arrived.
 #[test]
-fn a_confirmed_read_was_begun_by_the_leader_of_that_time() {
+fn deposed_leader_never_confirms_read_under_random_faults() {
     let (mut confirmed, mut overtaken) = (0, 0);
     for seed in 0..60 {
         let count = [3, 5][seed as usize % 2];
@@ -134,7 +134,7 @@ fn a_confirmed_read_was_begun_by_the_leader_of_that_time() {
     assert!(confirmed > 5000 && overtaken > 50, "{confirmed} confirmed, {overtaken} by overtaken leaders");
 }
 
-/// A leader of three whose messages are taken by hand.
+/// A group of three with a leader, whose messages the test delivers manually.
 fn led() -> (ElectionSim, usize, Vec<usize>) {
     let mut sim = ElectionSim::start(11, 3);
     let leader = sim.settle();
@@ -173,7 +173,7 @@ fn late_answers_never_confirm_a_later_round() {
     let ballot = state.promised;
     let first = sim.nodes[leader].election.read_round(now, &state);
     let second = sim.nodes[leader].election.read_round(now, &state);
-    // Both answer the first, repeatedly: the second stays open.
+    // Duplicate responses to the first round must not confirm the second.
     for from in [others[0], others[0], others[1], others[1]] {
         answer(&mut sim, leader, from, first, ballot);
     }
@@ -183,7 +183,7 @@ fn late_answers_never_confirm_a_later_round() {
 }
 
 #[test]
-fn a_later_answer_confirms_the_rounds_before() {
+fn response_to_later_read_round_confirms_earlier_rounds() {
     let (mut sim, leader, others) = led();
     let (now, state) = (sim.now, sim.nodes[leader].state);
     let nonces: Vec<u64> = (0..3).map(|_| sim.nodes[leader].election.read_round(now, &state)).collect();
@@ -192,7 +192,7 @@ fn a_later_answer_confirms_the_rounds_before() {
 }
 
 #[test]
-fn answers_that_overtake_each_other_count_all_the_same() {
+fn reordered_responses_still_confirm_reads() {
     let mut sim = ElectionSim::start(14, 5);
     let leader = sim.settle();
     let (now, state) = (sim.now, sim.nodes[leader].state);
@@ -204,7 +204,7 @@ fn answers_that_overtake_each_other_count_all_the_same() {
 }
 
 #[test]
-fn answers_under_another_promise_confirm_nothing() {
+fn responses_promising_another_ballot_confirm_no_reads() {
     let (mut sim, leader, others) = led();
     let (now, state) = (sim.now, sim.nodes[leader].state);
     let nonce = sim.nodes[leader].election.read_round(now, &state);
@@ -219,7 +219,7 @@ fn answers_under_another_promise_confirm_nothing() {
 }
 
 #[test]
-fn repeated_answers_of_one_replica_are_no_majority() {
+fn duplicate_responses_from_one_replica_do_not_form_majority() {
     let mut sim = ElectionSim::start(12, 5);
     let leader = sim.settle();
     let (now, state) = (sim.now, sim.nodes[leader].state);
@@ -239,7 +239,7 @@ fn responses_from_previous_leadership_confirm_no_reads() {
     let (now, old) = (sim.now, sim.nodes[leader].state);
     let nonce = sim.nodes[leader].election.read_round(now, &old);
     let ballot = Ballot { n: old.promised.n + 2, ..old.promised };
-    // It led, lost and leads again; the answers to the first leadership's round arrive now.
+    // The replica is re-elected before the responses from its first leadership arrive.
     let new = crate::election::State { promised: ballot, leading: Some(ballot), ..old };
     sim.nodes[leader].state = new;
     answer(&mut sim, leader, others[0], nonce, old.promised);
@@ -267,7 +267,7 @@ fn open_read_rounds_are_bounded() {
 }
 
 #[test]
-fn read_rounds_do_not_pile_up_before_a_dead_replica() {
+fn read_requests_do_not_queue_up_for_dead_replica() {
     let (mut sim, leader, others) = led();
     sim.kill(others[0]);
     sim.run(ms(1000));
@@ -297,7 +297,7 @@ fn recovered_peer_gets_reliable_requests_again() {
 }
 
 #[test]
-fn questions_of_read_rounds_are_answered_reliably() {
+fn read_rounds_complete_despite_packet_loss() {
     let mut sim = ElectionSim::start(13, 3);
     sim.network.faults.loss = 0.3;
     let leader = sim.settle();

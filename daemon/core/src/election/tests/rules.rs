@@ -23,11 +23,11 @@ fn heartbeat_response_reports_current_state() {
     assert!(!answer.happy && !answer.quorum_connected);
     bench.ack(1, ballot(3, 1), true);
     let answer = bench.answer_to(2, Ballot::default());
-    assert!(answer.happy && answer.quorum_connected, "good news are told at once");
+    assert!(answer.happy && answer.quorum_connected, "success is reported before the round ends");
 }
 
 #[test]
-fn a_follower_is_happy_only_with_a_leader_that_still_leads_it_and_says_so() {
+fn follower_is_happy_only_if_promised_leader_reports_happy() {
     for (promised, happy, expected) in
         [(ballot(3, 1), true, true), (ballot(3, 1), false, false), (ballot(4, 2), true, false)]
     {
@@ -37,11 +37,11 @@ fn a_follower_is_happy_only_with_a_leader_that_still_leads_it_and_says_so() {
     }
     let mut bench = Bench::new(3).follows(3, 1);
     bench.ack(2, ballot(3, 1), true);
-    assert_eq!(bench.election.leader(), None, "another follower's happiness is not the leader's");
+    assert_eq!(bench.election.leader(), None, "a happy follower does not prove a healthy leader");
 }
 
 #[test]
-fn nobody_takes_over_while_a_neighbour_is_happy() {
+fn happy_peer_prevents_takeover() {
     let mut bench = Bench::new(3).follows(3, 1);
     for _ in 0..20 {
         bench.ack(2, ballot(3, 1), true);
@@ -51,7 +51,7 @@ fn nobody_takes_over_while_a_neighbour_is_happy() {
 }
 
 #[test]
-fn two_rounds_of_unhappiness_lead_to_a_takeover_above_all_that_was_seen() {
+fn two_unhappy_rounds_trigger_takeover_with_highest_ballot() {
     let mut bench = Bench::new(3).follows(3, 1);
     let mut seen = ack(bench.nonce(), ballot(3, 1), false);
     seen.leader = ballot(9, 1);
@@ -160,7 +160,7 @@ fn peer_happy_with_old_leader_does_not_block_takeover() {
 }
 
 #[test]
-fn a_takeover_asks_everybody_at_once() {
+fn takeover_immediately_sends_heartbeats_to_all_peers() {
     let mut bench = about_to_take_over();
     bench.outputs.clear();
     bench.now = bench.election.takeover.unwrap();
@@ -168,10 +168,7 @@ fn a_takeover_asks_everybody_at_once() {
     let ballot = bench.led()[0];
     let asks = |output: &&Output| matches!(output, Output::Send { body: HeartbeatBody::Ask(ask), .. } if ask.ballot == ballot);
     assert_eq!(bench.outputs[0], Output::Lead { ballot });
-    assert_eq!(
-        bench.election.opened, bench.now,
-        "in a new round, whose answers are all made after the takeover"
-    );
+    assert_eq!(bench.election.opened, bench.now, "a takeover starts a new round");
     assert_eq!(bench.outputs.iter().filter(asks).count(), 2);
 }
 
@@ -230,7 +227,7 @@ fn leader_role_is_ignored_after_higher_promise() {
 }
 
 #[test]
-fn nobody_takes_over_without_a_majority_or_while_standing_down() {
+fn replica_does_not_take_over_without_quorum_or_while_ineligible() {
     let mut alone = Bench::new(5).follows(3, 1);
     let mut standing_down = Bench::new(3).follows(3, 1);
     standing_down.state.may_lead = false;
@@ -298,7 +295,7 @@ fn an_unhappy_leader_steps_down_after_two_rounds_when_it_knows_a_higher_ballot()
 }
 
 #[test]
-fn a_stuck_leader_that_is_connected_does_not_take_over_from_itself() {
+fn stalled_leader_with_quorum_does_not_raise_its_ballot() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     bench.state.progressing = false;
@@ -324,7 +321,7 @@ fn replica_with_overdue_round_does_not_report_happy() {
     assert!(!answer.happy && !answer.quorum_connected);
     bench.tick();
     assert_eq!(bench.election.stats().rounds_void, 1);
-    assert!(!bench.answer_to(1, Ballot::default()).happy, "nor before a new answer");
+    assert!(!bench.answer_to(1, Ballot::default()).happy, "being happy needs a new response");
     bench.ack(1, ballot(3, 0), true);
     assert!(bench.answer_to(1, Ballot::default()).happy);
 }
@@ -353,7 +350,7 @@ fn consecutive_late_rounds_are_still_evaluated() {
 }
 
 #[test]
-fn a_hand_over_is_taken_only_from_the_leader_that_is_followed() {
+fn leadership_transfer_is_accepted_only_from_current_leader() {
     let ready = |count| {
         let mut bench = Bench::new(count).follows(3, 1);
         bench.ack(1, ballot(3, 1), true);
@@ -380,12 +377,12 @@ fn a_hand_over_is_taken_only_from_the_leader_that_is_followed() {
     refused(&|bench| _ = bench.answer_to(1, ballot(4, 1)), 1, ballot(3, 1), 3);
     refused(&|bench| bench.state.may_lead = false, 1, ballot(3, 1), 3);
     refused(&|bench| bench.state.promised = ballot(5, 2), 1, ballot(3, 1), 3);
-    // Of five, one answer is no majority.
+    // One response is not a majority of five.
     refused(&|_| {}, 1, ballot(3, 1), 5);
 }
 
 #[test]
-fn only_a_leader_hands_over_and_only_to_a_replica() {
+fn leadership_transfer_is_sent_only_by_leader_to_group_member() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.outputs.clear();
     bench.election.hand_over(bench.now, &bench.state, node(1));
@@ -435,7 +432,7 @@ fn stale_response_updates_highest_ballot_but_not_liveness() {
 }
 
 #[test]
-fn within_a_round_later_promises_replace_earlier_ones_whatever_the_order_of_arrival() {
+fn highest_promise_in_round_wins_regardless_of_arrival_order() {
     let led = || {
         let mut bench = Bench::new(3).follows(3, 0);
         bench.state.leading = Some(ballot(3, 0));
@@ -447,7 +444,7 @@ fn within_a_round_later_promises_replace_earlier_ones_whatever_the_order_of_arri
     bench.ack(1, ballot(3, 0), false);
     assert_eq!(bench.election.leader(), Some(ballot(3, 0)));
     bench.ack(1, ballot(2, 1), true);
-    assert_eq!(bench.election.leader(), Some(ballot(3, 0)), "reordering takes no promise back");
+    assert_eq!(bench.election.leader(), Some(ballot(3, 0)), "a stale promise is ignored");
 }
 
 #[test]
@@ -459,7 +456,7 @@ fn happy_response_holds_for_whole_round() {
     bench.handle(1, HeartbeatBody::Answer(later));
     assert_eq!(bench.election.leader(), Some(ballot(3, 1)));
     let observed = bench.outputs.iter().filter(|output| matches!(output, Output::Observed { .. })).count();
-    assert_eq!(observed, 2, "but what else it says is told on");
+    assert_eq!(observed, 2, "the peer's log state is still reported");
     bench.end_round();
     bench.ack(1, ballot(3, 1), false);
     assert_eq!(bench.election.leader(), None);

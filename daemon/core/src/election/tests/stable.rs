@@ -11,7 +11,7 @@ fn minutes(count: u64) -> Duration {
     Duration::from_secs(60 * count)
 }
 
-/// Ten minutes of one configuration, after bootstrap: no second takeover and nobody steps down.
+/// Asserts that no takeover or step-down occurs for ten minutes after bootstrap.
 fn assert_no_churn(mut sim: ElectionSim, name: &str) {
     let leader = sim.settle();
     sim.run(minutes(10));
@@ -39,7 +39,7 @@ fn one_leader_stays_for_ten_minutes_of_five_percent_loss() {
 }
 
 #[test]
-fn duplicated_and_reordered_heartbeats_change_nothing() {
+fn duplicated_and_reordered_heartbeats_cause_no_leader_change() {
     for count in [2, 3, 5] {
         let mut sim = ElectionSim::start(count as u64, count);
         sim.network.faults.duplication = 0.3;
@@ -50,7 +50,7 @@ fn duplicated_and_reordered_heartbeats_change_nothing() {
 }
 
 #[test]
-fn rounds_stretch_with_the_round_trip() {
+fn period_grows_with_round_trip_time() {
     for (count, half) in [(3, 40), (5, 120)] {
         let mut sim = ElectionSim::start(half, count);
         sim.network.faults.set_delay(ms(half), ms(half + half / 8));
@@ -68,7 +68,7 @@ fn rounds_stretch_with_the_round_trip() {
 }
 
 #[test]
-fn rounds_take_four_round_trips_or_the_configured_time() {
+fn period_is_maximum_of_four_round_trips_and_configured_round() {
     let timeout = |rtt| {
         let mut bench = Bench::new(3);
         bench.election.set_rtt(rtt);
@@ -112,19 +112,19 @@ fn leader_steps_down_if_responses_exceed_maximum_period() {
 }
 
 #[test]
-fn rounds_lengthen_by_themselves_when_all_answers_come_late() {
+fn period_grows_when_all_responses_are_late() {
     for count in [2, 3, 5] {
         let mut sim = ElectionSim::start(count as u64, count);
         sim.settle();
         let short = sim.timeout();
-        // Nobody tells the round trip, which is suddenly 300 ms in rounds of 100 ms.
+        // The round trip jumps to 300 ms, three times the period, without a call to `set_rtt`.
         sim.network.faults.set_delay(ms(150), ms(160));
         sim.run(ms(6000));
         let leader = sim.active_leader().expect("a leader in spite of late answers");
         let leads = sim.shared.leads.len();
         sim.run(minutes(10));
         assert_eq!((sim.active_leader(), sim.shared.leads.len()), (Some(leader), leads), "{count} replicas");
-        // And they shorten again.
+        // The period shrinks again once latency drops.
         sim.network.faults.set_delay(ms(1), ms(2));
         sim.run(minutes(5));
         assert_eq!(sim.timeout(), short);
@@ -156,7 +156,7 @@ fn bootstrap_takes_few_round_trips_if_all_replicas_respond() {
 }
 
 #[test]
-fn another_leads_when_the_preferred_replica_is_not_there() {
+fn next_priority_leads_when_preferred_replica_is_down() {
     for seed in 0..50 {
         let mut sim = ElectionSim::start(seed, 3);
         sim.kill(2);
@@ -171,7 +171,7 @@ fn staggered_start_elects_at_majority_and_late_replicas_follow() {
     for seed in 0..50 {
         let mut sim = ElectionSim::with_starts(seed, &[ms(0), ms(700 + seed), ms(3000), ms(3900), ms(9000)]);
         sim.run(ms(2900));
-        assert!(sim.shared.leads.is_empty(), "two of five lead nothing");
+        assert!(sim.shared.leads.is_empty(), "a minority must not elect a leader");
         let took = sim.run_until(ms(100) + 4 * sim.timeout(), |sim| sim.active_leader().is_some());
         assert!(took.is_some(), "seed {seed}");
         sim.run(ms(1000));
@@ -181,7 +181,7 @@ fn staggered_start_elects_at_majority_and_late_replicas_follow() {
         let ballot = sim.nodes[leader].state.promised;
         let follows =
             |sim: &ElectionSim| sim.nodes.iter().all(|replica| replica.state.accepted_round == ballot);
-        assert!(follows(&sim), "seed {seed}: late comers follow");
+        assert!(follows(&sim), "seed {seed}: late replicas must follow");
     }
 }
 
@@ -231,7 +231,7 @@ fn short_stalls_of_the_leader_do_not_depose_it() {
 }
 
 #[test]
-fn idle_replicas_cost_two_messages_a_second_per_pair_and_direction_and_no_memory() {
+fn idle_replica_sends_two_messages_per_peer_and_second_without_memory_growth() {
     let mut sim = ElectionSim::start(1, 3);
     sim.settle();
     let capacities = |sim: &ElectionSim| -> Vec<usize> {
@@ -247,7 +247,7 @@ fn idle_replicas_cost_two_messages_a_second_per_pair_and_direction_and_no_memory
 
 #[test]
 fn lasting_outage_costs_one_request_per_peer_and_round() {
-    // One of three is dead; or three of five are, and the others can do nothing about it.
+    // Covers an outage with a quorum (one of three dead) and without one (three of five).
     for (count, dead) in [(3, 1), (5, 3)] {
         let mut sim = ElectionSim::start(1, count);
         let leader = sim.settle();
@@ -258,14 +258,14 @@ fn lasting_outage_costs_one_request_per_peer_and_round() {
             alive.map(|replica| replica.election.stats().asks_repeated).sum()
         };
         let before = repeated(&sim);
-        assert!(before > 0, "at first they may have been lost");
+        assert!(before > 0, "requests are retransmitted early in an outage");
         sim.run(ms(10_000));
         assert_eq!(repeated(&sim), before, "{count} replicas");
     }
 }
 
 #[test]
-fn the_rounds_of_all_groups_of_a_node_end_together() {
+fn rounds_of_groups_on_one_node_are_aligned() {
     let mut sim = ElectionSim::start(3, 3);
     sim.run(ms(1000));
     for replica in &sim.nodes {
@@ -297,7 +297,7 @@ fn earlier_congestion_does_not_delay_failover() {
         sim.run(ms(20_000));
         sim.network.faults = quick;
         sim.run(ms(6000));
-        let leader = sim.active_leader().expect("somebody leads after the jam");
+        let leader = sim.active_leader().expect("no leader after the congestion");
         sim.kill(leader);
         let took = sim.run_until(ms(1000), |sim| sim.active_leader().is_some());
         assert!(took.is_some(), "seed {seed}: {:?}", sim.timeout());
