@@ -217,7 +217,8 @@ pub struct Store {
     reserved: u64,
     subscriptions: Box<Subscriptions>,
     removals: Removals,
-    /// The entry and ordinal of the change that was recorded last. It matters only within one entry.
+    /// The log index of the last change in the watch history, and its ordinal within that entry. Only used while that
+    /// entry is applied.
     last_change: (LogIndex, u16),
     /// The running digest of the slot range, records and tables. Sessions have their own.
     digest: Digest,
@@ -294,7 +295,7 @@ impl Store {
         self.len() == 0
     }
 
-    /// Bytes of the state, as the memory limit counts them: about what it takes of memory.
+    /// The state's approximate memory use in bytes, which counts towards the memory limit.
     pub fn bytes(&self) -> u64 {
         self.record_bytes() + self.session_bytes() + self.table_bytes()
     }

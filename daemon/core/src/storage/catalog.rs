@@ -1,4 +1,5 @@
-//! What the log needs to keep: the base of each live stream, and the node's metadata.
+//! Tracks which stored data is still needed: the node's metadata, and the base of each live stream. A *stream* is one
+//! replica's records in the log, and its *base* is the state from which they are replayed.
 //!
 //! A running node and its recovery build the catalog from the same records, so they agree on what is garbage.
 
@@ -40,7 +41,7 @@ pub(super) struct Base {
     pub(super) origin: Origin,
     pub(super) snapshot: SnapshotId,
     pub(super) slots: Option<SlotRange>,
-    /// The log is needed from this batch on.
+    /// The first log batch that a replay from this base needs.
     pub(super) pin: u64,
 }
 
@@ -49,13 +50,13 @@ pub(super) struct Catalog {
     pub(super) metadata: Metadata,
     /// The stream of each group's replica.
     pub(super) current: BTreeMap<GroupId, u64>,
-    /// Streams that are kept until they are exported.
+    /// The streams of replicas that a forced recovery has superseded. They are kept until exported to quarantine.
     pub(super) overruled: BTreeSet<u64>,
     /// The committed base of each stream.
     pub(super) bases: BTreeMap<u64, Base>,
     /// The latest uncommitted base of each group.
     begun: BTreeMap<GroupId, Base>,
-    /// The highest number of a stream, base or file.
+    /// The highest number assigned so far to a stream, base or file.
     pub(super) last_number: u64,
     mutations: Mutations,
 }
@@ -116,7 +117,7 @@ impl Catalog {
         })
     }
 
-    /// Forgets the bases that nothing depends on. Returns false if a needed one is missing.
+    /// Drops the bases that no live stream depends on. Returns false if a needed base is missing.
     pub(super) fn prune(&mut self) -> bool {
         let live: BTreeSet<u64> =
             self.current.values().chain(&self.overruled).flat_map(|stream| self.ancestry(*stream)).collect();
@@ -133,7 +134,7 @@ impl Catalog {
         self.overruled.clear();
     }
 
-    /// The checkpoint files of all bases.
+    /// The numbers of the checkpoint files that a replay would start from.
     pub(super) fn files(&self) -> BTreeSet<u64> {
         self.bases
             .values()

@@ -33,17 +33,17 @@ pub trait Disk {
     fn remove(&mut self, path: &str) -> io::Result<()>;
     /// The inode number of a file or a directory, which a rename keeps.
     fn inode(&mut self, path: &str) -> io::Result<u64>;
-    /// The times of a file or a directory, if the file system records its birth.
+    /// The creation and modification times of a path, if the file system records creation times.
     fn times(&mut self, _path: &str) -> Option<Times> {
         None
     }
-    /// The space available.
+    /// The bytes available on the file system.
     fn free_bytes(&mut self) -> io::Result<u64>;
     /// Calls `task` once for each shard of a count that the disk chooses, possibly in parallel. The task only reads.
     fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn Disk, Shard) + Sync));
 }
 
-/// Nanoseconds since the Unix epoch.
+/// A file's timestamps, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
     /// When the inode was created.
@@ -55,16 +55,16 @@ pub struct Times {
 /// One of `count` parts of a replay.
 #[derive(Clone, Copy, Debug)]
 pub struct Shard {
-    /// Counted from 0.
+    /// The shard's number, counted from 0.
     pub index: usize,
-    /// At least 1.
+    /// The total number of shards, at least 1.
     pub count: usize,
 }
 
 /// Why storage cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// An operation failed for a reason that says nothing about the data.
+    /// An I/O operation failed for a reason that does not indicate damaged data.
     #[error("{path}: cannot {action}: {cause}")]
     Io {
         /// The file.
@@ -103,7 +103,8 @@ impl Error {
         move |error| Self::Io { path: path.to_owned(), action, kind: error.kind(), cause: error.to_string() }
     }
 
-    /// For a file that must exist. Wrong permissions, or a lack of memory, must not cost a node its vote.
+    /// Classifies an error from reading a file that must exist. Wrong permissions or a lack of memory must not count as
+    /// damage, which would cost the node its vote.
     pub(super) fn reading(path: &str) -> impl FnOnce(io::Error) -> Self {
         move |error| match error.kind() {
             io::ErrorKind::NotFound => Self::damaged(path, "it is missing"),

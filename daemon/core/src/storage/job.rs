@@ -18,7 +18,7 @@ pub(super) const SYNC_STEP: u64 = 512 << 10;
 /// A node has at most one job in progress per lane. Each lane needs its own thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// The log and the manifest. Clients wait for it.
+    /// Writes to the log and the manifest, which clients wait for.
     Log,
     /// Checkpoints, new segments and deletions.
     Background,
@@ -52,7 +52,7 @@ pub(super) enum Work {
         is_last: bool,
     },
     Remove(String),
-    /// Records that peers have confirmed the files.
+    /// Rewrites the stamp file, to record that peers have confirmed the restored files as current.
     Stamp,
     ReadQuarantine {
         cluster: ClusterId,

@@ -41,7 +41,7 @@ use space::Space;
 
 /// Disk work that holds up writes for this long makes the node hand over its leaderships.
 const STALL: Duration = Duration::from_secs(2);
-/// After this long the process ends, so that repair can start.
+/// If disk work holds up writes for this long, the process exits so that the cluster can start a repair.
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// A longer gap between ticks means that the process was paused, which is not the disk's fault.
 const TICK_MAX: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ const WARNING_PERIOD: Duration = Duration::from_secs(30);
 
 type Groups = GroupMap<Group>;
 
-/// Why a durable node cannot go on in this process.
+/// Why a durable node's process must exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// A write to the log failed, and not for lack of space. A disk that has lost a write is not trusted with another.
@@ -61,7 +61,8 @@ pub enum Exit {
     Stalled(Duration),
     /// The node has given up its id. Open the state directory again to rejoin.
     Revoked(Revocation),
-    /// The cluster knows a later boot of this node. Open the state directory again, so that peers can judge it.
+    /// The cluster knows a later boot of this node. Open the state directory again, so that peers can check whether it
+    /// is current.
     Superseded,
     /// The state directory is a copy. It does not open again until an operator says what it is for.
     Copy(Evidence),
@@ -126,7 +127,7 @@ pub(crate) struct Journal {
     waited: Duration,
     /// For how long writes have waited for the background lane's current job.
     background_waited: Duration,
-    /// A moving average, which decays while the node is idle.
+    /// A moving average of the time per log sync. It decays while the node is idle.
     sync_time: Duration,
     /// A batch or the manifest did not fit on the disk, and is written again on a later tick.
     awaits_retry: bool,
@@ -135,7 +136,7 @@ pub(crate) struct Journal {
     may_have_work: bool,
     garbage: VecDeque<String>,
     survey: Option<Work>,
-    /// Rare background work: at most one of each kind.
+    /// Queued infrequent background jobs, at most one of each kind.
     chores: VecDeque<Work>,
     is_restored: bool,
     /// The original cluster, while a fork is in progress.
@@ -156,7 +157,7 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Continues a stored log, and returns the replicas to resume.
+    /// Creates a journal that appends to the stored log, and returns it with the replicas to resume.
     pub(crate) fn new(
         config: &Config,
         stored: Stored,
@@ -215,7 +216,7 @@ impl Journal {
         self.recorder.record(group, false);
     }
 
-    /// A replica has split. Its log must explain that before the child is created.
+    /// Logs a replica that has just split. The split must be in the log before the new group's replica is created.
     pub(crate) fn handle_split(&mut self, parent: &mut Group) {
         self.record(parent);
         self.cancel_checkpoint(parent);
@@ -233,7 +234,7 @@ impl Journal {
         }
     }
 
-    /// A replica could not be read at the start.
+    /// Logs the removal of a replica that could not be read at startup.
     pub(crate) fn handle_lost(&mut self, group: GroupId) {
         self.recorder.remove(group, false);
     }
@@ -302,7 +303,8 @@ impl Journal {
         self.review(before);
     }
 
-    /// The next job. All replicas that have changed must be [recorded](Self::record) first: a transaction ends here.
+    /// The next disk job. This may end the open transaction, so all changed replicas must be [recorded](Self::record)
+    /// first.
     pub(crate) fn poll_job(&mut self, now: Instant, groups: &mut Groups) -> Option<Job> {
         let work = self
             .poll_log(now)
@@ -338,7 +340,7 @@ impl Journal {
         self.checkpointer.poll_timeout().filter(|_| self.background.is_none() && !self.is_closed)
     }
 
-    /// Exported states, which are too large to be freed at once.
+    /// Takes the states that were exported to quarantine, for the caller to free incrementally.
     pub(crate) fn take_remains(&mut self) -> Vec<Remains> {
         self.checkpointer.take_remains()
     }
@@ -363,7 +365,7 @@ impl Journal {
         self.wal.is_idle() && self.recorder.bytes() > 0 && !self.is_closed
     }
 
-    /// Whether new entries must wait.
+    /// Whether the disk is so far behind that new log entries must wait.
     pub(crate) const fn is_backlogged(&self) -> bool {
         self.is_queue_full() || self.space.is_log_full()
     }
@@ -387,7 +389,7 @@ impl Journal {
         }
     }
 
-    /// How long a sync takes. A stall does not count: other replicas should take over.
+    /// The average time per log sync. Stalls are excluded, because other replicas should take over during one.
     pub(crate) fn sync_time(&self) -> Duration {
         self.sync_time.min(STALL)
     }

@@ -12,7 +12,7 @@ pub const IDENTITY: &str = "life";
 pub const DATA: &str = "data";
 /// A data directory that is being created.
 pub(super) const DATA_NEXT: &str = "data.next";
-/// The file that exposes a copy of the data directory.
+/// The file that is used to detect a copied data directory.
 pub(super) const STAMP: &str = "data/stamp";
 /// The prefix of the marker file of `storage fork`. The original cluster's id follows.
 pub(super) const FORK: &str = "fork-";
@@ -52,12 +52,13 @@ pub(super) fn is_data(name: &str) -> bool {
     name == "manifest" || is_numbered(name)
 }
 
-/// What the names of quarantined data of a [`lineage`] begin with.
+/// The name prefix of quarantined data from the given [`lineage`].
 pub(super) fn quarantine(lineage: u64) -> String {
     format!("{QUARANTINE}{lineage:016x}-")
 }
 
-/// Changes whenever a cluster may have lost data. Quarantined data of the current lineage is redundant once it is repaired.
+/// An identifier that changes whenever the cluster may have lost data. Quarantined data of the current lineage is
+/// redundant once the cluster is repaired.
 pub(super) fn lineage(cluster: Option<ClusterId>, map: Option<&PartitionMap>) -> u64 {
     let histories: BTreeSet<HistoryId> = map
         .iter()

@@ -12,7 +12,7 @@ use super::sector::PAGE;
 pub(super) use infer::infer;
 
 const MAGIC: &Magic = b"haystack-mani-1\n";
-/// Recovery reads a segment at a time.
+/// The maximum segment size, since recovery reads a whole segment into memory.
 const SEGMENT_MAX: u64 = 256 << 20;
 
 pub(super) fn read(disk: &mut dyn Disk, dir: &str) -> Result<Manifest, Error> {
@@ -29,7 +29,7 @@ pub(super) fn read(disk: &mut dyn Disk, dir: &str) -> Result<Manifest, Error> {
     if is_valid { Ok(manifest) } else { Err(Error::damaged(&path, "it does not describe a log")) }
 }
 
-/// The caller syncs the directory.
+/// Replaces the manifest atomically. The caller must sync the directory.
 pub(super) fn write(disk: &mut dyn Disk, dir: &str, manifest: &Manifest) -> Result<(), Error> {
     let mut bytes = Vec::new();
     envelope::put(MAGIC, manifest, &mut bytes);

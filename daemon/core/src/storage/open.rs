@@ -27,7 +27,7 @@ use crate::directory::life::{Grant, IdentityFileError, Intent, Life, MEMBERS_LIM
 use crate::group::Image;
 use crate::mutation::mutated;
 
-/// Far above what an identity file can hold.
+/// The size limit for reading an identity file, far above any valid size.
 const IDENTITY_MAX: u64 = 1 << 20;
 
 /// A state directory that is ready for `Node::durable`.
@@ -45,7 +45,7 @@ pub struct Opened {
     pub notices: Vec<Notice>,
 }
 
-/// The replicas of a starting node, and the log that they continue in.
+/// The replicas and the write-ahead log that a starting node has read from disk.
 #[derive(Debug)]
 pub struct Stored {
     /// The replicas.
@@ -122,7 +122,7 @@ struct Opener<'a> {
 impl Opener<'_> {
     fn open(mut self) -> Result<Opened, Error> {
         let discarded = self.take_discarded()?;
-        // A killed process may have left renames in the cache, and their names are about to be used again.
+        // A killed process may have left unsynced renames. Make them durable before their names are reused.
         sync_dir(self.disk, "")?;
         let life = self.read_identity();
         if let Ok(life) = &life
@@ -140,7 +140,7 @@ impl Opener<'_> {
                 |life| life.grant.cluster() == Some(origin),
             )
         {
-            // The new identity file keeps neither the original's ids nor its addresses.
+            // A fork's identity file keeps neither the node IDs nor the addresses of the original cluster.
             self.notices.push(Notice::Forked(origin));
             let life = Life::fresh(&self.config.name);
             return self.renew(life, false);
@@ -192,7 +192,8 @@ impl Opener<'_> {
         {
             return Err(error.clone());
         }
-        // A leader of the first release starts no view for a vacant seat, but it does replace a whole node.
+        // A leader of the first release cannot rebuild a single lost replica, but it does replace a whole node, so take
+        // a new ID.
         let may_be_old = |view: &ViewStart| {
             data.contents.metadata.peers.mode.level == LEVEL_MIN
                 && !view.replicas.iter().all(NodeId::is_durable)
@@ -235,7 +236,7 @@ impl Opener<'_> {
         sync_dir(self.disk, "")
     }
 
-    /// The manifest names the node, and the stored map its cluster.
+    /// Rebuilds a damaged identity file, with the node's ID from the manifest and the cluster's from the stored map.
     fn rebuild_identity(&mut self, damage: Error) -> Result<(Life, Replayed), Error> {
         let data = self
             .read_data()
@@ -301,7 +302,7 @@ impl Opener<'_> {
         data.contents.damage.take().map_or(Ok(data), Err)
     }
 
-    /// Starts an empty node under a new id. Writing the identity file commits that.
+    /// Starts an empty node under a new ID. The change takes effect when the identity file is written.
     fn renew(mut self, mut life: Life, discard_old: bool) -> Result<Opened, Error> {
         let (node, size) = (NodeId::new(self.rng.bytes(), true), self.config.storage.segment);
         self.disk
@@ -335,7 +336,7 @@ impl Opener<'_> {
         if self.exists(DATA)? {
             // A `data` entry without a node's files gets no cluster lineage, so it is never deleted from quarantine.
             let cluster = life.grant.cluster().filter(|_| has_data(self.disk) == Ok(true));
-            // The identity file learns of the first cluster a moment before the manifest does.
+            // A node's first cluster is written to the identity file shortly before it is written to the manifest.
             let lineage = manifest::read(self.disk, DATA)
                 .map(|old| old.lineage)
                 .ok()
@@ -359,7 +360,8 @@ impl Opener<'_> {
         sync_dir(self.disk, "")
     }
 
-    /// Continues the log in a new extent, whose salt voids the remains of a torn batch.
+    /// Resumes the node under its old ID. The log continues in a new extent, whose new salt invalidates the remains of
+    /// a torn batch.
     ///
     /// After a failed sync or a killed process, the last batch, the manifest and the identity file may exist only in the page
     /// cache. The node is about to rely on them, so all three are written again.
@@ -377,14 +379,14 @@ impl Opener<'_> {
         };
         match rewrite(&mut self) {
             Err(error) if error.is_full() => {
-                // Spare segments make room, once the manifest that does not list them is durable.
+                // Delete spare segments to free space, but only once the manifest that omits them is durable.
                 sync_dir(self.disk, DATA)?;
                 self.remove_unused(&manifest, None)?;
                 rewrite(&mut self)?;
             }
             result => result?,
         }
-        // Spare segments make room for the copy of the last batch: it may need a new segment, or new blocks in this one.
+        // Delete spare segments to make room for rewriting the last batch, which may need a new segment or new blocks.
         self.remove_unused(&manifest, None)?;
 
         let file = manifest.extents.last().map_or(0, |extent| extent.file);
@@ -406,7 +408,7 @@ impl Opener<'_> {
         }
         manifest.extents.retain(|old| old.first_batch < extent.first_batch);
         manifest.extents.push(extent);
-        // The random step keeps the boots of two copies apart, even without a clock.
+        // The random increment gives two copies of a directory different boot numbers, even without a clock.
         let boot = Boot(
             manifest.boots.last().map_or(0, |last| last.boot.0).max(self.unix_millis)
                 + 1
@@ -450,7 +452,8 @@ impl Opener<'_> {
         })
     }
 
-    /// Removes unlisted segments and, if `checkpoints` are given, all other checkpoints.
+    /// Deletes the segments that the manifest does not list and, if `checkpoints` is given, the checkpoint files that
+    /// are not in it.
     fn remove_unused(
         &mut self,
         manifest: &Manifest,

@@ -10,9 +10,9 @@ use super::{manifest, stamp};
 /// An operator's statement about a data directory that a start has refused as [`Error::Relocated`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// It is complete and current, and the original will never run again. The node keeps its id.
+    /// The directory is complete and current, and the original will never run again. The node keeps its ID.
     Moved,
-    /// It is a copy, or out of date. The node joins under a new id.
+    /// The directory is a copy, or out of date. The node joins under a new ID.
     Copy,
 }
 
@@ -55,7 +55,7 @@ pub fn fork(disk: &mut dyn Disk, origin: ClusterId) -> Result<(), Error> {
     create_marker(disk, &layout::fork_marker(origin))
 }
 
-/// The original cluster, from [`fork`] until the new cluster has loaded all partitions.
+/// The ID of the cluster being forked. It is set from [`fork`] until the new cluster has loaded all partitions.
 ///
 /// # Errors
 /// If the directory cannot be read.
@@ -73,7 +73,7 @@ fn create_marker(disk: &mut dyn Disk, path: &str) -> Result<(), Error> {
     sync_dir(disk, "")
 }
 
-/// A fresh copy may exist only in the page cache.
+/// Syncs the data files, since a fresh copy may exist only in the page cache.
 fn sync_files(disk: &mut dyn Disk) -> Result<(), Error> {
     for name in disk.list(DATA).map_err(Error::io("list", DATA))?.iter().filter(|name| layout::is_data(name))
     {

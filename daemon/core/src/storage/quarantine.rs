@@ -58,7 +58,7 @@ impl Quarantined {
         image.apply_all();
         let Image { view: start, log, machine: Machine::Data(store), .. } = image else { return None };
         let vote = log.vote();
-        // Without a manifest the owner is unknown.
+        // Without a manifest, the ID of the node that wrote the files is unknown, so assume that it was a voter.
         let is_voter = (start.replicas.contains(&owner) || !owner.is_durable()) && vote.len >= start.start;
         // A learner may lack entries of earlier views, so any voter outranks it.
         let (view, accepted) =

@@ -22,7 +22,8 @@ use crate::config::Config;
 use crate::group::{Image, Machine, Shape};
 use crate::store::Store;
 
-/// Decided entries that all replicas together collect before they apply them. Applying many to one store stays in the cache.
+/// Bytes of decided entries that replay buffers, across all replicas, before applying them. Applying many to one store
+/// at a time uses the CPU cache better.
 const BACKLOG_BYTES: u64 = 128 << 20;
 
 /// What a data directory holds.
@@ -51,7 +52,7 @@ pub(super) struct Replayed {
     pub(super) contents: Contents,
     pub(super) catalog: Catalog,
     pub(super) tail: Tail,
-    /// Replicas that a forced recovery has overruled, by stream.
+    /// Replicas that a forced recovery has superseded, by stream number.
     pub(super) overruled: BTreeMap<u64, Image>,
 }
 
@@ -164,7 +165,7 @@ pub(super) fn replay(
     Ok(Replayed { contents, catalog, tail, overruled })
 }
 
-/// The second pass, for one shard.
+/// The state of one shard in the second pass over the log, which rebuilds the replicas.
 struct Replay<'a> {
     dir: &'a str,
     config: &'a Config,
@@ -172,7 +173,7 @@ struct Replay<'a> {
     /// The numbers of the bases to start from.
     bases: BTreeSet<u64>,
     backlog: u64,
-    /// The view of a stream without state is still followed, for its tombstone.
+    /// The replica of each stream. If it cannot be rebuilt, its latest view is still tracked, for its tombstone.
     streams: BTreeMap<u64, Result<Image, (ViewStart, Error)>>,
     /// States that were split off, by parent stream and new group.
     halves: BTreeMap<(u64, GroupId), Store>,

@@ -1,4 +1,4 @@
-//! Reads the log, and tells a torn end from damage.
+//! Reads the log, and distinguishes a torn final write from damage.
 
 use haystack_wire::codec::{Decode as _, DecodeError, Reader};
 use haystack_wire::storage::{Extent, Manifest, Record};
@@ -13,9 +13,9 @@ use crate::mutation::{Mutations, mutated};
 pub(super) struct Tail {
     /// The last whole batch, if it is in the last extent. Earlier extents are known to be synced.
     pub(super) last: Option<Batch>,
-    /// The number after that of the last whole batch.
+    /// The number of the batch that follows the last whole one.
     pub(super) next_batch: u64,
-    /// The position after it, in the last extent's segment.
+    /// The offset just after the last whole batch, in the last extent's segment.
     pub(super) offset: u64,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Log<'a> {
     pub(super) mutations: Mutations,
 }
 
-/// Takes a record and the number of its transaction's first batch.
+/// A callback that gets each log record and the number of its transaction's first batch.
 pub(super) type Visitor<'a> = dyn FnMut(&mut dyn Disk, u64, Record) -> Result<(), Error> + 'a;
 
 impl Log<'_> {
@@ -109,7 +109,7 @@ pub(super) fn read_segment(
     if found < size { Err(Error::damaged(path, "it is truncated")) } else { Ok(()) }
 }
 
-/// The sequences of whole batches in a segment, each with the number after that of its last batch.
+/// The runs of consecutive whole batches in a segment, each with the number of the batch that would follow it.
 pub(super) fn find_extents(bytes: &[u8], file: u64) -> Vec<(Extent, u64)> {
     let (mut found, mut offset) = (Vec::new(), 0);
     while let Some(first) = bytes.get(offset as usize..offset as usize + SECTOR) {
@@ -130,7 +130,7 @@ pub(super) fn find_extents(bytes: &[u8], file: u64) -> Vec<(Extent, u64)> {
 
 fn decode(reader: &mut Reader<'_>, path: &str) -> Result<Record, Error> {
     Record::decode(reader).map_err(|error| match error {
-        // The checksums were right, so this is an unknown tag.
+        // The checksums matched, so the record is intact and has a tag from a newer release.
         DecodeError::Invalid(_) => Error::Newer { path: path.to_owned() },
         _ => Error::damaged(path, error),
     })

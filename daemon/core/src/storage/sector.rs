@@ -7,7 +7,8 @@ use byteorder::{BigEndian, ByteOrder as _};
 use bytes::{BufMut as _, Bytes};
 
 pub(super) const SECTOR: usize = 512;
-/// Batches are padded to this, so that writing one never rewrites a page or a physical sector of the one before.
+/// Batches are padded to a multiple of this size, so that a write never touches a page or physical sector of the
+/// previous batch.
 pub(super) const PAGE: u64 = 4096;
 const HEADER: usize = 24;
 const PAYLOAD: usize = SECTOR - HEADER;
@@ -74,7 +75,7 @@ pub(super) fn decode(sector: &[u8], file: u64, offset: u64) -> Option<(Header, &
     (BigEndian::read_u32(sector) == checksum(sector, file, offset)).then_some((header, &sector[HEADER..]))
 }
 
-/// Covers the sector's address too, which exposes misdirected writes.
+/// A sector's checksum. It also covers the file number and offset, which detects misdirected writes.
 fn checksum(sector: &[u8], file: u64, offset: u64) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update([file.to_be_bytes(), offset.to_be_bytes()].as_flattened());

@@ -13,9 +13,9 @@ const MAGIC: &Magic = b"haystack-stmp-1\n";
 /// How the files of the data directory came to be there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Provenance {
-    /// The node wrote them, as far as the file system can tell.
+    /// The node itself wrote the files, as far as the file system can tell.
     Original,
-    /// They were copied into the node's own directory, and no peer has confirmed them since.
+    /// The files were copied into the node's own directory, and no peer has confirmed since that they are current.
     Restored,
     /// The directory itself is a copy.
     Copied,
@@ -23,7 +23,8 @@ pub(super) enum Provenance {
 
 pub(super) fn check(disk: &mut dyn Disk) -> Result<Provenance, Error> {
     let stored: Stamp = match envelope::read(disk, STAMP, MAGIC, &mut 0) {
-        // Version 0.1.0 wrote no stamp. A copy that preserves times is born after its last modification.
+        // Version 0.1.0 wrote no stamp, so check the manifest: a copy that preserves timestamps has a creation time
+        // after its modification time.
         Err(Error::Damaged { .. }) => {
             let is_copy =
                 disk.times(&layout::manifest(DATA)).is_some_and(|times| times.born > times.modified);

@@ -23,7 +23,7 @@ pub(super) struct Wal {
     offset: u64,
     next_batch: u64,
     batch_bytes: u64,
-    /// What is left of the transaction that is being written, and whether that is all of it.
+    /// The unwritten rest of the current transaction. `begins` is set if none of it has been written yet.
     unwritten: Bytes,
     begins: bool,
     writing: Option<Writing>,
@@ -75,7 +75,8 @@ impl Wal {
         if self.writing.is_some() {
             return None;
         }
-        // A failed batch precedes the manifest, whose next extent would declare it synced.
+        // Retry a failed batch before writing the manifest: a new extent in the manifest would imply that the batch is
+        // synced.
         if let Some((file, offset, batch)) = self.unsynced.clone() {
             self.writing = Some(Writing::Batch);
             return Some(Work::Append { file, offset, batch });
@@ -138,7 +139,7 @@ impl Wal {
         }
     }
 
-    /// The first batch after the oldest segment, unless that is the only one.
+    /// The number of the first batch after the oldest segment. `None` if the log has only one segment.
     pub(super) fn oldest_end(&self) -> Option<u64> {
         let extents = &self.manifest.extents;
         extents.iter().find(|extent| extent.file != extents[0].file).map(|extent| extent.first_batch)

@@ -39,7 +39,7 @@ struct Request<'s> {
 }
 
 impl Request<'_> {
-    /// Applying this write is guaranteed to free the cached replies below the result.
+    /// The sequence number below which applying this write is guaranteed to free the cached replies.
     fn forgets_below(&self, pending: &mut Pending) -> u64 {
         // A pending entry of this session may be the same operation, in which case this duplicate frees nothing.
         if pending.index().user(self.id).entries == 0 { self.ack_below } else { 0 }
@@ -49,7 +49,7 @@ impl Request<'_> {
 /// A write's worst-case memory growth, excluding the fixed reply overhead.
 #[derive(Clone, Copy)]
 struct Growth {
-    /// Bytes of its record.
+    /// Bytes that the written record may add.
     record: u64,
     /// Bytes of the value that its cached reply retains. A CAS either writes a record or retains a value, never both.
     pins: u64,

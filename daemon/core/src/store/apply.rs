@@ -82,7 +82,7 @@ impl Store {
 
     fn expire(&mut self, sessions: &[SessionId]) -> Outcome {
         for session in sessions {
-            // Other partitions may still need its decisions: see `Call::EndSession`.
+            // Keep a session whose transaction decisions other partitions may still need: see `Call::EndSession`.
             if self.decisions(*session).next().is_none() || mutated!(self.limits, DecisionExpires) {
                 self.end(*session);
             }
@@ -185,7 +185,8 @@ impl Store {
         Outcome::SessionExpired
     }
 
-    /// Below the window the reply is forgotten, so it is unknown whether the operation was applied.
+    /// The outcome for a `seq` outside the session's window. Below it the reply is forgotten, so the operation may have
+    /// been applied.
     pub(super) fn outside_window(&mut self, ack_below: u64, seq: u64) -> Outcome {
         if seq >= ack_below {
             return self.refuse_window();

@@ -47,11 +47,11 @@ impl Received {
 pub(super) struct Backup {
     id: u64,
     group: GroupId,
-    /// The entries below this are in the state.
+    /// The frozen state includes all log entries below this index.
     index: LogIndex,
-    /// The decided clock, which says which keys had expired.
+    /// The partition's decided clock at the freeze, which determines the keys that had expired.
     clock: u64,
-    /// The leader's estimate of the clock, from which times to live count.
+    /// The leader's estimate of the clock at the freeze. Remaining times to live are relative to it.
     time: u64,
     received: Received,
     records: Tree,
@@ -161,14 +161,14 @@ impl Backup {
     }
 }
 
-/// The frozen rows after a key, and those that were added since.
+/// The rows after the key `after`, as they were at the freeze. Rows added since are included too.
 fn rows<'a>(saved: &'a Tree, live: &'a Records, after: Option<&[u8]>) -> impl Iterator<Item = Record<'a>> {
     let (mut saved, mut live) = (saved.iter(after).peekable(), live.iter(after).peekable());
     std::iter::from_fn(move || next_frozen(&mut saved, &mut live))
 }
 
 impl Store {
-    /// Freezes the state, in which everything below `index` is applied, in constant time. A split ends it.
+    /// Freezes the state at the applied index `index` for backup `id`, in constant time. A split ends the backup.
     pub fn begin_backup(&mut self, id: u64, index: LogIndex, time: u64) {
         let tree = || Tree::new(self.group, Shape::DEFAULT);
         self.overlays.backups.push(Backup {
@@ -186,7 +186,7 @@ impl Store {
         });
     }
 
-    /// The backups that are frozen here, and the bytes that each keeps beside [`Self::bytes`].
+    /// The ID of each frozen backup, and the bytes that it retains in addition to [`Self::bytes`].
     pub fn backups(&self) -> impl Iterator<Item = (u64, u64)> {
         self.overlays.backups.iter().map(|backup| (backup.id, backup.bytes()))
     }
@@ -203,7 +203,7 @@ impl Store {
         if received < self.overlays.backups[at].received && !drops_early {
             return None;
         }
-        // The page itself may be lost and requested again, so only what precedes it can go.
+        // The client may request this page again, so drop only the saved values before it.
         self.overlays.backups[at].acknowledge(received);
         let page = self.overlays.backups[at].page(self, after, limit.min(PAGE_LIMIT));
         if drops_early {

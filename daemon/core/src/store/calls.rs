@@ -1,4 +1,4 @@
-//! Applies stamped entries, and decides transactions. Nothing here may depend on anything but the entries.
+//! Applies time-stamped entries, and decides transactions. The results must depend only on the log.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(super) fn remotes(remote: &[Remote]) -> Remotes<'_> {
     remote.iter().map(|remote| (&remote.key, &remote.locked)).collect()
 }
 
-/// The keys of a transaction that its home must own.
+/// The keys of a transaction that no other partition has locked, and that its home partition must therefore own.
 pub(super) fn local_keys<'a>(
     transaction: &'a Transaction,
     remotes: &'a Remotes<'_>,
@@ -40,7 +40,7 @@ pub(super) fn updates_of(decision: &Bytes) -> Vec<Update> {
     decode_whole::<Decision>(decision, "decision").map(|decision| decision.updates).unwrap_or_default()
 }
 
-/// A session's unacknowledged decisions that have updates, with their positions.
+/// A session's unacknowledged transaction decisions that update other partitions, with their log positions.
 pub(super) fn decisions_of(
     id: SessionId,
     session: &Session,

@@ -17,7 +17,7 @@ impl Store {
     pub fn checkpoint_piece(&self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
         let frozen = self.overlays.checkpoint.as_deref()?;
         Some(match part {
-            // Without dividers, all records are one part.
+            // The header lists no dividing keys, so all records form a single part.
             Part::Contents => (frozen.header.clone().into(), Some(Part::Sessions { after: None, skip: 0 })),
             Part::Sessions { .. } => {
                 let (bytes, rest) = self.read_frozen(frozen, part, limit);

@@ -142,7 +142,7 @@ impl Digest {
         self.remove(key.record(value, version));
     }
 
-    /// The elements of a session: itself and its replies.
+    /// The digest of a session and its cached replies.
     pub(super) fn of_session(id: SessionId, held: &Session) -> Self {
         let mut digest = Self(session(id, held.ack_below));
         held.replies.iter().for_each(|remembered| digest.add(reply(id, remembered)));

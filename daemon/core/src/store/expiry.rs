@@ -6,7 +6,7 @@ use super::Store;
 use super::history::Happened;
 use super::tables::{Table, leading_number};
 
-/// Maximum rows that one entry frees, whatever it asks for.
+/// The maximum number of rows that one log entry frees, even if it requests more.
 const FREE_MAX: usize = 1024;
 /// An entry frees no more keys once it has freed this many bytes of them, so that its changes fit in one reply to a watcher.
 const FREE_KEY_BYTES: usize = 64 * 1024;
@@ -33,7 +33,7 @@ impl Store {
         self.clock != 0 && (!self.subscriptions.is_empty() || self.tables.iter().any(|rows| rows.len() > 0))
     }
 
-    /// The earliest time at which there is something to free.
+    /// The earliest time at which an expired key or an outdated watch change can be freed.
     pub fn next_due(&self) -> Option<u64> {
         self.key_deadlines().next().into_iter().chain(self.history_deadlines().next()).min()
     }
@@ -90,14 +90,15 @@ impl Store {
         self.set_scheduled(key, true);
     }
 
-    /// Adds a key to the schedule, if it has a deadline, or removes it.
+    /// Adds a key that has a deadline to the expiry schedule, or removes it from the schedule.
     pub(super) fn set_scheduled(&mut self, key: &[u8], is_scheduled: bool) {
         if let Some(deadline) = self.deadline(key) {
             self.set_row(Some(Table::Schedule), &schedule_key(deadline, key), is_scheduled.then_some(&[]));
         }
     }
 
-    /// Precedes every change to a key, so that none builds on an expired value.
+    /// Removes the key if it has expired. Called before every change to a key, so that no change builds on an expired
+    /// value.
     pub(super) fn free_if_expired(&mut self, key: &[u8]) {
         if self.is_expired(key) {
             self.free_key(key);

@@ -56,7 +56,7 @@ const DIVIDER_LIMIT: usize = 128;
 pub struct FrozenId {
     /// The state includes the entries below this index.
     pub index: LogIndex,
-    /// Its digest.
+    /// The state's digest.
     pub digest: u128,
 }
 
@@ -65,7 +65,7 @@ pub struct FrozenId {
 pub enum Chunk {
     /// The beginning of the part that was asked for.
     Bytes {
-        /// Whole elements. May be empty before the end, if the scan budget ran out.
+        /// Whole encoded records, sessions or replies. May be empty although more follow, if the scan budget ran out.
         bytes: Bytes,
         /// What is left of the part.
         rest: Option<Part>,

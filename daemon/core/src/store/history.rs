@@ -17,9 +17,10 @@ const PARTITION_BYTES_MIN: u64 = 4 << 20;
 const TRIMMED_BYTES: u64 = 64 << 10;
 /// Maximum changes that one trim drops.
 const TRIM_LIMIT: usize = 1024;
-/// A change is kept for at least this long, in microseconds, unless its bytes are needed.
+/// How long the history keeps a change, in microseconds, unless a size limit evicts it earlier.
 const AGE_MAX: u64 = 300_000_000;
-/// The changes of this period are dropped together, so that steady traffic does not cause steady ticks.
+/// Changes within this many microseconds are dropped together, so that steady writes do not need a constant stream of
+/// tick entries.
 const AGE_STEP: u64 = 10_000_000;
 /// One request looks at about this many changes: a few hundred microseconds of work.
 const WALK_LIMIT: usize = 4096;
@@ -37,7 +38,7 @@ pub(super) enum Happened<'v> {
 /// Whether a watcher can be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coverage {
-    /// All its changes are recorded.
+    /// The history has every change that the watcher needs.
     Complete,
     /// All changes are recorded, but the subscription needs renewal.
     Ending,
@@ -70,7 +71,7 @@ impl Store {
         self.subscriptions.len()
     }
 
-    /// Whether a watcher at a position that is applied here can be served at `time`.
+    /// Whether the history can serve a watcher of `pattern` at `time`. `from` must not exceed the applied index.
     pub fn coverage(&self, pattern: &Pattern, from: LogIndex, time: u64) -> Coverage {
         match self.subscriptions.get(pattern).filter(|subscription| subscription.since <= from) {
             Some(subscription) if subscription.needs_renewal(time) => Coverage::Ending,
@@ -79,8 +80,8 @@ impl Store {
         }
     }
 
-    /// A page of the matching changes from `from` on, and the position of the next if it is not the last. The changes of one
-    /// entry are never divided.
+    /// A page of the matching changes from index `from` on, and the start of the next page, if any. One entry's changes
+    /// never span pages.
     pub fn changes(&self, pattern: &Pattern, from: LogIndex) -> (Vec<Event>, Option<LogIndex>) {
         let (mut events, mut bytes) = (Vec::new(), 0);
         // The entry that is being read, and how many events precede it.
@@ -110,7 +111,8 @@ impl Store {
         rows.map(|row| Table::History.user_key(row.key))
     }
 
-    /// Starts a watch after the current entry, or renews the subscription of one that is at `from`.
+    /// Starts a watch after the current entry or, if `from` is given, renews the subscription of a watcher at that
+    /// position.
     pub(super) fn subscribe(&mut self, pattern: &Pattern, from: Option<LogIndex>) -> Response {
         match from {
             Some(from) if self.coverage(pattern, from, self.clock) == Coverage::Lost => Response::HistoryLost,
@@ -164,7 +166,7 @@ impl Store {
         (SHARED_BYTES * slots / u64::from(SLOTS)).max(PARTITION_BYTES_MIN)
     }
 
-    /// When the changes become outdated, in order.
+    /// The time at which each recorded change may be dropped, oldest first.
     pub(super) fn history_deadlines(&self) -> impl Iterator<Item = u64> {
         let times = self.table(Table::History).iter(None).map(|row| leading_number(row.value));
         times.map(|time| (time / AGE_STEP + 2).saturating_mul(AGE_STEP).saturating_add(AGE_MAX))

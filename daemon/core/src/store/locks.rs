@@ -1,4 +1,5 @@
-//! A participant's part in a transaction across partitions: locking keys, and applying the home's decision to them.
+//! A participant's side of a cross-partition transaction: locking keys, and applying the home partition's decision to
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use super::tables::{Table, leading_number};
 use super::tree::Record;
 use crate::mutation::mutated;
 
-/// Maximum bytes of keys that one recovery unlocks without an update. The next one unlocks the rest.
+/// Maximum bytes of unchanged keys that one call unlocks for an overdue transaction. Later calls unlock the rest.
 const RELEASE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) fn holder(row: &Record<'_>) -> Option<TransactionId> {
@@ -56,8 +57,9 @@ impl Store {
         overdue
     }
 
-    /// The call that finishes a recovered transaction here, unless it has no locks. `updates` are those of all partitions,
-    /// and `keys` are any that it has locked here.
+    /// Builds the `Finish` call that applies an overdue transaction's decision and releases its locks in this
+    /// partition. `updates` covers all partitions, and `keys` lists the keys that it may have locked here. Returns
+    /// `None` if it holds none of these locks.
     pub fn finish_call(&self, id: TransactionId, mut updates: Vec<Update>, keys: Vec<Bytes>) -> Option<Call> {
         updates.retain(|update| self.lock_of(id, &update.key).is_some());
         let updated: BTreeSet<&Bytes> = updates.iter().map(|update| &update.key).collect();
@@ -73,7 +75,7 @@ impl Store {
         (!updates.is_empty() || !unchanged.is_empty()).then_some(Call::Finish { id, updates, unchanged })
     }
 
-    /// The entry that locked a key, if it is locked by this transaction.
+    /// The log position at which transaction `id` locked `key`, if it holds that lock.
     fn lock_of(&self, id: TransactionId, key: &[u8]) -> Option<Version> {
         self.table(Table::Locks).get(key).filter(|row| holder(row) == Some(id)).map(|row| row.version)
     }
@@ -141,7 +143,7 @@ impl Store {
         Response::Finished { id, slot: updates.first().map(|update| slot_of(&update.key)) }.into()
     }
 
-    /// Releases the transaction's lock on a key, and returns the entry that took it.
+    /// Releases the transaction's lock on a key, and returns the log position at which it was taken.
     fn unlock(&mut self, id: TransactionId, key: &[u8]) -> Option<Version> {
         let lock = self.lock_of(id, key)?;
         self.reserved -= self.row(Table::Locks, key).map_or(0, |row| reserved(&row));

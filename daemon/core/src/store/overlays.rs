@@ -19,7 +19,7 @@ pub(super) struct Overlays {
 }
 
 impl Overlays {
-    /// A record, or a row of a table, is about to change.
+    /// Saves a record or table row for the frozen states, before it changes.
     #[inline]
     pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
         if let Some(frozen) = &mut self.snapshot {
@@ -33,7 +33,7 @@ impl Overlays {
         }
     }
 
-    /// A session is about to change or end.
+    /// Saves a session for the frozen states, before it changes or ends.
     #[inline]
     pub(super) fn save_session(&mut self, id: SessionId, session: &Session) {
         if let Some(frozen) = &mut self.snapshot {

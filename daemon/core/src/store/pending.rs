@@ -30,18 +30,18 @@ pub struct Admission {
 /// Only a CAS or a write near the memory limit needs per-session or per-slot totals, so entries are indexed lazily.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
-    /// Bytes that the state may still grow by.
+    /// Bytes by which the pending entries may grow the state.
     pub growth: u64,
-    /// Sessions that may still be opened.
+    /// The number of sessions that the pending entries open.
     pub sessions: u64,
-    /// In the order of the log.
+    /// The pending entries' admissions, in log order.
     entries: VecDeque<Admission>,
     /// How many of the first entries are in the index.
     indexed: usize,
     index: Index,
 }
 
-/// Entries by session and by slot.
+/// Totals of the pending entries, by session and by slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
     users: BySession<User>,
@@ -52,7 +52,7 @@ pub(super) struct Index {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) entries: u64,
-    /// Bytes of values that their replies may hold.
+    /// Bytes of values that the entries' cached replies may retain.
     pub(super) pins: u64,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct User {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Writes {
     entries: u64,
-    /// Bytes of the longest value that they may set.
+    /// Bytes of the longest value that these writes may set.
     pub(super) longest: u64,
 }
 

@@ -25,21 +25,22 @@ pub enum Obstacle {
     Clock(u64),
 }
 
-/// What a client's request for a page finds.
+/// The result of reading one page of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Page {
     /// Keys, and whether more may follow.
     Entries(Vec<Listed>, bool),
-    /// Only expired keys that are not freed yet, up to this one.
+    /// The scan found only expired keys that are not freed yet. It stopped at this key, after which the next page
+    /// starts.
     Skipped(Bytes),
 }
 
 /// A page to read.
 #[derive(Clone, Copy, Debug)]
 pub struct Listing<'a> {
-    /// Only keys that start with this.
+    /// Lists only the keys that start with this prefix.
     pub prefix: &'a [u8],
-    /// Only keys after this one.
+    /// Lists only the keys that sort after this key.
     pub after: Option<&'a [u8]>,
     /// Approximate bytes to return, up to [`PAGE_LIMIT`]. At least one key is returned.
     pub limit: usize,
@@ -132,8 +133,8 @@ impl Store {
         }
     }
 
-    /// A page of the keys below `until`, which ends early after `skips` expired keys. Unless it is the last,
-    /// it comes with the last key that it has looked at.
+    /// Reads a page of the keys below `until`, stopping early after `skips` expired keys. If more may follow, also
+    /// returns the last key scanned.
     fn page(
         &self,
         listing: Listing<'_>,

@@ -44,7 +44,7 @@ struct Outgoing {
 /// The progress of split preparation.
 #[derive(Debug)]
 enum Upto {
-    /// Up to this key, inclusive.
+    /// The outgoing records up to and including this key have been moved.
     Key(Box<[u8]>),
     End,
 }

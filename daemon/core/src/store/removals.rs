@@ -11,7 +11,7 @@ const BUCKETS: usize = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Removals {
-    /// Removals below this position were not seen.
+    /// This replica has no record of removals below this log index.
     floor: LogIndex,
     /// Per bucket, the position after the newest write whose record was removed.
     buckets: Option<Box<[LogIndex; BUCKETS]>>,
@@ -31,7 +31,7 @@ impl Removals {
         *bound = (written + 1).max(*bound);
     }
 
-    /// All removed records of this key were written below the result.
+    /// An exclusive upper bound on the log indexes at which removed records of this key were written.
     pub(super) fn bound(&self, key: &[u8]) -> LogIndex {
         self.buckets.as_ref().map_or(self.floor, |buckets| buckets[bucket(key)])
     }

@@ -55,7 +55,7 @@ pub struct Restore {
     last_session: Option<SessionId>,
     /// How many replies of the last session are still to come.
     replies: u64,
-    /// The records, by the least key of each part.
+    /// The records received so far, one run per part, keyed by the part's lower key bound.
     runs: BTreeMap<Bytes, Run>,
     received: u64,
     /// The first error, which all later calls return.
@@ -345,7 +345,7 @@ fn read_record<'a>(
     Ok((key, version, value))
 }
 
-/// Takes one record into `store`'s digest and into `run`.
+/// Decodes one record, adds it to `store`'s digest and appends it to `run`.
 fn record(
     reader: &mut Reader<'_>,
     store: &mut Store,

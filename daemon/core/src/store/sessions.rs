@@ -79,7 +79,7 @@ pub(super) struct CachedReply {
 /// A session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Session {
-    /// Replies below this are forgotten, and operations below it never apply (any more). At least 1.
+    /// Replies below this sequence number are dropped, and operations below it can no longer apply. At least 1.
     pub(super) ack_below: u64,
     /// The last entry that changed the session: not part of the state, for copy-on-write only.
     pub(super) touched: LogIndex,
@@ -87,7 +87,7 @@ pub(super) struct Session {
     pub(super) pinned: u64,
     /// The session's contribution to the running digest; empty while it awaits rehashing.
     pub(super) counted: Digest,
-    /// In the order of `seq`. A client that waits for each reply has one, which is stored inline.
+    /// The cached replies, ordered by `seq`. A client that waits for each reply has only one, which is stored inline.
     pub(super) replies: SmallVec<[CachedReply; 1]>,
 }
 

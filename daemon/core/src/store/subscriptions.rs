@@ -12,7 +12,7 @@ use haystack_wire::slot::slot_of;
 const LIFETIME: u64 = 360_000_000;
 /// A subscription is renewed after this many microseconds.
 const RENEW_AFTER: u64 = 60_000_000;
-/// Ended subscriptions are removed when the clock passes a multiple of this.
+/// Expired subscriptions are removed whenever the clock passes a multiple of this many microseconds.
 const SWEEP_PERIOD: u64 = 4_000_000;
 /// Memory of a subscription beside its pattern.
 const OVERHEAD: usize = 96;
@@ -79,7 +79,7 @@ impl<T> ByPattern<T> {
 pub(super) struct Subscription {
     /// The history has every matching change from this position on.
     pub(super) since: LogIndex,
-    /// When it ends, on the partition's clock.
+    /// When the subscription expires, on the partition's clock.
     until: u64,
 }
 
@@ -144,7 +144,8 @@ impl Subscriptions {
         }
     }
 
-    /// The subscriptions of the half that takes the slots from `at` on. Both halves keep the prefixes.
+    /// Splits off the subscriptions for the new group, which takes the slots from `at` on. Both groups keep all prefix
+    /// subscriptions.
     pub(super) fn split(&mut self, at: Slot) -> Self {
         let mut half = self.clone();
         half.retain(|pattern, _| !matches!(pattern, Pattern::Key(key) if slot_of(key) < at));

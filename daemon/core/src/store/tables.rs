@@ -27,7 +27,7 @@ pub(super) enum Table {
 }
 
 impl Table {
-    /// In the order of their numbers in snapshots.
+    /// All tables, in the order in which snapshots number them.
     pub(super) const ALL: [Self; 4] = [Self::Deadlines, Self::Schedule, Self::Locks, Self::History];
 
     /// Bytes that precede the user's key in a row's key.
@@ -66,7 +66,7 @@ impl Store {
         Version { group: self.group, index: LogIndex(self.applied.0 - 1) }
     }
 
-    /// Sets or removes a row of a table, or a record. Returns whether there was one.
+    /// Sets or removes a row of `table`, or a user's record if `table` is `None`. Returns whether it existed before.
     pub(super) fn set_row(&mut self, table: Option<Table>, key: &[u8], value: Option<&[u8]>) -> bool {
         let mut change = Changing {
             table,

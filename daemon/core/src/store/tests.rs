@@ -16,7 +16,7 @@ use haystack_wire::message::client::{Command, Effect, Expect, Outcome, Pair, Req
 use super::*;
 
 const GROUP: GroupId = GroupId(3);
-/// Half of the slots, so that half of the keys are of another group.
+/// The test group owns half of the slots, so half of all keys belong to another group.
 const FIRST: Slot = Slot(4096);
 const LAST: Slot = Slot(12287);
 

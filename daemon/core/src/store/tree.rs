@@ -140,7 +140,7 @@ struct Context {
     bytes: u64,
     /// Whether the change under way made a leaf smaller.
     shrunk: bool,
-    /// How many changes in a row were to the key after the previous one in its leaf, or to the same key.
+    /// The number of consecutive changes that hit the same key as the previous change, or the next key in its leaf.
     sequential_run: u8,
     /// Buffer for compaction, reused.
     scratch: Vec<u8>,
@@ -155,7 +155,7 @@ enum Node {
 /// A node's new right neighbour, and the least key that belongs there.
 type Split = (Box<[u8]>, Node);
 
-/// Keys between which a node's keys lie: from the first, inclusive, to the second, exclusive.
+/// A node's key bounds: the lower one is inclusive, the upper one exclusive.
 type Fences<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl Tree {

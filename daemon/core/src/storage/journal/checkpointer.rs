@@ -24,13 +24,13 @@ use crate::store::{Remains, Store};
 
 /// The pause between pieces, which leaves the processor and the disk to clients.
 const PAUSE: Duration = Duration::from_millis(1);
-/// How many times larger pieces are, without pauses, while something waits for the checkpoint.
+/// An urgent checkpoint is written without pauses, in pieces that are this many times larger.
 const URGENT_FACTOR: usize = 8;
 /// Each attempt adds a base to the log, so retries wait for this fraction of the time that checkpoints have been failing.
 const BACKOFF_DIVISOR: u32 = 16;
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// The state of an overruled replica, on its way into quarantine.
+/// The state of a replica that a forced recovery has superseded, queued to be written to quarantine.
 #[derive(Debug)]
 struct Export {
     stream: u64,
@@ -55,7 +55,7 @@ struct Running {
     source: Source,
     path: String,
     header: Option<CheckpointFrame>,
-    /// `None` once the last piece is handed out.
+    /// The part of the state to write next. `None` once the last piece is handed out.
     next: Option<Part>,
     offset: u64,
     resume_at: Instant,
@@ -66,9 +66,9 @@ pub(super) struct Checkpointer {
     running: Option<Running>,
     exports: VecDeque<Export>,
     remains: Vec<Remains>,
-    /// Replicas that need a batch below this get a new base.
+    /// A replica whose replay starts below this log batch gets a new base, so that older segments can be freed.
     horizon: u64,
-    /// Below this, even an unchanged replica is written again.
+    /// A replica whose replay starts below this log batch gets a new checkpoint file even if it is unchanged.
     refresh_horizon: u64,
     /// When checkpoints began to fail. Cleared when one completes, or when none is due.
     failing_since: Option<Instant>,
@@ -101,12 +101,12 @@ impl Checkpointer {
         }
     }
 
-    /// Frees the log below `batch`.
+    /// Schedules the checkpoints that allow the log below `batch` to be freed.
     pub(super) fn unpin(&mut self, batch: u64) {
         self.horizon = self.horizon.max(batch);
     }
 
-    /// Replaces every file that is older than `batch`.
+    /// Schedules the rewriting of every checkpoint file that is older than `batch`.
     pub(super) fn refresh(&mut self, batch: u64) {
         self.unpin(batch);
         self.refresh_horizon = batch;
@@ -116,7 +116,7 @@ impl Checkpointer {
         self.exports.push_back(Export { stream, view, machine });
     }
 
-    /// The next write, and its size. The previous one must be complete.
+    /// The next checkpoint write and its size. The previous write must be complete.
     pub(super) fn poll_work(
         &mut self,
         now: Instant,
@@ -206,7 +206,7 @@ impl Checkpointer {
         Some(running.path)
     }
 
-    /// The first batch that the checkpoint in progress will need.
+    /// The first log batch that a replay from the checkpoint in progress will need.
     pub(super) fn pin(&self) -> Option<u64> {
         match self.running.as_ref()?.source {
             Source::Replica { pin, .. } => Some(pin),
@@ -261,7 +261,8 @@ impl Checkpointer {
             offset: 0,
             resume_at: now,
         };
-        // An overruled replica may depend on a parent, so it goes first too.
+        // Exports precede checkpoints: a superseded replica may depend on the old checkpoint of the group that it split
+        // from.
         if let Some(Export { view, machine, .. }) = self.exports.front_mut() {
             if !space.fits_checkpoint(machine.store().map_or(0, Store::bytes)) {
                 return None;
@@ -293,7 +294,8 @@ impl Checkpointer {
         Some(running(source, layout::checkpoint(DATA, base), group.began(), snapshot))
     }
 
-    /// The next replica whose checkpoint would free old segments. Unchanged ones only get a new base on their old file.
+    /// The next changed replica whose checkpoint would free old segments. Unchanged replicas that it passes get a new
+    /// base that reuses their checkpoint file.
     fn next_changed(&self, groups: &mut Groups, recorder: &mut Recorder) -> Option<GroupId> {
         let mut from = GroupId::DIRECTORY;
         loop {

@@ -18,7 +18,7 @@ impl Journal {
         self.synced
     }
 
-    /// Whether the disk has what a peer saw this node sync.
+    /// Whether the disk holds everything up to `mark`, a position that a peer saw this node sync.
     pub(crate) fn covers(&self, mark: SyncMark) -> bool {
         mark.boot == self.synced.boot
             || manifest::covers(self.wal.manifest(), mark)
@@ -30,7 +30,7 @@ impl Journal {
         self.wal.manifest().boots.iter().map(|mark| mark.boot).collect()
     }
 
-    /// Gives up the node's id. [`Self::poll_exit`] follows once that is on disk.
+    /// Gives up the node's ID. [`Self::poll_exit`] reports the exit once the revocation is on disk.
     pub(crate) fn revoke(&mut self, reason: Revocation) {
         if !self.is_closed {
             self.wal.manifest_mut().revoked = Some(reason);
@@ -46,7 +46,8 @@ impl Journal {
         }
     }
 
-    /// Stops the node, and keeps the directory from opening: a later start might find the original down, and take its place.
+    /// Stops the node and marks its directory as a copy that must not be opened. A later start might otherwise find the
+    /// original node down and take its place.
     pub(crate) fn mark_as_copy(&mut self, evidence: Evidence) {
         if !self.is_closed {
             self.wal.manifest_mut().inode = 0;

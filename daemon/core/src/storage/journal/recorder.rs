@@ -1,4 +1,4 @@
-//! Builds transactions by comparing each replica with what was logged of it.
+//! Builds log transactions by comparing each replica with its last logged state.
 //!
 //! A replica whose state was replaced is *detached*: its new stream has no committed base. The disk keeps the old stream, and
 //! the replica casts no vote until a checkpoint is committed. That makes the replacement atomic, however large it is.
@@ -30,7 +30,7 @@ pub(crate) struct LoggedVote {
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     pub(super) votes: Vec<LoggedVote>,
-    /// The batches below this are no longer needed.
+    /// Log batches below this number are no longer needed.
     pub(super) floor: u64,
     /// Checkpoint files that are no longer needed.
     pub(super) obsolete: Vec<u64>,
@@ -40,7 +40,7 @@ pub(super) struct Effects {
 struct Replica {
     stream: u64,
     is_detached: bool,
-    /// `None` while the replica is detached and waits for its checkpoint.
+    /// The last logged view and vote. `None` while the replica is detached and waits for its checkpoint.
     logged: Option<(ViewId, Vote)>,
     checkpointed_bytes: u64,
 }
@@ -49,15 +49,17 @@ struct Replica {
 pub(super) struct Recorder {
     catalog: Catalog,
     replicas: GroupMap<Replica>,
-    /// Replicas that are detached, or depend on a parent.
+    /// Replicas that need their own checkpoint: they are detached, or are still replayed from the group that they split
+    /// from.
     baseless: BTreeSet<GroupId>,
     transaction: Vec<u8>,
     votes: Vec<LoggedVote>,
-    /// The transaction will begin in this batch or a later one.
+    /// A lower bound on the number of the open transaction's first batch.
     batch: u64,
-    /// The metadata is complete from this batch on.
+    /// The first log batch that is needed to rebuild the node's metadata.
     metadata_pin: u64,
-    /// The checkpoint files that were committed, and the oldest batch that a base needs, as of the last transaction.
+    /// As of the last transaction: the committed checkpoint files, and (`base_pin`) the oldest log batch that a
+    /// replica's replay needs.
     files: BTreeSet<u64>,
     base_pin: u64,
     bases_changed: bool,
@@ -151,7 +153,7 @@ impl Recorder {
         }
     }
 
-    /// Logs a base, and all that a replica has beyond `snapshot`.
+    /// Logs a new starting point for the replica's replay, followed by its ballots and its entries after `snapshot`.
     pub(super) fn begin(&mut self, group: &mut Group, base: u64, origin: Origin, snapshot: SnapshotId) {
         self.record(group, false);
         let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
@@ -187,7 +189,7 @@ impl Recorder {
         }
     }
 
-    /// Logs and commits a base whose state needs no writing.
+    /// Logs and commits a new starting point for the replica's replay that needs no new checkpoint file.
     pub(super) fn rebase(&mut self, group: &mut Group, origin: Origin) {
         let base = self.catalog.next_number();
         self.begin(group, base, origin, group.position());
@@ -203,7 +205,8 @@ impl Recorder {
         stream.filter(|_| overruled)
     }
 
-    /// Logs the metadata again if it needs a batch below `horizon`.
+    /// Logs the node's metadata again if its last copy starts below batch `horizon`, so that those batches can be
+    /// freed.
     pub(super) fn unpin_metadata(&mut self, horizon: u64) {
         if self.metadata_pin < horizon {
             self.metadata_pin = self.batch;
@@ -220,7 +223,7 @@ impl Recorder {
         self.catalog.apply(self.batch, record);
     }
 
-    /// Ends the transaction. `pin` is the batch of a base that is not committed yet.
+    /// Ends the open transaction. `pin` is the first log batch that the checkpoint in progress needs.
     pub(super) fn seal(&mut self, pin: Option<u64>) -> (Bytes, Effects) {
         if let Some(cut) = self.cut.take() {
             return (self.transaction.drain(..cut).collect(), Effects::default());
@@ -260,7 +263,7 @@ impl Recorder {
         self.catalog.next_number()
     }
 
-    /// Whether a vote is of the replica's present stream.
+    /// Whether a logged vote still counts: its replica has not been replaced or removed since.
     pub(super) fn is_current(&self, vote: &LoggedVote) -> bool {
         self.replicas.get(&vote.group).is_some_and(|replica| replica.stream == vote.stream)
     }
@@ -275,7 +278,7 @@ impl Recorder {
         self.baseless.get(&GroupId::DIRECTORY).or(self.baseless.last()).copied()
     }
 
-    /// The first replica from this group on that needs a batch below `horizon`.
+    /// The first replica, starting at group `from`, whose replay needs a log batch below `horizon`.
     pub(super) fn next_pinning(&self, from: GroupId, horizon: u64) -> Option<(GroupId, Base)> {
         if self.base_pin >= horizon {
             return None;
@@ -300,7 +303,8 @@ impl Recorder {
         });
     }
 
-    /// Writes at least one record, which also truncates the stored log.
+    /// Logs the replica's entries from index `first` on. Always writes a record, since replay truncates the stored log
+    /// at `first`.
     fn push_entries(&mut self, group: &Group, stream: u64, mut first: LogIndex) {
         let log = group.broadcast();
         loop {

@@ -9,14 +9,14 @@ use crate::config::StorageLimits;
 use crate::group::Group;
 use crate::storage::wal::Wal;
 
-/// Segments that are prepared ahead of need.
+/// The number of spare log segments to prepare in advance.
 const SPARES: u64 = 2;
-/// With fewer segments' worth of space beyond the reserve, the log is kept as short as possible.
+/// If the free space beyond the reserve is less than this many segments, the log is kept as short as possible.
 const TIGHT_SEGMENTS: u64 = 6;
 /// With fewer segments' worth of space than this, writes that add data are refused.
 const LOW_SEGMENTS: u64 = 2;
-/// After a failed overwrite, the disk counts as full until it has room for this many. That is more than deleting the spares
-/// frees, and no more than a healthy disk has.
+/// After a failed overwrite, the disk counts as full until it has room for this many segments. That is more than
+/// deleting the spares frees, and no more than a healthy disk has.
 const RESUME_SEGMENTS: u64 = SPARES + 1;
 
 #[derive(Debug)]
@@ -53,7 +53,8 @@ impl Space {
         }
     }
 
-    /// Takes each replica with its size at its last checkpoint, and the size of the states that wait to be exported.
+    /// Recomputes the budgets. `groups` pairs each replica with its size at its last checkpoint, and `exports` is the
+    /// size of the states that wait to be exported.
     pub(super) fn measure<'a>(&mut self, groups: impl Iterator<Item = (&'a Group, u64)>, exports: u64) {
         let (mut total, mut growth, mut replaced) = (0, exports, 0);
         for (group, checkpointed) in groups {
@@ -94,7 +95,7 @@ impl Space {
         !self.backs_off
     }
 
-    /// A full disk leaves the rest of the current segment to elections and checkpoints.
+    /// Updates the disk's state. A full disk reserves the rest of the current segment for elections and checkpoints.
     pub(super) fn review(&mut self, wal: &Wal) {
         self.is_rationed &=
             self.is_blocked || !self.affords(RESUME_SEGMENTS.saturating_sub(wal.spares()).max(1));
@@ -137,7 +138,8 @@ impl Space {
         !self.backs_off && !self.is_blocked && self.free.is_none_or(|free| free >= bytes)
     }
 
-    /// Committing a checkpoint needs the log, so the last segment may come out of the reserve.
+    /// Whether to create another spare segment. The last one may use the reserved space, because committing a
+    /// checkpoint needs room in the log.
     pub(super) fn wants_spare(&self, wal: &Wal) -> bool {
         let is_urgent = wal.spares() == 0 && wal.room() <= self.segment / 4;
         !self.backs_off

@@ -10,7 +10,8 @@ use crate::storage::disk::{Disk, Error};
 use crate::storage::layout;
 use crate::storage::scan::{find_extents, read_segment};
 
-/// Lists the unbroken sequence of batches that ends with the newest one. The node's id is unknown, and left zero.
+/// Builds a manifest for the unbroken sequence of batches that ends with the newest one. The node's ID is unknown, and
+/// left zero.
 pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Result<Option<Manifest>, Error> {
     let (mut found, mut bytes, mut segment_bytes) = (Vec::new(), Vec::new(), 0);
     let names = disk.list(dir).map_err(Error::reading(dir))?;

@@ -16,13 +16,13 @@ use crate::store::{Admission, Pending, RECORD_OVERHEAD, REPLY_OVERHEAD, Store};
 
 /// Maximum keys of a partition that transactions lock at once, give or take those in flight.
 const LOCKS_MAX: u64 = 16 * 1024;
-/// A Finish holds a decision's updates, and keys without one.
+/// The maximum size of a `Finish` call: a transaction's updates, plus the keys that it unlocks unchanged.
 const FINISH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 128 * 1024;
-/// Bytes of a result beside its value.
+/// Bytes of an operation's result, excluding its value.
 const RESULT_OVERHEAD: u64 = 24;
 /// A full partition still remembers a reply of this size, so that locks can be released and keys deleted.
 const SMALL_REPLY_BYTES: u64 = 256;
-/// The longest decimal of a counter.
+/// The longest value that a counter can have, in decimal.
 const NUMBER: &[u8; 20] = b"-9223372036854775808";
 
 /// Bytes of the rows that give a key a deadline, or a lock.
@@ -54,7 +54,7 @@ impl Store {
                 self.check_growth(growth.into(), pending)?;
                 u64::from(growth) + keys.iter().map(|wanted| row_bytes(&wanted.key)).sum::<u64>()
             }
-            // A decided transaction is applied whatever the limits.
+            // A decided transaction must be applied, so no size or memory limit refuses it here.
             Call::Finish { updates, unchanged, .. } => {
                 self.owns_all(updates.iter().map(|update| &update.key).chain(&unchanged))?;
                 bytes.len() as u64
@@ -134,7 +134,8 @@ impl Store {
         }
         let pins = pins.min(TRANSACTION_BYTES_MAX as u64);
         let large_reply = if pins > SMALL_REPLY_BYTES { pins } else { 0 };
-        // The oldest operation is exempt: the replies of later ones cannot be acknowledged before it has its own.
+        // The session's oldest operation is exempt from the reply limit: the client cannot acknowledge later replies
+        // before it has this one.
         if pins + touched > SMALL_REPLY_BYTES && seq != ack_below {
             self.check_pins(&Request { session, id, ack_below, slot }, pins + touched, pending)?;
         }

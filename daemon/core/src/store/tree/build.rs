@@ -11,7 +11,7 @@ use super::{Contents, Context, Node, Shape, Tree, common};
 /// A node with its lower key bound; `None` for the first node.
 type Placed = (Option<Box<[u8]>>, Node);
 
-/// The records between two keys.
+/// The leaves being built for one key range.
 #[derive(Debug)]
 pub(in crate::store) struct Run {
     home: GroupId,
@@ -30,7 +30,7 @@ pub(in crate::store) struct Run {
 pub(in crate::store) struct Disorder;
 
 impl Run {
-    /// Takes records from the key `low` on, or from the start of the map.
+    /// Starts a run at the key `low`, or at the start of the key space if `None`.
     pub(in crate::store) fn new(home: GroupId, low: Option<&[u8]>) -> Self {
         Self::with_shape(home, Shape::DEFAULT, low)
     }

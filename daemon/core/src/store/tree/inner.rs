@@ -22,7 +22,7 @@ fn head(key: &[u8], skip: usize) -> u128 {
 pub(super) struct Inner {
     /// Length of the prefix that all separators and all keys in this node's range share. Heads skip it.
     prefix: usize,
-    /// At the tree's edges a key may lack the common prefix, so it is first compared with this copy.
+    /// A copy of the common prefix. At the tree's edges a key may lack that prefix, so a search compares it first.
     guard: Option<Box<[u8]>>,
     /// Sixteen bytes of each separator after the prefix. Sequential keys differ late, and reading a separator misses
     /// the cache.
@@ -176,7 +176,8 @@ impl Inner {
         Some((separator, Node::Inner(Box::new(right))))
     }
 
-    /// Merges repeatedly, since a small sibling may never be written to again.
+    /// Merges child `at` with its siblings for as long as it is small, since a small sibling may never be written to
+    /// again.
     fn merge_while_small(&mut self, mut at: usize, fences: Fences<'_>, context: &Context) {
         while self.children.get(at).is_some_and(|child| child.small(context.shape))
             && let Some(merged) = self.merge(at, fences, context)

@@ -87,7 +87,7 @@ impl Leaf {
         prefetch(&self.buffer[..self.start()]);
     }
 
-    /// Starts loading the probable record of `key`, or the place for a new one.
+    /// Prefetches the record that probably holds `key`, or the space where a new record would go.
     pub(super) fn prefetch_record(&self, key: &[u8], value_len: usize) {
         let heads = self.buffer[..self.len() * HEAD].as_chunks::<HEAD>().0;
         let (low, high) = below(heads, |bytes| u32::from_le_bytes(*bytes), &head(key, self.prefix.into()));

@@ -43,7 +43,7 @@ impl Tree {
 }
 
 impl Lookup<'_> {
-    /// Loads the records of these lookups into the cache. They may be in different stores.
+    /// Loads the records of these lookups into the CPU cache. The lookups may be for different stores.
     pub fn prefetch_all(mut lookups: impl Iterator<Item = Self>) {
         let mut running = SmallVec::<[Self; INTERLEAVED]>::new();
         loop {
