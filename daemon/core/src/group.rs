@@ -79,7 +79,7 @@ pub struct Group {
     audit: Audit,
     /// `None` unless a backup has used this replica recently.
     backups: Option<Box<Backups>>,
-    /// Groups that were split off, until the node takes them.
+    /// The first views and states of split-off groups, queued until the node creates their replicas.
     children: VecDeque<(ViewStart, Store)>,
     /// The first map to propose. Set only in the directory, until a map is decided.
     initial_map: Option<Box<(PartitionMap, ClusterMode)>>,
@@ -286,7 +286,7 @@ impl Group {
         self.transfer.next_puller()
     }
 
-    /// Whether [`Self::take_piece`] has something to do.
+    /// Whether [`Self::take_piece`] has a snapshot piece to restore or a replaced state to free.
     pub fn has_pieces(&self) -> bool {
         self.transfer.has_work()
     }
@@ -309,12 +309,12 @@ impl Group {
         self.backups.as_mut().map_or(0, |backups| backups.take_growth(self.replica.store()))
     }
 
-    /// When [`Self::reclaim`] has something to free.
+    /// When [`Self::reclaim`] next has expired keys or outdated watch changes to free.
     pub fn reclaim_deadline(&self) -> Option<Instant> {
         self.clock.reclaim_deadline(&self.replica)
     }
 
-    /// Whether this replica follows the current leader, and has all that the others are known to have decided.
+    /// Whether this replica follows the current leader, and has every entry that its peers are known to have decided.
     pub fn is_current(&self) -> bool {
         let Vote { accepted_round, len, .. } = self.replica.broadcast.vote();
         self.leader() == Some(accepted_round)
@@ -365,28 +365,30 @@ impl Group {
         self.replicas().iter().chain(self.learners()).copied()
     }
 
-    /// Limits the next command. `None` means that any write fits.
+    /// Limits how many bytes the next command may add to the store. `None` means that any write fits.
     pub const fn set_headroom(&mut self, headroom: Option<Headroom>) {
         self.requests.set_headroom(headroom);
     }
 
-    /// Starts loading the memory that the replica points to. The replica itself should be cached by now.
+    /// Prefetches the replica's heap data into the CPU cache. The struct itself should be cached by now.
     pub(crate) fn prefetch_parts(&self) {
         haystack_wire::cache::prefetch(self.replicas());
         self.replica.broadcast.prefetch();
     }
 
-    /// The lookups that follow if a follower has accepted the log up to `len`, unless they are a long batch.
+    /// The key lookups to prefetch when a follower has accepted the log up to `len`. Empty for a long batch, which the
+    /// replica prefetches itself.
     pub(crate) fn accepted_lookups(&self, len: LogIndex) -> impl Iterator<Item = Lookup<'_>> {
         prefetch::accepted_lookups(&self.replica, len)
     }
 
-    /// The lookups that follow if the current read round is confirmed, unless they are a long batch.
+    /// The key lookups to prefetch when the current read round is confirmed. Empty for a long batch, which the replica
+    /// prefetches itself.
     pub(crate) fn confirmed_lookups(&self) -> impl Iterator<Item = Lookup<'_>> {
         prefetch::confirmed_lookups(&self.replica, self.requests.reads_in_round())
     }
 
-    /// How many transactions hold locks here beyond their time, as far as this leader knows.
+    /// How many transactions hold locks in this partition past their timeout, as far as this leader knows.
     pub fn overdue_transactions(&self) -> usize {
         self.resolver.overdue_transactions(&self.replica)
     }

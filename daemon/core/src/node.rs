@@ -195,7 +195,7 @@ impl Node {
         self.control.poll_persist()
     }
 
-    /// The next disk job of a durable node. Everything that has changed since the previous write to the log shares the next.
+    /// The next disk job of a durable node. All changes since the previous log write are batched into the next one.
     pub fn poll_disk(&mut self, now: Instant) -> Option<Job> {
         self.flush_groups(now);
         self.worker.poll_disk(now)
@@ -400,7 +400,7 @@ impl Node {
         }
     }
 
-    /// A client's link delivers either one message or a batch of requests.
+    /// Handles a delivery on a client's link: either one message or a batch of requests.
     fn on_client_bytes(&mut self, now: Instant, link: LinkId, rights: Rights, bytes: &Bytes) {
         let is_batch = batch::is_batch(bytes);
         if is_batch && !self.router.admits_batch(bytes.len()) {
@@ -480,7 +480,7 @@ impl Node {
         }
     }
 
-    /// A peer's link delivers either one message or a batch.
+    /// Handles a delivery on a peer's link: either one message or a batch.
     fn on_peer_bytes(&mut self, now: Instant, link: LinkId, from: NodeId, bytes: &Bytes) {
         let mut messages = std::mem::take(&mut self.batch);
         if batch::read_into(bytes, &mut messages).is_err() {

@@ -19,25 +19,27 @@ use super::transfer::Transfer;
 use crate::mutation::mutated;
 use crate::store::Store;
 
-/// Most attempts that a replica keeps. Another one replaces an ended attempt, or else is refused.
+/// The maximum number of backup attempts that a replica tracks. A further attempt replaces an ended one, or else is
+/// refused.
 const ATTEMPTS_MAX: usize = 16;
-/// After a hold, writes run undisturbed for this many times its length, so backups delay them at most a fifth of the
-/// time.
+/// After a backup has paused writes, they run undisturbed for this many times the length of the pause. Backups thus
+/// block writes at most a fifth of the time.
 const REST_FACTOR: u32 = 4;
-/// Probes are refused while more than this remains of the cool-down, since the hold would be cut short.
+/// A backup's probe is refused while more than this remains of the cool-down, since its hold would be cut short.
 const REST_OWED_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// The state is frozen, and the leader decides no entries.
     Holding,
-    /// The hold ran out. The release still succeeds if nothing was decided since.
+    /// The hold timed out. The client's release still succeeds if no entry has been decided since the freeze.
     Expired,
-    /// This leader had decided nothing more when the release arrived.
+    /// The client released the hold, and this leader had decided no entry since the freeze.
     Released,
-    /// The leadership ended. Pages are still served, but no release is confirmed.
+    /// This replica lost its leadership. It still serves the frozen pages, but confirms no release.
     Deposed,
-    /// Remembered so that the client learns the reason, and a late copy of its `Hold` delays nobody.
+    /// The attempt is over. It is kept so that the client learns the reason, and a late duplicate of its `Hold` pauses
+    /// no writes.
     Ended(Loss),
 }
 
@@ -88,7 +90,7 @@ impl Backups {
         self.attempts.iter_mut().find(|attempt| attempt.id == id)
     }
 
-    /// Ends the hold if it has run out or nobody needs it, and returns whether it did.
+    /// Ends the hold if it has timed out or no backup attempt needs it. Returns whether it ended.
     pub(super) fn end_hold(&mut self, now: Instant) -> bool {
         let is_over = self.hold_deadline().is_some_and(|at| at <= now);
         let mut holders =
@@ -178,7 +180,7 @@ impl Backups {
         index: LogIndex,
     ) -> Action {
         let id = request.backup;
-        // After a restart, a late copy of the `Hold` may have frozen another state under the same number.
+        // After a restart, a late duplicate of the `Hold` may have frozen another state under the same backup ID.
         let attempt = self.find(id).filter(|attempt| attempt.index == index);
         let (Some(attempt), Machine::Data(store)) = (attempt, &mut cx.replica.machine) else {
             return SOURCE_LOST;
@@ -247,7 +249,7 @@ impl Backups {
     }
 }
 
-/// What to do about a request.
+/// How the group responds to a backup request.
 pub(super) enum Action {
     Reply(BackupReply),
     /// Answer `Done` once a read round has confirmed this leader.
@@ -258,7 +260,7 @@ pub(super) enum Action {
 
 const SOURCE_LOST: Action = Action::Reply(BackupReply::Lost(Loss::Source));
 
-/// Checks that the applied state has everything that was decided for exactly these slots, unless there is a newer leader.
+/// Checks that this leader owns exactly `slots` and has applied every decided entry. It cannot rule out a newer leader.
 fn check_current(replica: &Replica, slots: SlotRange) -> Result<(), Refusal> {
     replica
         .store()

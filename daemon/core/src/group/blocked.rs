@@ -1,4 +1,5 @@
-//! Requests that wait at the leader for a locked key or for a tick. None has had any effect, so each can still be refused.
+//! Requests that wait at the leader for a key to be unlocked, or for a tick (a log entry that advances the partition's
+//! clock). None has had any effect, so each can still be refused.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,7 +22,7 @@ const TICK_WAIT_MAX: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// Most requests that wait in one group. Each is checked after every batch of entries.
 const WAITERS_MAX: usize = 1024;
-/// Most bytes of those requests.
+/// The maximum total bytes of one group's waiting requests.
 const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
@@ -36,7 +37,7 @@ pub(super) struct Waiter {
     pub(super) reply_to: ReplyTo,
     pub(super) id: u64,
     pub(super) work: Work,
-    /// `None` if it is to be tried again at once.
+    /// What the request waits for. `None` if it is to be retried at once.
     pub(super) obstacle: Option<Obstacle>,
 }
 
@@ -58,9 +59,9 @@ impl Waiter {
 pub(super) struct Blocked {
     waiters: VecDeque<Waiter>,
     bytes: usize,
-    /// The earliest of their deadlines.
+    /// The earliest deadline of the waiting requests.
     deadline: Option<Instant>,
-    /// The applied index when they were last checked.
+    /// The applied index when the waiting requests were last checked.
     checked: LogIndex,
 }
 
@@ -80,7 +81,7 @@ impl Blocked {
         std::mem::take(&mut self.waiters)
     }
 
-    /// Lets a request wait, or refuses it if too many do.
+    /// Queues a blocked request, or refuses it if the queue is full.
     pub(super) fn block(&mut self, cx: &mut Context<'_>, waiter: Waiter) {
         let is_full = self.waiters.len() >= WAITERS_MAX || self.bytes + waiter.bytes() > BYTES_MAX;
         let lacks_tick = matches!(waiter.obstacle, Some(Obstacle::Clock(time)) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
@@ -131,7 +132,7 @@ impl Blocked {
     /// Serves a confirmed read, or queues it. One that had to wait needs no new round, since any later decided state is as linearizable.
     pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
         let Read { reply_to, id, target } = read;
-        // Once the view is over, others may write in the next one.
+        // Once the view has ended, the next view may accept writes, so this store may be stale.
         let store =
             cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
         match store.and_then(|store| evaluate(store, &target, cx.replica.broadcast.applied(), time)) {

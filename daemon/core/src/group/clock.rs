@@ -13,9 +13,11 @@ use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
 use crate::store::Store;
 
-/// The clock loses one part in this many, since a host's clock may run 500 ppm fast: the most that NTP adjusts it by.
+/// The partition's clock runs slow by one part in this many, since a host's clock may run 500 ppm fast: the most that
+/// NTP adjusts it by.
 const DRIFT_DIVISOR: u64 = 2000;
-/// A leader stamps an entry at least this often while time matters, which bounds the time that a restart loses.
+/// While any state depends on the clock, a leader appends a time stamp at least this often. This bounds the time that a
+/// restart loses.
 const TICK_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -31,13 +33,13 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    /// Continues from a state that was reached at or before `now`.
+    /// Starts the estimate from the store's clock, which must have reached its value at or before `now`.
     pub(super) fn new(now: Instant, store: Option<&Store>) -> Self {
         let base = store.map_or(0, Store::clock);
         Self { base, at: now, stamped: 0, tick_end: LogIndex::ZERO, next_tick: now }
     }
 
-    /// Forgets this leader's entries, which may never be decided.
+    /// Forgets the time stamps and ticks that this replica appended as leader, since they may never be decided.
     pub(super) const fn handle_role_change(&mut self) {
         (self.stamped, self.tick_end) = (0, LogIndex::ZERO);
     }
@@ -47,18 +49,19 @@ impl Clock {
         (self.base + elapsed - elapsed.div_ceil(DRIFT_DIVISOR)).max(1)
     }
 
-    /// An instant at which the clock has reached `time`.
+    /// A local instant by which the partition's clock will have reached `time`.
     fn instant_of(&self, time: u64) -> Instant {
         let ahead = time.saturating_sub(self.base);
         self.at + Duration::from_micros(ahead.saturating_add(ahead / (DRIFT_DIVISOR - 1) + 2))
     }
 
-    /// The partition's clock, in microseconds, as a settled leader knows it.
+    /// The partition's clock in microseconds. Valid on a leader that has applied all entries of earlier leaders.
     pub(super) fn time(&self, now: Instant, replica: &Replica) -> u64 {
         if mutated!(replica, ClockFromUptime) { now.as_nanos() / 1000 + 1 } else { self.estimate(now) }
     }
 
-    /// The stamped entry at `index` was applied. A leader's own stamps are skipped: each would cost its clock a round trip.
+    /// Resets the estimate to the time stamp just applied at `index`. A leader skips its own stamps, since each would
+    /// set its clock back by a round trip.
     pub(super) fn handle_stamp_applied(&mut self, now: Instant, replica: &Replica, index: LogIndex) {
         if replica.broadcast.read_floor().is_none_or(|floor| index < floor) {
             *self = Self::new(now, replica.store());
@@ -92,12 +95,13 @@ impl Clock {
         self.propose_stamped(now, replica, &encode_whole(call)).ok()
     }
 
-    /// Makes sure that a stamp of at least `time` is on its way. Returns false if the log has no room for it.
+    /// Appends a tick unless this leader has already appended a stamp of at least `time`. Returns false if the log is
+    /// full.
     pub(super) fn advance_clock_to(&mut self, now: Instant, replica: &mut Replica, time: u64) -> bool {
         self.stamped >= time || self.propose_call(now, replica, &Call::Tick { free: 0 }).is_some()
     }
 
-    /// Frees watch history for data, when memory is short. Returns whether some is about to be freed.
+    /// Proposes to trim the watch history when memory is short. Returns whether some of it is about to be freed.
     pub(super) fn trim_history(&mut self, now: Instant, replica: &mut Replica) -> bool {
         if !replica.timed_store().is_some_and(Store::can_trim_history) {
             return false;

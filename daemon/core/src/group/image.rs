@@ -14,25 +14,26 @@ use crate::store::Store;
 /// The part of a replica that survives a restart.
 #[derive(Debug)]
 pub struct Image {
-    /// Its view.
+    /// The replica's current view.
     pub view: ViewStart,
-    /// Its ballots and log.
+    /// The replica's ballots and log entries.
     pub log: StoredLog,
-    /// Its applied state.
+    /// The replica's applied state.
     pub machine: Machine,
     /// The size that the state had in its checkpoint, or 0 without one.
     pub checkpointed_bytes: u64,
 }
 
 impl Image {
-    /// Applies the undecided entries too. The result is only fit for salvage.
+    /// Applies all entries, including undecided ones. The result must only be used to salvage data.
     pub fn apply_all(&mut self) {
         self.log.decide(self.log.vote().len);
         self.apply(0, |_, _| {});
     }
 
-    /// Applies the decided entries, keeping a weight of `tail` of them, and passes the groups that they split off to `split`.
-    /// An unknown command and the current view's stop-sign are left to the running replica.
+    /// Applies the decided entries, and passes the groups that they split off to `split`. The newest entries stay in
+    /// the log, up to a size of `tail`. An unknown command and the current view's stop-sign are left to the running
+    /// replica.
     pub fn apply(&mut self, tail: u64, mut split: impl FnMut(GroupId, Store)) {
         self.log.apply(tail, |index, entry| match (entry.kind, &mut self.machine) {
             (EntryKind::Command, Machine::Data(store)) => {

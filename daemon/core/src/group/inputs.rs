@@ -94,7 +94,7 @@ impl Group {
         }
         match (self.replica.broadcast.role(), &request.body) {
             (Role::Leader { ready: true, .. }, _) => {}
-            // A frozen state outlasts the leadership.
+            // Handle backup requests in any role: a former leader still serves the state that it froze.
             (_, RequestBody::Command(bytes)) if BackupRequest::matches(bytes) => {
                 return self.on_backup(now, reply_to, id, bytes, sink);
             }
@@ -257,7 +257,7 @@ impl Group {
         }
     }
 
-    /// Handles the leader's request, or a voter's digest. The latter may arrive first.
+    /// Handles an audit message: the leader's request to compare digests, or a voter's digest, which may arrive first.
     pub fn on_audit(
         &mut self,
         from: NodeId,
@@ -271,7 +271,8 @@ impl Group {
         }
     }
 
-    /// Called once per loop iteration, so that all proposals share one Accept and all reads share one round.
+    /// Sends the pending proposals and starts a read round. Called once per loop iteration, so that all proposals share
+    /// one Accept and all reads share one round.
     pub fn flush(&mut self, now: Instant, sink: &mut Sink) {
         if self.reconfiguration.change_view(now, &mut self.replica, &self.transfer, sink)
             && let Some((next, successor)) = close(&self.replica, sink)

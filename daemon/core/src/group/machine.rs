@@ -21,7 +21,7 @@ pub enum Machine {
     Directory {
         /// The directory's state.
         machine: DirectoryMachine,
-        /// A frozen copy that others may fetch.
+        /// An encoded snapshot that other replicas may fetch.
         frozen: Option<(FrozenId, Bytes)>,
     },
     /// A partition.
@@ -32,7 +32,7 @@ pub enum Machine {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) group: GroupId,
-    /// None for the directory.
+    /// The partition's slots. `None` for the directory.
     pub(crate) slots: Option<SlotRange>,
     /// The limits of a partition's store.
     pub(crate) limits: Limits,

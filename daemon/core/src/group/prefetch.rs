@@ -11,7 +11,7 @@ use super::reads::{Read, Target};
 use super::replica::Replica;
 use crate::store::Lookup;
 
-/// The longest batch that a leader leaves to the worker.
+/// The longest batch of lookups that the worker prefetches for a leader. The leader prefetches longer ones itself.
 const SHORT: usize = 8;
 /// Entries that are prefetched before the first of them is applied. Their memory must fit the first-level cache.
 const ENTRIES_AHEAD: u64 = 16;
@@ -28,7 +28,8 @@ pub(super) fn confirmed_lookups<'a>(
     read_lookups(replica, reads.iter().take(if reads.len() <= SHORT { SHORT } else { 0 }))
 }
 
-/// Prefetches for some of the decided entries from `first` to `end`, and returns where these end.
+/// Prefetches the keys of the next few decided entries in `first..end`, and returns the index after the last one
+/// covered.
 pub(super) fn prefetch_entries(replica: &Replica, first: LogIndex, end: LogIndex) -> LogIndex {
     let end = end.min(first + ENTRIES_AHEAD);
     if end - first > if replica.leads() { SHORT as u64 } else { 1 } {
@@ -37,7 +38,7 @@ pub(super) fn prefetch_entries(replica: &Replica, first: LogIndex, end: LogIndex
     end
 }
 
-/// Prefetches for confirmed reads, if they are a long batch.
+/// Prefetches the keys of confirmed reads, unless the batch is short enough for the worker to do so.
 pub(super) fn prefetch_reads<'a>(replica: &'a Replica, reads: impl ExactSizeIterator<Item = &'a Read>) {
     if reads.len() > SHORT {
         Lookup::prefetch_all(read_lookups(replica, reads));

@@ -1,4 +1,4 @@
-//! A leader's client commands between admission and apply, and the sessions that it has seen at work.
+//! A leader's client commands between admission and apply, and its tracking of idle sessions.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::store::{Activity, Admission, Pending, Store};
 
 /// How often a leader looks for idle sessions.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
-/// Sessions checked each time: tens of microseconds of work, and all 100,000 within two minutes.
+/// Sessions checked for idleness per period: tens of microseconds of work, and all 100,000 within two minutes.
 const EXPIRY_BUDGET: usize = 1_000;
 
 /// An appended command whose client waits for the outcome.
@@ -25,7 +25,7 @@ pub(super) struct Proposal {
 
 #[derive(Debug)]
 pub(super) struct Proposals {
-    /// In log order.
+    /// The proposals that are not applied yet, in log order.
     queue: VecDeque<Proposal>,
     /// The resources that `queue` has reserved, entry for entry.
     reserved: Pending,

@@ -29,7 +29,7 @@ pub(super) enum Target {
     Get(Bytes),
     /// Several keys.
     Items(Vec<Wanted>),
-    /// Several keys, with evidence of removals.
+    /// Several keys, with a log position for each absent key since which it has not been set.
     Observe(Vec<Wanted>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
@@ -39,7 +39,7 @@ pub(super) enum Target {
     Page {
         /// Must equal the group's slot range exactly.
         slots: SlotRange,
-        /// After this key.
+        /// The page starts after this key.
         after: Option<Bytes>,
         /// Approximate page size in bytes.
         limit: u32,
@@ -91,9 +91,9 @@ struct Round {
 /// The reads of one group at its leader.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// Arrived after the current round began.
+    /// Reads that arrived after the current round began, and need the next one.
     waiting: VecDeque<Read>,
-    /// Covered by the current round.
+    /// Reads that the current round will confirm.
     asked: VecDeque<Read>,
     /// Bytes charged for `waiting` and `asked` together.
     bytes: usize,
@@ -152,7 +152,7 @@ impl Reads {
         self.round = Some(Round { nonce, at });
     }
 
-    /// The round is confirmed: its reads may be served.
+    /// Takes the reads that may be served now that a majority has answered the heartbeat with this nonce.
     pub(super) fn confirmed(&mut self, nonce: u64) -> Option<Asked> {
         let round = self.round.take_if(|round| round.nonce == nonce)?;
         let reads = core::mem::take(&mut self.asked);

@@ -33,12 +33,12 @@ const LEARNER_ASK_PERIOD: Duration = Duration::from_secs(1);
 /// A proposal expires unless the coordinator repeats it within this time. It does so five times a second, and electing a new
 /// coordinator takes less than this.
 const PROPOSAL_TTL: Duration = Duration::from_secs(5);
-/// A learner is close enough if it lacks at most this much of the log. Writes pause until it has the rest, so this is what a
-/// link carries in a few milliseconds.
+/// A learner counts as caught up if it lacks at most this many bytes of the log. Writes pause until it has the rest, so
+/// this is what a link carries in a few milliseconds.
 const LAG_BYTES_MAX: u64 = 256 << 10;
 /// A learner also counts as caught up if it has all entries decided this long ago, which allows for high latency.
 const LAG_MAX: Duration = Duration::from_millis(100);
-/// Only replicas heard from this recently count. The view could not be closed without them.
+/// A replica counts as caught up only if it was heard from this recently, since closing the view depends on it.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
 /// A group's view and slots, as the map records them.
@@ -51,7 +51,7 @@ pub(super) struct Placement {
 
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
-    /// Only on the leader.
+    /// The view change that the coordinator has proposed. Set only on the leader.
     proposed: Option<Proposed>,
     /// The split that this replica is preparing.
     split: Option<Division>,
@@ -67,7 +67,8 @@ struct Proposed {
     change: Change,
     renewed: Instant,
     pace: Pace,
-    /// The size of the state when the first copy began. Later writes must not look like progress.
+    /// The state's size when the first learner began to copy it. It is fixed so that later writes do not look like
+    /// progress.
     size: u64,
 }
 
@@ -165,7 +166,8 @@ impl Reconfiguration {
         self.reported.filter(|_| self.proposed.is_some() || self.reported != self.mapped)
     }
 
-    /// The progress of the copies, from the bytes sent to each learner. `None` stands for a complete copy.
+    /// The learners' progress in copying the state, from the bytes sent to each. `None` in `sent` stands for a complete
+    /// copy.
     fn progress(&mut self, stored: u64, sent: &[Option<u64>]) -> Option<Progress> {
         let Proposed { change, size, .. } = self.proposed.as_mut()?;
         let copied = sent.iter().map(|bytes| bytes.map_or(*size, |bytes| bytes.min(*size))).sum();
@@ -279,7 +281,7 @@ impl Reconfiguration {
         }));
     }
 
-    /// When a learner acts on its leader's silence.
+    /// When a learner that hears nothing from its leader asks for the next view or retires.
     fn learner_deadline(&self, replica: &Replica) -> Option<Instant> {
         match (replica.votes(), replica.broadcast.stopped()) {
             (true, _) => None,

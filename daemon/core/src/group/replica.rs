@@ -220,7 +220,8 @@ impl Replica {
         Some((stop, decode_whole(&entry.body, "stop-sign").ok()?))
     }
 
-    /// Whether this replica leads, and has applied every entry of its predecessors. Only then does it know the last stamp.
+    /// Whether this replica leads, and has applied every entry of earlier leaders. Only then does it know the
+    /// partition's latest time stamp.
     pub(super) fn is_settled(&self) -> bool {
         self.broadcast.read_floor().is_some_and(|floor| self.broadcast.applied() >= floor)
     }
@@ -257,7 +258,7 @@ impl Replica {
         self.broadcast.set_backlog(backlog);
     }
 
-    /// The store, if this replica must keep its clock going.
+    /// The store, if this replica is the leader that must advance the partition's clock.
     pub(super) fn timed_store(&self) -> Option<&Store> {
         self.store().filter(|store| store.is_timed() && self.is_settled() && !self.broadcast.stopped())
     }
@@ -341,7 +342,7 @@ impl Replica {
         self.election.as_mut()?.poll_output()
     }
 
-    /// Returns the nonce of a read round if the output confirms one.
+    /// Handles an output of the election. Returns the nonce of a read round if the output confirms one.
     #[inline]
     pub(super) fn on_election(
         &mut self,
@@ -404,7 +405,8 @@ impl Replica {
         true
     }
 
-    /// Leaders append only commands that they can decode, so this one is from a newer release. Skipping it would diverge.
+    /// Halts the replica at a command that it cannot decode. Leaders append only valid commands, so it is from a newer
+    /// release, and skipping it would make the state diverge.
     pub(super) fn halt(&mut self, now: Instant, index: LogIndex, sink: &mut Sink) {
         (self.halted, self.may_lead) = (true, false);
         self.broadcast.step_down(now);

@@ -29,7 +29,7 @@ use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
 use crate::store::{Admission, Admitted, Limits, Obstacle};
 
-/// Whether a key with these rights may make the request.
+/// Whether a client with these rights may make the request.
 pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
     match &request.body {
         RequestBody::Command(bytes) => match Kind::of(bytes) {
@@ -41,7 +41,7 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
     }
 }
 
-/// Whether a call reads, apart from what any conditional write or counter reveals.
+/// Whether a call returns stored data, beyond what any conditional write or counter reveals.
 fn returns_values(call: &Bytes) -> bool {
     match decode_whole(call, "call") {
         Ok(Call::Execute { transaction, .. }) => transaction.ops().any(|op| op.action.is_read()),
@@ -55,9 +55,10 @@ fn returns_values(call: &Bytes) -> bool {
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Headroom {
-    /// Ignoring writes in flight. A larger write is refused as `Full`.
+    /// The free bytes, ignoring writes in flight. A larger write is refused as `Full`.
     pub total: i64,
-    /// Allowing for writes in flight. A larger write is refused as `Overloaded`, which clients retry.
+    /// The free bytes after allowing for writes in flight. A larger write is refused as `Overloaded`, which clients
+    /// retry.
     pub available: i64,
 }
 

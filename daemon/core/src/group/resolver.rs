@@ -31,7 +31,8 @@ pub(super) struct Resolver {
     last_session: Option<SessionId>,
     /// The overdue transactions and their keys, as of the last round.
     overdue: BTreeMap<TransactionId, Vec<Bytes>>,
-    /// Idle sessions with decisions, and the sequence numbers and slots whose updates are confirmed.
+    /// For each idle session with undelivered transaction updates, the (sequence number, slot) pairs whose delivery is
+    /// confirmed.
     deliveries: BTreeMap<SessionId, BTreeSet<(u64, Slot)>>,
 }
 
@@ -40,7 +41,8 @@ fn after<T>(last: Option<T>) -> (Bound<T>, Bound<T>) {
 }
 
 impl Resolver {
-    /// These sessions are idle. Those with decisions do not expire until their updates are delivered.
+    /// Starts delivering the transaction updates of these idle sessions. A session cannot expire until its updates are
+    /// delivered.
     pub(super) fn handle_idle(&mut self, store: &Store, sessions: &[SessionId]) {
         for session in sessions.iter().filter(|session| store.undelivered(**session).next().is_some()) {
             self.deliveries.entry(*session).or_default();
@@ -57,7 +59,8 @@ impl Resolver {
         ids.into_iter().map(|id| (id.home, Call::Recover { id })).collect()
     }
 
-    /// The unconfirmed updates of idle sessions, and the sessions that have none left. A call covers one slot, which no split divides.
+    /// The calls that deliver idle sessions' unconfirmed updates, and the sessions with nothing left to deliver. Each
+    /// call covers one slot, so it has a single recipient even after a split.
     fn deliveries(&mut self, store: &Store) -> (Vec<(Slot, Call)>, Vec<SessionId>) {
         let (mut calls, mut delivered) = (Vec::new(), Vec::new());
         for (session, confirmed) in self.deliveries.range(after(self.last_session.take())) {

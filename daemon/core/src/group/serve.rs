@@ -23,7 +23,7 @@ impl From<Refusal> for Unserved {
     }
 }
 
-/// Checks that a key can be read at `time`. A key of another group is not absent: only that group knows.
+/// Checks that a key can be read at `time`. A key of another group is refused instead of being reported as absent.
 fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
     store.owned_slot(key)?;
     store.obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))

@@ -16,7 +16,7 @@ use crate::directory::machine::Effect;
 /// Where the reply to a request goes. The group returns it with the reply, and knows nothing about transports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplyTo {
-    /// Meaningful only to the submitter.
+    /// Identifies the requester. Opaque to the group.
     pub handle: [u64; 2],
     /// Whether the request came through another node. The reply then names the leader.
     pub forwarded: bool,
@@ -47,7 +47,7 @@ pub enum Out {
         to: NodeId,
         /// This group's part of the message.
         heartbeat: GroupHeartbeat,
-        /// Whether a client's read depends on it, so that it must be sent reliably.
+        /// Whether a client's read depends on this heartbeat, so that it must be sent reliably.
         urgent: bool,
     },
     /// Answer a request.
@@ -68,7 +68,7 @@ pub enum Out {
     Call {
         /// The group that calls.
         from: GroupId,
-        /// The slot.
+        /// The slot whose partition receives the call.
         slot: Slot,
         /// The encoded call.
         call: Bytes,
@@ -133,7 +133,7 @@ pub enum Out {
         kind: EntryKind,
         /// Chained hash of the log up to and including the entry.
         chain: u64,
-        /// Digest of the state after it.
+        /// Digest of the state after applying the entry.
         digest: u128,
         /// The entry's body.
         body: Bytes,

@@ -29,7 +29,8 @@ use crate::broadcast::Role;
 use crate::store::Store;
 
 impl Group {
-    /// Handles the coordinator's proposal. Every replica prepares for a split; all else is up to the leader.
+    /// Handles the coordinator's proposed view change. Every replica prepares for a split, but only the leader drives
+    /// the change.
     pub fn on_change(&mut self, now: Instant, change: Change, sink: &mut Sink) {
         self.reconfiguration.on_change(now, &mut self.replica, change, sink);
     }

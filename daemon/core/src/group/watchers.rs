@@ -15,7 +15,7 @@ use super::replica::Replica;
 use super::{ReplyTo, Sink};
 use crate::store::{ByPattern, Coverage, Store};
 
-/// Requests time out up to this much early, which limits how often all of them are scanned.
+/// A watch request may time out this much early, which limits how often all waiting requests are scanned.
 const SWEEP_PERIOD: Duration = Duration::from_millis(250);
 /// Most changes that one flush looks at or copies for waiting requests. The other watchers are told to ask again, which spreads
 /// their cost over many loop iterations.
@@ -32,10 +32,10 @@ pub(super) struct Poll {
 
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    /// A pattern whose requests were answered stays until the next sweep.
+    /// The waiting requests by pattern. A pattern whose requests were answered stays until the next sweep.
     waiting: ByPattern<(Pattern, Vec<Poll>)>,
     len: usize,
-    /// No waiting request has a matching change below this.
+    /// The log index below which no change matches a waiting request.
     seen: LogIndex,
     next_sweep: Option<Instant>,
 }
@@ -51,7 +51,7 @@ impl Watchers {
         self.next_sweep = Some(self.next_sweep.map_or(poll.until, |at| at.min(poll.until)));
     }
 
-    /// Removes the requests that end by `limit`.
+    /// Removes and returns the requests that time out at or before `limit`.
     pub(super) fn take_until(&mut self, limit: Instant) -> Vec<(Pattern, Vec<Poll>)> {
         let (mut taken, mut next) = (Vec::new(), None);
         self.waiting.retain(|pattern, (_, polls)| {
@@ -157,13 +157,14 @@ pub(super) struct Watch {
     pub(super) wait_ms: u32,
 }
 
-/// The answer to a watcher at `from`, which is known to have no recorded change below `start`.
+/// The response to a watcher at position `from`. The scan begins at `start`, since no earlier change matches.
 fn changes(replica: &Replica, pattern: &Pattern, from: LogIndex, start: LogIndex) -> Response {
     match replica.store().filter(|store| store.coverage(pattern, from, 0) != Coverage::Lost) {
         Some(store) => {
             let (events, next) = store.changes(pattern, start);
             let response = Response::Changes { next: next.unwrap_or(replica.broadcast.applied()), events };
-            // A transaction that replaces megabytes of expired keys changes each twice, and no message holds that.
+            // A transaction that replaces megabytes of expired keys records two changes per key, which can exceed the
+            // message limit.
             if response.encoded_len() > COMMAND_LIMIT { Response::HistoryLost } else { response }
         }
         None => Response::HistoryLost,
@@ -177,7 +178,7 @@ fn answer_polls(replica: &Replica, polls: Vec<(Pattern, Vec<Poll>)>, seen: LogIn
     let rows = replica.store().map_or(0, |store| store.changed_keys(seen).count());
     let mut budget = WAKE_BUDGET;
     for (pattern, polls) in polls {
-        // Watchers of one pattern mostly wait at one position.
+        // Watchers of one pattern mostly wait at the same position, so build one response per position.
         for same in polls.chunk_by(|a, b| a.from == b.from) {
             let from = same[0].from;
             let response = (budget > 0).then(|| changes(replica, &pattern, from, from.max(seen)));

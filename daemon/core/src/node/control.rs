@@ -55,7 +55,7 @@ pub(super) struct Control {
     readiness: Readiness,
     leave: Leave,
     shutdown: Shutdown,
-    /// The earliest deadline of the parts. It is cached because the driver asks in every loop iteration.
+    /// The earliest deadline of control's components. It is cached because the driver asks in every loop iteration.
     deadline: Instant,
 }
 
@@ -391,10 +391,10 @@ impl Control {
         self.cluster.events().poll()
     }
 
-    /// A finished status, which lacks only the node's counters.
+    /// The next completed status reply. The caller adds the node's counters.
     pub(super) fn poll_status(&mut self) -> Option<StatusReply> {
         let mut reply = self.status.poll_reply()?;
-        // A durable node stops without leaving, and the failure detector has yet to notice.
+        // A durable node stops without leaving the cluster, so the failure detector may not have noticed its exit yet.
         for row in reply.status.nodes.iter_mut().filter(|row| !row.reported) {
             row.up &= !row.node.is_some_and(|node| self.shutdown.is_exiting(node));
         }

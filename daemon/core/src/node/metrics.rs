@@ -58,9 +58,9 @@ pub struct PartCounter {
 pub struct PeerMetrics {
     /// The peer's id.
     pub node: NodeId,
-    /// Its name, or empty until gossip reports it.
+    /// The peer's name, or empty until gossip reports it.
     pub name: String,
-    /// Whether it responds.
+    /// Whether the peer responds.
     pub up: bool,
     /// Smoothed round-trip time.
     pub rtt: Duration,
@@ -75,15 +75,15 @@ pub struct PeerMetrics {
 /// A local replica.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaMetrics {
-    /// Its group.
+    /// The replica's group.
     pub group: GroupId,
     /// `leader`, `follower` or `learner`.
     pub role: &'static str,
-    /// Its view.
+    /// The replica's current view.
     pub view: ViewId,
-    /// The highest ballot that it has promised.
+    /// The highest ballot that the replica has promised.
     pub ballot: Ballot,
-    /// The length of its decided prefix.
+    /// The number of decided entries in the replica's log.
     pub decided: LogIndex,
     /// How many more entries another replica has decided. Unknown for a learner.
     pub lag: Option<u64>,

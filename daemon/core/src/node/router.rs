@@ -100,7 +100,7 @@ pub(super) struct Router {
     /// The last known leaders of groups without a local replica.
     routes: BTreeMap<GroupId, NodeId>,
     relays: Relays,
-    /// Answers for local groups, until the node takes them.
+    /// Responses to local groups' calls, queued until the node delivers them.
     responses: Vec<(GroupId, Response)>,
     budget: WorkBudget,
     latencies: Latencies,
@@ -248,7 +248,7 @@ impl Router {
         };
         let message = PeerMessage::Forward { token, request: request.clone() };
         if !cx.transport.try_send(cx.now, link, Class::Client, &message) {
-            // A full link took nothing, so the refusal is definite.
+            // The full link did not accept the request, so it certainly had no effect and can be refused.
             return Err(Refusal::Overloaded);
         }
         self.stats.forwarded += 1;
@@ -311,7 +311,7 @@ impl Router {
 
     fn send_reply(&mut self, now: Instant, transport: &mut Transport, to: Requester, reply: Reply) {
         match to {
-            // A refused call is repeated anyway.
+            // Refusals are dropped, because the calling group retries on a timer.
             Requester::Client(LOCAL) => {
                 if let (Ok(group), Outcome::Response(response)) = (u32::try_from(reply.id), reply.outcome) {
                     self.responses.push((GroupId(group), *response));

@@ -58,12 +58,12 @@ fn addr(at: usize) -> SocketAddr {
 }
 
 impl NodeSim {
-    /// The first `count` of three founders.
+    /// Starts the first `count` of three initial members.
     fn new(count: usize) -> Self {
         Self::founders(count, 3, 2)
     }
 
-    /// The first `count` of `all` founders.
+    /// Starts the first `count` of `all` initial members.
     fn founders(count: usize, all: usize, partitions: u32) -> Self {
         let mut sim = Self {
             now: Instant::ZERO,
@@ -367,7 +367,7 @@ fn two_clusters_with_each_others_seeds_do_not_merge() {
         let mut config = Config::new(&format!("m{at}"), addr(at), (3..6).map(addr).collect());
         config.partitions = 4;
         config.seeds = vec![addr(0)];
-        // They must not find the first cluster before their own is founded.
+        // The second cluster's nodes must not find the first cluster before they have bootstrapped their own.
         if at == 3 {
             sim.nodes.iter_mut().for_each(|node| assert!(node.is_some()));
         }

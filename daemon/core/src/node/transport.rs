@@ -80,7 +80,7 @@ pub(super) struct Transport {
     peers: BTreeMap<LinkId, (NodeId, SocketAddr)>,
     clients: BTreeMap<LinkId, Rights>,
     dialed: BTreeSet<SocketAddr>,
-    /// The dialed addresses that get handshakes. The others get only inquiries.
+    /// The dialed addresses that have passed vetting, and get handshakes. The others get only vetting inquiries.
     vetted: BTreeSet<SocketAddr>,
     /// Heartbeats wait for the end of the loop iteration, so that those of all groups share datagrams.
     heartbeats: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
@@ -136,7 +136,8 @@ impl Transport {
         }
     }
 
-    /// Links are told apart by role and never by id, because a client may claim the id of a peer.
+    /// Handles an event of the links. They are classified by role and never by ID, because a client may claim the ID of
+    /// a peer.
     fn on_link_event(&mut self, event: LinkEvent) -> Option<Incoming> {
         match event {
             LinkEvent::Deliver { link, message: bytes, .. }
@@ -153,7 +154,7 @@ impl Transport {
                 None
             }
             LinkEvent::Up { link, remote, role: Role::Peer, addr } => {
-                // Only the latest boot of a durable node is heard.
+                // Accept messages only from the latest boot of a durable node.
                 if remote.node.is_durable() {
                     if self.endpoint.link_to(remote.node) != Some(link) {
                         self.endpoint.gone(link);
@@ -202,7 +203,7 @@ impl Transport {
         self.endpoint.set_keys(now, keys)
     }
 
-    /// Keeps dialing exactly the `vetted` ones of these addresses.
+    /// Sets the addresses to dial. Connects to those in `vetted`, and disconnects from those that are no longer in it.
     pub(super) fn dial(&mut self, now: Instant, addrs: BTreeSet<SocketAddr>, vetted: BTreeSet<SocketAddr>) {
         for addr in vetted.difference(&self.vetted) {
             self.endpoint.connect(now, *addr);
@@ -324,7 +325,7 @@ impl Transport {
         queues.entry(to).or_default().push(heartbeat);
     }
 
-    /// Sends reliably. Returns false if the link took nothing.
+    /// Sends a message reliably. Returns false if the link did not accept it.
     pub(super) fn try_send(
         &mut self,
         now: Instant,
@@ -350,7 +351,7 @@ impl Transport {
         }
     }
 
-    /// Sends outside any link.
+    /// Sends a gossip message as a bare datagram, outside any link.
     pub(super) fn send_gossip(&mut self, to: SocketAddr, versions: Option<Versions>, message: &PeerMessage) {
         let bytes = self.encode(message);
         self.stats.drop_backpressure += u64::from(self.endpoint.send_gossip(to, versions, &bytes).is_err());

@@ -17,9 +17,9 @@ use crate::storage::Exit;
 /// The identity of this process.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// New for every process in memory mode.
+    /// The node's ID. In memory mode, every process has a new one.
     pub node: NodeId,
-    /// 0 in memory mode.
+    /// The number of this run of a durable node; 0 in memory mode.
     pub boot: Boot,
     /// The identity file, which already records this process.
     pub life: Life,
@@ -36,8 +36,8 @@ pub enum Record {
     Life {
         /// The record's number, to be handed to [`super::Node::handle_persisted`].
         lsn: Lsn,
-        /// Whether the node waits for it. If not, only the list of member addresses has changed: the write is best
-        /// effort and is not reported back.
+        /// Whether the node waits for this write. If not, only the list of member addresses has changed: the write is
+        /// best effort and is not reported back.
         awaited: bool,
         /// The contents.
         bytes: Vec<u8>,
@@ -77,12 +77,12 @@ pub enum Event {
     Standing {
         /// The phase.
         standing: Standing,
-        /// What it waits for; empty for a member.
+        /// What the node waits for; empty for a member.
         waits_for: String,
     },
-    /// A process is linked, or its link ended.
+    /// The link to a peer has come up or gone down.
     Peer {
-        /// The process.
+        /// The peer's ID.
         node: NodeId,
         /// The peer's address.
         addr: SocketAddr,
@@ -93,7 +93,7 @@ pub enum Event {
     Leader {
         /// The group.
         group: GroupId,
-        /// The leader's ballot, if one answers.
+        /// The leader's ballot, or `None` if no leader is reachable.
         leader: Option<Ballot>,
     },
     /// A local replica has entered a new view.
@@ -108,20 +108,20 @@ pub enum Event {
         index: LogIndex,
         /// The entry's kind.
         kind: EntryKind,
-        /// Chained hash of the log up to and with the entry.
+        /// Chained hash of the log up to and including the entry.
         chain: u64,
-        /// Digest of the state after it.
+        /// Digest of the state after applying the entry.
         digest: u128,
         /// The entry's body.
         body: Bytes,
     },
     /// A durable node has sent a message about a group; only with `Config::observe`.
     Sent(PeerMessage),
-    /// A durable node cannot go on. It has stopped voting, and the driver should end it.
+    /// A durable node cannot continue. It has stopped voting, and the driver should end it.
     Exit(Exit),
     /// The outcome of [`Command::Leave`]: the node is drained, or the reason why it cannot be.
     Leaves(Result<(), String>),
-    /// Leadership is handed over, or nobody took it in time: the process may end.
+    /// Leader transfers have finished or timed out, so the process may exit.
     Stopped {
         /// The effect of the stop on each group with a local replica, in ID order.
         groups: Vec<(GroupId, Outlook)>,
@@ -135,7 +135,7 @@ pub enum Outlook {
     Fine,
     /// The group keeps its majority, but cannot lose another replica.
     LastMajority,
-    /// No majority: what it stored is lost.
+    /// The group loses its majority, and with it the data that it stored.
     Lost,
 }
 

@@ -71,15 +71,15 @@ pub(super) struct Worker {
     timers: GroupTimers,
     reclaimer: Reclaimer,
     outputs: Sink,
-    /// Published by control.
+    /// The latest partition map, set by the control component.
     map: Option<Arc<PartitionMap>>,
-    /// False outside a cluster, and after this node has withdrawn its bootstrap grant.
+    /// Whether this node may start replicas. False outside a cluster, and after it has withdrawn its bootstrap grant.
     may_host: bool,
     /// The newest known views of groups without a local replica.
     remote_views: BTreeMap<GroupId, ViewStart>,
     /// The last view in which each retired replica voted.
     tombstones: BTreeMap<GroupId, (HistoryId, ViewId)>,
-    /// Published by control.
+    /// The cluster's feature level and restore state, set by the control component.
     mode: ClusterMode,
     /// The driver's latest reading of the wall clock: when it was taken, and the milliseconds since 1970.
     wall_clock: Option<(Instant, u64)>,
@@ -358,7 +358,8 @@ impl Worker {
         }
     }
 
-    /// Returns `None` for an output that is withheld. [`Self::has_output`] says whether there are more.
+    /// Takes the replicas' next output. Returns `None` for one that is withheld, so use [`Self::has_output`] to check
+    /// for more.
     pub(super) fn poll_output(&mut self, now: Instant) -> Option<Out> {
         match self.outputs.front()? {
             Out::Split { group } => self.on_split(now, *group),
@@ -409,7 +410,7 @@ impl Worker {
         self.limiter.is_review_due()
     }
 
-    /// Offers `send` a memory report for each peer whose last one is out of date.
+    /// Calls `send` with a memory report for each peer whose last report is out of date.
     pub(super) fn review_memory(
         &mut self,
         peers: &BTreeMap<NodeId, LinkId>,

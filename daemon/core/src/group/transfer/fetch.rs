@@ -238,7 +238,7 @@ impl Fetch {
         self.arrived.push_back((asked.part, bytes, left));
     }
 
-    /// Skips a source for a while, and shrinks its window.
+    /// Stops requesting parts from a source for a while, and shrinks its window.
     fn leave_out(&mut self, now: Instant, node: NodeId) {
         for peer in self.sources.iter_mut().filter(|peer| peer.node == node) {
             (peer.rests, peer.room) = (now + REST, 1);

@@ -17,9 +17,9 @@ use super::cluster::Cluster;
 use super::coordinator::{CoordinatorRole, Decision, Request};
 use crate::directory::machine::{DirectoryCommand, Effect, Rejection};
 
-/// Most proposed requests, and most forwarded ones.
+/// The maximum number of pending admin requests, counted separately for proposed and forwarded ones.
 const PENDING_MAX: usize = 64;
-/// A decision takes milliseconds, or a second or two with an election.
+/// How long an admin request may stay pending. Deciding it takes milliseconds, or a second or two with an election.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sender of a request.
@@ -34,7 +34,7 @@ pub(super) enum Caller {
         link: LinkId,
         mark: u64,
     },
-    /// This node, to drain itself.
+    /// This node, when it requests its own drain.
     Local,
 }
 
@@ -42,7 +42,7 @@ pub(super) enum Caller {
 struct Proposed {
     caller: Caller,
     deadline: Instant,
-    /// A different command at the same log position means that this one was not decided.
+    /// The proposed command. If another is applied at its log position, this one was not decided.
     command: Bytes,
     done: String,
 }

@@ -54,8 +54,8 @@ use names::Names;
 use profiles::Profiles;
 use releases::Outdated;
 
-/// Period of keepalives to peers that the failure detector does not watch: three within the time for which a peer counts as
-/// heard.
+/// Period of keepalives to peers that the failure detector does not watch. Three fit into the time after which a peer
+/// counts as silent.
 const KEEPALIVE_PERIOD: Duration = Duration::from_millis(300);
 /// Clusters up to this size are fully meshed. In larger ones, nodes link to the directory's replicas and to the nodes that
 /// they share a group with.
@@ -68,13 +68,13 @@ pub(in crate::node) struct Cluster {
     log: Logger,
     rng: Rng,
     bootstrap: Bootstrap,
-    /// Links that had no room for the latest introduction.
+    /// Links that were too full to take this node's latest bootstrap introduction.
     unintroduced: BTreeSet<LinkId>,
     /// Before bootstrap: processes whose successor has appeared at the same address, and when.
     superseded: BTreeMap<NodeId, Instant>,
     /// The phase and the reason for waiting, as last reported to the driver.
     reported: (Standing, String),
-    /// Empty unless a fork is in progress.
+    /// Each node's list of the replicas on its copied disk. Empty unless a fork is in progress.
     inventories: Inventories,
     vetting: Vetting,
     membership: Membership,
@@ -109,7 +109,7 @@ impl Cluster {
             bootstrap: Bootstrap::new(&config, identity.node, identity.life, intent, now, rng.fork()),
             vetting: Vetting::new(identity.node, Situation::default(), 0, now),
             profiles: Profiles::new(identity.node, config.feature_level),
-            // A copy of the keys would outlive their rotation.
+            // Keep no copy of the keys here: it would stay in memory after a key rotation.
             config: Config { keys: KeyRing::empty(), ..config },
             local: LinkEnd { node: identity.node, boot: identity.boot },
             log,
@@ -196,7 +196,7 @@ impl Cluster {
         addr: SocketAddr,
     ) {
         if self.state_of(node) == Some(NodeState::Gone) || self.membership.is_proven_gone(node) {
-            // The process learns why through gossip, which needs no link.
+            // The rejected peer learns the reason through gossip, which needs no link.
             return cx.transport.reject(link);
         }
         let was_withheld = self.vetting.withholds(addr);
@@ -221,7 +221,7 @@ impl Cluster {
         self.unintroduced.remove(&link);
         self.membership.handle_link_down(link);
         if cx.transport.peers().any(|(_, other)| other == node) {
-            // The link was to an earlier boot.
+            // The closed link led to an earlier boot of this peer, which is still connected.
             return;
         }
         self.profiles.handle_link_down(cx, node);
@@ -250,7 +250,7 @@ impl Cluster {
                     self.handle_gossip(cx.now, path.addr, *gossip);
                 }
             }
-            // Gossip in another node's name.
+            // Drop gossip whose claimed sender is not the peer on this link.
             _ => self.stats.drop_stranger += 1,
         }
     }
@@ -320,7 +320,7 @@ impl Cluster {
         cx.transport.dial(cx.now, dialed, vetted);
     }
 
-    /// Spreads proof that a process has ended.
+    /// Gossips that a process is proven to have ended.
     pub(in crate::node) fn declare_gone(&mut self, cx: &mut Context<'_>, node: NodeId) {
         self.membership.declare_gone(cx.now, node);
         self.update_links(cx);
@@ -428,7 +428,8 @@ impl Cluster {
             }
             swim::Output::Changed(member) => {
                 self.names.remember(&node_info(&member));
-                // Whoever hands out this member's address, such as the Redis port, must learn the new one.
+                // Components that give this member's address to clients, such as the Redis port, must learn the new
+                // one.
                 self.events.publish(now, ClusterEvent::Alive { info: node_info(&member) });
                 self.update_links(cx);
             }
@@ -445,7 +446,8 @@ impl Cluster {
                 self.update_links(cx);
             }
             swim::Output::Succeeded { old, by } => {
-                // Silence proves nothing to an isolated node. It probes again later.
+                // The old process's silence proves its end only if this node is not isolated. Otherwise it is probed
+                // again later.
                 if self.map().is_some_and(|map| {
                     self.liveness(now, cx.transport).majority_responds(&map.directory.replicas)
                 }) {
@@ -483,7 +485,8 @@ impl Cluster {
     }
 }
 
-/// The cluster has removed this node. A durable one would keep its id across restarts, so it gives the id up.
+/// Handles this node's removal from the cluster. A durable node revokes its ID, which would otherwise survive a
+/// restart.
 fn on_removed(cx: &mut Context<'_>) {
     if let Some(journal) = cx.worker.journal_mut() {
         journal.revoke(Revocation::Removed);

@@ -22,14 +22,14 @@ use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News
 use crate::directory::mode::next_mode;
 use crate::mutation::mutated;
 
-/// How often the coordinator reviews the cluster. A suspicion takes seconds, so this adds little.
+/// How often the coordinator reviews the cluster. Detecting a failure takes seconds, so this adds little delay.
 const REVIEW_PERIOD: Duration = Duration::from_millis(200);
 
 /// A request for the coordinator.
 #[derive(Clone, Copy)]
 pub(super) enum Request<'a> {
     Admin(&'a AdminRequest),
-    /// With the id of the client that sent it.
+    /// A maintenance request, with the ID of the client that sent it.
     Maintain(NodeId, Maintenance),
 }
 
@@ -46,7 +46,7 @@ pub(super) enum Decision {
 #[derive(Debug)]
 pub(super) struct CoordinatorRole {
     coordinator: Coordinator,
-    /// `None` while the node has no replica of the directory.
+    /// When to review the cluster next. `None` while the node has no replica of the directory.
     next_review: Option<Instant>,
 }
 
@@ -98,7 +98,7 @@ impl CoordinatorRole {
         }
         let mapped = cluster.map().and_then(|map| map.partition(report.group));
         if mapped.is_none_or(|part| (part.view, Some(part.slots())) != (report.view, report.slots)) {
-            // Clients of split slots wait for the map, and other plans wait for this one.
+            // Review at once: clients of split slots wait for the new map, and other plans wait for this one to finish.
             self.wake(cx.now);
         }
         self.coordinator.on_report(cx.now, report);
@@ -168,7 +168,7 @@ impl CoordinatorRole {
             Ok(Action::Wait(reason)) => AdminReply::Again(reason),
             Ok(Action::Decide { command, .. }) if dry => preview(Some(&command)),
             Ok(Action::Lead { .. }) if dry && *order == Order::Rebalance => preview(None),
-            // Leadership moves without a plan.
+            // A leader transfer needs no plan, so its dry run lists none.
             Ok(Action::Lead { .. }) if dry => AdminReply::Plans(Plans::default()),
             Ok(Action::Decide { command, done }) => {
                 if let Order::Abort { plan } = order {
@@ -203,7 +203,8 @@ fn member_statuses(
     directory: &DirectoryMachine,
 ) -> BTreeMap<NodeId, MemberStatus> {
     let (membership, versions) = (cluster.membership(), cluster.config().links.versions);
-    // An undecided entry may raise the level, and an admission would follow it in the log.
+    // An unapplied entry may raise the feature level before a new node's admission applies, so assume the highest level
+    // until all are applied.
     let is_settled =
         cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| own.broadcast().unapplied_bytes() == 0);
     let level = if is_settled { directory.mode().level } else { cluster.config().feature_level };
@@ -214,7 +215,7 @@ fn member_statuses(
             && cluster.profiles().supported_by(member.node) >= level;
         let is_admitted = directory.map().is_some_and(|map| map.record(member.node).is_some());
         let health = match member.state {
-            // Only this node itself: other members are forgotten when they leave.
+            // Only this node can be in the state `Left`: other members are forgotten when they leave.
             MemberState::Left => Health::Ended,
             MemberState::Alive if is_compatible || is_admitted => Health::Alive,
             MemberState::Alive | MemberState::Suspect => Health::Doubtful,

@@ -11,13 +11,14 @@ use super::Context;
 use super::cluster::Cluster;
 use crate::node::types::Event;
 
-/// Refusals after which the node gives up. A single one may be due to a peer that was briefly unreachable.
+/// The node stops asking to be drained after this many refusals. A single one may be due to a peer that was briefly
+/// unreachable.
 const REFUSALS_MAX: u32 = 3;
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Leave {
-    /// `None` unless the node is leaving.
+    /// When the next drain request is due. `None` unless the node is leaving.
     deadline: Option<Instant>,
     refusals: u32,
     last_refusal: String,

@@ -22,9 +22,9 @@ pub(super) enum PeerState {
     Unconfirmed,
     /// Heard from since the shutdown began.
     Running,
-    /// Stopping too, but still held by its own guard.
+    /// The peer is stopping too, but its own quorum guard still delays it.
     Waiting,
-    /// Past its own guard.
+    /// The peer's quorum guard has released it, and it is about to exit.
     Exiting,
 }
 
@@ -33,7 +33,7 @@ pub(super) enum PeerState {
 pub(super) enum Verdict {
     /// The exit is safe, or waiting cannot make it so.
     Proceed,
-    /// It is too early to tell.
+    /// It is too early to tell whether the exit is safe.
     Undecided,
     /// A repair can make the exit safe.
     AwaitRepair,
@@ -75,7 +75,8 @@ impl QuorumGuard<'_> {
         }
     }
 
-    /// Of two nodes that stop together, the one with the lower id goes first.
+    /// Whether `node` will still run after this node exits. Of two nodes that stop together, the one with the lower ID
+    /// exits first.
     fn outlives_this_node(&self, node: NodeId) -> bool {
         match self.peers.get(&node) {
             Some(PeerState::Running) => true,

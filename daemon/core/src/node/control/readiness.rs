@@ -20,7 +20,7 @@ use crate::node::types::Unready;
 /// How long a group with a reachable majority may lack a leader before the node is unready. Elections take under a second.
 const ELECTION_GRACE: Duration = Duration::from_secs(5);
 
-/// How often readiness is evaluated without a trigger, to follow peer health. This rides on other timers.
+/// How often readiness is re-evaluated to follow peer health. It has no timer of its own, and runs when another fires.
 const REFRESH_PERIOD: Duration = Duration::from_millis(200);
 
 /// The readiness of one node.
@@ -28,7 +28,8 @@ const REFRESH_PERIOD: Duration = Duration::from_millis(200);
 pub(super) struct Readiness {
     state: Result<(), Unready>,
     was_ready: bool,
-    /// Set by a change. An evaluation may visit every partition, so the changes of one loop iteration share it.
+    /// When to evaluate readiness after a change. An evaluation may visit every partition, so all changes of one loop
+    /// iteration share one.
     deadline: Option<Instant>,
     next_refresh: Instant,
     observed: (Epoch, Standing),

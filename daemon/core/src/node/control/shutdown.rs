@@ -18,7 +18,8 @@ use crate::node::types::{Event, Outlook, Rejected};
 
 /// The longest wait for other replicas to take over leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
-/// How often the guard is checked, and the least time that a replica gets to take over: a few busy loop iterations.
+/// How often the quorum guard is checked. Also the minimum time that another replica gets to take over leadership: a
+/// few busy loop iterations.
 const CHECK_PERIOD: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
@@ -160,7 +161,7 @@ impl Shutdown {
             return;
         }
         self.phase = Phase::Stopped;
-        // Peers and clients move on at once instead of waiting for a timeout.
+        // Announce the exit, so that peers and clients fail over at once instead of waiting for a timeout.
         if !returns(cluster) && (!cluster.me().is_durable() || cx.worker.groups().next().is_none()) {
             cluster.leave(cx);
         }
@@ -170,7 +171,7 @@ impl Shutdown {
     }
 }
 
-/// The link's acknowledgement of this message also confirms that the peer is alive.
+/// Announces the shutdown to the peers. A link's acknowledgement of the message also confirms that its peer is alive.
 fn announce(cx: &mut Context<'_>, exiting: bool) {
     for (link, _) in cx.transport.peers().collect::<Vec<_>>() {
         cx.transport.try_send(cx.now, link, Class::Membership, &PeerMessage::Stopping { exiting });
@@ -183,7 +184,8 @@ fn has_leadership(cx: &Context<'_>, cluster: &Cluster) -> bool {
     shared.filter_map(Group::leader).any(|leader| leader.node == cluster.me())
 }
 
-/// Whether the node will be back with its replicas. Leaving is final, so such a node only falls silent.
+/// Whether the node is expected to restart with its replicas. Leaving the cluster is final, so such a node exits
+/// without leaving.
 fn returns(cluster: &Cluster) -> bool {
     cluster.me().is_durable() && cluster.state_of(cluster.me()) != Some(NodeState::Draining)
 }

@@ -29,7 +29,7 @@ use crate::store::Store;
 
 /// How long peers have to report: several round trips, while a person waits.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
-/// Most clients that share one round. Further ones get a status without reports.
+/// The maximum number of clients that share one round of peer reports. Further clients get a status without them.
 const CLIENTS_MAX: usize = 64;
 /// Most unreachable peers whose silence a status reports, so that other counters still fit.
 const SILENCES_MAX: usize = 128;
@@ -181,7 +181,7 @@ pub(super) fn replica_reports(worker: &Worker, peers: Liveness<'_>) -> Vec<Repli
     worker.groups().map(report).collect()
 }
 
-/// The status without counters.
+/// Builds the cluster status from the peers' reports. The counters are added later.
 pub(super) fn assemble(
     now: Instant,
     transport: &Transport,

@@ -6,7 +6,8 @@
 /// Batch bytes that may be decoded beyond those that just arrived: a few milliseconds of work. A client could otherwise send
 /// megabytes of batches without their last bytes, and then complete them all at once.
 pub(in crate::node) const AHEAD_BYTES: usize = 128 << 10;
-/// Map and admin queries beyond one per datagram. A status request is three bytes long and takes about 100 µs.
+/// The map and admin queries allowed per loop iteration, beyond one per datagram. A status request is three bytes long
+/// and takes about 100 µs.
 pub(in crate::node) const QUERIES: usize = 256;
 
 /// The budget used so far.

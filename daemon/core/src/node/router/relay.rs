@@ -24,7 +24,7 @@ pub(super) struct Relays {
 }
 
 impl Relays {
-    /// The token of a second hop whose answer goes to `link` with the token of the first.
+    /// Records the first hop's `link` and `token` as a return path, and returns the token for the second hop.
     pub(super) fn open(&mut self, link: LinkId, token: ForwardToken) -> ForwardToken {
         if self.open.len() == OPEN_MAX {
             self.open.pop_first();

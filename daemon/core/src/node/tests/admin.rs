@@ -28,7 +28,7 @@ impl NodeSim {
         self.admin = Some(admin);
     }
 
-    /// The answers to several requests at once, in their order.
+    /// Sends several admin requests at once, and returns the replies in request order.
     fn ask_all(&mut self, at: usize, requests: Vec<AdminRequest>) -> Vec<AdminReply> {
         self.call(at);
         let mut answers = BTreeMap::new();

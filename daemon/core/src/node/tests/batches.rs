@@ -55,7 +55,7 @@ fn a_batch_holds_nothing_but_requests() {
     assert_eq!((ids, stats.drop_malformed), (vec![0], 1));
 }
 
-/// One pending request would otherwise pin the whole batch in memory.
+/// Batch size is limited because one pending request keeps its whole batch in memory.
 #[test]
 fn oversized_batch_is_dropped_whole() {
     let (ids, stats) = answered(1, &[99; batch::LIMIT]);

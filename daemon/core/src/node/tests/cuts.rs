@@ -61,7 +61,7 @@ fn node_pulls_the_map_from_a_peer_after_the_directory_dies() {
             if *at == told[holder] {
                 node.adopt_map(now, map.clone());
             } else {
-                // Its first pull goes to a node that has ended.
+                // The node's first request for the map goes to a peer that has exited.
                 node.with_cluster(now, |cluster, cx| {
                     let beacon = Beacon { epoch: map.epoch, ..Beacon::default() };
                     cluster.on_beacon(cx, beacon, Some(map.directory.replicas[0]));

@@ -23,7 +23,7 @@ fn node_that_withdrew_its_bootstrap_grant_does_not_vote_and_reports_why() {
     assert_eq!(sim.node(2).groups().count(), 0);
     let word = sim.node(2).waits_for();
     assert!(word.contains("Restart this daemon"), "{word}");
-    // Restarting the node resolves it.
+    // Restarting the node lets it vote again.
     let old = sim.node(2).id();
     sim.nodes[2] = None;
     let at = sim.join("n2", &[old]);

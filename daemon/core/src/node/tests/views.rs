@@ -307,7 +307,7 @@ fn group_is_recoverable_after_its_next_view_loses_its_majority() {
     let stays =
         *sim.node(at).worker.group(group).unwrap().replicas().iter().find(|node| **node != leader).unwrap();
     let replicas = vec![leader, stays];
-    // From three to two, as when the degree is lowered.
+    // Shrink the group from three replicas to two, as when the degree is lowered.
     let change = Change { plan: PlanId(77), group, view, replicas, division: None };
     while !sim.node(at).worker.group(group).unwrap().broadcast().stopped() {
         let now = sim.now;

@@ -19,7 +19,7 @@ impl Worker {
         }
         let mut sizes: BTreeMap<u64, u64> = BTreeMap::new();
         for group in self.groups.values_mut() {
-            // This count covers the growth of groups that have not been flushed yet.
+            // Reset the group's growth counter: this recount already includes growth that has not been flushed yet.
             group.take_backup_growth();
             for (backup, bytes) in group.store().into_iter().flat_map(Store::backups) {
                 *sizes.entry(backup).or_default() += bytes;

@@ -9,12 +9,12 @@ use crate::group::Group;
 /// A set that is filled and emptied in every loop iteration, and keeps its memory.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
-    /// In descending order.
+    /// The dirty groups, in descending order of ID.
     ids: Vec<GroupId>,
 }
 
 impl Dirty {
-    /// Returns whether the group was clean.
+    /// Marks a group as dirty, and returns whether it was clean before.
     pub(super) fn insert(&mut self, id: GroupId) -> bool {
         self.ids.binary_search_by(|other| id.cmp(other)).map_err(|at| self.ids.insert(at, id)).is_err()
     }
@@ -46,12 +46,12 @@ impl Dirty {
         self.ids.retain(|other| other != id);
     }
 
-    /// Takes the lowest id.
+    /// Removes and returns the dirty group with the lowest ID.
     pub(super) fn pop_first(&mut self) -> Option<GroupId> {
         self.ids.pop()
     }
 
-    /// In ascending order.
+    /// The dirty groups, in ascending order of ID.
     pub(super) fn iter(&self) -> impl Iterator<Item = &GroupId> {
         self.ids.iter().rev()
     }

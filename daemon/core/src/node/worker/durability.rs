@@ -23,9 +23,11 @@ use crate::mutation::mutated;
 use crate::storage::{Completion, Job, Journal, Stored};
 use crate::store::Store;
 
-/// Disks often fill together. A node that runs out of space keeps its leaderships until its peers can have reported the same.
+/// How long a node that runs out of disk space keeps its leaderships. Disks often fill together, so its peers get time
+/// to report that theirs are full too.
 const HAND_OVER_DELAY: Duration = Duration::from_millis(900);
-/// The largest Sync that a full disk still takes: enough for the writes that were in flight, but not for catching up.
+/// The largest `Sync` message that a follower with a full disk accepts: enough for the writes that were in flight, but
+/// not for catching up.
 const FULL_SYNC_MAX: usize = 128 << 10;
 
 #[derive(Debug, Default)]
@@ -36,7 +38,8 @@ pub(super) struct Durability {
     resumed: bool,
     /// Whether the node may be a copy, and serves nothing until that is ruled out.
     is_held: bool,
-    /// Groups whose forced recovery is not on disk yet. Other replicas discard their data when they hear of it.
+    /// Groups whose forced recovery is not on disk yet. It must not be announced before, since other replicas then
+    /// discard their data.
     recovering: BTreeSet<GroupId>,
     announcements: Vec<Out>,
     /// When a tick last found that this node's disk did not lack space.
@@ -52,20 +55,23 @@ pub(super) fn must_drop(journal: &Journal, group: &Group, message: &BroadcastMes
         && (journal.is_queue_full() || !completes_election(group, message))
 }
 
-/// A new leader serves no reads until a majority has its log, so full disks must take the end of it if they are needed.
+/// Whether this is a new leader's short `Sync` that a follower must accept despite a full disk. The leader serves no
+/// reads until a majority has its log.
 fn completes_election(group: &Group, message: &BroadcastMessage) -> bool {
     matches!(message, BroadcastMessage::Sync { .. })
         && group.broadcast().shortage().lacks_quorum
         && message.encoded_len() <= FULL_SYNC_MAX
 }
 
-/// The directory is exempt: it is small, and repairs depend on it.
+/// Whether the group's writes must wait for the disk to catch up. The directory is exempt: it is small, and repairs
+/// depend on it.
 fn is_backlogged(journal: &Journal, group: &Group) -> bool {
     group.store().is_some_and(|store| journal.is_backlogged() || Store::is_checkpoint_overrun(store))
 }
 
 impl Worker {
-    /// Continues from a state directory. This precedes every input, so that none can create a stored replica anew.
+    /// Restores the replicas read from the state directory. Must run before any input, which could otherwise create an
+    /// empty replica in place of a stored one.
     pub(in crate::node) fn resume(&mut self, now: Instant, mut stored: Stored, boot: Boot) {
         let lost = std::mem::take(&mut stored.lost);
         if stored.intent.inventory().is_some() {
@@ -109,7 +115,8 @@ impl Worker {
             self.quarantine.handle_read(now, read);
         }
         let Some(journal) = &mut self.journal else { return };
-        // A state that was replaced in this loop iteration voids its earlier votes and its checkpoint.
+        // If a replica's state was replaced in this loop iteration, its earlier votes and its checkpoint are no longer
+        // valid.
         for id in self.dirty.iter() {
             self.groups.get_mut(id).into_iter().for_each(|group| journal.record(group));
         }
@@ -207,7 +214,8 @@ impl Worker {
         self.durability.still_until
     }
 
-    /// The limit that disks put on a request. Data may grow while the leader and a majority have space.
+    /// Checks a request against the state of the group's disks. Data may grow while the leader and a majority have
+    /// space.
     pub(super) fn check_disk(&mut self, request: &Request) -> Result<Option<Headroom>, Refusal> {
         if self.durability.is_held
             || self.durability.recovering.contains(&request.group)
@@ -225,7 +233,8 @@ impl Worker {
             return if must_wait { Err(Refusal::Overloaded) } else { Ok(None) };
         }
         let (is_short, lacks_quorum) = (self.is_short(group), group.broadcast().shortage().lacks_quorum);
-        // Where a majority has space, another leader is about to take over.
+        // If this leader lacks space but a majority has some, the client should retry: another leader is about to take
+        // over.
         if lacks_quorum
             || is_backlogged(journal, group)
             || !is_short && self.lacks_space(self.me) && self.healthy_successor(group).is_some()
@@ -249,7 +258,7 @@ impl Worker {
 
     pub(super) fn unless_withheld(&mut self, output: Out) -> Option<Out> {
         match &output {
-            // The node's votes may be out of date.
+            // Once the journal is closed, the node's votes may be out of date, so it sends no consensus messages.
             Out::Broadcast { .. } | Out::Heartbeat { .. } | Out::View { .. }
                 if self.journal().is_some_and(Journal::is_closed) =>
             {
@@ -301,7 +310,7 @@ impl Worker {
 
     fn hand_over_to_healthy(&mut self, now: Instant) {
         let is_low = self.disk_of(self.me) == DiskState::Low;
-        // The successor needs promises from a majority, and a disk that is low may turn out to have no room for one.
+        // A new leader needs promises from a majority, and a nearly full disk may have no room to log one.
         let is_risky = |group: &Group| {
             let Shortage { is_blocked, lacks_quorum } = group.broadcast().shortage();
             lacks_quorum || (is_blocked || is_low) && self.is_short(group)

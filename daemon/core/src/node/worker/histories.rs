@@ -20,9 +20,10 @@ impl Worker {
         self.wall_clock.map(|(read, unix_ms)| unix_ms + now.saturating_since(read).as_millis() as u64)
     }
 
-    /// The view in which this node continues alone after `old`, in a timed history if the feature level allows it.
+    /// The view in which this node continues alone after `old`. Its history ID is based on the wall clock if the
+    /// feature level allows it.
     pub(super) fn view_after_loss(&mut self, now: Instant, old: ViewStart) -> ViewStart {
-        // The directory issues no versions.
+        // The directory issues no key versions, so its history ID need not be based on the clock.
         let is_timed = self.mode.level >= LEVEL_TIMED && old.group != GroupId::DIRECTORY;
         let Some(unix_ms) = self.unix_ms(now).filter(|_| is_timed) else {
             return alone_after(old, self.me, &mut self.rng);

@@ -16,14 +16,14 @@ use super::Worker;
 use crate::group::{Out, Trouble};
 
 const AUDIT_PERIOD: Duration = Duration::from_secs(5);
-/// Idle groups are compared only in one of this many rounds, for the sake of replicas that have restarted.
+/// An idle group's digests are compared only once in this many rounds, which still checks replicas that have restarted.
 const IDLE_ROUNDS: u64 = 12;
 
 #[derive(Debug, Default)]
 pub(super) struct Integrity {
     next_audit: Instant,
     rounds: u64,
-    /// The peers that have reported a vacant seat in each group's newest view.
+    /// For each group's newest view, the voters that have reported the loss of their replica.
     vacant: BTreeMap<GroupId, (ViewId, BTreeSet<NodeId>)>,
 }
 
@@ -71,7 +71,7 @@ impl Worker {
         }
     }
 
-    /// The views in which this node's seat is vacant.
+    /// The views in which this node is a voter but has lost its replica.
     pub(in crate::node) fn vacancies(&self) -> impl Iterator<Item = &ViewStart> {
         let is_current = |view: &ViewStart| {
             self.mapped_view(view.group)

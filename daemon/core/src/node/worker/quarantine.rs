@@ -46,7 +46,7 @@ impl Quarantine {
         };
     }
 
-    /// The rank and the index of the best source of a partition.
+    /// The rank and index of the best quarantined replica to recover a partition from.
     pub(super) fn best(&self, partition: &Partition) -> Option<(Rank, usize)> {
         self.replicas
             .iter()
@@ -55,7 +55,7 @@ impl Quarantine {
             .max()
     }
 
-    /// Removes the best source of a partition, after applying the splits that it has missed.
+    /// Takes the best quarantined replica of a partition, after applying the splits that it has missed.
     fn take(&mut self, map: &PartitionMap, partition: &Partition) -> Option<Quarantined> {
         let (_, at) = self.best(partition)?;
         let mut source = self.replicas.swap_remove(at);
@@ -83,7 +83,8 @@ impl Quarantine {
 }
 
 impl Worker {
-    /// What the quarantine holds of the partitions without a local voter. `None` while the files are being read.
+    /// Reports the quarantined replicas of the partitions in which this node has no vote. `None` while the files are
+    /// being read.
     ///
     /// # Errors
     /// If they cannot be read. The next call tries again.
@@ -153,7 +154,8 @@ impl Worker {
         }
     }
 
-    /// Continues a partition alone, from its best quarantined replica. `old` is its newest known view.
+    /// Recovers a partition from its best quarantined replica, with this node as the only voter. `old` is its newest
+    /// known view.
     pub(super) fn recover_quarantined(
         &mut self,
         now: Instant,

@@ -11,7 +11,7 @@ use crate::group::Group;
 
 /// The budget grows by [`KEYS_PER_STEP`] in this period.
 const STEP: Duration = Duration::from_millis(1);
-/// Every replica spends about 2 µs on a key.
+/// Expired keys that may be freed per step. Every replica spends about 2 µs on each.
 const KEYS_PER_STEP: usize = 32;
 /// Maximum accumulated budget, in keys.
 const BUDGET_MAX: usize = 256;
@@ -39,7 +39,8 @@ impl Reclaimer {
         self.timers.next().map(|at| at.max(self.last_step + STEP))
     }
 
-    /// Lets the groups with the oldest deadlines free keys, and returns them. Each must be [watched](Self::watch) again.
+    /// Lets the groups with the oldest deadlines free expired keys, and returns those groups. Each must be
+    /// [watched](Self::watch) again.
     pub(super) fn step(&mut self, now: Instant, groups: &mut GroupMap<Group>) -> Vec<GroupId> {
         let steps = now.saturating_since(self.last_step).as_nanos() / STEP.as_nanos();
         let mut budget = (steps as usize).saturating_mul(KEYS_PER_STEP).min(BUDGET_MAX);

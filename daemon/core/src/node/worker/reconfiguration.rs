@@ -78,7 +78,8 @@ impl Worker {
         {
             directory.set_initial_map(recovered_map(PartitionMap::clone(map), &directory.began()), self.mode);
         }
-        // Later maps are stored on ticks. Without any, a restarted node could not be recovered.
+        // Store the first map at once, since a restarted node without a map could not be recovered. Later maps are
+        // stored on ticks.
         if let Some(journal) = self.journal.as_mut().filter(|journal| journal.metadata().map.is_none()) {
             journal.store_map(map);
         }
@@ -161,7 +162,7 @@ impl Worker {
     }
 
     fn on_change(&mut self, now: Instant, from: NodeId, change: Change, relayed: bool) {
-        // The coordinator may be unable to reach the leader.
+        // Relay the proposal, since the coordinator may be unable to reach the leader.
         if let Some(leader) =
             self.group(change.group).filter(|group| !relayed && !group.leads()).and_then(Group::leader)
             && ![self.me, from].contains(&leader.node)
@@ -183,7 +184,7 @@ impl Worker {
         while let Some((start, state)) = self.groups.get_mut(&parent).and_then(Group::take_child) {
             let is_known =
                 self.groups.contains_key(&start.group) || self.remote_views.contains_key(&start.group);
-            // A replica that joined the parent later replays the split without having a part in it.
+            // A replica that joined the parent group after the split replays it, but is no member of the new group.
             if is_known || !start.replicas.contains(&self.me) || self.is_stale(&start) {
                 continue;
             }

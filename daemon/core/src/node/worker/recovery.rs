@@ -77,7 +77,7 @@ impl Worker {
         views.into_iter().flatten().max_by_key(|start| (start.history, start.view))
     }
 
-    /// A group's partition, if the quarantine has been read and holds a source for it.
+    /// The map's entry for a group, if the quarantine has been read and holds a replica to recover it from.
     fn quarantined<'a>(&self, map: &'a PartitionMap, id: GroupId) -> Option<&'a Partition> {
         map.partition(id).filter(|partition| self.quarantine.best(partition).is_some())
     }
@@ -168,7 +168,7 @@ impl Worker {
     }
 }
 
-/// The other partitions that start inside `slots` of a group, in descending order.
+/// The partitions other than `group` whose first slot lies in `slots`, in descending order.
 fn split_off(map: &PartitionMap, group: GroupId, slots: SlotRange) -> impl Iterator<Item = &Partition> {
     let is_inside = move |first| slots.first < first && first <= slots.last;
     map.partitions.iter().rev().filter(move |part| part.group != group && is_inside(part.first))

@@ -15,7 +15,7 @@ impl Worker {
         self.mode = mode;
     }
 
-    /// Why a restore, or the lack of one, keeps this node from serving a client.
+    /// The refusal for a client, if a restore by another client is in progress, or this client's restore is not.
     pub(in crate::node) fn restore_refusal(&self, client: NodeId) -> Option<Refusal> {
         match self.mode.restore {
             Some(restore) if restore.client == client => None,
@@ -25,8 +25,8 @@ impl Worker {
         }
     }
 
-    /// Moves an empty partition that this node leads to a history above `floor`. Returns false if it must be
-    /// asked again, here or at another leader.
+    /// Moves an empty partition that this node leads to a history above `floor`. Returns false if the client must
+    /// repeat the request, here or at another leader.
     ///
     /// # Errors
     /// If the partition has data.

@@ -12,7 +12,7 @@ use crate::store::Remains;
 
 /// Target size of a piece: 0.1 ms to encode and send, 1 ms at 1 Gbit/s, 1 s at 1 Mbit/s.
 const PIECE_BYTES: u64 = 128 << 10;
-/// Size of a piece at the lowest rates.
+/// The minimum size of a snapshot piece, used when the rate limit is very low.
 const PIECE_BYTES_MIN: u64 = 4 << 10;
 /// Pieces installed per step. One piece is sent per step.
 const INSTALLS_MAX: usize = 2;
@@ -24,7 +24,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(1);
 const BUSY_FOR: Duration = Duration::from_millis(10);
 /// Pause before a full link is tried again.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
-/// Unused rate accumulates for this long.
+/// The rate limiter accumulates unused bandwidth for at most this long.
 const BURST: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]

@@ -12,14 +12,14 @@ const GRID_NANOS: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct GroupTimers {
-    /// A fired timer keeps its entry, which would otherwise be inserted again at once.
+    /// Each group's deadline. A fired timer keeps its entry as `None`, because it is usually set again at once.
     by_group: GroupMap<Option<Instant>>,
     by_time: BTreeSet<(Instant, GroupId)>,
 }
 
 impl GroupTimers {
-    /// Sets or cancels a deadline. An earlier one stays: every message postpones its group's deadline, and one spurious
-    /// wake-up is cheaper than tracking that.
+    /// Sets or cancels a group's deadline, but never postpones it: every message would do so, and one spurious wake-up
+    /// is cheaper.
     pub(super) fn set(&mut self, group: GroupId, at: Option<Instant>) {
         let at = at.map(|at| Instant::from_nanos(at.as_nanos().next_multiple_of(GRID_NANOS)));
         let deadline = self.by_group.get_or_default(group);

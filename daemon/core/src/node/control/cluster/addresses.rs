@@ -15,16 +15,17 @@ use slog::{info, warn};
 use super::Cluster;
 use crate::node::control::Context;
 
-/// How long an address may stay unanswered. Handshakes are repeated about once a second.
+/// How long a peer may fail to answer at its advertised address before it is reported. Handshakes are repeated about
+/// once a second.
 const GRACE: Duration = Duration::from_millis(1500);
-/// How long a peer's report holds. It is repeated on every tick.
+/// How long a peer's report that this node's address is unreachable stays valid. The peer repeats it on every tick.
 const REPORT_TTL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    /// Linked peers with their unanswered addresses, and when that began.
+    /// Linked peers that do not answer at their advertised addresses, and since when.
     unanswered: BTreeMap<(NodeId, SocketAddr), Instant>,
-    /// When a peer last reported this node's address.
+    /// When a peer last reported that this node's advertised address is unreachable.
     reported_at: Option<Instant>,
 }
 

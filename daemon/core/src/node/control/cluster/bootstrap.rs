@@ -155,7 +155,8 @@ impl Cluster {
                     warn!(self.log, "cannot bootstrap: founder configurations differ"; "why" => why);
                 }
                 match self.membership.swim() {
-                    // Each member probes the predecessors itself instead of trusting the claim.
+                    // The peer claims that its earlier processes have ended. Each member probes them instead of
+                    // trusting the claim.
                     Some(swim) if cluster == self.bootstrap.cluster() => {
                         swim.succeeded(cx.now, from, succeeds)
                     }
@@ -173,7 +174,8 @@ impl Cluster {
         }
     }
 
-    /// Introductions use an ordered class, so an older one never overtakes a newer one.
+    /// Sends this node's bootstrap introduction. Its message class is ordered, so an older one never overtakes a newer
+    /// one.
     pub(super) fn introduce(&mut self, cx: &mut Context<'_>, link: LinkId) {
         let message = PeerMessage::Directory(self.bootstrap.introduction());
         if self.send_inventory(cx, link) && cx.transport.try_send(cx.now, link, Class::Broadcast, &message) {
@@ -240,8 +242,8 @@ impl Cluster {
         }
     }
 
-    /// Before gossip runs, only the successor's introduction shows that a linked process has ended. A successor at another
-    /// address runs in a copy of the state directory and proves nothing.
+    /// Records the linked processes that `successor` has replaced. Before gossip runs, only its introduction shows that
+    /// they have ended. A successor at another address runs in a copy of the state directory and proves nothing.
     fn note_superseded(&mut self, cx: &Context<'_>, successor: NodeId, predecessors: &[NodeId]) {
         let addr = |node| cx.transport.path_to(node).map(|path| path.addr);
         for node in predecessors.iter().copied().filter(|node| *node != successor) {

@@ -14,7 +14,7 @@ const CONFLICTS_MAX: usize = 16;
 pub(super) struct Conflicts(BTreeMap<Conflict, String>);
 
 impl Conflicts {
-    /// Returns the description if the conflict is new.
+    /// Records a conflict, and returns its description if it is new.
     pub(super) fn insert(
         &mut self,
         conflict: Conflict,
@@ -33,7 +33,7 @@ impl Conflicts {
         self.0.remove(conflict)
     }
 
-    /// Closes the conflicts that end with this process.
+    /// Removes the conflicts that are resolved because the process `ended` has exited.
     pub(super) fn forget_node(&mut self, ended: NodeId) {
         self.0.retain(|conflict, _| match conflict {
             Conflict::Name { first, second, .. } => *first != ended && *second != ended,

@@ -13,7 +13,7 @@ pub(in crate::node) struct EventLog {
     for_driver: VecDeque<Event>,
     /// The newest cluster events, as many as fit into one reply.
     history: VecDeque<(Instant, ClusterEvent)>,
-    /// The number of the newest one.
+    /// The sequence number of the newest cluster event.
     count: u64,
 }
 

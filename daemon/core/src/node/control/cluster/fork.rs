@@ -15,8 +15,8 @@ use crate::directory::placement::bootstrap_map;
 use crate::node::control::Context;
 
 impl Cluster {
-    /// The inventory precedes the introduction on an ordered class, so a peer that has only introduced itself has none.
-    /// Returns false if the link is full.
+    /// Sends the list of this node's copied replicas. It is delivered before the introduction, so a peer that has only
+    /// introduced itself has no copies. Returns false if the link is full.
     pub(super) fn send_inventory(&self, cx: &mut Context<'_>, link: LinkId) -> bool {
         self.inventories.get(&self.me()).is_none_or(|own| {
             cx.transport.try_send(
@@ -28,7 +28,7 @@ impl Cluster {
         })
     }
 
-    /// Warns if the first map of a fork rests on too few copies.
+    /// Warns if a fork's first map was chosen from too few of the original replicas.
     pub(super) fn report_missing_copies(&self, map: &PartitionMap) {
         let count =
             fork::unloaded(map).filter(|partition| !fork::has_majority(partition, &self.inventories)).count();
@@ -74,14 +74,14 @@ impl Cluster {
         } else if let Some(list) = self.bootstrap.founding_list().cloned() {
             self.offer_first_map(cx, &list);
         } else {
-            // An inventory must last as long as the introduction that follows it.
+            // Keep a peer's inventory for as long as it is linked or bootstrap remembers its introduction.
             let is_known =
                 |node| cx.transport.link_to(node).is_some() || self.bootstrap.standing_of(node).is_some();
             self.inventories.retain(|node, _| *node == me || is_known(*node));
         }
     }
 
-    /// What keeps a bootstrapped fork from choosing among the copies.
+    /// Why a bootstrapped fork cannot yet choose which copy of each partition to load.
     pub(super) fn fork_waits_for(&self) -> Option<String> {
         let (first, origin) =
             self.inventories.iter().next().map(|(node, inventory)| (*node, inventory.origin))?;

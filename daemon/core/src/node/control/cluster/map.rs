@@ -21,7 +21,7 @@ use crate::node::control::Context;
 
 /// How often a node checks whether its map is out of date.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_secs(1);
-/// The same for a member that has no map yet.
+/// How often a member that has no map yet tries to get one.
 pub(super) const FIRST_CHECK_PERIOD: Duration = Duration::from_millis(200);
 
 impl Cluster {

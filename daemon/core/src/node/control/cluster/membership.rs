@@ -21,17 +21,18 @@ use crate::node::control::Context;
 use crate::node::transport::Transport;
 use crate::stats::Counter;
 
-/// Silence of a peer that wakes the quiescent groups shared with it: 1.25 heartbeats. A false alarm costs a few messages.
+/// After this much silence from a peer (1.25 heartbeats), the quiescent groups shared with it wake up. A false alarm
+/// costs a few messages.
 const WAKE_AFTER: Duration = Duration::from_millis(125);
 
 #[derive(Debug)]
 pub(in crate::node) struct Membership {
     me: NodeId,
     cluster: Option<ClusterId>,
-    /// Present while the node belongs to a cluster.
+    /// The gossip protocol. `None` unless the node belongs to a cluster.
     swim: Option<Swim>,
     detector: Detector,
-    /// The last packet on each peer link that both detectors know of.
+    /// For each peer link, the time of the last packet that was reported to gossip and the failure detector.
     last_heard: BTreeMap<LinkId, Instant>,
 }
 
@@ -41,7 +42,7 @@ impl Membership {
         Self { me, cluster: None, swim: None, detector, last_heard: BTreeMap::new() }
     }
 
-    /// Starts to gossip for another cluster, or stops.
+    /// Restarts gossip for a new cluster, or stops it if `config` is `None`.
     pub(super) fn restart_gossip(&mut self, now: Instant, config: Option<swim::Config>, rng: Rng) {
         self.cluster = config.as_ref().map(|config| config.cluster);
         self.swim = config.map(|config| Swim::new(config, now, rng));

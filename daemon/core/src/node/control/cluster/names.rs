@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo};
 
-/// Beyond this the oldest name is evicted. Every new map restores the names that are still in use.
+/// The maximum number of names kept; the oldest is evicted first. Every new map restores the names that are still in
+/// use.
 const NAMES_MAX: usize = 4 * NODES_LIMIT;
 
 #[derive(Debug, Default)]

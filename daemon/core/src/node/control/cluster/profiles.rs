@@ -21,7 +21,7 @@ struct Peer {
     link: LinkId,
     witnessed: Option<SyncMark>,
     sent: Option<Profile>,
-    /// Stays `None` if the peer runs version 0.1.0.
+    /// The peer's latest profile. Stays `None` if the peer runs version 0.1.0.
     received: Option<Profile>,
 }
 
@@ -63,7 +63,8 @@ impl Profiles {
         }
     }
 
-    /// The profile is the first message of its class, so a peer that was rolled back finds out before it can vote.
+    /// Sends the profile as the first message of its class on a new link, so a peer whose disk was rolled back finds
+    /// out before it can vote.
     pub(super) fn handle_link_up(&mut self, cx: &mut Context<'_>, link: LinkId, node: NodeId) {
         self.peers.insert(
             node,
@@ -90,13 +91,13 @@ impl Profiles {
             }
             self.learn_mode(cx, profile.epoch, profile.mode);
         }
-        // The peer must witness this boot even if it ends before the next tick.
+        // Reply at once, so that the peer records this boot even if this process exits before the next tick.
         if is_first {
             self.send(cx);
         }
     }
 
-    /// Adopts a mode if it is newer. A change is logged before any entry that relies on it.
+    /// Adopts a cluster mode if it is newer. The change is written to the log before any entry that relies on it.
     pub(super) fn learn_mode(&mut self, cx: &mut Context<'_>, epoch: Epoch, mode: ClusterMode) {
         if epoch <= self.epoch {
             return;
@@ -122,7 +123,8 @@ impl Profiles {
         self.marks.get(&node).copied()
     }
 
-    /// The highest level that a node is known to support. No release before the second level has durable nodes.
+    /// The highest feature level that a node is known to support. Every release with durable nodes supports at least
+    /// the second level.
     pub(in crate::node) fn supported_by(&self, node: NodeId) -> u32 {
         match self.peers.get(&node).and_then(|peer| peer.received) {
             _ if node == self.me => self.supported,
@@ -164,7 +166,8 @@ impl Profiles {
         }
     }
 
-    /// Sends each peer the profile if it has changed. A peer that does not know the message gets only the first.
+    /// Sends this node's profile to each peer if it has changed. A peer too old to understand profiles gets only the
+    /// first one.
     fn send(&mut self, cx: &mut Context<'_>) {
         if self.supported == LEVEL_MIN {
             return;
@@ -187,7 +190,7 @@ impl Profiles {
                 synced: peer.received.and(synced),
                 witnessed: peer.witnessed,
             };
-            // A new epoch is news only to a peer that has another mode.
+            // A change of the epoch alone is sent only to a peer that has a different cluster mode.
             let is_news = |sent: Profile| {
                 peer.received.is_some_and(|theirs| {
                     profile != if theirs.mode == mode { Profile { epoch, ..sent } } else { sent }

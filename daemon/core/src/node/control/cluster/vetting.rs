@@ -19,7 +19,8 @@ use crate::node::control::Context;
 use crate::storage::Journal;
 
 impl Cluster {
-    /// Compares this start with what the state directory remembers. It precedes every datagram.
+    /// Starts vetting by comparing the configured addresses with those in the state directory. Must run before any
+    /// datagram is sent or handled.
     pub(super) fn begin_vetting(&mut self, cx: &mut Context<'_>) {
         if self.id().is_none() || mutated!(self.config, CopyUnvetted) {
             return;
@@ -30,10 +31,11 @@ impl Cluster {
         let founders = self.bootstrap.founding_list().map_or(&[][..], |list| &list.founders);
         let known = founders.iter().chain(records().map(|record| &record.info)).map(|info| info.addr);
         let known: BTreeSet<SocketAddr> = known.chain(self.bootstrap.members().iter().copied()).collect();
-        // A cluster's only initial member has never named another address.
+        // The comparison needs other nodes' addresses, which a cluster's only initial member has never configured.
         let is_comparable = self.configured().any(|addr| addr != own_addr)
             || !self.config.founders.is_empty() && founders.len() > 1
-            // Names may resolve later. A node that sends no inquiries has no other protection until then.
+            // Unresolved host names count too: until they resolve, a node that sends no inquiries has no other
+            // protection.
             || map.is_none() && (self.config.founder_names.len() > 1 || !self.config.unresolved_seeds.is_empty());
         let is_restored = cx.worker.journal().is_some_and(Journal::is_restored);
         let witnesses = records().filter(|record| {
@@ -142,7 +144,8 @@ impl Cluster {
         self.on_finding(cx, inquiry, peer, finding);
     }
 
-    /// Checks the mark in a peer's profile. That peer may have been down during vetting, or may run version 0.1.0.
+    /// Stops this node if its disk lacks writes that a peer saw it sync. Vetting may have missed that peer, because it
+    /// was down or runs version 0.1.0.
     pub(super) fn check_witness(&self, cx: &mut Context<'_>, mark: SyncMark) {
         if let Some(journal) = cx.worker.journal_mut().filter(|journal| !journal.covers(mark)) {
             match self.vetting.situation().moved_from {
@@ -152,7 +155,7 @@ impl Cluster {
         }
     }
 
-    /// The map for a client, which would follow the addresses in a copied map to the original cluster.
+    /// The map as clients may see it. The addresses in a copied map must not lead them to the original cluster.
     pub(in crate::node) fn map_for_clients(&self) -> Option<PartitionMap> {
         let mut map = self.map().filter(|_| !self.vetting.is_held())?.clone();
         for NodeInfo { node, addr, .. } in map.nodes.iter_mut().map(|record| &mut record.info) {
@@ -227,7 +230,7 @@ impl Cluster {
 
     fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: SocketAddr, inquirer: LinkEnd, token: u64) {
         if inquirer == self.local {
-            // A seed is this node under another address.
+            // This node has received its own inquiry, so that seed is one of its own addresses.
             return self.vetting.resolve(token).into_iter().for_each(|(addr, _)| self.vetting.trust(addr));
         }
         let reference = Reference {

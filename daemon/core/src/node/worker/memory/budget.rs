@@ -33,7 +33,7 @@ impl Account {
 #[derive(Debug)]
 struct Peer {
     report: MemoryReport,
-    /// The limit of a node that is down blocks no writes.
+    /// Whether the peer is down, in which case its memory limit blocks no writes.
     is_down: bool,
 }
 
@@ -52,7 +52,7 @@ enum Mode {
 pub(super) struct Budget {
     me: NodeId,
     limit: u64,
-    /// At most one entry per peer link. Releases that send no report have none, and limit nothing.
+    /// The linked peers' memory reports. A peer whose release sends none has no entry, and limits no writes.
     peers: BTreeMap<NodeId, Peer>,
     accounts: BTreeMap<NodeId, Account>,
     mode: Mode,
@@ -101,7 +101,7 @@ impl Budget {
         }
     }
 
-    /// The headroom of a partition: the least among its holders. `None` if any write fits.
+    /// How much a partition may grow: the least headroom among the nodes that store it. `None` if any write fits.
     #[inline]
     pub(super) fn headroom(&mut self, groups: &Groups, group: GroupId) -> Option<Headroom> {
         if self.mode == Mode::Stale {
@@ -153,8 +153,9 @@ impl Budget {
                 *reserved += group.reserved_bytes();
             }
         }
-        // Each of these nodes may lead writes into the same free memory, and sees those of the others about two round
-        // trips late. Together they take at most a quarter per round trip, which converges despite that delay.
+        // Each of these nodes may admit writes against the same free memory, and sees the others' writes about two
+        // round trips late. Together they use at most a quarter of it per round trip, which converges despite that
+        // delay.
         let shares = 4 * shared.len() as u64;
         let mut credit = u64::MAX;
         self.accounts.clear();
@@ -173,7 +174,8 @@ impl Budget {
 }
 
 impl Peer {
-    /// Adds the reported partitions to the `shared` bytes. A report may predate a reconfiguration, and list shared ones.
+    /// Estimates the peer's usage: the `shared` bytes of partitions that this node also stores, plus the others in its
+    /// report. A report from before a reconfiguration may list shared partitions, which are skipped.
     fn usage(&self, groups: &Groups, node: NodeId, shared: u64) -> MemoryUsage {
         let is_counted = |group| groups.get(&group).is_some_and(|group| is_shared(group, node));
         let unshared = self.report.unshared.iter().filter(|size| !is_counted(size.group));
@@ -182,7 +184,7 @@ impl Peer {
     }
 }
 
-/// Whether the local replica has the size that the one on `node` has, or will have once it has caught up.
+/// Whether `node` stores this group too, so that the local replica's size can stand for the size of its replica.
 fn is_shared(group: &Group, node: NodeId) -> bool {
     group.votes() && group.holders().any(|holder| holder == node)
 }
