@@ -104,13 +104,13 @@ const RESET_HEADER_BYTES: usize = 15;
 /// The type of a long datagram. Values are append-only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LongKind {
-    /// First leg of a handshake.
+    /// The initiator's first message of a handshake.
     Hello = 1,
     /// Asks the initiator to repeat its HELLO with a cookie.
     Retry = 2,
-    /// Second leg.
+    /// The responder's acceptance of a HELLO: the second leg of a handshake.
     Welcome = 3,
-    /// Third leg.
+    /// The third leg of a handshake. Never sent, since any short datagram serves instead.
     Confirm = 4,
     /// Reports an unknown connection ID. See [`put_reset`].
     Reset = 5,
@@ -159,7 +159,7 @@ impl Versions {
 /// Why a datagram was dropped. Drops are counted, and never treated as local errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DropReason {
-    /// Shorter than its header and trailer, or a HELLO that is not padded.
+    /// The datagram is shorter than its header and trailer, or is an unpadded HELLO.
     #[error("too short")]
     Short,
     /// The fixed bit or the magic is missing: not our protocol.
@@ -198,7 +198,7 @@ pub enum DropReason {
     /// CRC or tag do not match: damaged, forged, of another association, or the wrong key.
     #[error("authentication failed")]
     Authentic,
-    /// Authentic, but cannot be decoded.
+    /// The datagram is authentic, but cannot be decoded.
     #[error("malformed: {0}")]
     Malformed(#[from] DecodeError),
 }
@@ -369,7 +369,7 @@ pub struct LongHeader {
     pub process_random: [u8; 16],
     /// How many long datagrams this process had sent before this one.
     pub counter: u64,
-    /// The key it is sealed with, [`KeyId::NONE`] if unsealed.
+    /// The key that seals the datagram, [`KeyId::NONE`] if unsealed.
     pub key_id: KeyId,
 }
 

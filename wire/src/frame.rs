@@ -53,13 +53,13 @@ const LENGTH_PREFIXED: u8 = 0x40;
 /// A traffic class. Each has its own sequence and window, so classes do not block each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// Heartbeats, election, gossip: always first.
+    /// Heartbeats, elections and gossip. This class is always sent first.
     Membership = 0,
-    /// Consensus, in order.
+    /// Consensus messages, delivered in order.
     Broadcast = 1,
-    /// Clients and forwarding, unordered.
+    /// Client traffic and forwarded requests, delivered in any order.
     Client = 2,
-    /// Snapshots, in order.
+    /// Snapshot transfers, delivered in order.
     Bulk = 3,
 }
 
@@ -185,7 +185,8 @@ pub enum Frame<'a> {
         /// The reason code, defined by the link layer.
         code: u8,
     },
-    /// How far the other end may send in a class, counted from the session's beginning.
+    /// Flow-control credit: how much the other end may send in a class, counted from the start of the
+    /// session.
     Credit {
         /// The traffic class.
         class: Class,
@@ -218,9 +219,9 @@ pub enum Frame<'a> {
     },
     /// A frame of a later version.
     Unknown {
-        /// Its kind, from `0x40` on.
+        /// The frame type, `0x40` or higher.
         kind: u8,
-        /// Its bytes.
+        /// The frame's undecoded body.
         body: &'a [u8],
     },
 }

@@ -8,7 +8,7 @@ use crate::ids::GroupId;
 /// otherwise. Insertion and removal take linear time.
 #[derive(Clone, Debug)]
 pub struct GroupMap<T> {
-    /// Sorted.
+    /// The group IDs in ascending order.
     ids: Vec<GroupId>,
     values: Vec<T>,
     /// The first id, if the others follow it without a gap.

@@ -21,9 +21,10 @@ pub const CLOCK_COUNTER: &str = "clock.unix_ms";
 const COUNTED_SCALE: u64 = 1 << 28;
 /// The time of [`TIMED_MIN`]: 2024-01-01 UTC.
 const ORIGIN_UNIX_MS: u64 = 1_704_067_200_000;
-/// Faster than any partition appends entries, yet positions stay below 2^53, and so exact as doubles, until 2058.
+/// How fast the clock advances log positions. This is faster than any partition appends entries, yet
+/// positions stay below 2^53, and so exact as doubles, until 2058.
 const POSITIONS_PER_MS: u64 = 4096;
-/// 278 years. Keeps an absurd clock from exhausting the positions.
+/// Caps the elapsed time at 278 years, which keeps an absurd clock from exhausting the positions.
 const ELAPSED_MAX_MS: u64 = 1 << 43;
 
 /// Whether a history is numbered by its first position.
@@ -36,7 +37,8 @@ pub const fn first_of(history: HistoryId) -> u64 {
     if is_timed(history) { history.0 } else { history.0.saturating_mul(COUNTED_SCALE) }
 }
 
-/// The position that the clock has reached. No timed history that began by a correct clock is beyond it.
+/// The log position that corresponds to a wall-clock time. No timed history created by then with a correct
+/// clock starts above it.
 pub fn position_at(unix_ms: u64) -> u64 {
     TIMED_MIN + unix_ms.saturating_sub(ORIGIN_UNIX_MS).min(ELAPSED_MAX_MS) * POSITIONS_PER_MS
 }

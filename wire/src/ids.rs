@@ -51,7 +51,8 @@ const DURABLE_SUFFIX: [u8; 4] = *b"disk";
 const RESTORER_SUFFIX: [u8; 8] = *b"restores";
 
 impl NodeId {
-    /// The sender of a message whose receiver may have the same id, and would then ignore it.
+    /// A placeholder sender ID, for messages to a receiver that may have the sender's real ID and would
+    /// ignore them.
     pub const ANONYMOUS: Self = Self([0; 16]);
 
     /// The id of a client that is served only while it owns a restore. Daemons then need no list of the clients whose restore
@@ -211,7 +212,7 @@ pub struct SessionId {
 /// The version of a key: the position of the write that made it. Versions of one key only grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// The group that wrote.
+    /// The group that applied the write.
     pub group: GroupId,
     /// The position of the write in that group's log.
     pub index: LogIndex,

@@ -91,7 +91,7 @@ pub struct LinkId(pub u64);
 /// Why a link ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DownReason {
-    /// The other end closed it.
+    /// The other end closed the link.
     Closed,
     /// Closed locally by [`Endpoint::close`].
     ClosedHere,
@@ -130,11 +130,11 @@ pub enum LinkEvent {
         /// Why the session ended.
         reason: DownReason,
     },
-    /// A message, exactly once; in order on classes 1 and 3.
+    /// Delivers a reliable message: exactly once, and in order on classes 1 and 3.
     Deliver {
         /// The link.
         link: LinkId,
-        /// The class it was sent in.
+        /// The message's traffic class.
         class: Class,
         /// The message. It shares a buffer with others, so copy it for long-term storage.
         message: Bytes,
@@ -146,7 +146,7 @@ pub enum LinkEvent {
         /// The message.
         message: Bytes,
     },
-    /// After a [`SendError::WouldBlock`]: there is room again.
+    /// The send window has room again after a [`SendError::WouldBlock`].
     Writable {
         /// The link.
         link: LinkId,

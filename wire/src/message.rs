@@ -49,16 +49,16 @@ pub const HEARTBEATS_LIMIT: usize = directory::GROUPS_LIMIT + 1;
 /// A message between daemons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Consensus of one view of one group. Class 1.
+    /// A consensus message for one view of a group. Class 1.
     Broadcast {
         /// The replication group.
         group: GroupId,
         /// The view that scopes the message's ballots and quorums.
         view: ViewId,
-        /// The body.
+        /// The consensus message.
         message: BroadcastMessage,
     },
-    /// Election rounds and read rounds of all groups that the two nodes share, together. Class 0.
+    /// The election and read heartbeats of all groups that the two nodes share. Class 0.
     Heartbeats(Vec<GroupHeartbeat>),
     /// Asks for a part of a frozen snapshot. Class 3.
     SnapshotPull {
@@ -68,7 +68,7 @@ pub enum PeerMessage {
         snapshot: SnapshotId,
         /// The request ID, echoed in the reply.
         mark: u64,
-        /// The part.
+        /// The requested part of the snapshot.
         part: Part,
         /// Bytes of the snapshot that the requester already has.
         have: u64,
@@ -83,7 +83,7 @@ pub enum PeerMessage {
         mark: u64,
         /// The remainder of the part, to request next.
         rest: Option<Part>,
-        /// The piece.
+        /// The encoded snapshot data.
         bytes: Bytes,
     },
     /// The leader has frozen this state for learners. A follower that reaches it freezes it too, and becomes another
@@ -134,11 +134,11 @@ pub enum PeerMessage {
         /// False while the sender may still wait for a repair; true once it will exit regardless.
         exiting: bool,
     },
-    /// Membership. Class 0.
+    /// A membership gossip message. Class 0.
     Gossip(Box<Gossip>),
     /// A heartbeat of the failure detector. Class 0, fair-loss.
     Beat(Beat),
-    /// Reconfiguration. Class 1, so that a view's announcement precedes its consensus messages.
+    /// A reconfiguration message. Class 1, so that a view's announcement precedes its consensus messages.
     View(ViewMessage),
     /// An admin request, forwarded to the presumed coordinator. Class 2.
     Order {
@@ -164,7 +164,7 @@ pub enum PeerMessage {
         group: GroupId,
         /// The sender's view.
         view: ViewId,
-        /// The state to compare has exactly the entries below this applied.
+        /// Replicas compare their state after applying exactly the log entries below this index.
         index: LogIndex,
         /// The sender's digest of that state. `None` is the leader's request for it.
         digest: Option<u128>,
@@ -173,7 +173,7 @@ pub enum PeerMessage {
     Vacant {
         /// The replication group.
         group: GroupId,
-        /// The view.
+        /// The view in which the sender is a voter.
         view: ViewId,
     },
     /// A maintenance request, forwarded to the coordinator and answered by [`Self::Ordered`]. Class 2.
@@ -187,7 +187,8 @@ pub enum PeerMessage {
     },
     /// The answer to an [inquiry](copies::Inquiry), outside any link.
     Reference(Box<Reference>),
-    /// The sender's data for a fork. Class 1: it precedes the introduction.
+    /// Lists the replicas that the sender contributes to a forked cluster. Class 1: it precedes the
+    /// introduction.
     Inventory(Box<Inventory>),
     /// The sender receives the receiver's traffic, but cannot reach its advertised address. Class 0, fair-loss,
     /// repeated while that lasts.
@@ -201,12 +202,12 @@ pub enum PeerMessage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ForwardToken(pub u64);
 
-/// A state at a log position: everything below `index` is applied.
+/// Identifies a snapshot: a group's state after applying all log entries below `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId {
-    /// Entries below this are in the state.
+    /// The snapshot includes all log entries below this index.
     pub index: LogIndex,
-    /// Digest of the state: same index, same digest, same bytes in every part.
+    /// Digest of the state. Snapshots with the same index and digest are identical, byte for byte.
     pub digest: u128,
     /// Chained hash of the log below `index`, from which the chain continues.
     pub chain: u64,

@@ -48,22 +48,22 @@ impl Default for Intake {
 }
 
 impl Intake {
-    /// The socket may have datagrams.
+    /// Records that the socket may have datagrams to read.
     pub fn set_readable(&mut self) {
         self.readable = true;
     }
 
-    /// Bytes of its buffer.
+    /// The memory used by the receive buffer, in bytes.
     pub const fn memory(&self) -> usize {
         self.buffer.capacity()
     }
 
-    /// Whether there may be a datagram.
+    /// Whether a datagram may be waiting in the buffer or the socket.
     pub const fn is_waiting(&self) -> bool {
         self.readable || self.next < self.count
     }
 
-    /// The next datagram of those that were read, and who sent it.
+    /// Returns the next buffered datagram and its source address.
     pub fn take(&mut self) -> Option<(&mut [u8], SocketAddr)> {
         let at = self.next;
         if at == self.count {

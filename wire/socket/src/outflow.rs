@@ -62,7 +62,7 @@ impl Default for Outflow {
 }
 
 impl Outflow {
-    /// Bytes of its buffer.
+    /// The memory used by the send buffer, in bytes.
     pub const fn memory(&self) -> usize {
         self.bytes.capacity()
     }

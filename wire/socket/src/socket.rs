@@ -35,7 +35,7 @@ pub struct Socket {
     inner: UdpSocket,
     /// Whether IPv4 addresses must be written as IPv6 ones (RFC 4291, section 2.5.5.2).
     mapped: bool,
-    /// Sends in place of `inner` once that has been full.
+    /// The socket used for sending once the send buffer of `inner` has filled up.
     spill: RefCell<Option<UdpSocket>>,
     spills: Cell<u64>,
     /// `None` if the kernel chooses all source addresses.
@@ -97,7 +97,7 @@ impl Socket {
         let mut spill = self.spill.borrow_mut();
         match send(spill.as_ref().unwrap_or(&self.inner)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                // Closed first, so that the new one finds a file descriptor.
+                // Close the old spill socket first, to free a file descriptor for the new one.
                 *spill = None;
                 send(spill.insert(self.open_spill()?))
             }

@@ -6,14 +6,16 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// Remotes per generation of the table (more than are active at once). Both together take under 7 MB.
+/// Maximum remote addresses per generation of the table, more than are active at once. Both generations
+/// together take under 7 MB.
 const GENERATION_MAX: usize = 32 * 1024;
 
 /// The source address for each remote. `None` leaves the choice to the kernel.
 #[derive(Debug)]
 pub(crate) struct Sources {
     pub(crate) advertised: IpAddr,
-    /// Exceptions from the default. Empty while all remotes use the advertised address.
+    /// The remotes that need a source address other than the default. Empty while all remotes use the
+    /// advertised address.
     recent: HashMap<SocketAddr, Option<IpAddr>>,
     /// The previous generation. A remote that is forgotten is learned again from its next datagram.
     older: HashMap<SocketAddr, Option<IpAddr>>,

@@ -22,7 +22,7 @@ pub(crate) fn bind(spill: socket2::Socket, addr: SocketAddr, primary: &UdpSocket
     // A second daemon still cannot take the port: its primary socket binds without this option.
     setsockopt(primary, ReusePort, &true)?;
     spill.set_reuse_port(true)?;
-    // It is never read, but gets copies of broadcasts.
+    // The spill socket is never read but gets copies of broadcasts, so minimize its receive buffer.
     spill.set_recv_buffer_size(0)?;
     spill.bind(&addr.into())?;
     // `return 0` steers every datagram to the socket that was bound first (socket(7)). The program needs the group that

@@ -21,13 +21,13 @@ const PARAMETER_HEADER_BYTES: usize = 4;
 /// The parameters of a long datagram. Each occurs at most once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Parameters<'a> {
-    /// The versions its sender speaks. HELLO and WELCOME must have it.
+    /// The wire versions that the sender supports. Required in HELLO and WELCOME.
     pub versions: Option<Versions>,
     /// Optional abilities of the sender, as bits.
     pub features: Option<u64>,
     /// The sender's contribution to key derivation: `random_a` in a HELLO, `random_b` in a WELCOME.
     pub random: Option<[u8; 16]>,
-    /// In a RETRY: to be returned in the next HELLO. At most [`COOKIE_MAX_BYTES`].
+    /// The cookie of a RETRY, which the initiator echoes in its next HELLO. At most [`COOKIE_MAX_BYTES`].
     pub cookie: Option<&'a [u8]>,
     /// The token that authenticates a RESET of the sender's connection ID. Absent on unsealed networks.
     pub reset_token: Option<ResetToken>,

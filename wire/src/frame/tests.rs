@@ -302,7 +302,7 @@ proptest! {
         prop_assert!(out.len() - 1 <= room);
         prop_assert!(count <= ACK_RANGES_MAX.min(ranges.len()));
         if count < ACK_RANGES_MAX.min(ranges.len()) {
-            // One more would not have fitted.
+            // One more ACK range would not have fitted.
             let mut more = Vec::new();
             put_ack(&mut more, usize::MAX, delay, ranges[..=count].iter().cloned());
             prop_assert!(more.len() > room);

@@ -182,7 +182,7 @@ impl Limits {
 /// The identity, keys and limits of an endpoint.
 #[derive(Debug)]
 pub struct EndpointConfig {
-    /// This process.
+    /// The node ID and boot number of this process.
     pub local: LinkEnd,
     /// What this process is: a peer, or a client of daemons.
     pub role: Role,
@@ -190,7 +190,7 @@ pub struct EndpointConfig {
     pub network: NetworkId,
     /// The keys; empty for an unsealed network.
     pub keys: KeyRing,
-    /// Whether handshakes of others are answered. Daemons do, clients do not.
+    /// Whether the endpoint accepts incoming handshakes. Daemons do, clients do not.
     pub accepts: bool,
     /// Resource limits.
     pub limits: Limits,

@@ -59,7 +59,7 @@ pub(super) struct RecvClass {
     buffered: usize,
     /// Number of out-of-order fragments in `early`.
     scattered: usize,
-    /// Length of the last message that came in pieces, in classes with an order.
+    /// The length of the last fragmented message, used for preallocation. Ordered classes only.
     usual: usize,
     /// Message bytes received, each counted once.
     received: u64,

@@ -106,16 +106,16 @@ pub(super) struct Acked {
 pub(super) struct Newest {
     pub(super) sent_at: Instant,
     pub(super) app_limited: bool,
-    /// Bytes per second delivered between its sending and now, where both ends of the interval are known.
+    /// The delivery rate in bytes per second since the packet was sent, if it can be measured.
     pub(super) delivery_rate: Option<u64>,
 }
 
 /// The packets declared lost in one pass.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lost {
-    /// How many packets.
+    /// The number of lost packets.
     pub(super) packets: u64,
-    /// When the newest of them was sent.
+    /// When the newest lost packet was sent.
     pub(super) newest: Option<Instant>,
     /// Total bytes lost.
     pub(super) bytes: u64,
@@ -136,7 +136,7 @@ pub(super) struct Sent {
     runs: VecDeque<Run>,
     /// How many runs were taken off the front of `runs`.
     runs_base: u64,
-    /// Numbers from `base` on that were acknowledged.
+    /// Packet numbers from `base` on that were acknowledged.
     acked: RangeSet,
     /// Packets below this number are no longer in flight.
     cursor: u64,
@@ -434,14 +434,15 @@ impl Sent {
         self.timeouts >= BLACKOUT_TIMEOUTS
     }
 
-    /// Counts `spurious` packets against the lost ones; true once none of them was really lost.
+    /// Records that `spurious` packets were wrongly declared lost. Returns true once all losses since the
+    /// last window reduction have proven spurious.
     pub(super) const fn all_spurious(&mut self, spurious: u64) -> bool {
         let before = self.lost_unproven;
         self.lost_unproven = before.saturating_sub(spurious);
         before > 0 && self.lost_unproven == 0
     }
 
-    /// A new reduction of the window begins: only its own losses can undo it.
+    /// Records a new window reduction, which is undone only if its own losses prove spurious.
     pub(super) const fn begin_recovery(&mut self, lost: u64) {
         self.lost_unproven = lost;
     }

@@ -30,7 +30,7 @@ const BLACK_HOLE_LOSSES: u32 = 4;
 /// The MTU discovery state of a path.
 #[derive(Debug)]
 pub(super) struct Mtu {
-    /// Longest datagram that arrives, in bytes.
+    /// The current path MTU: the longest datagram known to arrive, in bytes.
     now: usize,
     /// The datagram size that every path supports.
     base: usize,
@@ -40,7 +40,7 @@ pub(super) struct Mtu {
     /// Probes sent for the next larger size.
     probes: u8,
     under_way: Option<(u64, usize)>,
-    /// No probe before this.
+    /// The earliest time of the next MTU probe.
     next_probe_at: Instant,
     /// Loss events since a datagram at least as large as the smallest lost one arrived.
     losses: u32,

@@ -74,7 +74,7 @@ pub(super) struct Path {
     pub(super) held_until: Option<Instant>,
     /// Probe datagrams still to send after a probe timeout. They ignore the congestion window.
     pub(super) probes: u8,
-    /// A PING has to go out.
+    /// Whether a PING must be sent.
     pub(super) ping: bool,
     /// A new remote address under validation.
     pub(super) candidate: Option<Candidate>,

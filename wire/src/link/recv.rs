@@ -39,7 +39,7 @@ pub(super) struct Received {
     /// Highest number received plus 1.
     next: u64,
     largest_at: Instant,
-    /// Packets received since the last acknowledgement that was sent.
+    /// Whether packets have arrived since the last ACK was sent.
     unreported: bool,
     eliciting: u32,
     /// Frame bytes in unacknowledged ack-eliciting packets.
@@ -77,7 +77,7 @@ impl Received {
             self.next = number + 1;
             self.largest_at = now;
         } else {
-            // A late packet fills a gap: the sender wants to know that nothing is lost.
+            // A late packet fills a gap. Acknowledge it at once, so that the sender does not declare it lost.
             self.urgent = true;
             self.loss = self.loss.saturating_sub(u32::MAX >> LOSS_SHIFT);
         }
@@ -173,7 +173,7 @@ impl Received {
         self.due.get_or_insert(now);
     }
 
-    /// The other end has an acknowledgement of everything received below `below`.
+    /// Records that the remote has received our ACKs for all packet numbers below `below`.
     pub(super) fn on_known(&mut self, below: u64) {
         self.known_below = self.known_below.max(below);
     }

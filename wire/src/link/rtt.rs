@@ -2,7 +2,7 @@
 
 use crate::time::{Duration, NAP, nanos, span};
 
-/// Assumed before the first sample (docs/internals/links.md#loss-recovery).
+/// The RTT assumed before the first sample (docs/internals/links.md#loss-recovery).
 pub(super) const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// Timers are not finer than this (RFC 9002, section 6.1.2).
 pub(super) const GRANULARITY: Duration = Duration::from_millis(1);
@@ -20,7 +20,7 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rtt {
     latest: u64,
-    /// `u64::MAX` before the first sample.
+    /// The lowest RTT seen; `u64::MAX` before the first sample.
     min: u64,
     smoothed: u64,
     variation: u64,

@@ -33,7 +33,7 @@ pub(super) enum Run {
     Whole { class: Class, first: u64, count: u32 },
     /// Bytes of one message.
     Piece { class: Class, sequence: u64, offset: u32, len: u32 },
-    /// The credit of a class.
+    /// A CREDIT frame for a class.
     Credit { class: Class },
 }
 
@@ -46,9 +46,9 @@ pub(super) enum Filled {
     NoRoom,
     /// A frame was appended.
     Frame {
-        /// Its payload ends with the datagram: nothing may follow.
+        /// Whether the payload extends to the end of the datagram, so that no frame may follow.
         full: bool,
-        /// Bytes of its payload.
+        /// The frame's payload length in bytes.
         payload: usize,
     },
 }

@@ -63,7 +63,7 @@ pub(super) struct Heard {
     pub(super) response: Option<[u8; 8]>,
 }
 
-/// A link.
+/// The state of a link to one remote process.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) id: LinkId,
@@ -80,7 +80,7 @@ pub(super) struct Link {
     pub(super) datagrams: VecDeque<Bytes>,
     pub(super) path: Option<Box<Path>>,
     pub(super) last_heard: Instant,
-    /// When its last association began.
+    /// When the link's last association began.
     pub(super) attached: Instant,
     /// The remote's last known address.
     pub(super) addr: SocketAddr,
@@ -90,7 +90,7 @@ pub(super) struct Link {
     pub(super) dials: Vec<SocketAddr>,
     /// Whether the link is in the endpoint's ready queue.
     pub(super) queued: bool,
-    /// The deadline registered for it, not later than [`Link::next_timeout`].
+    /// The deadline registered for the link, not later than [`Link::next_timeout`].
     pub(super) deadline: Option<Instant>,
     tidy_at: Option<Instant>,
     /// Authenticated datagram bytes received.
@@ -103,7 +103,7 @@ pub(super) struct Link {
 #[derive(Debug)]
 pub(super) struct Turn {
     pub(super) class: usize,
-    /// The class has not had its quantum in this turn.
+    /// Whether the current class has yet to receive its quantum in this round.
     pub(super) fresh: bool,
     pub(super) deficit: [i64; Class::COUNT],
 }

@@ -30,7 +30,7 @@ impl Hasher for IdHasher {
         }
     }
     fn write_u64(&mut self, number: u64) {
-        // The lowest bit is always 0.
+        // The lowest bit of a connection ID in this table is always 0, so rotate it away.
         self.0 = number.rotate_right(1);
     }
     fn write_u128(&mut self, number: u128) {

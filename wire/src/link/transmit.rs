@@ -29,7 +29,7 @@ const GREASE_KINDS: u64 = 96;
 struct Last {
     /// Offset of the frame in the output buffer.
     frame: usize,
-    /// Bytes of its payload.
+    /// The frame's payload length in bytes.
     payload: usize,
 }
 

@@ -65,7 +65,7 @@ pub enum AdminRequest {
     Recover {
         /// The replication group.
         group: GroupId,
-        /// The history that is given up.
+        /// The group's current history, which the recovery abandons.
         history: HistoryId,
     },
     /// Requests the current cluster settings.
@@ -98,7 +98,7 @@ pub enum AdminReply {
 pub struct EventRecord {
     /// A consecutive number that restarts at 1 when the daemon restarts.
     pub number: u64,
-    /// How long ago it was, in milliseconds.
+    /// The event's age in milliseconds.
     pub age_ms: u64,
     /// The event.
     pub event: ClusterEvent,
@@ -155,7 +155,7 @@ pub enum ClusterEvent {
     },
     /// The coordinator changed.
     Coordinator {
-        /// The ballot in which it leads the directory.
+        /// The ballot in which the new coordinator leads the directory.
         leader: Ballot,
     },
     /// A new partition map.
@@ -219,9 +219,9 @@ impl ClusterEvent {
 pub struct Status {
     /// The responding daemon.
     pub node: NodeId,
-    /// Its name.
+    /// The daemon's name.
     pub name: String,
-    /// Its version, `MAJOR.MINOR.PATCH`.
+    /// The daemon's version, `MAJOR.MINOR.PATCH`.
     pub version: String,
     /// The daemon's phase.
     pub standing: Standing,
@@ -231,7 +231,7 @@ pub struct Status {
     pub cluster: Option<ClusterId>,
     /// The history (lineage) of the group.
     pub history: HistoryId,
-    /// The version of its map.
+    /// The epoch of the daemon's partition map.
     pub epoch: Epoch,
     /// The replication factor; 0 before there is a map.
     pub degree: u32,
@@ -239,7 +239,7 @@ pub struct Status {
     pub coordinator: Option<Ballot>,
     /// The configured initial members.
     pub founders: Vec<String>,
-    /// The nodes that it knows, itself included.
+    /// The nodes that the daemon knows, itself included.
     pub nodes: Vec<NodeStatus>,
     /// The groups, the directory first.
     pub groups: Vec<GroupStatus>,
@@ -250,11 +250,11 @@ pub struct Status {
 /// A node's status as the responding daemon sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// The process; unknown until its first handshake.
+    /// The node's ID; unknown until its first handshake.
     pub node: Option<NodeId>,
-    /// Its name; empty until it is known.
+    /// The node's name; empty until it is known.
     pub name: String,
-    /// Its address.
+    /// The node's address.
     pub addr: SocketAddr,
     /// Whether the node is reachable.
     pub up: bool,
@@ -266,7 +266,7 @@ pub struct NodeStatus {
     pub member: Option<MemberState>,
     /// Whether the node returned its replica reports for this status.
     pub reported: bool,
-    /// Its zone; empty if it has none.
+    /// The node's zone; empty if it has none.
     pub zone: String,
     /// The node's host; empty if unknown.
     pub host: String,
@@ -276,12 +276,12 @@ pub struct NodeStatus {
     pub loss_ppm: u32,
 }
 
-/// A group, put together from what its replicas report.
+/// A group's status, assembled from the reports of its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
     /// The replication group.
     pub group: GroupId,
-    /// The slots that it serves; none for the directory.
+    /// The slots that the group serves; none for the directory.
     pub slots: Option<SlotRange>,
     /// The history (lineage) of the group.
     pub history: HistoryId,
@@ -305,9 +305,9 @@ pub struct SlotRange {
 /// A replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
-    /// The node that holds it.
+    /// The node that holds the replica.
     pub node: NodeId,
-    /// What it reports; none if its node did not answer, or has no such replica.
+    /// The replica's report; `None` if its node did not answer or has no such replica.
     pub report: Option<ReplicaReport>,
 }
 
@@ -323,19 +323,19 @@ pub struct ReplicaReport {
     /// The ballot in which the log was last synchronized with a leader. Within a view, a replica with a higher ballot
     /// has everything that was decided in lower ones.
     pub accepted: Ballot,
-    /// The leader that it follows, or the ballot in which it leads.
+    /// The ballot of the replica's current leader, which may be the replica itself.
     pub leader: Option<Ballot>,
-    /// Replicas that answered its last heartbeat round, including itself.
+    /// How many replicas answered this replica's last heartbeat round, including itself.
     pub live: u32,
-    /// The length of its log.
+    /// The length of the replica's log.
     pub len: LogIndex,
-    /// Its decided index.
+    /// The replica's decided index.
     pub decided: LogIndex,
-    /// Its applied index.
+    /// The replica's applied index.
     pub applied: LogIndex,
-    /// Keys in its store.
+    /// The number of keys in the replica's store.
     pub keys: u64,
-    /// Bytes of keys and values in its store.
+    /// Bytes of keys and values in the replica's store.
     pub bytes: u64,
     /// Open sessions.
     pub sessions: u64,

@@ -26,7 +26,7 @@ const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 3, 3, Plain);
 /// One step of a backup in one partition. It needs the rights to read and to administer, and may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupRequest {
-    /// What to do.
+    /// The backup step to perform.
     pub step: Step,
     /// A random number that identifies the attempt.
     pub backup: u64,
@@ -37,7 +37,7 @@ pub struct BackupRequest {
 }
 
 impl BackupRequest {
-    /// Whether the bytes of a command are such a request, judged by their tag.
+    /// Whether the bytes of a command are an encoded backup request, judged by their tag.
     pub const fn matches(command: &[u8]) -> bool {
         matches!(command, [40..=46, ..])
     }
@@ -47,7 +47,7 @@ impl BackupRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Step {
-    /// Checks that the partition serves reads and could be held.
+    /// Checks that the partition serves reads and would accept a `Hold`.
     Probe,
     /// Freezes the state and delays further decisions. Answered by [`BackupReply::Held`].
     Hold,
@@ -55,33 +55,35 @@ pub enum Step {
     Release,
     /// Reads frozen keys in order. Answered by [`BackupReply::Page`].
     Read {
-        /// The keys up to this one have arrived, and cannot be read again.
+        /// Read the keys after this one. This also acknowledges all keys up to it, which cannot be read
+        /// again.
         after: Option<Bytes>,
         /// About how many bytes to return.
         limit: u32,
     },
-    /// Asks a transaction's home for its frozen decision. Answered by [`BackupReply::Updates`].
+    /// Asks a transaction's home partition for the decision in its frozen state. Answered by
+    /// [`BackupReply::Updates`].
     Resolve {
         /// The transaction.
         transaction: TransactionId,
-        /// Some of its locks.
+        /// The transaction's locks whose updates are requested.
         locks: Vec<KeyLock>,
     },
     /// Keeps the frozen state for another [`IDLE_MAX`].
     Renew {
-        /// Whether all keys have arrived, so that only decisions are still needed.
+        /// Whether the client has read all keys, and now needs only the transaction decisions.
         is_read: bool,
     },
     /// Resumes decisions and drops the frozen state.
     End,
 }
 
-/// Where a partition's state is frozen.
+/// The node and log position at which a partition's state is frozen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// The replica, which led at the time.
+    /// The node that holds the frozen state. It was the leader when the state was frozen.
     pub node: NodeId,
-    /// The entries below this are in the state.
+    /// The frozen state includes all log entries below this index.
     pub index: LogIndex,
 }
 
@@ -90,7 +92,7 @@ pub struct Source {
 pub struct KeyLock {
     /// The key.
     pub key: Bytes,
-    /// The entry that took the lock.
+    /// The position of the log entry that took the lock.
     pub version: Version,
 }
 
@@ -99,9 +101,9 @@ pub struct KeyLock {
 pub struct LockedKey {
     /// The transaction.
     pub transaction: TransactionId,
-    /// Its lock.
+    /// The transaction's lock on the key.
     pub lock: KeyLock,
-    /// What is stored under the lock.
+    /// The locked key's stored value, if it has one.
     pub item: Option<Item>,
 }
 
@@ -124,15 +126,15 @@ pub enum BackupReply {
     Done,
     /// The state is frozen.
     Held(Source),
-    /// A page.
+    /// A page of frozen keys.
     Page(FrozenPage),
     /// The committed updates that apply to the given locks.
     Updates(Vec<Update>),
-    /// The attempt cannot continue in this partition.
+    /// The backup attempt cannot continue in this partition.
     Lost(Loss),
 }
 
-/// Why an attempt cannot continue.
+/// Why a backup attempt cannot continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Loss {

@@ -37,7 +37,7 @@ pub enum BroadcastMessage {
     Pull {
         /// The candidate's ballot.
         ballot: Ballot,
-        /// First entry wanted.
+        /// The index of the first requested entry.
         from: LogIndex,
     },
     /// Entries of the promised log, as many as fit.
@@ -73,7 +73,7 @@ pub enum BroadcastMessage {
         /// The leader's decided index.
         decided: LogIndex,
     },
-    /// New entries.
+    /// The leader replicates new log entries to a follower.
     Accept {
         /// The leader's ballot.
         ballot: Ballot,
@@ -86,7 +86,7 @@ pub enum BroadcastMessage {
         /// The leader's decided index.
         decided: LogIndex,
     },
-    /// Everything below `len` is accepted in this ballot.
+    /// The follower has accepted all log entries below `len` in this ballot.
     Accepted {
         /// The leader's ballot.
         ballot: Ballot,

@@ -34,16 +34,16 @@ pub enum Command {
     OpenSession,
     /// A write that applies at most once per (session, seq), however often it is retried.
     Write {
-        /// The session, of this group.
+        /// The client's session in this group.
         session: SessionId,
         /// The operation's sequence number in its session. Starts at 1 and is never reused.
         seq: u64,
-        /// Replies below this are not needed any more.
+        /// Acknowledges the replies below this sequence number, so the session can drop them.
         ack_below: u64,
         /// What to write.
         write: Write,
     },
-    /// A fence: settles whether (session, seq) ever applied.
+    /// Determines whether the write (session, seq) was applied. If not, prevents it from applying later.
     Resolve {
         /// The session.
         session: SessionId,
@@ -67,7 +67,7 @@ pub enum Command {
     },
 }
 
-/// A write.
+/// A write to a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
     /// Sets the value.
@@ -120,7 +120,8 @@ pub struct Request {
     pub id: u64,
     /// The group that the client believes responsible.
     pub group: GroupId,
-    /// That group's history, as the client knows it; a request of another one is refused.
+    /// The group's history, as the client knows it. The request is refused if the group is in another
+    /// history.
     pub history: HistoryId,
     /// The operation.
     pub body: RequestBody,
@@ -154,7 +155,7 @@ pub enum RequestBody {
     Get {
         /// The key.
         key: Bytes,
-        /// Whether any replica may answer from what it has, marked as stale.
+        /// Whether any replica may answer from its local, possibly stale, state.
         stale: bool,
     },
     /// Reads a page of the group's keys in order, linearizable as one read.
@@ -162,7 +163,7 @@ pub enum RequestBody {
         /// The slots that the client expects the group to serve. A mismatch is refused, since the scan would miss keys
         /// that have moved.
         slots: SlotRange,
-        /// Keys after this one; from the start if absent.
+        /// Return only keys after this one; `None` starts at the first key.
         after: Option<Bytes>,
         /// Approximate bytes of keys and values to return. At least one pair is returned.
         limit: u32,
@@ -176,7 +177,7 @@ pub struct Pair {
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
-    /// Its version.
+    /// The value's version.
     pub version: Version,
 }
 
@@ -185,7 +186,7 @@ pub struct Pair {
 pub struct Versioned {
     /// The value.
     pub value: Bytes,
-    /// Its version.
+    /// The value's version.
     pub version: Version,
 }
 
@@ -207,7 +208,7 @@ pub struct RouteHint {
     pub epoch: Epoch,
     /// The replication group.
     pub group: GroupId,
-    /// Its leader.
+    /// The group's leader, if known.
     pub leader: Option<NodeId>,
 }
 
@@ -216,7 +217,7 @@ pub struct RouteHint {
 pub enum Outcome {
     /// A session is open.
     Opened {
-        /// Its id.
+        /// The new session's ID.
         session: SessionId,
     },
     /// A write was applied at `at`, now or when it was first tried.
@@ -226,14 +227,14 @@ pub enum Outcome {
         /// The write's effect.
         effect: Effect,
     },
-    /// A read saw the state in which everything below `at` was applied.
+    /// The result of a read, which reflects all log entries below `at`.
     Read {
         /// The position of the read.
         at: LogIndex,
         /// The stored data.
         found: Option<Versioned>,
     },
-    /// A page was read from the state in which everything below `at` was applied.
+    /// A page of a scan, which reflects all log entries below `at`.
     Page {
         /// The position of the read.
         at: LogIndex,
@@ -267,7 +268,7 @@ pub enum Outcome {
         /// An encoded [`Decision`](super::data::Decision), as its session remembers it.
         decision: Bytes,
     },
-    /// The answer to another call, or to a query.
+    /// The answer to a query, or to any call other than `Execute`.
     Response(Box<Response>),
     /// The answer to a step of a backup.
     Backup(Box<BackupReply>),
@@ -308,7 +309,7 @@ pub enum Effect {
     Written,
     /// The key is deleted. The old value is not returned, because the cached reply would keep it in memory.
     Deleted {
-        /// The version of what was removed.
+        /// The version of the deleted value, if the key existed.
         previous: Option<Version>,
     },
     /// The CAS comparison failed and nothing changed.

@@ -9,7 +9,7 @@ use super::maintenance::SyncMark;
 use super::membership::{Beacon, Gossip, GossipBody};
 use crate::ids::{Ballot, Boot, ClusterId, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 
-/// Boots that a manifest remembers.
+/// The maximum number of boots that a node's manifest records.
 pub const BOOTS_MAX: usize = 64;
 
 /// Makes an inquiry longer than any answer, so that a forged source address amplifies nothing.
@@ -17,7 +17,8 @@ const INQUIRY_PADDING: u16 = 700;
 
 /// A starting node's request for a [`Reference`]. It changes no state at the receiver.
 ///
-/// It travels as an anonymous join request without a cluster, which version 0.1.0 answers with its own member record.
+/// An inquiry is sent as an anonymous join request without a cluster, which version 0.1.0 answers with its
+/// own member record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inquiry {
     /// The sender's real ID.
@@ -27,7 +28,7 @@ pub struct Inquiry {
 }
 
 impl Inquiry {
-    /// The message to send.
+    /// Encodes the inquiry as a gossip message.
     pub fn to_gossip(self) -> Gossip {
         let body = GossipBody::Join {
             succeeds: vec![self.node],
@@ -82,25 +83,26 @@ pub struct Reference {
 pub struct ReplicaPosition {
     /// The replication group.
     pub group: GroupId,
-    /// The slots that its state covers.
+    /// The slots that the replica's state covers.
     pub slots: SlotRange,
     /// The history (lineage) of the group.
     pub history: HistoryId,
     /// The view number.
     pub view: ViewId,
-    /// The ballot that its log belongs to.
+    /// The ballot in which the replica last accepted log entries.
     pub accepted: Ballot,
-    /// The length of its log.
+    /// The length of the replica's log.
     pub len: LogIndex,
-    /// The number of voters in its view, or 0 if it was a learner or its log is damaged.
+    /// The number of voters in the replica's view, or 0 if it was a learner or its log is damaged.
     pub voters: u32,
 }
 
-/// Orders the sources of a partition. The highest has every entry that any of them knows to be decided.
+/// Ranks the replicas from which a partition can be recovered. The highest-ranked replica has every entry
+/// that any of them knows to be decided.
 pub type Rank = (HistoryId, ViewId, Ballot, LogIndex);
 
 impl ReplicaPosition {
-    /// Its rank as a source of `partition`, if it can be one.
+    /// The replica's rank as a recovery source for `partition`, or `None` if it cannot be one.
     pub fn rank_for(&self, partition: &Partition) -> Option<Rank> {
         if self.group == partition.group {
             return Some((self.history, self.view, self.accepted, self.len));
@@ -113,14 +115,14 @@ impl ReplicaPosition {
     }
 }
 
-/// The data that an initial member brings to a fork.
+/// The replicas that an initial member contributes to a cluster forked from copied disks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inventory {
-    /// The cluster that its disk was copied from.
+    /// The cluster that the member's disk was copied from.
     pub origin: ClusterId,
     /// The fork's histories must be higher than this.
     pub floor: HistoryId,
-    /// Its replicas, one per group.
+    /// The member's replicas, one per group.
     pub replicas: Vec<ReplicaPosition>,
 }
 

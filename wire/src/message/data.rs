@@ -39,7 +39,7 @@ pub const UNCOMMITTED: Version = Version { group: GroupId::DIRECTORY, index: Log
 pub struct Item {
     /// The value; empty if it was not asked for.
     pub value: Bytes,
-    /// Its version. Changing only the expiry keeps it.
+    /// The value's version. Changing only the expiry does not change it.
     pub version: Version,
     /// The remaining time to live, rounded up; `None` if the key does not expire.
     pub ttl_ms: Option<u64>,
@@ -52,11 +52,12 @@ pub struct TransactionId {
     pub session: SessionId,
     /// The sequence number in that session.
     pub seq: u64,
-    /// The highest slot among the transaction's keys. The partition that owns it is the home, which decides.
+    /// The highest slot among the transaction's keys. The partition that owns it is the transaction's home,
+    /// which decides the outcome.
     pub home: Slot,
 }
 
-/// A key to lock.
+/// A key to lock or read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// The key.
@@ -77,7 +78,8 @@ pub struct Remote {
 /// The state of a locked key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Locked {
-    /// The entry that took the lock. A delayed duplicate of a Prepare takes another lock, to which no update applies.
+    /// The log entry that took the lock. A delayed duplicate of a Prepare takes another lock, to which no
+    /// update applies.
     pub lock: Version,
     /// The stored data.
     pub item: Option<Item>,
@@ -119,7 +121,7 @@ impl Pattern {
         bytes
     }
 
-    /// Whether it covers a key.
+    /// Whether the pattern matches a key.
     pub fn matches(&self, key: &[u8]) -> bool {
         match self {
             Self::Key(own) => own == key,
@@ -144,7 +146,7 @@ pub enum Call {
         ack_below: u64,
         /// The transaction.
         transaction: Transaction,
-        /// Those of its keys that this partition does not own.
+        /// The transaction's keys that other partitions own and have locked.
         remote: Vec<Remote>,
     },
     /// Locks all of these keys or none. Idempotent while the locks are held. Answered by [`Response::Prepared`] or
@@ -152,7 +154,8 @@ pub enum Call {
     Prepare {
         /// The transaction.
         id: TransactionId,
-        /// After this time the partition asks the home for the decision, which aborts the transaction if there is none.
+        /// After this time the partition asks the transaction's home partition for the decision, which aborts
+        /// the transaction if there is none.
         patience_ms: u32,
         /// Bytes of the keys and values that the transaction may add here, for the memory limit.
         growth: u32,
@@ -168,7 +171,8 @@ pub enum Call {
         /// Keys to unlock unchanged.
         unchanged: Vec<Bytes>,
     },
-    /// Asks the home for the decision, and aborts the transaction if there is none. Answered by [`Response::Recovered`].
+    /// Asks a transaction's home partition for its decision, and aborts the transaction if there is none.
+    /// Answered by [`Response::Recovered`].
     Recover {
         /// The transaction.
         id: TransactionId,
@@ -191,14 +195,14 @@ pub enum Call {
     EndSession {
         /// The session.
         session: SessionId,
-        /// The session stays if it has a decision from this position on.
+        /// The session is kept if it holds a transaction decision made at or after this log index.
         below: LogIndex,
     },
     /// Drops some of the oldest recorded changes, because memory is short. Only leaders propose it.
     TrimHistory,
 }
 
-/// A read. It needs the right to read, and no session.
+/// A read-only request. It requires the read right, but no session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
     /// Reads keys of one partition atomically. Answered by [`Response::Items`] or [`Response::TooLarge`].
@@ -208,11 +212,11 @@ pub enum Query {
     },
     /// Reads a page of a partition's keys in order, atomically. Answered by [`Response::Page`] or [`Response::Skipped`].
     List {
-        /// The partition's slots. If it has others, it refuses with `WrongGroup`.
+        /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
         slots: SlotRange,
-        /// Only keys that start with this.
+        /// Return only keys with this prefix.
         prefix: Bytes,
-        /// Only keys after this one.
+        /// Return only keys after this one.
         after: Option<Bytes>,
         /// Approximate bytes to return. At least one key is returned.
         limit: u32,
@@ -221,9 +225,11 @@ pub enum Query {
     },
     /// Waits for changes. Answered by [`Response::Changes`], [`Response::HistoryLost`] or [`Response::TooManyWatchers`].
     Watch {
-        /// The partition's slots. If it has others, it refuses with `WrongGroup`; `from` is then valid in each of its parts.
+        /// The slots that the client expects the partition to own. After a split the request is refused with
+        /// `WrongGroup`, and `from` is valid in each resulting partition.
         slots: SlotRange,
-        /// The history that `from` belongs to. In another one the answer is [`Response::HistoryLost`].
+        /// The history that `from` belongs to. If the partition is in another history, the answer is
+        /// [`Response::HistoryLost`].
         history: HistoryId,
         /// The keys.
         pattern: Pattern,
@@ -239,7 +245,7 @@ pub enum Query {
     },
     /// Counts a partition's keys. Answered by [`Response::Count`].
     Count {
-        /// The partition's slots. If it has others, it refuses with `WrongGroup`.
+        /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
         slots: SlotRange,
     },
 }
@@ -256,7 +262,7 @@ pub enum Observed {
     },
 }
 
-/// A key of a page.
+/// A key and its stored value in a page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     /// The key.
@@ -276,7 +282,8 @@ impl From<Listed> for Pair {
 pub struct Event {
     /// The key.
     pub key: Bytes,
-    /// The entry that changed it. A key changes at most twice in one entry: it expires, and is then set.
+    /// The log entry that changed the key. A key changes at most twice in one entry: it expires, and is then
+    /// set.
     pub version: Version,
     /// What happened.
     pub kind: EventKind,
@@ -289,7 +296,7 @@ pub enum EventKind {
     Put(Bytes),
     /// The key was deleted.
     Deleted,
-    /// Its time to live ended.
+    /// The key's time to live ended.
     Expired,
 }
 
@@ -298,14 +305,14 @@ pub enum EventKind {
 pub enum Response {
     /// The state of the keys, in the order of the request.
     Items {
-        /// The read saw the state in which everything below this was applied.
+        /// The read reflects all log entries below this index.
         at: LogIndex,
         /// The stored data.
         items: Vec<Option<Item>>,
     },
     /// The values together exceed [`TRANSACTION_BYTES_MAX`]. Nothing was locked.
     TooLarge,
-    /// The keys are locked. In the order of the request.
+    /// The keys are now locked. Holds their states in the order of the request.
     Prepared(Vec<Locked>),
     /// The transaction has no lock on the keys any more.
     Finished {
@@ -321,11 +328,11 @@ pub enum Response {
         /// The updates of all partitions.
         updates: Vec<Update>,
     },
-    /// A page.
+    /// A page of a listing.
     Page {
         /// The applied index at which the page was read.
         at: LogIndex,
-        /// The keys, in order. Not empty if there are more.
+        /// The keys, in order. Never empty if `more` is set.
         entries: Vec<Listed>,
         /// Whether more keys may follow.
         more: bool,
@@ -341,7 +348,7 @@ pub enum Response {
     HistoryLost,
     /// [`WATCHERS_MAX`] or [`PATTERN_BYTES_MAX`] is reached.
     TooManyWatchers,
-    /// Instead of a page: there are only expired keys up to this one. Ask again after it.
+    /// The listing found only expired keys up to this key. The client continues after it.
     Skipped(Bytes),
     /// The state of the keys, in the order of the request.
     Observed {

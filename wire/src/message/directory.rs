@@ -26,12 +26,12 @@ pub const SUCCEEDS_LIMIT: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListId(pub u64);
 
-/// A process with its attributes.
+/// A node's ID, name, address and failure domains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
     /// The node's identity.
     pub node: NodeId,
-    /// Its configured name.
+    /// The node's configured name.
     pub name: String,
     /// The node's advertised address.
     pub addr: SocketAddr,
@@ -61,17 +61,17 @@ impl NodeInfo {
 /// A node's state in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeState {
-    /// Admitted, and not heard of by the coordinator yet.
+    /// The node is admitted, but the coordinator has not heard from it yet.
     Joining,
     /// Reachable and in service.
     Up,
-    /// Does not answer; may come back.
+    /// The node does not respond, but may come back.
     Suspect,
     /// Unreachable for longer than the hold-down time, so its replicas are replaced.
     Down,
-    /// Its replicas are being moved away so that it can leave.
+    /// The node's replicas are being moved away so that it can leave.
     Draining,
-    /// Proven to have ended: never comes back under this identity.
+    /// The node's process is known to have stopped, and never returns under this ID.
     Gone,
 }
 
@@ -100,7 +100,7 @@ pub struct FoundingList {
     pub proposer: NodeId,
     /// The cluster's id, minted by the proposer.
     pub cluster: ClusterId,
-    /// Partition groups to make: 1 to [`GROUPS_LIMIT`].
+    /// The number of partitions to create: 1 to [`GROUPS_LIMIT`].
     pub partitions: u32,
     /// The replication factor: 1 to [`REPLICAS_LIMIT`].
     pub degree: u32,
@@ -126,11 +126,11 @@ pub enum Testimony {
 /// A node's phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Waits for the other initial members, to bootstrap the cluster.
+    /// The node waits for the other initial members, to bootstrap the cluster.
     Founding,
     /// A member of a bootstrapped cluster.
     Member,
-    /// Waits to be admitted to the cluster in its identity file, and has no vote.
+    /// The node waits to be admitted to the cluster in its identity file, and has no vote.
     Standby,
 }
 
@@ -143,7 +143,7 @@ pub enum DirectoryMessage {
         info: NodeInfo,
         /// The sender's phase.
         standing: Standing,
-        /// The cluster that it belongs to.
+        /// The sender's cluster, if it has one.
         cluster: Option<ClusterId>,
         /// Hash of the configured initial members. Must match for a joint bootstrap.
         founders_hash: u64,
@@ -220,7 +220,7 @@ pub struct MapDelta {
     pub checksum: u64,
 }
 
-/// Slots and the group that serves them.
+/// A range of slots and the group that serves it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
     /// The replication group.

@@ -48,8 +48,8 @@ pub enum HeartbeatBody {
 /// A heartbeat request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// New for every round, so that a late answer can never count for a later one. Its lowest bit asks for the
-    /// answer as a reliable message.
+    /// Unique per heartbeat round, so that a late reply cannot count for a later round. If the lowest bit is
+    /// set, the reply is sent reliably.
     pub nonce: u64,
     /// The highest leader ballot that the sender knows. Before the first election, the highest candidacy, with n = 0.
     pub ballot: Ballot,

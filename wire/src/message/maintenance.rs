@@ -46,7 +46,7 @@ pub struct Restore {
     pub backup: u64,
     /// The highest history of the backup's cluster, and of this one when the restore began.
     pub history: HistoryId,
-    /// The only client that is served.
+    /// The restoring client. All other clients are refused.
     pub client: NodeId,
 }
 
@@ -97,11 +97,11 @@ pub struct Profile {
     pub cluster: Option<ClusterId>,
     /// The epoch at which `mode` was in effect.
     pub epoch: Epoch,
-    /// The newest mode that the sender knows.
+    /// The newest cluster mode that the sender knows.
     pub mode: ClusterMode,
-    /// The sender's disk.
+    /// The state of the sender's disk.
     pub disk: DiskState,
-    /// Whether its state directory is on a memory file system.
+    /// Whether the sender's state directory is on a memory file system.
     pub volatile: bool,
     /// How many of the sender's replicas have halted on a command of a newer release.
     pub halted: u32,
@@ -120,20 +120,20 @@ pub struct Profile {
 pub struct Condition {
     /// The highest feature level that the node supports.
     pub supported: u32,
-    /// Its disk.
+    /// The state of the node's disk.
     pub disk: DiskState,
-    /// Whether its state directory is on a memory file system.
+    /// Whether the node's state directory is on a memory file system.
     pub volatile: bool,
-    /// Its replicas that have halted on a command of a newer release.
+    /// How many of the node's replicas have halted on a command of a newer release.
     pub halted: u32,
-    /// Its replicas that wait to be rebuilt.
+    /// How many of the node's replicas wait to be rebuilt.
     pub vacant: u32,
-    /// Its files and directories in quarantine.
+    /// How many files and directories the node has in quarantine.
     pub quarantined: u32,
 }
 
 impl Condition {
-    /// A node without trouble.
+    /// The condition of a healthy node that supports feature levels up to `supported`.
     pub const fn healthy(supported: u32) -> Self {
         Self { supported, disk: DiskState::Healthy, volatile: false, halted: 0, vacant: 0, quarantined: 0 }
     }

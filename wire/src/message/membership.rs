@@ -19,7 +19,7 @@ pub const ATTRIBUTES_LIMIT: usize = 512;
 pub const META_LIMIT: usize = ATTRIBUTES_LIMIT - NAME_LIMIT - 2;
 /// Longest zone, host, or key or value of a tag, in bytes.
 pub const META_TEXT_LIMIT: usize = 128;
-/// Maximum tags.
+/// Maximum number of tags in a member's metadata.
 pub const TAGS_LIMIT: usize = 32;
 /// Maximum updates in one gossip.
 pub const UPDATES_LIMIT: usize = 64;
@@ -43,7 +43,7 @@ pub enum MemberState {
     Left,
 }
 
-/// Attributes that placement looks at. Longer texts are cut when they are sent.
+/// A member's attributes, used for replica placement. Overlong strings are truncated when encoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
     /// Failure domain: rack, room, site.
@@ -56,7 +56,7 @@ pub struct Meta {
 
 /// The tag that holds the address of a daemon's Redis port.
 pub const RESP_TAG: &str = "resp";
-/// The tag that holds the address of its port for Redis Cluster clients.
+/// The tag that holds the address of a daemon's port for Redis Cluster clients.
 pub const RESP_CLUSTER_TAG: &str = "resp_cluster";
 
 /// The status counter that holds the port of a node's [`RESP_TAG`] or [`RESP_CLUSTER_TAG`].
@@ -92,11 +92,11 @@ pub struct Member {
     pub state: MemberState,
     /// The node's advertised address.
     pub addr: SocketAddr,
-    /// Lowest and highest wire version that it speaks.
+    /// The lowest and highest wire version that the member supports.
     pub versions: (u8, u8),
-    /// Its configured name.
+    /// The member's configured name.
     pub name: String,
-    /// Its metadata.
+    /// The member's metadata.
     pub meta: Meta,
 }
 
@@ -184,7 +184,7 @@ pub enum GossipBody {
         sequence: u64,
         /// The member to probe.
         target: NodeId,
-        /// Its address as the requester knows it.
+        /// The target's address as the requester knows it.
         addr: SocketAddr,
     },
     /// The target of a [`GossipBody::PingReq`] did not reply in time. It shows the requester that its own network works
@@ -296,7 +296,7 @@ const UPDATE_MIN: usize = 1 + ENTRY_MIN;
 const MEMBER_MIN: usize = 16 + 1 + 1 + 1 + ADDR_MIN + 2 + 1 + 3;
 const _: () = assert!(UPDATE_MIN <= 1 + MEMBER_MIN);
 
-/// Two bytes.
+/// Encodes a pair of `u8` values as two bytes.
 struct Pair;
 
 impl Format<(u8, u8)> for Pair {
@@ -312,7 +312,7 @@ impl Format<(u8, u8)> for Pair {
     }
 }
 
-/// A key and its value.
+/// The encoding of a metadata tag: its key, then its value.
 struct Tag;
 
 impl Format<(String, String)> for Tag {

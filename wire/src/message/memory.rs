@@ -8,7 +8,7 @@ use crate::ids::{GroupId, NodeId};
 /// Upper bound on the bytes that one write adds to a store: the largest key and value, with their overhead.
 pub const WRITE_GROWTH_MAX: u64 = 2 << 20;
 
-/// What a leader needs to keep the sender within its memory limit.
+/// The figures that a leader needs to keep the sending node within its memory limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemoryReport {
     /// The sender's memory limit in bytes.
@@ -32,9 +32,9 @@ record!(PartitionSize { group: Plain, bytes: Amount });
 /// How close a node is to its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
-    /// Below 80 % of the limit.
+    /// Usage is below 80 % of the limit.
     Normal,
-    /// At least 80 % of the limit.
+    /// Usage is at least 80 % of the limit.
     High,
     /// Writes are refused, or about to be.
     Full,

@@ -55,11 +55,11 @@ pub enum Purpose {
 /// One group's next view, as the directory has planned it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Its number.
+    /// The plan's ID.
     pub id: PlanId,
     /// The replication group.
     pub group: GroupId,
-    /// The view that it ends.
+    /// The view that the plan replaces.
     pub view: ViewId,
     /// The next view's voters, in order of leader preference.
     pub replicas: Vec<NodeId>,
@@ -157,14 +157,14 @@ pub enum Order {
     },
     /// Split a partition in two.
     Split {
-        /// Its group.
+        /// The group of the partition to split.
         group: GroupId,
     },
     /// Transfer a group's leadership to one of its replicas.
     Lead {
         /// The replication group.
         group: GroupId,
-        /// The replica.
+        /// The replica that should become leader.
         node: NodeId,
     },
     /// Abort a plan, unless its group has already decided it.

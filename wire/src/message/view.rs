@@ -6,7 +6,7 @@ use super::format::{Amount, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::plan::PlanId;
 use crate::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
 
-/// Replicas by id.
+/// The format of a list of replicas' node IDs.
 const REPLICAS: Many<Plain> = Many::of(REPLICAS_LIMIT, 16, Plain);
 
 /// The start of a view: everything that a replica needs to join it, except the state.
@@ -20,7 +20,7 @@ pub struct ViewStart {
     pub view: ViewId,
     /// The view's voters, in order of leader preference.
     pub replicas: Vec<NodeId>,
-    /// The first position of its log. Everything below was decided in the views before.
+    /// The first log position of this view. All earlier entries were decided in previous views.
     pub start: LogIndex,
     /// Chained hash of the log below `start`.
     pub chain: u64,
@@ -41,7 +41,7 @@ pub struct Division {
 /// The body of a stop-sign: the view that follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopSign {
-    /// The directory's plan that asked for it.
+    /// The directory's plan that requested this reconfiguration.
     pub plan: PlanId,
     /// The next view.
     pub view: ViewId,
@@ -85,11 +85,11 @@ pub struct GroupReport {
     pub group: GroupId,
     /// The history (lineage) of the group.
     pub history: HistoryId,
-    /// The view in effect: a majority of it has the state and votes.
+    /// The view in effect: a majority of its replicas have the state and vote.
     pub view: ViewId,
-    /// Its replicas.
+    /// The replicas of that view.
     pub replicas: Vec<NodeId>,
-    /// The slots that it serves; none for the directory.
+    /// The slots that the group serves; none for the directory.
     pub slots: Option<SlotRange>,
     /// The change that is under way.
     pub progress: Option<Progress>,
@@ -112,7 +112,7 @@ pub enum ViewMessage {
         /// The replication group.
         group: GroupId,
     },
-    /// The coordinator wants a group changed.
+    /// The coordinator asks a group's leader to reconfigure the group.
     Change {
         /// The requested change.
         change: Change,
@@ -136,11 +136,11 @@ pub enum ViewMessage {
         /// The ballot in which the sender leads.
         ballot: Ballot,
     },
-    /// The coordinator wants a group led by another replica.
+    /// The coordinator requests a transfer of a group's leadership.
     Lead {
         /// The replication group.
         group: GroupId,
-        /// The replica.
+        /// The replica that should become leader.
         node: NodeId,
     },
 }

@@ -27,7 +27,7 @@ struct Epoch {
     reno: u64,
 }
 
-/// State before a reduction.
+/// The state before a window reduction, kept to undo the reduction.
 #[derive(Clone, Copy, Debug)]
 struct Before {
     window: u64,
@@ -46,7 +46,7 @@ pub(in crate::link) struct Cubic {
     plateau: u64,
     epoch: Option<Epoch>,
     start: SlowStart,
-    /// Losses of packets sent before this are the same event.
+    /// The start of recovery. Losses of packets sent earlier belong to the same congestion event.
     recovery_since: Option<Instant>,
     /// The window during recovery. It shrinks by 30 % of the acknowledged bytes, so sending slows down instead of
     /// pausing (proportional rate reduction, RFC 6937).
@@ -127,13 +127,14 @@ impl Controller for Cubic {
     }
 
     fn pacing_rate(&self, srtt: Duration) -> u64 {
-        // A little faster than the window would need, so that pacing is never what limits (RFC 9002, section 7.7).
+        // Pace slightly faster than the window requires, so that pacing never limits throughput (RFC 9002,
+        // section 7.7).
         let window = self.window() * 5 / 4;
         window * 1_000_000 / (srtt.as_micros() as u64).max(1)
     }
 
     fn burst(&self) -> u64 {
-        // No more than an initial window (RFC 9002, section 7.7).
+        // A burst is at most an initial window (RFC 9002, section 7.7).
         initial_window(self.packet)
     }
 

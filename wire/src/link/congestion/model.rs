@@ -74,16 +74,16 @@ impl Round {
 #[derive(Debug)]
 pub(in crate::link) struct Model {
     packet: u64,
-    /// Window before anything is known of the path.
+    /// The initial congestion window in bytes.
     first: u64,
     phase: Phase,
     phase_began: Instant,
-    /// Rounds of this phase that are over.
+    /// The number of rounds completed in the current phase.
     rounds: u32,
     round: Round,
     /// Queueing delay: the last round's lowest RTT minus the minimum RTT.
     queue: Duration,
-    /// Drains in a row that left a queue.
+    /// The number of consecutive drain phases that failed to empty the queue.
     drains: u32,
     /// Highest delivery rates before and since the last bandwidth probe, in bytes per second.
     rates: [u64; 2],
@@ -272,7 +272,7 @@ impl Controller for Model {
             Phase::Start => (self.first, 275),
             Phase::ProbeRate => (0, 125),
             Phase::Drain => (0, 75),
-            // The highest rate seen is a little above the true one.
+            // Pace at 99 %, because the highest measured rate slightly overestimates the bandwidth.
             Phase::Cruise | Phase::ProbeRtt => (0, 99),
         };
         let least = least.max(minimum_window(self.packet)) * 1_000_000 / (srtt.as_micros() as u64).max(1);

@@ -302,7 +302,7 @@ fn dead_path_is_probed_rarely_and_resumes_quickly_after_healing() {
         let before = sim.hosts[0].sent;
         sim.run(600 * SECOND);
         let per_second = (sim.hosts[0].sent - before) as f64 / 600.0;
-        // Two or three probes, as the smallest window allows, and a HELLO.
+        // Expect two or three probes per second, as the minimum window allows, plus one HELLO.
         assert!(per_second <= 4.0, "{per_second} datagrams per second on a dead path");
         sim.network.heal();
         let took = sim.run_until(3 * SECOND, "flow", |sim| sim.checker.deliveries == 100);

@@ -1,4 +1,4 @@
-//! Messages outside any link.
+//! Tests of gossip messages, which are sent without a link.
 
 use bytes::Bytes;
 

@@ -19,7 +19,7 @@ pub(super) const NETWORK: NetworkId = NetworkId([9; 16]);
 /// A healthy link with the UDP payload limit of Ethernet and IPv4.
 pub(super) const ETHERNET: Faults = Faults { delay: MS, mtu: 1472, ..Faults::NONE };
 
-/// One process.
+/// A simulated process with its endpoint.
 pub(super) struct Host {
     pub(super) endpoint: Endpoint,
     pub(super) end: LinkEnd,
@@ -29,7 +29,7 @@ pub(super) struct Host {
     pub(super) events: Vec<LinkEvent>,
     pub(super) datagrams: Vec<Bytes>,
     pub(super) links: Vec<LinkId>,
-    /// Whether events are fetched.
+    /// Whether the harness polls this host's events.
     pub(super) fetching: bool,
     pub(super) sent: u64,
 }

@@ -68,7 +68,7 @@ fn keys_are_replaced_early_even_if_only_one_end_tracks_usage() {
 fn an_exhausted_key_is_not_used_while_handshakes_fail() {
     for (client, from) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut sim = pair(4, true, client, [LIMIT, LIMIT]);
-        // Messages fit, a padded HELLO does not.
+        // Limit the datagram size so that messages fit but a padded HELLO does not.
         let longest = core::mem::replace(&mut sim.network.faults.mtu, 1000);
         stream(&mut sim, from);
         assert!(!sim.is_established(from, 1 - from));

@@ -14,7 +14,7 @@ use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
 
 const KEY: Blob = Blob(KEY_LIMIT);
 const VALUE: Blob = Blob(VALUE_LIMIT);
-/// At most one element per operation of a transaction.
+/// The format of a list with at most one element per operation of a transaction.
 const LIST: Many<Plain> = Many::of(OPERATIONS_MAX, 1, Plain);
 /// The list format of a page, limited only by the message size.
 const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 4, 4, Plain);
@@ -33,7 +33,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The kind of these bytes.
+    /// Classifies an encoded command by its tag.
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
             [16..32, ..] => Self::Call,

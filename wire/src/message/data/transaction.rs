@@ -13,9 +13,9 @@ use crate::slot::slot_of;
 pub struct Transaction {
     /// The conditions.
     pub conditions: Vec<Condition>,
-    /// Runs if all conditions hold. Each operation sees the earlier ones.
+    /// The operations to run if all conditions hold. Each operation sees the earlier ones.
     pub then: Vec<Op>,
-    /// Runs otherwise.
+    /// The operations to run if a condition fails.
     pub otherwise: Vec<Op>,
 }
 
@@ -24,7 +24,7 @@ pub struct Transaction {
 pub struct Condition {
     /// The key.
     pub key: Bytes,
-    /// What must hold.
+    /// The test that the key must pass.
     pub test: Test,
 }
 
@@ -59,13 +59,13 @@ pub struct Op {
 pub enum Action {
     /// Reads the key. Yields [`OpResult::Got`].
     Get,
-    /// Reads its version and time to live. Yields [`OpResult::Got`] with an empty value.
+    /// Reads the key's version and time to live. Yields [`OpResult::Got`] with an empty value.
     Inspect,
     /// Sets the value. Yields [`OpResult::Done`].
     Put {
         /// The value.
         value: Bytes,
-        /// When it expires.
+        /// When the key expires.
         expiry: Expiry,
     },
     /// Removes the key. Yields [`OpResult::Done`].
@@ -83,9 +83,9 @@ pub enum Action {
 pub enum Expiry {
     /// Keeps the current expiry. A new key does not expire.
     Keep,
-    /// Never.
+    /// The key never expires.
     Never,
-    /// After this many milliseconds, from 1 to [`TTL_MAX_MS`](super::TTL_MAX_MS).
+    /// The key expires after this many milliseconds, from 1 to [`TTL_MAX_MS`](super::TTL_MAX_MS).
     After(u64),
 }
 
@@ -96,7 +96,7 @@ pub enum Change {
     Put {
         /// The value.
         value: Bytes,
-        /// When it expires.
+        /// When the key expires.
         expiry: Expiry,
     },
     /// Changes only the expiry of an existing key.
@@ -112,7 +112,7 @@ pub enum OpResult {
     Got(Option<Item>),
     /// The write was done.
     Done {
-        /// The version of the key before it, if the key existed.
+        /// The version of the key before the write, if the key existed.
         previous: Option<Version>,
     },
     /// The counter's new value.
@@ -137,7 +137,8 @@ pub enum Failure {
     NotANumber(Bytes),
     /// An increment of this key would leave the range of a signed 64-bit integer.
     Overflow(Bytes),
-    /// What it reads and writes exceeds [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX).
+    /// The data that the transaction reads and writes exceeds
+    /// [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX).
     TooLarge,
 }
 
@@ -172,19 +173,19 @@ impl Test {
 }
 
 impl Action {
-    /// Whether its result depends on the stored value.
+    /// Whether the action's result depends on the stored value.
     pub const fn needs_value(&self) -> bool {
         matches!(self, Self::Get | Self::Increment(_) | Self::Touch(_))
     }
 
-    /// Whether it only reads.
+    /// Whether the action only reads.
     pub const fn is_read(&self) -> bool {
         matches!(self, Self::Get | Self::Inspect)
     }
 }
 
 impl Expiry {
-    /// The time to live of a key that had `before`.
+    /// The key's new time to live, given its previous one, `before`.
     const fn ttl_ms(self, before: Option<u64>) -> Option<u64> {
         match self {
             Self::Keep => before,
@@ -234,7 +235,7 @@ impl Transaction {
         Self { then: vec![Op { key, action }], ..Self::default() }
     }
 
-    /// Its operation, if it always runs exactly one.
+    /// The transaction's only operation, if it always runs exactly one.
     pub fn as_single(&self) -> Option<&Op> {
         match &self.then[..] {
             [op] if self.conditions.is_empty() => Some(op),
@@ -263,7 +264,8 @@ impl Transaction {
         self.ops().all(|op| op.action.is_read())
     }
 
-    /// The result and the changes, given the stored items. `read` may leave out the value unless its second argument is true.
+    /// Evaluates the transaction against the stored items, and returns its verdict and changes. `read` may
+    /// leave out the value unless its second argument is true.
     pub fn evaluate(
         &self,
         mut read: impl FnMut(&Bytes, bool) -> Option<Item>,
@@ -297,7 +299,7 @@ impl Transaction {
 }
 
 impl Op {
-    /// The result and the change, given the stored item.
+    /// Evaluates the operation against the stored item, and returns its result and change.
     ///
     /// # Errors
     /// If an increment fails.

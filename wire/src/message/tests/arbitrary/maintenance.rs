@@ -1,4 +1,4 @@
-//! Profiles, audits and maintenance requests.
+//! Proptest strategies for profiles, audits and maintenance requests.
 
 use super::*;
 use crate::message::maintenance::{ClusterMode, DiskState, Maintenance, Profile, Restore, SyncMark};

@@ -1,4 +1,4 @@
-//! Gossip and heartbeats.
+//! Proptest strategies for gossip and heartbeats.
 
 use proptest::collection::vec;
 use proptest::option;

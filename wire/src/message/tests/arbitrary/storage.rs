@@ -1,4 +1,4 @@
-//! What a durable node stores.
+//! Proptest strategies for the records that a durable node stores.
 
 use super::maintenance::{mode, sync_mark};
 use super::plan::start;

@@ -1,4 +1,4 @@
-//! Point-in-time backups.
+//! Golden samples of backup messages.
 
 use super::*;
 use crate::message::backup::*;

@@ -1,4 +1,4 @@
-//! Messages about copies of state directories.
+//! Golden samples of messages about copies of state directories.
 
 use super::*;
 use crate::codec::Encode as _;

@@ -1,4 +1,5 @@
-//! The operations of feature level 3. Calls are stored in logs, and decisions in checkpoints.
+//! Golden samples of the operations of feature level 3. Calls are stored in logs, and decisions in
+//! checkpoints.
 
 use super::*;
 use crate::message::data::*;

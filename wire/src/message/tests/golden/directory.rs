@@ -45,7 +45,7 @@ pub(super) fn map() -> PartitionMap {
 
 pub(super) const MAP: &str = "cc*16 00 01 03 01 00 08 00 00 02 01 aa*16 01 aa*16 02 'n1' 04 7f000001 1ce8 01 'z' 02 'h1' 02 02 01 03 02 0000 1fff 01 aa*16 02 03 02 2000 3fff 01 aa*16";
 
-/// As many nodes and groups as a map may have.
+/// A partition map with the maximum number of nodes and groups.
 pub(in crate::message::tests) fn full_map() -> PartitionMap {
     let node = |number: usize| NodeId((number as u128).to_be_bytes());
     let nodes = (0..NODES_LIMIT)

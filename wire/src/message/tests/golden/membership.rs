@@ -1,9 +1,9 @@
-//! Gossip and heartbeats.
+//! Golden samples of gossip and heartbeats.
 
 use super::*;
 use crate::message::membership::*;
 
-/// `cc*16` in cluster, `aa*16` from, `07 00 02 412c 07 aa*16` beacon.
+/// The encoded gossip header: cluster `cc*16`, sender `aa*16`, beacon `07 00 02 412c 07 aa*16`.
 const HEAD: &str = "01 cc*16 aa*16 07 00 02 412c 07 aa*16";
 /// Encodes as `bb*16 00 03`.
 const WHOM: Accused = Accused { node: B, boot: Boot(0), incarnation: 3 };

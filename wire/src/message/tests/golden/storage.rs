@@ -1,4 +1,5 @@
-//! What a durable node stores. A change here makes existing state directories unreadable.
+//! Golden samples of the records that a durable node stores. A change here makes existing state directories
+//! unreadable.
 
 use super::maintenance::{MARK, RESTORING};
 use super::plan::{START, start};
